@@ -23,11 +23,10 @@ pub(crate) async fn run(options: &Everything, links: &Result<(), String>) -> Res
             std::fs::create_dir_all(&dir)?;
             match one(name, options, links, &dir, seed).await {
                 Ok(outcome) => {
-                    outcomes.push(outcome);
-                    // The next one needs the room, and nobody the data.
-                    if options.common.dir.is_none() && !options.common.keep {
-                        drop(std::fs::remove_dir_all(&dir));
+                    if outcome.ended.is_ok() {
+                        options.common.discard(&dir);
                     }
+                    outcomes.push(outcome);
                 }
                 Err(error) => failed.push(format!("{name}: {error:#}")),
             }
@@ -42,6 +41,9 @@ async fn one(name: &str, options: &Everything, links: &Result<(), String>, dir: 
     let mut words: Vec<OsString> = vec!["bench".into(), name.into()];
     if options.common.quick {
         words.push("--quick".into());
+    }
+    if options.common.keep {
+        words.push("--keep".into());
     }
     if let Some(home) = &options.common.zookeeper {
         words.extend(["--zookeeper".into(), home.into()]);

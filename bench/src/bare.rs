@@ -36,25 +36,23 @@ pub(crate) async fn transact(client: &Client, create: Option<(&str, &[u8])>) -> 
     writer.commit().await.map(drop).map_err(|error| error.to_string())
 }
 
-/// Sessions of bare clients.
+/// Bare clients of one server.
+///
+/// Each measurement has sessions of its own, and so has the clearing up behind it: a server that anybody's load has brought to a halt ends
+/// sessions, and the client library never opens another.
 #[derive(Debug)]
 pub(crate) struct Bare {
-    sessions: Vec<Client>,
-    threads: Threads,
+    server: String,
     values: Values,
     numbers: Arc<AtomicU64>,
     folders: u64,
 }
 
 impl Bare {
-    /// Opens so many sessions with a server.
-    pub(crate) async fn connect(server: &str, sessions: usize, values: Values) -> Result<Self> {
-        let mut all = Vec::new();
-        for _ in 0..sessions {
-            all.push(connect(server).await?);
-        }
-        all.first().context("at least one session")?.create(BALLOT, b"", &OPTIONS).await?;
-        Ok(Self { sessions: all, threads: Threads::start(server).await?, values, numbers: Arc::default(), folders: 0 })
+    /// Creates what their transactions check.
+    pub(crate) async fn prepare(server: String, values: Values) -> Result<Self> {
+        connect(&server).await?.create(BALLOT, b"", &OPTIONS).await?;
+        Ok(Self { server, values, numbers: Arc::default(), folders: 0 })
     }
 
     /// Measures over so many sessions, or by way of [`Threads`]; then looks whether everything acknowledged is there, and deletes it.
@@ -67,13 +65,16 @@ impl Bare {
     ) -> Result<Measured> {
         self.folders += 1;
         let folder = format!("/bare-{}", self.folders);
-        self.sessions[0].create(&folder, b"", &OPTIONS).await?;
-        let sessions = self.sessions[..connections.min(self.sessions.len())].to_vec();
+        let mut sessions = Vec::new();
+        for _ in 0..connections {
+            sessions.push(connect(&self.server).await?);
+        }
+        sessions.first().context("at least one session")?.create(&folder, b"", &OPTIONS).await?;
         let (values, writes) = (self.values.clone(), Mutex::default());
-        let threads = by_threads.then(|| self.threads.clone());
+        let threads = if by_threads { Some(Threads::start(&self.server).await?) } else { None };
         let target = Arc::new(Transactions { sessions, threads, folder, values, writes });
         let measured = load::measure(&target, &self.numbers, case, timing).await?;
-        target.clear().await?;
+        target.clear(&connect(&self.server).await?).await?;
         Ok(measured)
     }
 }
@@ -107,29 +108,31 @@ impl Transactions {
     }
 
     /// Looks whether all that was acknowledged is there, and deletes it, with the folder.
-    async fn clear(self: &Arc<Self>) -> Result<()> {
+    async fn clear(self: &Arc<Self>, client: &Client) -> Result<()> {
         let Writes { acknowledged: numbers, failed } = std::mem::take(&mut *self.writes());
-        let stat = self.sessions[0].check_stat(&self.folder).await?.context("the folder is gone")?;
+        let stat = client.check_stat(&self.folder).await?.context("the folder is gone")?;
         let there = usize::try_from(stat.num_children)?;
         let most = numbers.len() + failed.len();
         anyhow::ensure!((numbers.len()..=most).contains(&there), "acknowledged={}, there={there}", numbers.len());
         for number in failed {
             // It may never have been created.
-            let _ = self.sessions[0].delete(&self.path(number), None).await;
+            let _ = client.delete(&self.path(number), None).await;
         }
         let share = numbers.len().div_ceil(DELETERS).max(1);
-        let deleters: Vec<_> =
-            numbers.chunks(share).map(|share| tokio::spawn(self.clone().delete(share.to_vec()))).collect();
+        let deleters: Vec<_> = numbers
+            .chunks(share)
+            .map(|share| tokio::spawn(self.clone().delete(client.clone(), share.to_vec())))
+            .collect();
         for deleter in deleters {
             deleter.await??;
         }
-        self.sessions[0].delete(&self.folder, None).await.context("not everything was deleted")?;
+        client.delete(&self.folder, None).await.context("not everything was deleted")?;
         Ok(())
     }
 
-    async fn delete(self: Arc<Self>, numbers: Vec<u64>) -> Result<()> {
+    async fn delete(self: Arc<Self>, client: Client, numbers: Vec<u64>) -> Result<()> {
         for some in numbers.chunks(DELETES) {
-            let mut writer = self.sessions[0].new_multi_writer();
+            let mut writer = client.new_multi_writer();
             for number in some {
                 writer.add_delete(&self.path(*number), None)?;
             }
@@ -156,5 +159,31 @@ impl Target for Transactions {
             Some(threads) => threads.transact(None).await,
             None => transact(&self.sessions[worker % self.sessions.len()], None).await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bequest_harness::ZooKeeperServer;
+
+    use super::*;
+    use crate::plan::Kind;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_server_that_was_away_for_longer_than_sessions_last_is_measured_again() -> Result<()> {
+        let mut server = ZooKeeperServer::builder().setting("maxSessionTimeout", 4000).start().await?;
+        let address = server.address().to_string();
+        let mut bare = Bare::prepare(address.clone(), Values::new(1)).await?;
+        let younger = connect(&address).await?;
+        let mut states = younger.state_watcher();
+        server.kill().await?;
+        while !states.changed().await.is_terminated() {}
+        server.restart().await?;
+        let case = Case { kind: Kind::Append, bytes: 100, in_flight: 1, writers: 0 };
+        for by_threads in [false, true] {
+            let measured = bare.measure(case, 1, by_threads, Timing { warm_up: 0.0, seconds: 0.01 }).await?;
+            assert!(measured.answered_ever > 0, "{measured:?}");
+        }
+        Ok(())
     }
 }

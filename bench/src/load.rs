@@ -13,6 +13,7 @@ use thread_local::ThreadLocal;
 use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 
+use crate::cost::Cost;
 use crate::plan::{Case, Kind};
 use crate::stats::percentile;
 
@@ -64,6 +65,8 @@ pub(crate) struct Measured {
     pub(crate) errors: BTreeMap<String, u64>,
     /// Microseconds that these shares of the answered requests took at most.
     pub(crate) latency: Vec<(f64, u32)>,
+    /// What the whole machine used within that time.
+    pub(crate) cost: Cost,
 }
 
 impl Measured {
@@ -76,6 +79,11 @@ impl Measured {
     pub(crate) fn millis(&self, share: f64) -> f64 {
         let found = self.latency.iter().find(|(told, _)| *told >= share);
         found.map_or(f64::NAN, |(_, micros)| f64::from(*micros) / 1000.0)
+    }
+
+    /// Microseconds that the machine's cores worked for each answered request.
+    pub(crate) fn busy_micros(&self) -> f64 {
+        self.cost.busy_seconds * 1e6 / self.answered as f64
     }
 
     /// Refusals and failures.
@@ -160,9 +168,9 @@ pub(crate) async fn measure<T: Target>(
     while shift.served.load(Relaxed) < everybody && shift.began.elapsed() < FIRST_ANSWERS_LIMIT {
         tokio::time::sleep(POLL).await;
     }
-    let from = shift.began.elapsed();
+    let (before, from) = (Cost::so_far(), shift.began.elapsed());
     tokio::time::sleep(from.max(Duration::from_secs_f64(timing.seconds))).await;
-    let to = shift.began.elapsed();
+    let (to, cost) = (shift.began.elapsed(), Cost::so_far().since(before));
     shift.over.store(true, Relaxed);
     let limit = Instant::now() + DRAIN_LIMIT;
     let ((answers, mut errors), (beside, beside_errors)) = (gather(asked, limit).await?, gather(beside, limit).await?);
@@ -177,6 +185,7 @@ pub(crate) async fn measure<T: Target>(
         written_beside,
         errors,
         latency,
+        cost,
     })
 }
 

@@ -11,6 +11,8 @@ use serde::Serialize;
 
 use crate::stats::percentile;
 
+/// What Linux tells user space of processors' time is in hundredths on every machine.
+pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
 const SYNCS: usize = 200;
 const SYNC_BYTES: usize = 512;
 const CALCULATIONS: usize = 200;
@@ -92,8 +94,6 @@ pub(crate) fn busy_threads(pid: u32) -> Vec<(u32, String, f64)> {
 }
 
 fn busy(stat: &str) -> f64 {
-    // What Linux tells user space is in hundredths on every machine.
-    const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string(stat).unwrap_or_default();
     // The name in parentheses may hold anything. Times in user and system mode are fields 14 and 15 of the line.
     let fields: Vec<&str> = stat.rsplit_once(") ").map(|(_, rest)| rest.split(' ').collect()).unwrap_or_default();

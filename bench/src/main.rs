@@ -7,12 +7,14 @@
 
 mod all;
 mod bare;
+mod cost;
 mod failover;
 mod groups;
 mod grpc;
 mod load;
 mod machine;
 mod measure;
+mod memory;
 mod node;
 mod options;
 mod outcome;

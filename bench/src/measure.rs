@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use crate::load;
 use crate::node;
 use crate::options::Measure;
-use crate::outcome::Outcome;
+use crate::outcome::{worth_telling, Outcome};
 use crate::pair;
 use crate::peer::settings;
-use crate::plan::{entries, turns, Contender, Kind};
+use crate::plan::{entries, turns, Contender, Kind, Part};
 use crate::report::Report;
 use crate::results::{self, who, Results, Row};
 use crate::stats::Spread;
@@ -22,40 +22,59 @@ pub(crate) async fn measure(kind: Kind, options: &Measure, dir: &Path, seed: u64
     anyhow::ensure!(!contenders.is_empty(), "nobody is left to be measured: check --only");
     let mut results = Results::default();
     let mut versions = Versions::default();
-    for servers in options.servers() {
-        let dir = dir.join(format!("servers-{servers}"));
-        let mut world = World::start(kind, servers, options, &contenders, &dir, seed).await?;
-        versions = world.versions.clone();
-        rounds(kind, servers, options, &contenders, &mut world, seed, &mut results).await?;
-    }
+    let parts = parts(kind, options, &contenders);
+    anyhow::ensure!(!parts.is_empty(), "nobody has anything to do: check --only and --in-flight");
+    let all = async {
+        for (at, part) in parts.iter().enumerate() {
+            let dir = dir.join(format!("part-{at}"));
+            let mut world = World::start(kind, part, options, &dir, seed).await?;
+            versions = world.versions.clone();
+            rounds(part, options, &mut world, seed, &mut results).await?;
+            drop(world);
+            options.common.discard(&dir);
+        }
+        Ok(())
+    };
+    let ended = all.await;
+    results.rows.retain(|row| !row.runs.is_empty());
+    let ended = worth_telling(ended, !results.rows.is_empty())?;
     let (text, html, ratios) = (results.table(), Report { results: &results }.html(), results.ratios());
     let json = serde_json::json!({
         "versions": versions, "timing": options.timing(), "summary": summary(&results), "measurements": results.rows,
     });
-    Ok(Outcome { name: kind.name(), about: about(kind, options, &versions), text, html, ratios, json })
+    Ok(Outcome { name: kind.name(), about: about(kind, options, &versions), text, html, ratios, json, ended })
+}
+
+/// What is measured with servers of its own: each number of ZooKeeper's, and the sizes for which etcd needs other settings.
+fn parts(kind: Kind, options: &Measure, contenders: &[Contender]) -> Vec<Part> {
+    let mut sizes = options.bytes(kind);
+    sizes.sort_unstable();
+    let mut parts = Vec::new();
+    for servers in options.servers() {
+        for bytes in sizes.chunk_by(|one, other| settings(*one) == settings(*other)) {
+            let mut contenders = contenders.to_vec();
+            // The ceiling is what the largest values are held against.
+            contenders.retain(|contender| *contender != Contender::Segments || bytes.last() == sizes.last());
+            let connections = |contender| options.connections(contender);
+            let sides = entries(kind, servers, bytes, &options.in_flight(kind), &contenders, connections);
+            parts.push(Part { servers, largest: bytes[bytes.len() - 1], contenders, sides });
+        }
+    }
+    parts.retain(|part| !part.sides.is_empty());
+    parts
 }
 
 /// All repetitions: in each, every measurement once, in which the contenders take turns.
-async fn rounds(
-    kind: Kind,
-    servers: u32,
-    options: &Measure,
-    contenders: &[Contender],
-    world: &mut World,
-    seed: u64,
-    results: &mut Results,
-) -> Result<()> {
-    let connections = |contender| options.connections(contender);
-    let sides = entries(kind, servers, &options.bytes(kind), &options.in_flight(kind), contenders, connections);
+async fn rounds(part: &Part, options: &Measure, world: &mut World, seed: u64, results: &mut Results) -> Result<()> {
+    let Part { servers, largest, contenders, sides } = part;
     // Rows keep the order in which things were planned.
     for entry in sides.iter().flatten() {
         results.rows.push(Row { entry: *entry, runs: Vec::new() });
     }
-    anyhow::ensure!(!sides.is_empty(), "nobody has anything to do: check --only and --in-flight");
     let timing = options.timing();
     let count = sides.iter().flatten().count() as f64 * f64::from(options.repeat());
     let minutes = count * (timing.warm_up + timing.seconds) / 60.0;
-    println!("ZooKeeper servers: {servers}; {count} measurements, {minutes:.1} minutes and what lies between them");
+    println!("ZooKeeper servers: {servers}; values of up to {largest} B; {count} measurements, {minutes:.1} minutes and what lies between them");
     for contender in contenders {
         // The threads have no part in what is asked for many times at once.
         let Some(entry) = sides.iter().flatten().find(|entry| entry.contender == *contender) else { continue };
@@ -88,13 +107,16 @@ fn about(kind: Kind, options: &Measure, versions: &Versions) -> Vec<String> {
         format!("ZooKeeper {}; etcd {}", version(&versions.zookeeper), version(&versions.etcd)),
         "etcd: three members, default timers; gRPC over HTTP/2 (crate h2) to its leader, put and linearizable range"
             .to_owned(),
-        format!("etcd's settings: {}; all else as by default", settings(options.largest(kind)).join(" ")),
         format!(
             "bequest: nodes accept {} MiB of proposals at once, the log may have {} MiB; all else as by default",
             node::PROPOSAL_BYTES_IN_FLIGHT >> 20,
             pair::WAL_BYTES >> 20
         ),
     ];
+    for bytes in options.bytes(kind) {
+        about.push(format!("etcd's settings for {bytes} B: {}; all else as by default", settings(bytes).join(" ")));
+    }
+    about.push("cpu, idle, disk: of the whole machine, with servers, nodes and clients".to_owned());
     if kind == Kind::Append {
         about.push(
             "zookeeper: multi[check, create] for each write; segments: the same with 100 KiB, 8 in flight".to_owned(),

@@ -1,7 +1,7 @@
 //! What can be asked for on the command line.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
@@ -70,7 +70,7 @@ pub(crate) struct Common {
     /// Where data and logs go; by default a temporary folder. Its disk is what is measured.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Keeps the temporary folder with data and logs. It is always kept after a failure.
+    /// Keeps all data and logs, which takes tens of gigabytes. Those of a part that failed are always kept.
     #[arg(long)]
     pub(crate) keep: bool,
     /// What is measured, to be told with the results.
@@ -119,6 +119,16 @@ pub(crate) struct Measure {
     connections: Vec<usize>,
 }
 
+impl Common {
+    /// Deletes the data of a part that went well, unless it is to be kept: the next part needs the room.
+    pub(crate) fn discard(&self, dir: &Path) {
+        if !self.keep {
+            // Left behind it takes room and nothing else.
+            drop(std::fs::remove_dir_all(dir));
+        }
+    }
+}
+
 impl Measure {
     /// How long everything takes.
     pub(crate) fn timing(&self) -> Timing {
@@ -149,11 +159,6 @@ impl Measure {
             Kind::Append => chosen(&self.bytes, &[100, 1024, 64 * 1024]),
             Kind::Read => vec![READ_BYTES],
         }
-    }
-
-    /// The largest of them.
-    pub(crate) fn largest(&self, kind: Kind) -> usize {
-        self.bytes(kind).into_iter().max().unwrap_or(0)
     }
 
     /// Requests in flight.

@@ -33,11 +33,17 @@ pub(crate) struct Outcome {
     pub(crate) ratios: Vec<Ratio>,
     /// Every figure.
     pub(crate) json: Value,
+    /// Whether all was measured. If not, the rest tells what was until then.
+    pub(crate) ended: Result<()>,
 }
 
 impl Outcome {
+    fn failure(&self) -> Option<String> {
+        self.ended.as_ref().err().map(|error| format!("{} is incomplete: {error:#}", self.name))
+    }
+
     fn printed(&self) -> String {
-        let mut text: String = self.about.iter().map(|line| format!("{line}\n")).collect();
+        let mut text: String = self.failure().iter().chain(&self.about).map(|line| format!("{line}\n")).collect();
         text += &self.text;
         text.push_str("\nratios and goals: median (least..most)\n");
         for ratio in &self.ratios {
@@ -48,7 +54,8 @@ impl Outcome {
     }
 
     fn section(&self) -> String {
-        let about: String = self.about.iter().map(|line| format!("<li>{}</li>", html_escaped(line))).collect();
+        let about: String =
+            self.failure().iter().chain(&self.about).map(|line| format!("<li>{}</li>", html_escaped(line))).collect();
         let mut ratios = "<table><tr><th>ratio or goal</th><th>median (least..most)</th><th></th></tr>\n".to_owned();
         for ratio in &self.ratios {
             let verdict = ratio.verdict();
@@ -62,6 +69,18 @@ impl Outcome {
         }
         let name = html_escaped(self.name);
         format!("<h1>bench {name}</h1>\n<ul>{about}</ul>\n<h2>Ratios</h2>\n{ratios}</table>\n{}", self.html)
+    }
+}
+
+/// How a run ended, for [`Outcome::ended`].
+///
+/// # Errors
+/// Its failure, if nothing was measured before it: an empty report must not replace the last one.
+pub(crate) fn worth_telling(ended: Result<()>, has_measured: bool) -> Result<Result<()>> {
+    if has_measured {
+        Ok(ended)
+    } else {
+        ended.map(Ok)
     }
 }
 
@@ -93,6 +112,9 @@ pub(crate) async fn told_of(
         ended = run(&dir, seed, &mut outcomes) => ended,
         () = interruption() => Err(anyhow::anyhow!("interrupted; all processes are ended")),
     };
+    let mut failures: Vec<String> = outcomes.iter().filter_map(Outcome::failure).collect();
+    failures.extend(ended.err().map(|error| format!("{error:#}")));
+    let ended = if failures.is_empty() { Ok(()) } else { Err(anyhow::Error::msg(failures.join("\n"))) };
     if temporary && !common.keep && ended.is_ok() {
         let _ = std::fs::remove_dir_all(&dir);
     } else if ended.is_err() && std::fs::remove_dir(&dir).is_err() {
@@ -112,7 +134,7 @@ pub(crate) async fn told_of(
         let Outcome { name, about, ratios, json, .. } = outcome;
         let head = json!({
             "name": name, "commit": common.commit, "seed": seed, "about": about, "machine": machine,
-            "ratios": ratios,
+            "ratios": ratios, "failure": outcome.failure(),
         });
         let (Value::Object(mut all), Value::Object(more)) = (head, json.clone()) else { unreachable!("objects") };
         all.extend(more);
@@ -138,12 +160,49 @@ mod tests {
     use crate::results::Bound;
     use crate::stats::Spread;
 
+    #[tokio::test]
+    async fn what_was_measured_before_a_failure_is_told_as_incomplete_and_the_run_fails() {
+        let dir = tempfile::tempdir().expect("temporary folders can be made");
+        let at = |name| Some(dir.path().join(name));
+        let common = Common {
+            quick: true,
+            seed: None,
+            json: at("json"),
+            report: at("page"),
+            zookeeper: None,
+            dir: at("data"),
+            keep: false,
+            commit: String::new(),
+        };
+        let run = async |_: &Path, _, outcomes: &mut Vec<Outcome>| {
+            let (html, json) = ("until then".to_owned(), json!({ "measurements": "until then" }));
+            let ended = worth_telling(Err(anyhow::anyhow!("no session")), true)?;
+            outcomes.push(Outcome {
+                name: "append",
+                about: Vec::new(),
+                text: String::new(),
+                html,
+                ratios: Vec::new(),
+                json,
+                ended,
+            });
+            Ok(())
+        };
+        let error = told_of("append", &common, run).await.expect_err("not all was measured").to_string();
+        assert_eq!(error, "append is incomplete: no session");
+        for name in ["json", "page"] {
+            let told = std::fs::read_to_string(dir.path().join(name)).expect("it is written");
+            assert!(told.contains("until then") && told.contains(&error), "{told}");
+        }
+    }
+
     #[test]
     fn the_page_needs_nothing_from_elsewhere_and_tells_everything() {
         let spread = Spread { median: 18.0, min: 17.0, max: 19.0 };
         let ratios = vec![Ratio { name: "ours < theirs".to_owned(), spread, bound: Some(Bound::AtLeast(10.0)) }];
         let (about, html) = (vec!["seed <7>".to_owned()], "<p>plots</p>".to_owned());
-        let outcome = Outcome { name: "append", about, text: String::new(), html, ratios, json: Value::Null };
+        let outcome =
+            Outcome { name: "append", about, text: String::new(), html, ratios, json: Value::Null, ended: Ok(()) };
         let page = page("all", &["a machine".to_owned()], &[outcome]);
         for told in ["seed &lt;7&gt;", "ours &lt; theirs", "18.00", "met: at least 10", "<p>plots</p>", "a machine"] {
             assert!(page.contains(told), "{told}: {page}");

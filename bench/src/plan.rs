@@ -102,6 +102,19 @@ pub(crate) struct Entry {
     pub(crate) connections: usize,
 }
 
+/// Measurements that are made on the same servers.
+#[derive(Debug)]
+pub(crate) struct Part {
+    /// How many ZooKeeper has.
+    pub(crate) servers: u32,
+    /// Bytes of the largest value.
+    pub(crate) largest: usize,
+    /// Who takes part.
+    pub(crate) contenders: Vec<Contender>,
+    /// As [`entries`] gives them.
+    pub(crate) sides: Vec<Vec<Entry>>,
+}
+
 /// All measurements of one kind, those with the same load side by side.
 pub(crate) fn entries(
     kind: Kind,

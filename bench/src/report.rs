@@ -1,14 +1,13 @@
 //! What `append` and `read` tell on the page.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use bequest_harness::html_escaped;
 
 use crate::load::Measured;
 use crate::plan::{Contender, Entry};
-use crate::plot::{nines, plot, Line};
-use crate::results::{title, told, who, Results, Row};
+use crate::plot::{nines, plot, table, Line};
+use crate::results::{title, told, who, Results, Row, COSTS};
 
 /// The last share that a latency plot reaches.
 const SHARE_MAX: f64 = 0.9999;
@@ -75,28 +74,34 @@ impl Report<'_> {
     }
 
     fn figures(&self) -> String {
-        let mut table = "<table><tr><th>load</th><th>contender</th><th>in flight</th><th>per second</th><th>MB/s</th>\
-                         <th>p50 ms</th><th>p99 ms</th><th>writes beside, per second</th><th>errors</th></tr>\n"
-            .to_owned();
-        for row in &self.results.rows {
+        let head = [
+            "load",
+            "contender",
+            "in flight",
+            "per second",
+            "MB/s",
+            "p50 ms",
+            "p99 ms",
+            "writes beside, per second",
+            "errors",
+        ];
+        let rows = self.results.rows.iter().map(|row| {
             let Entry { case, contender, connections, .. } = row.entry;
             let beside = row.spread(|run| run.written_beside as f64 / run.seconds).filter(|_| case.writers > 0);
-            let _ = writeln!(
-                table,
-                "<tr><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{:.1}</td><td>{}</td><td>{}</td><td>{}</td>\
-                 <td>{}</td></tr>",
-                html_escaped(&title(&row.entry)),
+            let cells = [
+                title(&row.entry),
                 who(contender, connections),
-                case.in_flight,
+                case.in_flight.to_string(),
                 told(row.spread(Measured::per_second), 0),
-                row.per_second() * case.bytes as f64 / 1e6,
+                format!("{:.1}", row.per_second() * case.bytes as f64 / 1e6),
                 told(row.spread(|run| run.millis(0.5)), 3),
                 told(row.spread(|run| run.millis(0.99)), 3),
                 told(beside, 0),
-                row.runs.iter().map(Measured::failed).sum::<u64>(),
-            );
-        }
-        table + "</table>\n"
+                row.runs.iter().map(Measured::failed).sum::<u64>().to_string(),
+            ];
+            cells.into_iter().chain(row.costs()).collect()
+        });
+        table(&[&head[..], &COSTS].concat(), rows)
     }
 
     fn errors(&self) -> String {

@@ -8,6 +8,9 @@ use crate::load::Measured;
 use crate::plan::{Contender, Entry, Kind};
 use crate::stats::Spread;
 
+/// What a load costs the whole machine.
+pub(crate) const COSTS: [&str; 3] = ["cpu us each", "idle %", "disk MB/s"];
+
 /// All repetitions of one measurement of one contender.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Row {
@@ -27,6 +30,13 @@ impl Row {
     /// The median of requests answered per second.
     pub(crate) fn per_second(&self) -> f64 {
         self.spread(Measured::per_second).map_or(0.0, |spread| spread.median)
+    }
+
+    /// Medians for [`COSTS`].
+    pub(crate) fn costs(&self) -> [String; 3] {
+        let numbers: [fn(&Measured) -> f64; 3] =
+            [Measured::busy_micros, |run| run.cost.idle_percent(), |run| run.cost.disk_bytes / run.seconds / 1e6];
+        numbers.map(|number| self.spread(number).map_or_else(|| "-".to_owned(), |all| format!("{:.1}", all.median)))
     }
 
     fn failed(&self) -> u64 {
@@ -179,14 +189,21 @@ impl Results {
                 let _ = writeln!(text, "\n{}", title(&row.entry));
                 let _ = writeln!(
                     text,
-                    "{:<22}{:>9}  {:>28}  {:>8}  {:>26}  {:>26}  {:>6}",
-                    "", "in flight", "per second (least..most)", "MB/s", "p50 ms", "p99 ms", "errors"
+                    "{:<22}{:>9}  {:>28}  {:>8}  {:>26}  {:>26}  {:>6}{}",
+                    "",
+                    "in flight",
+                    "per second (least..most)",
+                    "MB/s",
+                    "p50 ms",
+                    "p99 ms",
+                    "errors",
+                    COSTS.map(|cost| format!("{cost:>13}")).concat()
                 );
             }
             let millis = |share: f64| told(row.spread(|run| run.millis(share)), 3);
             let _ = writeln!(
                 text,
-                "{:<22}{:>9}  {:>28}  {:>8.1}  {:>26}  {:>26}  {:>6}",
+                "{:<22}{:>9}  {:>28}  {:>8.1}  {:>26}  {:>26}  {:>6}{}",
                 who(contender, connections),
                 case.in_flight,
                 told(row.spread(Measured::per_second), 0),
@@ -194,6 +211,7 @@ impl Results {
                 millis(0.5),
                 millis(0.99),
                 row.failed(),
+                row.costs().map(|cost| format!("{cost:>13}")).concat(),
             );
             if case.writers > 0 {
                 let beside = row.spread(|run| run.written_beside as f64 / run.seconds);

@@ -21,10 +21,12 @@ use rand::{Rng, RngCore, SeedableRng};
 use serde::Serialize;
 
 use crate::machine::resident_mib;
+use crate::memory::Memory;
 use crate::node::{self, arguments, GROUP};
 use crate::options::{Common, Place};
 use crate::plot::{nines, plot, Line};
 use crate::warm::start_warm;
+use crate::world::forget;
 use crate::writers::held;
 
 const CHROOT: &str = "/steady";
@@ -107,12 +109,13 @@ async fn fill(group: &Group, keys: u64) -> Result<()> {
                         return Ok::<_, ProposeError>(());
                     }
                     let command = command(key, &mut value, &mut random);
-                    loop {
-                        match group.propose(command.clone()).await {
-                            Ok(_) => break,
-                            Err(ProposeError::Busy { .. }) => tokio::time::sleep(SLOT).await,
-                            Err(error) => return Err(error),
+                    let began = Instant::now();
+                    // Also where the leadership moved: the other node gives it back, and a put may be made twice.
+                    while let Err(error) = group.propose(command.clone()).await {
+                        if began.elapsed() > START_LIMIT {
+                            return Err(error);
                         }
+                        tokio::time::sleep(SLOT).await;
                     }
                 }
             })
@@ -260,8 +263,8 @@ pub(crate) struct Steady {
     wal_segments_max: u64,
     znodes_max: u64,
     keeper_bytes_max: u64,
-    /// Resident MiB of leader with proposers, follower and ZooKeeper: at the start, in the middle and in the end.
-    resident: [[u64; 3]; 3],
+    /// Resident MiB of leader with proposers, follower and ZooKeeper.
+    pub(crate) resident: [Memory; 3],
 }
 
 impl Steady {
@@ -273,7 +276,7 @@ impl Steady {
         let rate = |share: f64| ascending.get((rates.len() as f64 * share) as usize).copied().unwrap_or(0);
         let slowest = rates.iter().position(|writes| *writes == rate(0.0)).unwrap_or(0);
         let [p50, p99, worst] = latency;
-        let resident = |at: usize| self.resident.map(|mib| mib[at].to_string()).join(" ");
+        let resident = |at: usize| self.resident[at].told();
         vec![
             ("state", format!("{} MiB, {} keys", self.state >> 20, self.keys)),
             ("measured", format!("{seconds:.0} s")),
@@ -290,18 +293,20 @@ impl Steady {
             ("all bytes to ZooKeeper per byte written", format!("{:.2}", self.received)),
             ("wal: most bytes, segments", format!("{} MiB, {}", self.wal_bytes_max >> 20, self.wal_segments_max)),
             ("ZooKeeper: most znodes, bytes", format!("{}, {} MiB", self.znodes_max, self.keeper_bytes_max >> 20)),
-            ("rss MiB leader+proposers: start middle end", resident(0)),
-            ("rss MiB follower: start middle end", resident(1)),
-            ("rss MiB ZooKeeper: start middle end", resident(2)),
+            ("rss MiB leader+proposers: start, most of each half", resident(0)),
+            ("rss MiB follower: start, most of each half", resident(1)),
+            ("rss MiB ZooKeeper: start, most of each half", resident(2)),
         ]
     }
 
-    /// Of all of them: writes of each second, and how long shares of them took.
+    /// Of all of them: writes and memory of each second, and how long shares of the writes took.
     pub(crate) fn plots(steadies: &[Self]) -> String {
         let lines = |points: &dyn Fn(&Self) -> Vec<(f64, f64)>| -> Vec<Line> {
             steadies.iter().map(|steady| (format!("{} MiB", steady.state >> 20), points(steady))).collect()
         };
-        let rates = lines(&|steady| (0..).zip(&steady.rates).map(|(at, rate)| (f64::from(at), *rate as f64)).collect());
+        let by_second = |all: &[u64]| (0..).zip(all).map(|(at, one)| (f64::from(at), *one as f64)).collect();
+        let rates = lines(&|steady| by_second(&steady.rates));
+        let memory = |at: usize| lines(&|steady| by_second(&steady.resident[at].0));
         let seconds = steadies.iter().map(|steady| steady.rates.len()).max().unwrap_or(0);
         let mut marks: Vec<_> = (0..=4).map(|part| seconds * part / 4).map(|at| (at as f64, at.to_string())).collect();
         marks.dedup();
@@ -311,6 +316,8 @@ impl Steady {
         [
             plot("throughput", "writes in each second", &marks, &rates),
             plot("latency", "milliseconds over share of writes", &shares, &latencies),
+            plot("memory of leader and proposers", "MiB in each second", &marks, &memory(0)),
+            plot("memory of the follower", "MiB in each second", &marks, &memory(1)),
         ]
         .concat()
     }
@@ -382,6 +389,10 @@ async fn load(
         if round % 5 == 0 {
             last = sample(group, &counts, server, follower, last).await;
             samples.push(last);
+            // Or ten minutes would leave tens of gigabytes. Aside, as it may take longer than until the next sample.
+            for dir in server.data_dirs().into_iter().map(Path::to_owned) {
+                tokio::task::spawn_blocking(move || forget(&dir));
+            }
         }
     }
     counts.stop.store(true, Relaxed);
@@ -403,7 +414,7 @@ fn sum(
 ) -> Steady {
     let (written, busy) = (counts.acknowledged.load(Relaxed), counts.busy.load(Relaxed));
     let payload = (written * (KEY_BYTES + VALUE_BYTES)).max(1) as f64;
-    let (first, middle, last) = (samples[0], samples[samples.len() / 2], samples[samples.len() - 1]);
+    let (first, last) = (samples[0], samples[samples.len() - 1]);
     let most = |of: fn(&Sample) -> u64| samples.iter().map(of).max().unwrap_or(0);
     // The last sample follows the end of the writers: not a whole second.
     let rates: Vec<u64> =
@@ -430,7 +441,7 @@ fn sum(
         wal_segments_max: most(|sample| sample.wal_segments),
         znodes_max: most(|sample| sample.znodes),
         keeper_bytes_max: most(|sample| sample.keeper_bytes),
-        resident: [first.resident, middle.resident, last.resident],
+        resident: std::array::from_fn(|at| Memory(samples.iter().map(|sample| sample.resident[at]).collect())),
     }
 }
 

@@ -17,7 +17,7 @@ type Request = (Option<(String, Bytes)>, oneshot::Sender<Result<(), String>>);
 type Answer = (Result<(), String>, oneshot::Sender<Result<(), String>>);
 
 /// The way to the first of these threads. They end with it.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Threads {
     requests: UnboundedSender<Request>,
 }

@@ -14,7 +14,7 @@ use crate::node::Order;
 use crate::options::Measure;
 use crate::pair::Pair;
 use crate::peer::Peer;
-use crate::plan::{Case, Contender, Entry, Kind};
+use crate::plan::{Case, Contender, Entry, Kind, Part};
 use crate::values::Values;
 use crate::warm::{warm_up, Compiling};
 
@@ -68,23 +68,14 @@ pub(crate) struct World {
 
 impl World {
     /// Starts whoever takes part.
-    pub(crate) async fn start(
-        kind: Kind,
-        servers: u32,
-        options: &Measure,
-        contenders: &[Contender],
-        dir: &Path,
-        seed: u64,
-    ) -> Result<Self> {
+    pub(crate) async fn start(kind: Kind, part: &Part, options: &Measure, dir: &Path, seed: u64) -> Result<Self> {
+        let Part { servers, largest, ref contenders, .. } = *part;
         let values = Values::new(seed);
-        let most = |who: &[Contender]| {
-            let taking_part = who.iter().filter(|one| contenders.contains(one));
-            taking_part.flat_map(|one| options.connections(*one)).max()
-        };
+        let most = options.connections(Contender::Etcd).into_iter().max();
         let mut versions = Versions::default();
-        let peer = match most(&[Contender::Etcd]) {
+        let peer = match most.filter(|_| contenders.contains(&Contender::Etcd)) {
             Some(connections) => {
-                let peer = Peer::start(&dir.join("etcd"), connections, values.clone(), options.largest(kind)).await?;
+                let peer = Peer::start(&dir.join("etcd"), connections, values.clone(), largest).await?;
                 versions.etcd = Some(peer.version().await?);
                 Some(peer)
             }
@@ -96,9 +87,7 @@ impl World {
             let server = &keeper.servers()[leader];
             world.versions.zookeeper = Some(server.info().await?.version);
             let address = server.address();
-            if let Some(sessions) = most(&[Contender::ZooKeeper, Contender::Threads, Contender::Segments]) {
-                world.bare = Some(Bare::connect(&address.to_string(), sessions, values).await?);
-            }
+            world.bare = Some(Bare::prepare(address.to_string(), values).await?);
             for contender in contenders.iter().copied() {
                 let synced = match contender {
                     Contender::Bequest => false,

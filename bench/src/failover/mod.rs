@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::options::{seconds, within, Common};
-use crate::outcome::Outcome;
+use crate::outcome::{worth_telling, Outcome};
 use crate::plan::turns;
 use crate::warm::Compiling;
 use plan::{Contender, Death};
@@ -50,6 +50,9 @@ pub(crate) struct Options {
     /// Seconds without a write after which a death has failed.
     #[arg(long, value_name = "SECONDS", default_value_t = 60.0, value_parser = seconds)]
     patience: f64,
+    /// Election timeout of etcd-fast, which beats every 10 ms. By default it waits for ten beats, as etcd does; it takes five at least.
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(50..=1000))]
+    etcd_timeout: u32,
     /// The node program; by default the `bequest` beside this one.
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -63,6 +66,10 @@ impl Options {
 
     fn deaths(&self) -> u32 {
         self.deaths.unwrap_or(if self.common.quick { 1 } else { 100 })
+    }
+
+    fn fast_timers(&self) -> [String; 4] {
+        ["--heartbeat-interval", "10", "--election-timeout", &self.etcd_timeout.to_string()].map(str::to_owned)
     }
 
     fn servers(&self) -> u32 {
@@ -136,18 +143,24 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
     }
     // A server of ZooKeeper that comes back is cold, so nobody else dies after the first of them did.
     let (last, first): (Vec<_>, Vec<_>) = (0..entries.len()).partition(|at| entries[*at].0 == Death::Keeper);
-    for (part, round) in [first, last].iter().flat_map(|part| (0..deaths).map(move |round| (part, round))) {
-        for turn in turns(part.len(), seed.wrapping_add(u64::from(round))) {
-            let (death, contender) = entries[part[turn]];
-            let felt = scene.die(death, contender).await;
-            let felt =
-                felt.with_context(|| format!("{} ({}), round {}", death.title(), contender.name(), round + 1))?;
-            println!("{:>4}  {:<38}{:<12}{:>10.1} ms", round + 1, death.title(), contender.name(), {
-                felt.downtime.as_secs_f64() * 1e3
-            });
-            rows[part[turn]].add(&felt);
+    let all = async {
+        for (part, round) in [first, last].iter().flat_map(|part| (0..deaths).map(move |round| (part, round))) {
+            for turn in turns(part.len(), seed.wrapping_add(u64::from(round))) {
+                let (death, contender) = entries[part[turn]];
+                let felt = scene.die(death, contender).await;
+                let felt =
+                    felt.with_context(|| format!("{} ({}), round {}", death.title(), contender.name(), round + 1))?;
+                println!("{:>4}  {:<38}{:<12}{:>10.1} ms", round + 1, death.title(), contender.name(), {
+                    felt.downtime.as_secs_f64() * 1e3
+                });
+                rows[part[turn]].add(&felt);
+            }
         }
-    }
+        Ok(())
+    };
+    let ended = all.await;
+    rows.retain(|row| !row.downtimes.is_empty());
+    let ended = worth_telling(ended, !rows.is_empty())?;
     let version = |at: usize| scene.versions[at].clone().unwrap_or_else(|| "not measured".to_owned());
     let mut about = vec![
         format!("{deaths} deaths of each kind, each after {:?} of load", options.rest()),
@@ -155,7 +168,7 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
         format!("ZooKeeper {} with {} servers; etcd {} with three members", version(0), options.servers, version(1)),
         "bequest: two nodes, `bequest serve` with its defaults, over HTTP; etcd: gRPC, every member is asked"
             .to_owned(),
-        "etcd-fast: --heartbeat-interval 10 --election-timeout 100".to_owned(),
+        format!("etcd-fast: {}", options.fast_timers().join(" ")),
         "zookeeper: multi[check, setData] by a bare client with the nodes' session timeout".to_owned(),
         "downtime: the longest time between two acknowledged writes around a death, over all writers".to_owned(),
         "before: the same in the 0.3 s before a death, when nothing happens".to_owned(),
@@ -168,5 +181,6 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
         html: results::html(&rows),
         ratios: results::ratios(&rows),
         json: serde_json::json!({ "deaths": deaths, "measurements": results::json(&rows) }),
+        ended,
     })
 }

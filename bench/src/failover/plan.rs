@@ -26,7 +26,7 @@ pub(crate) enum Contender {
     Bequest,
     /// Three members of etcd with their default timers.
     Etcd,
-    /// The same with the fastest timers it takes.
+    /// The same with timers that are ten times as fast, or as --etcd-timeout says.
     EtcdFast,
     /// A bare client of ZooKeeper, by the client library that bequest uses.
     #[value(name = "zookeeper")]

@@ -13,8 +13,9 @@ use crate::plot::{nines, plot, table, Line};
 use crate::results::{Bound, Ratio};
 use crate::stats::{percentile, Spread};
 
-/// The parts of a succession, as a node tells them, and what is left of the downtime.
-const PARTS: [&str; 6] = ["detect", "seal", "read", "replay", "stand", "rest"];
+/// The parts of a succession, as a node tells them, and what is left of the downtime. To stand takes no time of its own: the witnesses
+/// vote within the same step, and the rest of that part is the wait for the first commit.
+const PARTS: [&str; 6] = ["detect", "seal", "read", "replay", "stand, commit", "rest"];
 
 /// All deaths of one kind of one contender.
 #[derive(Clone, Debug, Serialize)]

@@ -25,8 +25,6 @@ use crate::writers::{Ack, Service, Writers};
 /// nothing dies.
 const WATCH: Duration = Duration::from_millis(300);
 const MEMBERS: usize = 3;
-/// What etcd's own documentation and checks leave of its timers, in milliseconds.
-const FAST: [&str; 4] = ["--heartbeat-interval", "10", "--election-timeout", "100"];
 const LEADER_LIMIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(10);
 
@@ -71,10 +69,16 @@ struct Cluster {
 
 impl Cluster {
     /// With `hosts`, each member is on one of its own, and this is the end of the first one's address.
-    async fn start(who: Contender, hosts: Option<u8>, dir: &Path, arguments: &[&str], values: Values) -> Result<Self> {
+    async fn start(
+        who: Contender,
+        hosts: Option<u8>,
+        dir: &Path,
+        arguments: &[String],
+        values: Values,
+    ) -> Result<Self> {
         let hosts = hosts.into_iter().flat_map(|first| (first..).take(MEMBERS)).enumerate();
         let hosts = hosts.map(|(member, last)| add_host(&host_of(who, member), last)).collect::<Result<Vec<_>>>()?;
-        let builder = Etcd::builder(MEMBERS, dir.join(who.name())).args(arguments.iter().copied()).hosts(hosts);
+        let builder = Etcd::builder(MEMBERS, dir.join(who.name())).args(arguments).hosts(hosts);
         let etcd = builder.start().await?;
         let members = etcd.members().iter().map(|member| member.address());
         let members = Arc::new(Members::new(members, values));
@@ -193,7 +197,9 @@ impl Scene {
         let takes_part = |contender| options.entries(links).iter().any(|(_, who)| *who == contender);
         let values = Values::printable(seed);
         let mut clusters = Vec::new();
-        for (contender, first, arguments) in [(Contender::Etcd, 31, &[][..]), (Contender::EtcdFast, 41, &FAST)] {
+        for (contender, first, arguments) in
+            [(Contender::Etcd, 31, &[][..]), (Contender::EtcdFast, 41, &options.fast_timers())]
+        {
             if takes_part(contender) {
                 let cluster = Cluster::start(contender, links.then_some(first), dir, arguments, values.clone()).await?;
                 versions[1] = Some(cluster.etcd.version().await?);

@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::load::{Measured, Timing};
 use crate::machine::{busy_seconds, resident_mib};
 use crate::options::{chosen, seconds, within, Common};
-use crate::outcome::Outcome;
+use crate::outcome::{worth_telling, Outcome};
 use crate::plan::{turns, Case, Kind};
 use crate::stats::Spread;
 use crate::warm::start_warm;
@@ -145,24 +145,29 @@ impl Row {
 pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<Outcome> {
     let groups = options.groups();
     let mut rows: Vec<Row> = groups.iter().map(|groups| Row { groups: *groups, runs: Vec::new() }).collect();
-    for repetition in 0..options.repeat() {
-        for turn in turns(groups.len(), seed.wrapping_add(u64::from(repetition))) {
-            let count = groups[turn];
-            let dir = dir.join(format!("groups-{count}-{repetition}"));
-            let run = run(count, options, &dir, seed).await;
-            let run = run.with_context(|| format!("{count} groups, repetition {}", repetition + 1))?;
-            println!(
+    let all = async {
+        for repetition in 0..options.repeat() {
+            for turn in turns(groups.len(), seed.wrapping_add(u64::from(repetition))) {
+                let count = groups[turn];
+                let dir = dir.join(format!("groups-{count}-{repetition}"));
+                let run = run(count, options, &dir, seed).await;
+                let run = run.with_context(|| format!("{count} groups, repetition {}", repetition + 1))?;
+                println!(
                 "{count:>5} groups: there after {:.1} s; idle {:.2} writes/s; {:.0?} writes/s; all serve after {:.0} ms",
                 run.start,
                 run.idle_writes,
                 run.loads.iter().map(|load| load.measured.per_second()).collect::<Vec<_>>(),
                 run.all_serve
             );
-            rows[turn].runs.push(run);
-            // Only what failed leaves something to look at.
-            let _ = std::fs::remove_dir_all(dir);
+                rows[turn].runs.push(run);
+                options.common.discard(&dir);
+            }
         }
-    }
+        Ok(())
+    };
+    let ended = all.await;
+    rows.retain(|row| !row.runs.is_empty());
+    let ended = worth_telling(ended, !rows.is_empty())?;
     let timing = options.timing();
     let about = vec![
         format!("{} repetitions; each begins with a new ZooKeeper and new nodes", options.repeat()),
@@ -178,6 +183,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
         html: results::html(&rows),
         ratios: results::ratios(&rows),
         json: json!({ "measurements": rows }),
+        ended,
     })
 }
 

@@ -18,8 +18,9 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
+use crate::cost::Cost;
 use crate::options::{chosen, size, Common};
-use crate::outcome::Outcome;
+use crate::outcome::{worth_telling, Outcome};
 use crate::served::{Served, Site};
 use crate::services::Nodes;
 use crate::steady;
@@ -104,7 +105,7 @@ pub(crate) struct Options {
     /// Only these parts, separated by commas.
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     only: Vec<Part>,
-    /// Tails of the log: entries written one by one, or bytes; 1,1000,10000,1MiB,16MiB,64MiB,256MiB by default.
+    /// Tails of the log: entries written one by one, or bytes; 1,1000,10000,100000,1MiB,16MiB,64MiB,256MiB by default.
     #[arg(long, value_name = "TAILS", value_delimiter = ',')]
     tails: Vec<Tail>,
     /// Sizes of the state that the snapshot holds; 1MiB,16MiB,64MiB,256MiB by default.
@@ -138,6 +139,7 @@ impl Options {
                 Tail::Entries(1),
                 Tail::Entries(1000),
                 Tail::Entries(10_000),
+                Tail::Entries(100_000),
                 Tail::Bytes(1 << 20),
                 Tail::Bytes(16 << 20),
                 Tail::Bytes(64 << 20),
@@ -209,28 +211,35 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
     let program = node_program(options.program.as_deref())?;
     let dir = dir.join("rebirth");
     let mut rows = Vec::new();
-    for (at, load) in options.loads().into_iter().enumerate() {
-        let dir = dir.join(at.to_string());
-        let point = Point::prepare(load, &program, options, &dir, seed).await;
-        let mut point = point.with_context(|| load.title())?;
-        if !options.common.quick {
-            point.practise().await.with_context(|| load.title())?;
-        }
-        let mut row = Row { load, reborn: Vec::new() };
-        for repetition in 0..options.repeat() {
-            let reborn = point.turn(repetition % 2 == 0).await;
-            let reborn = reborn.with_context(|| format!("{}, repetition {}", load.title(), repetition + 1))?;
-            println!("{:<28}{:>12.1} ms, bare reader {:>10.1} ms", load.title(), reborn.ours, reborn.bare);
-            row.reborn.push(reborn);
-        }
-        rows.push(row);
-    }
     let mut steadies = Vec::new();
-    for (at, state) in options.states().into_iter().enumerate() {
-        println!("writing for {:.1?} to {} MiB of state", options.minutes(), state >> 20);
-        let dir = dir.join(format!("steady-{at}"));
-        steadies.push(steady::measure(state, options.minutes(), &options.common, &dir).await?);
-    }
+    let all = async {
+        for (at, load) in options.loads().into_iter().enumerate() {
+            let dir = dir.join(at.to_string());
+            let point = Point::prepare(load, &program, options, &dir, seed).await;
+            let mut point = point.with_context(|| load.title())?;
+            if !options.common.quick {
+                point.practise().await.with_context(|| load.title())?;
+            }
+            let mut row = Row { load, reborn: Vec::new() };
+            for repetition in 0..options.repeat() {
+                let reborn = point.turn(repetition % 2 == 0).await;
+                let reborn = reborn.with_context(|| format!("{}, repetition {}", load.title(), repetition + 1))?;
+                println!("{:<28}{:>12.1} ms, bare reader {:>10.1} ms", load.title(), reborn.ours, reborn.bare);
+                row.reborn.push(reborn);
+            }
+            rows.push(row);
+            drop(point);
+            options.common.discard(&dir);
+        }
+        for (at, state) in options.states().into_iter().enumerate() {
+            println!("writing for {:.1?} to {} MiB of state", options.minutes(), state >> 20);
+            let dir = dir.join(format!("steady-{at}"));
+            steadies.push(steady::measure(state, options.minutes(), &options.common, &dir).await?);
+            options.common.discard(&dir);
+        }
+        Ok(())
+    };
+    let ended = worth_telling(all.await, !rows.is_empty() || !steadies.is_empty())?;
     Ok(Outcome {
         name: "rebirth",
         about: about(options),
@@ -238,6 +247,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
         html: html(&rows, &steadies),
         ratios: ratios(&rows, &steadies),
         json: json!({ "measurements": rows, "steady": steadies }),
+        ended,
     })
 }
 
@@ -248,6 +258,7 @@ struct Point {
     service: Arc<Nodes>,
     numbers: Arc<AtomicU64>,
     place: String,
+    load: Load,
     keeper: bequest_harness::ZooKeeperServer,
 }
 
@@ -274,7 +285,7 @@ impl Point {
             }
         };
         let service = Arc::new(Nodes::new(served.addresses(), values));
-        Ok(Self { served, service, numbers: Arc::default(), place, keeper })
+        Ok(Self { served, service, numbers: Arc::default(), place, load, keeper })
     }
 
     /// Lets them die until ZooKeeper has compiled what serves so much at once.
@@ -293,39 +304,42 @@ impl Point {
     /// Both of them, one after the other.
     async fn turn(&mut self, ours_first: bool) -> Result<Reborn> {
         let before = if ours_first { None } else { Some(self.fetch().await?) };
-        let (ours, succession) = self.rebirth().await?;
-        let fetched = match before {
+        let (ours, cost, succession) = self.rebirth().await?;
+        let (fetched, bare_cost) = match before {
             Some(fetched) => fetched,
             None => self.fetch().await?,
         };
         let bare = fetched.took.as_secs_f64() * 1e3;
-        Ok(Reborn { ours, bare, bytes: fetched.bytes, znodes: fetched.znodes, succession })
+        Ok(Reborn { ours, bare, cost, bare_cost, bytes: fetched.bytes, znodes: fetched.znodes, succession })
     }
 
     /// What the bare reader does. Without nodes: a live leader may take another snapshot meanwhile, and delete what was
     /// listed before it is read.
-    async fn fetch(&mut self) -> Result<Fetched> {
+    async fn fetch(&mut self) -> Result<(Fetched, Cost)> {
         self.served.bury_all().await?;
-        reader::fetch(&self.place).await
+        let together = if matches!(self.load, Load::Tail(Tail::Entries(_))) { reader::TOGETHER } else { 1 };
+        let before = Cost::so_far();
+        Ok((reader::fetch(&self.place, together).await?, Cost::so_far().since(before)))
     }
 
-    async fn rebirth(&mut self) -> Result<(f64, Succession)> {
+    async fn rebirth(&mut self) -> Result<(f64, Cost, Succession)> {
         let Self { served, service, numbers, .. } = self;
         served.bury_all().await?;
         for node in 0..2 {
             served.wipe(node)?;
         }
-        let from = Instant::now();
+        let (before, from) = (Cost::so_far(), Instant::now());
         for node in 0..2 {
             served.start(node)?;
         }
         // Several would keep a fifth of the processors busy with being refused.
         let writers = Writers::start(service, numbers, 1);
         let ack = writers.wait_for(PATIENCE, |_| true).await.map_err(anyhow::Error::msg)?;
+        let cost = Cost::so_far().since(before);
         writers.stop().await;
         let leader = served.settled().await?;
         let succession = served.status(leader).await.map(|status| status.succession).unwrap_or_default();
-        Ok(((ack.ended - from).as_secs_f64() * 1e3, succession))
+        Ok(((ack.ended - from).as_secs_f64() * 1e3, cost, succession))
     }
 }
 
@@ -401,7 +415,7 @@ fn about(options: &Options) -> Vec<String> {
         format!("each size {} times, ours and the bare reader in turns", options.repeat()),
         "bequest: from the start of both processes, whose disks were deleted, to the first acknowledged write"
             .to_owned(),
-        "bare reader: the client library that bequest uses; from connecting to the last byte, 32 reads in flight"
+        "bare reader: the client library that bequest uses; from connecting to the last byte, 32 requests in flight, each for one large znode or eight small ones"
             .to_owned(),
         format!(
             "tails of bytes are values of {VALUE_BYTES} bytes; entries are values of {SMALL_BYTES}, a segment each"

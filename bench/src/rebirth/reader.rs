@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use bequest_recovery::path::{number, GroupPaths, WalName};
 use bequest_recovery::record::{self, Manifest, Pointer};
-use zookeeper_client::Client;
+use zookeeper_client::{Client, MultiReadResult};
 
 use crate::served::GROUP;
 
 /// Reads on their way at once: as many as an heir has.
 const IN_FLIGHT: usize = 32;
+/// Small znodes that an heir reads by one request.
+pub(crate) const TOGETHER: usize = 8;
 
 /// What was fetched.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,8 +27,8 @@ pub(crate) struct Fetched {
     pub(crate) znodes: usize,
 }
 
-/// Fetches the newest snapshot of the group at `place`, and what lies beyond it in its log.
-pub(crate) async fn fetch(place: &str) -> Result<Fetched> {
+/// Fetches the newest snapshot of the group at `place`, and what lies beyond it in its log, so many znodes by one request.
+pub(crate) async fn fetch(place: &str, together: usize) -> Result<Fetched> {
     let began = Instant::now();
     let client = Client::connect(place).await.context("no session with ZooKeeper")?;
     let paths = GroupPaths::new(GROUP);
@@ -45,7 +47,7 @@ pub(crate) async fn fetch(place: &str) -> Result<Fetched> {
     }
     wanted.extend(beyond(&client, &paths, covered).await?);
     fetched.znodes += wanted.len();
-    fetched.bytes += all(&client, wanted).await?;
+    fetched.bytes += all(&client, wanted, together).await?;
     fetched.took = began.elapsed();
     Ok(fetched)
 }
@@ -74,15 +76,15 @@ async fn beyond(client: &Client, paths: &GroupPaths, covered: u64) -> Result<Vec
 }
 
 /// Reads all of these; how many bytes they have.
-async fn all(client: &Client, paths: Vec<String>) -> Result<u64> {
+async fn all(client: &Client, paths: Vec<String>, together: usize) -> Result<u64> {
     let (paths, next) = (Arc::new(paths), Arc::<AtomicUsize>::default());
     let readers: Vec<_> = (0..IN_FLIGHT)
         .map(|_| {
             let (client, paths, next) = (client.clone(), paths.clone(), next.clone());
             tokio::spawn(async move {
                 let mut bytes = 0;
-                while let Some(path) = paths.get(next.fetch_add(1, Relaxed)) {
-                    bytes += client.get_data(path).await?.0.len() as u64;
+                while let Some(some) = paths.chunks(together).nth(next.fetch_add(1, Relaxed)) {
+                    bytes += read(&client, some).await? as u64;
                 }
                 anyhow::Ok(bytes)
             })
@@ -93,4 +95,18 @@ async fn all(client: &Client, paths: Vec<String>) -> Result<u64> {
         bytes += reader.await??;
     }
     Ok(bytes)
+}
+
+/// Reads these by one request; how many bytes they have.
+async fn read(client: &Client, paths: &[String]) -> Result<usize> {
+    if let [path] = paths {
+        return Ok(client.get_data(path).await?.0.len());
+    }
+    let mut reader = client.new_multi_reader();
+    paths.iter().try_for_each(|path| reader.add_get_data(path))?;
+    let lengths = reader.commit().await?.into_iter().zip(paths).map(|(found, path)| match found {
+        MultiReadResult::Data { data, .. } => Ok(data.len()),
+        other => anyhow::bail!("cannot read {path}: {other:?}"),
+    });
+    lengths.sum()
 }

@@ -4,6 +4,8 @@ use bequest_harness::kv::Succession;
 use serde::Serialize;
 
 use super::{Load, Tail, FIXED_MS};
+use crate::cost::Cost;
+use crate::memory::GROWTH_MAX;
 use crate::plot::{plot, table, Line};
 use crate::results::{told, Bound, Ratio};
 use crate::stats::Spread;
@@ -16,6 +18,9 @@ pub(super) struct Reborn {
     pub(super) ours: f64,
     /// Milliseconds that the bare reader took.
     pub(super) bare: f64,
+    /// What the whole machine used meanwhile, for either.
+    pub(super) cost: Cost,
+    pub(super) bare_cost: Cost,
     /// Bytes that the reader fetched, and znodes.
     pub(super) bytes: u64,
     pub(super) znodes: usize,
@@ -62,11 +67,17 @@ pub(super) fn ratios(rows: &[Row], steadies: &[Steady]) -> Vec<Ratio> {
         let busy = steady.busy_attempts;
         let spread = Spread { median: busy, min: busy, max: busy };
         ratios.push(Ratio { name, spread, bound: Some(Bound::AtMost(1.0)) });
+        for (who, memory) in ["leader", "follower"].iter().zip(&steady.resident) {
+            let name =
+                format!("steady, {} MiB of state: most memory of the {who}, second half / first", steady.state >> 20);
+            let bound = Some(Bound::AtMost(GROWTH_MAX));
+            ratios.extend(Spread::of([memory.growth()]).map(|spread| Ratio { name, spread, bound }));
+        }
     }
     ratios
 }
 
-const HEAD: [&str; 9] = [
+const HEAD: [&str; 11] = [
     "reborn from",
     "MiB fetched",
     "znodes",
@@ -76,6 +87,8 @@ const HEAD: [&str; 9] = [
     "read ms",
     "replay ms",
     "stand ms",
+    "cpu ms",
+    "bare cpu",
 ];
 
 fn cells(row: &Row) -> Vec<String> {
@@ -90,6 +103,8 @@ fn cells(row: &Row) -> Vec<String> {
         part(|succession| succession.read_us),
         part(|succession| succession.replay_us),
         part(|succession| succession.stand_us),
+        format!("{:.0}", row.median(|one| one.cost.busy_seconds * 1e3)),
+        format!("{:.0}", row.median(|one| one.bare_cost.busy_seconds * 1e3)),
     ]
 }
 
@@ -120,7 +135,7 @@ pub(super) fn text(rows: &[Row], steadies: &[Steady]) -> String {
     }
     if !steadies.is_empty() {
         line(&[String::new()], &[0]);
-        steady_cells(steadies).iter().for_each(|cells| line(cells, &[44, 30]));
+        steady_cells(steadies).iter().for_each(|cells| line(cells, &[52, 30]));
         steadies.iter().flat_map(Steady::refusals).for_each(|refused| line(&[refused], &[0]));
     }
     text
@@ -178,7 +193,15 @@ mod tests {
 
     #[test]
     fn the_reader_is_left_behind_by_a_fixed_time_at_most() {
-        let one = Reborn { ours: 280.0, bare: 100.0, bytes: 1 << 20, znodes: 4, succession: Succession::default() };
+        let one = Reborn {
+            ours: 280.0,
+            bare: 100.0,
+            cost: Cost::default(),
+            bare_cost: Cost::default(),
+            bytes: 1 << 20,
+            znodes: 4,
+            succession: Succession::default(),
+        };
         let rows = [Row { load: Load::Tail(Tail::Entries(1)), reborn: vec![one] }];
         let ratios = ratios(&rows, &[]);
         assert_eq!(ratios[0].spread.median, 1.3);
