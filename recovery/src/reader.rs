@@ -16,6 +16,7 @@
 mod ending;
 mod listing;
 mod pass;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -31,9 +32,7 @@ use crate::segment;
 use listing::Listing;
 pub use listing::{Unlisted, WalInventory};
 pub use pass::{Ask, End, Pass, Place, Tail};
-
-/// Requests of one pass outstanding at once; well below the session's window, which all groups share.
-const IN_FLIGHT_MAX: usize = 32;
+use window::Window;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Query {
@@ -55,9 +54,12 @@ pub struct Reader {
     pass: Pass,
     session: Option<SessionNumber>,
     tags: u64,
+    /// The last tag of what was asked ahead.
+    tags_ahead: u64,
     answers: u64,
     waiting: BTreeMap<u64, Query>,
     queue: VecDeque<Query>,
+    window: Window,
     pointer: Option<(Pointer, i32)>,
     listing: Option<Listing>,
     /// Answers to what was asked ahead, and is not needed yet.
@@ -103,8 +105,9 @@ impl Reader {
         let segment = |place: &Place| paths.segment(place.wal, place.ordinal, place.index);
         let segments = places.iter().map(|place| Request::Get { path: segment(place), watch: false });
         for request in [buckets].into_iter().chain(names).chain(segments) {
-            asks.push(reader.send(Query::Ahead(request)));
+            asks.push(reader.send(Query::Ahead(request.clone()), request));
         }
+        reader.tags_ahead = reader.tags;
         (reader, asks)
     }
 
@@ -114,9 +117,11 @@ impl Reader {
             pass,
             session,
             tags: 0,
+            tags_ahead: 0,
             answers: 0,
             waiting: BTreeMap::new(),
             queue: first.into(),
+            window: Window::default(),
             pointer: None,
             listing: None,
             ahead: Vec::new(),
@@ -137,6 +142,12 @@ impl Reader {
         self.base = pass.committed;
         self.pass = pass;
         self.session = Some(session);
+    }
+
+    /// Lets the pass use for small segments what is free of the session's window, in which so many requests are `outstanding`, its own
+    /// included. Without this it keeps to a small share.
+    pub fn widen(&mut self, outstanding: usize) {
+        self.window.beside(outstanding.saturating_sub(self.waiting.len()));
     }
 
     /// Takes the outcome of a request of this pass.
@@ -176,26 +187,29 @@ impl Reader {
     /// Asks for what is queued. What was asked ahead is not asked again: it is `answered`, or will be.
     fn ask(&mut self, answered: &mut VecDeque<(Query, SessionNumber, Outcome)>) -> Vec<Ask> {
         let mut asks = Vec::new();
-        while self.waiting.len() < IN_FLIGHT_MAX {
+        let most = self.window.fill_to(self.waiting.len());
+        while self.waiting.len() < most {
             let Some(query) = self.queue.pop_front() else { break };
             let request = self.request(&query);
             if let Some(at) = self.ahead.iter().position(|(ahead, ..)| *ahead == request) {
                 let (_, session, outcome) = self.ahead.swap_remove(at);
                 answered.push_back((query, session, outcome));
-            } else if let Some(ahead) =
-                self.waiting.values_mut().find(|waiting| matches!(waiting, Query::Ahead(ahead) if *ahead == request))
+            } else if let Some(ahead) = self
+                .waiting
+                .range_mut(..=self.tags_ahead)
+                .map(|(_, waiting)| waiting)
+                .find(|waiting| matches!(waiting, Query::Ahead(ahead) if *ahead == request))
             {
                 *ahead = query;
             } else {
-                asks.push(self.send(query));
+                asks.push(self.send(query, request));
             }
         }
         asks
     }
 
-    fn send(&mut self, query: Query) -> Ask {
+    fn send(&mut self, query: Query, request: Request) -> Ask {
         self.tags += 1;
-        let request = self.request(&query);
         self.waiting.insert(self.tags, query);
         Ask { tag: self.tags, request }
     }
@@ -420,7 +434,7 @@ impl Reader {
     }
 
     fn took_segment(&mut self, at: usize, data: Option<Bytes>) {
-        let path = self.item_path(&self.plan[at]);
+        let path = |this: &Self| this.item_path(&this.plan[at]);
         let item = &mut self.plan[at];
         let index = item.first;
         let Some(bytes) = data else {
@@ -429,11 +443,12 @@ impl Reader {
                 self.plan.retain(|item| item.wal < wal || (item.wal == wal && item.first < first));
                 return self.finish();
             }
-            return self.damaged(path, index, "segment missing", false);
+            return self.damaged(path(self), index, "segment missing", false);
         };
         match segment::decode(&bytes, self.pass.uuid, item.wal.term, item.first) {
             Ok(decoded) if decoded.ordinal / path::BUCKET_SEGMENTS == item.bucket => {
                 self.bytes += bytes.len() as u64;
+                self.window.note(bytes.len());
                 item.decoded = Some(decoded);
                 self.unread -= 1;
                 self.join();
@@ -442,9 +457,9 @@ impl Reader {
                 }
             }
             Ok(decoded) => {
-                self.damaged(path, index, format!("in the wrong bucket: ordinal={}", decoded.ordinal), false);
+                self.damaged(path(self), index, format!("in the wrong bucket: ordinal={}", decoded.ordinal), false);
             }
-            Err(error) => self.damaged(path, index, error, false),
+            Err(error) => self.damaged(path(self), index, error, false),
         }
     }
 }

@@ -478,6 +478,7 @@ impl Replica {
 
     /// Ends a step: whatever raft-rs has ready, whatever can be appended, and the status.
     pub(super) fn settle(&mut self, cx: &mut Context<'_>) {
+        self.take_early(cx);
         self.reissue(cx);
         self.admit(cx);
         self.pump(cx);

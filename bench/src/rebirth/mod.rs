@@ -42,6 +42,9 @@ const LOG_MIN: u64 = 6 << 20;
 const TAIL_BYTES_MAX: u64 = 512 << 20;
 const STATE_BYTES_MAX: u64 = 400 << 20;
 const ENTRIES_MAX: u64 = 1_000_000;
+/// Rebirths for practice, and those that count. After 32 leaderships a group may make a snapshot, and its tail is gone.
+const PRACTICE_MAX: u32 = 12;
+const REPEAT_MAX: i64 = 16;
 /// How long anything that has to come about may take.
 const PATIENCE: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(2);
@@ -111,8 +114,8 @@ pub(crate) struct Options {
     /// Sizes of the state that the snapshot holds; 1MiB,16MiB,64MiB,256MiB by default.
     #[arg(long, value_name = "BYTES", value_delimiter = ',', value_parser = state)]
     snapshots: Vec<u64>,
-    /// How often both nodes die at each size; 5 by default.
-    #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    /// How often both nodes die at each size; 5 by default, 16 at most: more leaderships would have the log trimmed.
+    #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..=REPEAT_MAX))]
     repeat: Option<u32>,
     /// Sizes of the state that is written to without a pause; 1MiB,64MiB,256MiB by default.
     #[arg(long, value_name = "BYTES", value_delimiter = ',', value_parser = state)]
@@ -291,7 +294,7 @@ impl Point {
     /// Lets them die until ZooKeeper has compiled what serves so much at once.
     async fn practise(&mut self) -> Result<()> {
         let (mut compiling, mut turns) = (Compiling::on(std::slice::from_ref(&self.keeper)), 0);
-        while compiling.goes_on() {
+        while turns < PRACTICE_MAX && compiling.goes_on() {
             for ours_first in [true, false] {
                 self.turn(ours_first).await?;
                 turns += 1;
@@ -309,6 +312,10 @@ impl Point {
             Some(fetched) => fetched,
             None => self.fetch().await?,
         };
+        anyhow::ensure!(
+            !(fetched.has_snapshot && matches!(self.load, Load::Tail(_))),
+            "a snapshot has replaced the tail: lower --repeat"
+        );
         let bare = fetched.took.as_secs_f64() * 1e3;
         Ok(Reborn { ours, bare, cost, bare_cost, bytes: fetched.bytes, znodes: fetched.znodes, succession })
     }
@@ -415,7 +422,7 @@ fn about(options: &Options) -> Vec<String> {
         format!("each size {} times, ours and the bare reader in turns", options.repeat()),
         "bequest: from the start of both processes, whose disks were deleted, to the first acknowledged write"
             .to_owned(),
-        "bare reader: the client library that bequest uses; from connecting to the last byte, 32 requests in flight, each for one large znode or eight small ones"
+        "bare reader: the client library that bequest uses; from connecting to the last byte, 32 requests in flight, each for one large znode or 64 small ones"
             .to_owned(),
         format!(
             "tails of bytes are values of {VALUE_BYTES} bytes; entries are values of {SMALL_BYTES}, a segment each"

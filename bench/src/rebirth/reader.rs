@@ -11,10 +11,10 @@ use zookeeper_client::{Client, MultiReadResult};
 
 use crate::served::GROUP;
 
-/// Reads on their way at once: as many as an heir has.
+/// Requests on their way at once: as many as an heir has at most.
 const IN_FLIGHT: usize = 32;
-/// Small znodes that an heir reads by one request.
-pub(crate) const TOGETHER: usize = 8;
+/// Small znodes that an heir reads by one request at most.
+pub(crate) const TOGETHER: usize = 64;
 
 /// What was fetched.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,6 +25,8 @@ pub(crate) struct Fetched {
     pub(crate) bytes: u64,
     /// How many znodes these were.
     pub(crate) znodes: usize,
+    /// Whether a snapshot was among them.
+    pub(crate) has_snapshot: bool,
 }
 
 /// Fetches the newest snapshot of the group at `place`, and what lies beyond it in its log, so many znodes by one request.
@@ -43,6 +45,7 @@ pub(crate) async fn fetch(place: &str, together: usize) -> Result<Fetched> {
         fetched.znodes += 1;
         let manifest: Manifest = record::open(&bytes.into(), None)?;
         covered = newest.index;
+        fetched.has_snapshot = true;
         wanted.extend(manifest.chunks.iter().map(|chunk| paths.chunk(&chunk.hash)));
     }
     wanted.extend(beyond(&client, &paths, covered).await?);

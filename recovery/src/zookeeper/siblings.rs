@@ -1,7 +1,9 @@
 //! How many znodes are read by one request.
 
-// More are not answered any sooner.
-const TOGETHER_MAX: usize = 8;
+use crate::path::number;
+
+// Half of a session's usual window: the server works on one request while the answer to the other is taken apart.
+const TOGETHER_MAX: usize = 64;
 // Bytes of an answer, as far as they are foreseen: what waits behind a larger one would wait longer than it does for the reads
 // one by one.
 const TOGETHER_BYTES: usize = 64 * 1024;
@@ -20,9 +22,13 @@ impl Default for Siblings {
     }
 }
 
-/// The path of the znode above.
+/// The path of the znode above. Buckets do not count: all segments of a WAL are siblings.
 pub(super) fn parent(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+    let above = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+    match above.rsplit_once('/') {
+        Some((wal, bucket)) if number(bucket, 10).is_some() => wal,
+        _ => above,
+    }
 }
 
 impl Siblings {
@@ -47,20 +53,29 @@ impl Siblings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::path::{GroupPaths, WalName, BUCKET_SEGMENTS};
 
     #[test]
     fn children_are_read_together_once_several_were_small_and_no_more_when_one_is_large() {
         let mut siblings = Siblings::default();
         assert_eq!(["", "/a"].map(|parent| siblings.together(parent)), [1, 1]);
         let mut counts = Vec::new();
-        for _ in 0..10 {
+        for _ in 0..16 {
             siblings.note("/a", 100);
             counts.push(siblings.together("/a"));
         }
-        assert!(counts.is_sorted() && counts[0] == 1 && counts[9] == TOGETHER_MAX, "{counts:?}");
+        assert!(counts.is_sorted() && counts[0] == 1 && counts[15] == TOGETHER_MAX, "{counts:?}");
         assert_eq!(siblings.together("/b"), 1, "others may be different");
         siblings.note("/a", 100_000);
         assert_eq!(siblings.together("/a"), 1);
+    }
+
+    #[test]
+    fn segments_of_one_wal_are_siblings_in_whichever_bucket() {
+        let (paths, wal) = (GroupPaths::new("g"), WalName { term: 3, node: 1 });
+        for ordinal in [0, BUCKET_SEGMENTS] {
+            assert_eq!(parent(&paths.segment(wal, ordinal, 7)), paths.wal(wal));
+        }
     }
 
     #[test]

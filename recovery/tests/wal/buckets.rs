@@ -61,6 +61,15 @@ fn whatever_a_reader_knows_it_finds_the_same_end_and_everything_behind_that() {
 }
 
 #[test]
+fn small_segments_are_asked_for_many_at_a_time_and_leave_room_in_the_sessions_window() {
+    let mut world = world();
+    world.windows.clear();
+    let segments = world.tail_of_observer().entries.len();
+    assert!(world.windows.len() < segments / 20, "{segments} segments: {:?}", world.windows);
+    assert!(world.windows.iter().all(|outstanding| *outstanding < 128), "{:?}", world.windows);
+}
+
+#[test]
 fn who_knows_nearly_everything_lists_the_last_bucket_alone() {
     let mut world = world();
     let all = world.tail_of_observer();

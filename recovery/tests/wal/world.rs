@@ -25,6 +25,8 @@ pub(crate) struct World {
     pub(crate) term: u64,
     /// Every request so far: any of them may have a copy that ZooKeeper still holds.
     pub(crate) sent: Vec<Request>,
+    /// How many requests readers had outstanding whenever they had asked for more.
+    pub(crate) windows: Vec<usize>,
 }
 
 impl World {
@@ -41,7 +43,7 @@ impl World {
             let registration = Request::Multi(vec![create(&path::node(node), Bytes::new())]);
             assert_eq!(zoo.execute(session, &registration), Outcome::Ok(Reply::Done));
         }
-        Self { zoo, session, paths: GroupPaths::new("g"), version: 0, term: 0, sent: Vec::new() }
+        Self { zoo, session, paths: GroupPaths::new("g"), version: 0, term: 0, sent: Vec::new(), windows: Vec::new() }
     }
 
     pub(crate) fn execute(&mut self, request: &Request) -> Outcome {
@@ -77,7 +79,11 @@ impl World {
         let mut queue = VecDeque::from(asks);
         while let Some(ask) = queue.pop_front() {
             let outcome = self.execute(&ask.request);
+            reader.widen(queue.len() + 1);
             let (more, end) = reader.take(ask.tag, SESSION, outcome);
+            if !more.is_empty() {
+                self.windows.push(queue.len() + more.len());
+            }
             queue.extend(more);
             if let Some(end) = end {
                 return end;
