@@ -112,6 +112,10 @@ pub(crate) async fn told_of(
         ended = run(&dir, seed, &mut outcomes) => ended,
         () = interruption() => Err(anyhow::anyhow!("interrupted; all processes are ended")),
     };
+    // A rival may not have come to its best: no goal is met or missed by a part of the run.
+    for outcome in outcomes.iter_mut().filter(|outcome| outcome.ended.is_err()) {
+        outcome.ratios.iter_mut().for_each(|ratio| ratio.bound = None);
+    }
     let mut failures: Vec<String> = outcomes.iter().filter_map(Outcome::failure).collect();
     failures.extend(ended.err().map(|error| format!("{error:#}")));
     let ended = if failures.is_empty() { Ok(()) } else { Err(anyhow::Error::msg(failures.join("\n"))) };

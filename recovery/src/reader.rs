@@ -188,7 +188,7 @@ impl Reader {
     fn ask(&mut self, answered: &mut VecDeque<(Query, SessionNumber, Outcome)>) -> Vec<Ask> {
         let mut asks = Vec::new();
         let most = self.window.fill_to(self.waiting.len());
-        while self.waiting.len() < most {
+        while self.waiting.len() < most && !self.window.holds_back(self.next_entries(), self.waiting.len()) {
             let Some(query) = self.queue.pop_front() else { break };
             let request = self.request(&query);
             if let Some(at) = self.ahead.iter().position(|(ahead, ..)| *ahead == request) {
@@ -206,6 +206,12 @@ impl Reader {
             }
         }
         asks
+    }
+
+    /// How many entries the segment has that is to be asked for next, as far as names tell.
+    fn next_entries(&self) -> u64 {
+        let Some(Query::Segment(at)) = self.queue.front() else { return 0 };
+        self.plan.get(at + 1).map_or(0, |next| next.first.saturating_sub(self.plan[*at].first))
     }
 
     fn send(&mut self, query: Query, request: Request) -> Ask {
@@ -448,7 +454,7 @@ impl Reader {
         match segment::decode(&bytes, self.pass.uuid, item.wal.term, item.first) {
             Ok(decoded) if decoded.ordinal / path::BUCKET_SEGMENTS == item.bucket => {
                 self.bytes += bytes.len() as u64;
-                self.window.note(bytes.len());
+                self.window.note(bytes.len(), decoded.end().index - decoded.prev.index);
                 item.decoded = Some(decoded);
                 self.unread -= 1;
                 self.join();

@@ -92,6 +92,7 @@ impl Replica {
         let born = self.engine.is_none();
         self.build(cx, &mut tail, term, won.is_some());
         self.trouble = None;
+        self.was_broken_off = false;
         match won {
             Some(won) => self.stand(cx, won, tail),
             None => {

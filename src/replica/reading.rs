@@ -49,8 +49,6 @@ pub(super) struct Reading {
     pub(super) retry_at: Option<Now>,
     /// Whether it waits for somebody else to lead.
     put_off: bool,
-    /// Whether a pass ended for want of an answer.
-    was_broken_off: bool,
     tries: u32,
     snapshot_tries: SnapshotTries,
     previous: bool,
@@ -177,7 +175,6 @@ impl Replica {
             reader: None,
             retry_at: None,
             put_off: false,
-            was_broken_off: false,
             tries: 0,
             snapshot_tries: SnapshotTries::default(),
             previous: false,
@@ -302,8 +299,8 @@ impl Replica {
             _ => return,
         };
         let Some(reader) = &mut reading.reader else { return };
-        // Segments behind small ones may be large, and so many of those too much for a slow network: no pass fails twice for that.
-        if !reading.was_broken_off {
+        // Segments behind small ones may be large, and so many of those too much for a slow network: that is risked once.
+        if !self.was_broken_off {
             reader.widen(cx.calls.outstanding());
         }
         let (asks, end) = reader.take(tag, session, outcome);
@@ -329,7 +326,8 @@ impl Replica {
                 }
             }
             End::Again(cause) => {
-                reading.was_broken_off = true;
+                self.was_broken_off = true;
+                self.take_early(cx);
                 self.trouble = Some(format!("reading again: {cause}"));
                 self.again(cx);
             }

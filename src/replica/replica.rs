@@ -141,6 +141,8 @@ pub(super) struct Replica {
     pub(super) trimmed: u64,
     /// Index of a snapshot that could not be read.
     pub(super) unreadable: u64,
+    /// Whether a pass went unanswered, or lost its ballot, since the last one that came to its end.
+    pub(super) was_broken_off: bool,
     /// Accepted, and not yet given to raft-rs.
     pub(super) gathered: Gathered,
     pub(super) tokens: Tokens,
@@ -198,6 +200,7 @@ impl Replica {
             pointer: (Pointer::default(), 0),
             trimmed: 0,
             unreadable: 0,
+            was_broken_off: false,
             gathered: Gathered::default(),
             tokens: Tokens::default(),
             outstanding: VecDeque::new(),

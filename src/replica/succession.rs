@@ -274,6 +274,7 @@ impl Replica {
     pub(super) fn lost(&mut self, cx: &mut Context<'_>) {
         let timeout = self.suspicion.timeout(cx.config, cx.facts);
         self.suspicion.back_off(cx, timeout);
+        self.was_broken_off |= matches!(self.phase, Phase::Reading(_));
         // A restore whose end was ordered cannot be called off: the machine will be at the snapshot. What was read is
         // right all the same, so it goes on as an observer's.
         match &mut self.phase {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bequest_recovery::archive::ArchiveEvent;
 use bequest_recovery::entry::{EntryHash, Position};
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber};
-use bequest_recovery::path::{WalName, BUCKET_SEGMENTS};
+use bequest_recovery::path::{number, WalName, BUCKET_SEGMENTS};
 use bequest_recovery::reader::{Tail, Unlisted};
 use bytes::Bytes;
 
@@ -65,8 +65,23 @@ fn small_segments_are_asked_for_many_at_a_time_and_leave_room_in_the_sessions_wi
     let mut world = world();
     world.windows.clear();
     let segments = world.tail_of_observer().entries.len();
-    assert!(world.windows.len() < segments / 20, "{segments} segments: {:?}", world.windows);
-    assert!(world.windows.iter().all(|outstanding| *outstanding < 128), "{:?}", world.windows);
+    let windows: Vec<usize> = world.windows.iter().map(Vec::len).collect();
+    assert!(windows.len() < segments / 20, "{segments} segments: {windows:?}");
+    assert!(windows.iter().all(|outstanding| *outstanding < 128), "{windows:?}");
+}
+
+#[test]
+fn full_segments_behind_small_ones_are_not_asked_for_as_if_they_were_small() {
+    const SMALL: u64 = 200;
+    let mut world = World::new();
+    let (mut writer, _) = world.lead(1);
+    for ordinal in 0..SMALL + 120 {
+        world.append(&mut writer, if ordinal < SMALL { 1 } else { 1000 });
+    }
+    assert_eq!(world.tail_of_observer().end, writer.end());
+    let is_full = |request: &&Request| matches!(request, Request::Get { path, .. } if path.rsplit('/').next().and_then(|name| number(name, 20)) > Some(SMALL));
+    let most = world.windows.iter().map(|window| window.iter().filter(is_full).count()).max();
+    assert_eq!(most, Some(32));
 }
 
 #[test]

@@ -25,8 +25,8 @@ pub(crate) struct World {
     pub(crate) term: u64,
     /// Every request so far: any of them may have a copy that ZooKeeper still holds.
     pub(crate) sent: Vec<Request>,
-    /// How many requests readers had outstanding whenever they had asked for more.
-    pub(crate) windows: Vec<usize>,
+    /// What readers had outstanding whenever they had asked for more.
+    pub(crate) windows: Vec<Vec<Request>>,
 }
 
 impl World {
@@ -82,7 +82,7 @@ impl World {
             reader.widen(queue.len() + 1);
             let (more, end) = reader.take(ask.tag, SESSION, outcome);
             if !more.is_empty() {
-                self.windows.push(queue.len() + more.len());
+                self.windows.push(queue.iter().chain(&more).map(|ask| ask.request.clone()).collect());
             }
             queue.extend(more);
             if let Some(end) = end {
