@@ -147,9 +147,11 @@ async fn reads_that_wait_are_one_request_while_they_are_small_and_each_gets_its_
         let refused = [refused(0, Reason::NoAuth), refused(0, Reason::BadArguments)];
         assert_eq!((&outcomes[1], &outcomes[2..4]), (&Outcome::Ok(Reply::Data(None)), &refused[..]));
         assert_eq!(requests, 1);
-        let (outcomes, requests) = sent_for(&["/a"; 20]).await;
+        assert_eq!(sent_for(&["/a"; 20]).await.1, 1);
+        assert_eq!(sent_for(&["/a"; 64]).await.1, 1);
+        let (outcomes, requests) = sent_for(&["/a"; 65]).await;
         assert!(outcomes.iter().all(|outcome| content(outcome).is_some()), "{outcomes:?}");
-        assert_eq!(requests, 3, "so many in one, and no more");
+        assert_eq!(requests, 2, "so many in one, and no more");
         assert_eq!(sent_for(&["/large"; 4]).await.1, 1, "nobody knows yet that they are not");
         assert_eq!(sent_for(&["/large"; 4]).await.1, 4);
         rig.assert_one_outcome_each();
