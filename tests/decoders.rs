@@ -3,19 +3,19 @@
 // Nothing of a test program is exported; `pub` says what other files of it use.
 #![allow(unreachable_pub)]
 
-#[path = "../fuzz/src/commands.rs"]
+#[path = "../tools/fuzz/src/commands.rs"]
 mod commands;
 #[cfg(feature = "programs")]
-#[path = "../fuzz/src/http.rs"]
+#[path = "../tools/fuzz/src/http.rs"]
 mod http;
 #[cfg(feature = "programs")]
-#[path = "../fuzz/src/kv.rs"]
+#[path = "../tools/fuzz/src/kv.rs"]
 mod kv;
-#[path = "../fuzz/src/reading.rs"]
+#[path = "../tools/fuzz/src/reading.rs"]
 mod reading;
-#[path = "../fuzz/src/records.rs"]
+#[path = "../tools/fuzz/src/records.rs"]
 mod records;
-#[path = "../fuzz/src/source.rs"]
+#[path = "../tools/fuzz/src/source.rs"]
 mod source;
 
 use source::replay;

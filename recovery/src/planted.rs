@@ -1,6 +1,6 @@
 //! Bugs that tests plant, to see that the tests find them.
 //!
-//! Only the unpublished packages in `planted/` compile this, by a cfg of their own. Everywhere else `planted!` is
+//! Only the unpublished packages in `tools/planted/` compile this, by a cfg of their own. Everywhere else `planted!` is
 //! `false`, and nothing of this exists.
 
 /// Whether this bug, or one of these, is planted: `false` in everything but the packages that exist to plant bugs.

@@ -57,7 +57,7 @@ pub fn check(path: &str, text: &str) -> Result<(), String> {
 
 /// Where the repository is.
 pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(if cfg!(planted) { "../.." } else { "." })
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(if cfg!(planted) { "../../.." } else { "." })
 }
 
 /// The golden scripts.

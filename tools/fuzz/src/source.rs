@@ -98,7 +98,7 @@ pub fn put_long(to: &mut Vec<u8>, bytes: &[u8]) {
 /// corpus, where fuzzers begin.
 #[cfg(test)]
 pub fn replay(target: &str, run: impl Fn(&[u8]) -> bool, seeds: &[Vec<u8>]) {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/fuzz/corpus").join(target);
     if std::env::var("BEQUEST_CORPUS").is_ok_and(|value| value == "write") {
         std::fs::create_dir_all(&folder).expect("the corpus can be written");
         for (number, seed) in seeds.iter().enumerate() {

@@ -7,5 +7,7 @@ fn main() {
     println!("cargo::rustc-cfg=planted");
     // Cargo notes what lies outside of a package by absolute paths: in a target folder that several checkouts share, it
     // would take the sources of another one for these.
-    println!("cargo::rerun-if-changed=../../recovery/src");
+    for sources in ["src", "tests/simulation"] {
+        println!("cargo::rerun-if-changed=../../../{sources}");
+    }
 }
