@@ -1,7 +1,7 @@
 //! A ZooKeeper ensemble of several servers on this machine.
 
 use crate::server::{Mode, ZooKeeperServer, ZooKeeperServerBuilder};
-use crate::{free_port, Error};
+use crate::{free_port, Error, Installation};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -18,6 +18,7 @@ pub struct EnsembleBuilder {
     server: ZooKeeperServerBuilder,
     dir: Option<PathBuf>,
     hosts: Vec<(IpAddr, Vec<String>)>,
+    installations: Vec<Installation>,
 }
 
 impl EnsembleBuilder {
@@ -40,6 +41,13 @@ impl EnsembleBuilder {
     #[must_use]
     pub fn hosts(mut self, hosts: impl IntoIterator<Item = (IpAddr, Vec<String>)>) -> Self {
         self.hosts = hosts.into_iter().collect();
+        self
+    }
+
+    /// Sets each member's installation, in id order. Remaining members use that of [`EnsembleBuilder::server`].
+    #[must_use]
+    pub fn installations(mut self, installations: impl IntoIterator<Item = Installation>) -> Self {
+        self.installations = installations.into_iter().collect();
         self
     }
 
@@ -69,6 +77,9 @@ impl EnsembleBuilder {
             if let Some(dir) = &self.dir {
                 builder = builder.dir(dir.join(id.to_string()));
             }
+            if let Some(installation) = self.installations.get(id as usize - 1) {
+                builder = builder.installation(installation.clone());
+            }
             servers.push(builder.prepare()?);
         }
         let mut ensemble = Ensemble { servers };
@@ -86,7 +97,13 @@ pub struct Ensemble {
 impl Ensemble {
     /// Describes an ensemble of `size` members.
     pub fn builder(size: u32) -> EnsembleBuilder {
-        EnsembleBuilder { size, server: ZooKeeperServer::builder(), dir: None, hosts: Vec::new() }
+        EnsembleBuilder {
+            size,
+            server: ZooKeeperServer::builder(),
+            dir: None,
+            hosts: Vec::new(),
+            installations: Vec::new(),
+        }
     }
 
     /// Starts an ensemble of `size` members with default settings.

@@ -1,6 +1,6 @@
 //! One ZooKeeper server as a child process.
 
-use crate::process::{Process, ProcessBuilder};
+use crate::process::Process;
 use crate::{free_port, Error, Installation};
 use std::ffi::{OsStr, OsString};
 use std::fmt;
@@ -162,23 +162,13 @@ impl ZooKeeperServerBuilder {
             None => free_port(self.ip)?,
         };
         let address = SocketAddr::new(self.ip, port);
-        let name = self.member.map_or_else(|| "zookeeper".to_owned(), |id| format!("zookeeper-{id}"));
-        let config = dir.join("zoo.cfg");
         let mut options: Vec<String> = JVM_OPTIONS.iter().map(ToString::to_string).collect();
         options.extend(self.heap_mb.map(|mb| format!("-Xmx{mb}m")));
         options.extend(self.jvm_options);
-        let command = Process::builder(installation.java())
-            .name(name)
-            .prefix(self.prefix)
-            .args(options)
-            .arg("-cp")
-            .arg(installation.class_path())
-            .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
-            .arg(&config)
-            .dir(&dir)
-            .log(dir.join("zookeeper.log"));
         let server = ZooKeeperServer {
-            command,
+            installation,
+            jvm_options: options,
+            prefix: self.prefix,
             process: None,
             address,
             data_dirs: [dir.join("data"), dir.join("transactions")],
@@ -187,6 +177,7 @@ impl ZooKeeperServerBuilder {
             _temporary: temporary,
         };
         server.make_data_dirs()?;
+        let config = server.config_path();
         let text = configuration(&server, self.tick_ms, &self.settings);
         fs::write(&config, text).map_err(|source| Error::File { action: "write", path: config, source })?;
         Ok(server)
@@ -223,7 +214,9 @@ fn configuration(server: &ZooKeeperServer, tick_ms: u64, settings: &[(String, St
 /// A ZooKeeper server that this process started, or can start again. Dropping it kills it.
 #[derive(Debug)]
 pub struct ZooKeeperServer {
-    command: ProcessBuilder,
+    installation: Installation,
+    jvm_options: Vec<String>,
+    prefix: Vec<OsString>,
     process: Option<Process>,
     address: SocketAddr,
     dir: PathBuf,
@@ -248,6 +241,37 @@ impl ZooKeeperServer {
         &self.dir
     }
 
+    /// The path of `zoo.cfg`. Changes to the file take effect at the next start.
+    pub fn config_path(&self) -> PathBuf {
+        self.dir.join("zoo.cfg")
+    }
+
+    /// The installation that the next start uses.
+    pub fn installation(&self) -> &Installation {
+        &self.installation
+    }
+
+    /// Upgrades or downgrades the server at its next start. Data, configuration and ports are kept.
+    pub fn set_installation(&mut self, installation: Installation) {
+        self.installation = installation;
+    }
+
+    /// Adds JVM options for the next start. A later `-Xmx` or `-Dkey=value` overrides an earlier one.
+    pub fn add_jvm_opts<S: Into<String>>(&mut self, options: impl IntoIterator<Item = S>) {
+        self.jvm_options.extend(options.into_iter().map(Into::into));
+    }
+
+    /// Appends `key=value` to `zoo.cfg` for the next start. It overrides an earlier value of the key.
+    ///
+    /// # Errors
+    /// [`Error::File`] if the file cannot be updated.
+    pub fn add_setting(&self, key: &str, value: impl fmt::Display) -> Result<(), Error> {
+        let path = self.config_path();
+        fs::read_to_string(&path)
+            .and_then(|text| fs::write(&path, format!("{text}{key}={value}\n")))
+            .map_err(|source| Error::File { action: "update", path, source })
+    }
+
     /// Its process id while it runs.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Process::pid)
@@ -261,7 +285,18 @@ impl ZooKeeperServer {
         if self.process.as_ref().is_some_and(Process::is_running) {
             return Ok(());
         }
-        self.process = Some(self.command.spawn()?);
+        let name = self.member.map_or_else(|| "zookeeper".to_owned(), |id| format!("zookeeper-{id}"));
+        let command = Process::builder(self.installation.java())
+            .name(name)
+            .prefix(&self.prefix)
+            .args(&self.jvm_options)
+            .arg("-cp")
+            .arg(self.installation.class_path())
+            .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
+            .arg(self.config_path())
+            .dir(&self.dir)
+            .log(self.dir.join("zookeeper.log"));
+        self.process = Some(command.spawn()?);
         Ok(())
     }
 
