@@ -73,7 +73,7 @@ pub use command::SessionRequest;
 pub use error::{GroupError, Leader, NodeError, ProposeError, ReadError};
 pub use machine::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 pub use replica::event::NodeId;
-pub use replica::status::{GroupStatus, Mode, Role, SuccessionReport};
+pub use replica::status::{GroupStatus, Mode, ReasonCode, Role, SuccessionReport};
 
 pub use bequest_recovery::record::{Addresses, Uuid};
 

@@ -6,6 +6,7 @@ use super::context::Context;
 use super::event::{NodeId, Now};
 use super::message::{Body, GroupVersion};
 use super::peers::send;
+use super::reason::ReasonCode;
 use super::replica::{Phase, Replica};
 
 /// How long a handover may take in all before the ballot is put down, whether or not a follower was asked.
@@ -113,12 +114,12 @@ impl Replica {
     }
 
     /// The part of this node that does not answer, in words.
-    pub(super) fn hangs(&self, cx: &Context<'_>) -> Option<&'static str> {
+    pub(super) fn hangs(&self, cx: &Context<'_>) -> Option<(ReasonCode, &'static str)> {
         // A disk that works through what other groups wrote before is busy, and hangs no more than the other node's does.
         if self.disk.is_overdue() && cx.now.since(cx.facts.written) >= DISK_PATIENCE {
-            Some("the local disk does not answer")
+            Some((ReasonCode::DiskStalled, "the local disk does not answer"))
         } else {
-            self.applying.is_overdue().then_some("the state machine does not answer")
+            self.applying.is_overdue().then_some((ReasonCode::StateMachineStalled, "the state machine does not answer"))
         }
     }
 
@@ -126,7 +127,7 @@ impl Replica {
     /// ZooKeeper all that was acknowledged, and more.
     pub(super) fn must_give_way(&self, cx: &Context<'_>) -> Option<&'static str> {
         let is_linked = || self.identity.as_ref().is_some_and(|identity| identity.linked(cx).next().is_some());
-        self.hangs(cx).filter(|_| is_linked())
+        self.hangs(cx).filter(|_| is_linked()).map(|(_, why)| why)
     }
 
     /// Asks a caught-up follower to take over.

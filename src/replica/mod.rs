@@ -30,6 +30,7 @@ mod persist;
 mod propose;
 mod publish;
 mod reading;
+mod reason;
 mod registry;
 #[expect(clippy::module_inception, reason = "the noun of this folder, beside its parts")]
 mod replica;
@@ -158,6 +159,13 @@ impl Core {
         // What is overdue waits for something else, ZooKeeper mostly: to look at it at once again would be to spin.
         effects.wake_at = self.wake_at().map(|at| if at > now { at } else { now + self.config.beat });
         effects
+    }
+
+    /// Returns the reason code of the group's latest [`Effect::Status`], or `None` if there was none yet.
+    ///
+    /// Every change of the code is accompanied by such an effect.
+    pub fn reason_code(&self, group: GroupNumber) -> Option<status::ReasonCode> {
+        Some(self.replicas.get(&group)?.told.as_ref()?.code)
     }
 
     /// Ends the step for one replica.

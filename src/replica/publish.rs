@@ -7,7 +7,7 @@ use super::context::Context;
 use super::engine::Engine;
 use super::event::{Effect, Now};
 use super::replica::{Phase, Replica};
-use super::status::{GroupStatus, Mode, Role, TROUBLE};
+use super::status::{GroupStatus, Mode, ReasonCode, Role, TROUBLE};
 
 /// Counters alone are told no more often than this.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -18,6 +18,7 @@ struct Shape<'a> {
     role: Role,
     term: u64,
     mode: Mode,
+    code: ReasonCode,
     reason: Cow<'a, str>,
 }
 
@@ -27,6 +28,7 @@ pub(super) struct Told {
     at: Now,
     /// Its figures are kept up to date.
     status: GroupStatus,
+    pub(super) code: ReasonCode,
     /// Whether figures have changed since.
     stale: bool,
 }
@@ -39,14 +41,15 @@ fn set<T: PartialEq>(place: &mut T, value: T) -> bool {
 }
 
 impl Replica {
-    fn mode(&self, cx: &Context<'_>, role: Role) -> (Mode, Cow<'_, str>) {
+    fn mode(&self, cx: &Context<'_>, role: Role) -> (Mode, ReasonCode, Cow<'_, str>) {
         if let Phase::Stopped(error) = &self.phase {
-            return (Mode::Fenced, error.to_string().into());
+            return (Mode::Fenced, ReasonCode::Stopped, error.to_string().into());
         }
         if !cx.facts.connected {
             let reason = "no connection to zookeeper; writes wait until it is back";
             let obstacle = cx.facts.obstacle.as_ref();
-            return (Mode::NoKeeper, obstacle.map_or(reason.into(), |obstacle| format!("{reason}: {obstacle}").into()));
+            let reason = obstacle.map_or(reason.into(), |obstacle| format!("{reason}: {obstacle}").into());
+            return (Mode::NoKeeper, ReasonCode::ZooKeeperUnavailable, reason);
         }
         let serves = match role {
             Role::Leader => true,
@@ -54,7 +57,8 @@ impl Replica {
             _ => false,
         };
         if !serves {
-            return (Mode::Recovering, self.trouble.as_deref().unwrap_or("no leader serves yet").into());
+            let code = if role == Role::Birth { ReasonCode::Starting } else { ReasonCode::NoLeader };
+            return (Mode::Recovering, code, self.trouble.as_deref().unwrap_or("no leader serves yet").into());
         }
         let missing: Vec<_> = self
             .identity
@@ -64,26 +68,32 @@ impl Replica {
             .filter(|voter| !cx.facts.is_linked(**voter))
             .map(|voter| voter.0.to_string())
             .collect();
-        let (mode, mut reason) = match missing.is_empty() {
-            true => (Mode::Full, Cow::from("every node is linked")),
-            false => (Mode::Solo, Cow::from(format!("no link to node {}", missing.join(", ")))),
+        let (mode, mut code, mut reason) = match missing.is_empty() {
+            true => (Mode::Full, ReasonCode::Ok, Cow::from("every node is linked")),
+            false => {
+                (Mode::Solo, ReasonCode::PeerUnreachable, Cow::from(format!("no link to node {}", missing.join(", "))))
+            }
         };
-        if let Some(part) = self.hangs(cx) {
+        if let Some((stalled, part)) = self.hangs(cx) {
+            code = stalled;
             reason = format!("{reason}{TROUBLE}{part}").into();
         }
         // It serves all the same, until the WAL is full.
         if let Phase::Leader(leader) = &self.phase {
             if let Some(trouble) = leader.snapshots.trouble(cx.now) {
+                if code.can_serve() {
+                    code = ReasonCode::SnapshotFailing;
+                }
                 reason = format!("{reason}{TROUBLE}{trouble}").into();
             }
         }
-        (mode, reason)
+        (mode, code, reason)
     }
 
     fn shape(&self, cx: &Context<'_>) -> Shape<'_> {
         let role = self.role();
-        let (mode, reason) = self.mode(cx, role);
-        Shape { role, term: self.engine.as_ref().map_or(0, Engine::term), mode, reason }
+        let (mode, code, reason) = self.mode(cx, role);
+        Shape { role, term: self.engine.as_ref().map_or(0, Engine::term), mode, code, reason }
     }
 
     /// Brings the figures in a status up to date; whether any of them changed.
@@ -126,7 +136,7 @@ impl Replica {
             }
             (told, holder) => told.is_none() && holder.is_none(),
         };
-        let Shape { role, term, mode, reason } = shape;
+        let Shape { role, term, mode, reason, .. } = shape;
         leads && told.role == *role && told.term == *term && told.mode == *mode && told.reason == *reason
     }
 
@@ -135,8 +145,11 @@ impl Replica {
         // This ends every step of every replica concerned: nothing is built only to find that nothing changed.
         let before = self.told.take();
         let shape = self.shape(cx);
-        let kept = !force && before.as_ref().is_some_and(|told| self.has_shape(&told.status, &shape));
-        let mut told = before.unwrap_or_else(|| Told { at: cx.now, status: GroupStatus::unknown(), stale: false });
+        let code = shape.code;
+        let kept =
+            !force && before.as_ref().is_some_and(|told| told.code == code && self.has_shape(&told.status, &shape));
+        let mut told =
+            before.unwrap_or_else(|| Told { at: cx.now, status: GroupStatus::unknown(), code, stale: false });
         told.stale |= self.count(&mut told.status);
         let tell_at = match kept {
             true => told.stale.then(|| told.at + PAUSE),
@@ -147,11 +160,11 @@ impl Replica {
             self.told = Some(told);
             return;
         }
-        let Shape { role, term, mode, reason } = shape;
+        let Shape { role, term, mode, code, reason } = shape;
         let reason = reason.into_owned();
         let status = GroupStatus { role, term, leader: self.leader(), mode, reason, ..told.status };
         self.tell_at = None;
         cx.push(Effect::Status(self.number, Box::new(status.clone())));
-        self.told = Some(Told { at: cx.now, status, stale: false });
+        self.told = Some(Told { at: cx.now, status, code, stale: false });
     }
 }

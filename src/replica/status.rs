@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub use super::reason::ReasonCode;
 use crate::error::{GroupError, Leader};
 
 /// Between the parts of a reason.
