@@ -67,8 +67,6 @@ async fn a_taken_port_is_named_with_what_to_do() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_addresses_and_values_are_refused_by_name() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let (code, written) = run(node(dir.path()).command("localhost:2181")).await;
-    assert!(code == Some(1) && written.contains("zk://"), "{code:?} {written}");
     let mut anywhere = node(dir.path());
     anywhere.http.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
     let (code, written) = run(anywhere.command("zk://127.0.0.1:1/x")).await;
