@@ -59,6 +59,8 @@ pub mod fuzzing;
 #[cfg(feature = "node")]
 mod group;
 #[cfg(feature = "node")]
+mod heap;
+#[cfg(feature = "node")]
 mod kv;
 mod machine;
 #[cfg(feature = "node")]
@@ -92,6 +94,7 @@ pub use {
     config::{ConfigError, DiskSync, NodeConfig},
     driver::counters::PeerCounters,
     group::{Group, HandOverError, JoinError, Request, Session, StatusWatch, PROPOSAL_BYTES_MAX},
+    heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
     node::{Node, NodeBuilder, OpenError},
     replica::event::default_limits,
 };
