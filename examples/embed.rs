@@ -3,13 +3,13 @@
 use bequest::{MachineError, Node, Restore, Role, Snapshot, StateMachine};
 use bytes::Bytes;
 
-/// Commands are numbers to add; every answer is the sum.
+/// Commands are numbers to add; every response is the sum.
 #[derive(Clone, Default)]
 struct Counter(i64);
 
 impl StateMachine for Counter {
     fn apply(&mut self, _index: u64, command: &Bytes) -> Bytes {
-        // Whatever the bytes are, every replica must do the same with them.
+        // An invalid command is already committed, so it must not panic. It adds zero on every replica.
         self.0 = self.0.wrapping_add(String::from_utf8_lossy(command).parse().unwrap_or(0));
         self.0.to_string().into()
     }
@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::builder(1).keeper(zookeeper).listen(listen).data_dir(dir).open().await?;
     node.bootstrap("counter", &[1, 2]).await?;
     let group = node.join("counter", Counter::default()).await?;
-    // A second node waits here for as long as the first one leads.
+    // Only the leader serves proposals, so a follower waits here until it takes over.
     group.watch_status().wait_for(|status| matches!(status.role, Role::Leader | Role::Stopped)).await;
     println!("sum: {}", String::from_utf8_lossy(&group.propose("5").await?));
     println!("read: {}", String::from_utf8_lossy(&group.read("").await?));
