@@ -1,0 +1,35 @@
+# shellcheck shell=bash
+# Installs libraries and development tools into the cache directory. Sourced by scripts/environment.
+: "${cache:?}"
+
+# conda_install PREFIX SPEC: installs a package from conda-forge. Fails if no conda client is present or none succeeds.
+conda_install() {
+    local client action
+    # The variables find a client that the user's shell defines only as a function.
+    for client in micromamba mamba conda "${MAMBA_EXE:-}" "${CONDA_EXE:-}"; do
+        present "$client" || continue
+        # `install` completes an interrupted installation; `create` would replace a prefix that programs may be using.
+        action=create
+        [[ ! -d $1/conda-meta ]] || action=install
+        say "installing ${2%%=*} from conda-forge into $1" >&2
+        if "$client" "$action" --yes --quiet --prefix "$1" --override-channels --channel conda-forge "$2" >&2; then
+            return
+        fi
+    done
+    return 1
+}
+
+# conda_tool NAME: puts a program on PATH, installing it from conda-forge if it is missing. Fails if that is impossible.
+conda_tool() {
+    export PATH="$PATH:$cache/tools/bin:$cache/$1/bin"
+    present "$1" || conda_install "$cache/$1" "$1"
+}
+
+# cargo_tool NAME [VERSION]: puts a program on PATH, compiling it if it is missing. Exits if that is impossible.
+cargo_tool() {
+    export PATH="$PATH:$cache/tools/bin"
+    present "$1" && return
+    say "compiling $1 into $cache/tools"
+    cargo install --quiet --locked --root "$cache/tools" "$1${2:+@$2}" ||
+        fail "cannot install $1; run \`cargo install --locked $1\` for details"
+}
