@@ -92,10 +92,12 @@ async fn a_server_that_refuses_who_we_are_is_told_as_trouble_and_tried_again() {
         let outcome = rig.ask(get("/")).await;
         assert!(is_unknown(&outcome), "{outcome:?}");
         let trouble =
-            |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(text) if text.contains("refuses who we are"));
+            |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(text) if text.contains("enforce.auth requires credentials"));
         rig.wait_count(1, "trouble", trouble).await;
         let outcome = rig.ask(get("/")).await;
         assert!(is_unknown(&outcome), "{outcome:?}");
+        let events = rig.events();
+        assert!(!events.iter().any(|event| matches!(event, KeeperEvent::Connected { .. })), "{events:?}");
     }
 }
 

@@ -1,11 +1,14 @@
 //! The task that owns the client: connects, serves one session after the other, and never gives up.
 
+use super::config::Config;
+use super::connect::{connect, ConnectError};
+use super::diagnostics::{Diagnostics, AUTH_FAILED};
 use super::names::Names;
+use super::relay::STABLE_AFTER;
 use super::request::{chroot_bytes, frame_bytes};
 use super::session::{Happening, Outstanding};
 use super::siblings::parent;
 use super::ticket::{Desk, Submission, Ticket};
-use super::Config;
 use crate::keeper::{KeeperEvent, Request};
 use crate::queue::Queue;
 use std::future::Future;
@@ -21,8 +24,6 @@ const BEHIND_MAX: usize = 12;
 /// Between two attempts to begin a session; longer by an eighth each time, so that it is about an eighth of how long it has been.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A connection that ends earlier was none.
-const LASTING: Duration = Duration::from_secs(1);
 // How long a server may take to hear that its client leaves.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 // Submissions taken in one go, between two looks at what else there is to do.
@@ -41,13 +42,17 @@ pub(super) struct Connection {
     desk: Arc<Desk>,
     inbox: mpsc::UnboundedReceiver<Submission>,
     queue: Queue<Ticket>,
-    // The last trouble reported, so that each is reported once.
-    trouble: Option<String>,
+    /// Of the current session, or of the attempt to open one.
+    diagnostics: Diagnostics,
+    // The last problem, its details and the last timeout warning, so that each is reported once.
+    trouble: Option<(&'static str, String)>,
+    timeout_warning: Option<String>,
 }
 
 impl Connection {
     pub(super) fn new(config: Config, desk: Arc<Desk>, inbox: mpsc::UnboundedReceiver<Submission>) -> Self {
-        Self { config, desk, inbox, queue: Queue::default(), trouble: None }
+        let diagnostics = Diagnostics::new(config.session_timeout);
+        Self { config, desk, inbox, queue: Queue::default(), diagnostics, trouble: None, timeout_warning: None }
     }
 
     pub(super) async fn run(mut self) {
@@ -60,15 +65,18 @@ impl Connection {
             let end = self.serve(Arc::new(client)).await;
             match end {
                 End::Closed => return say_goodbye(state).await,
-                End::Over(cause) => info!(session = self.desk.session().0, cause, "session over"),
+                End::Over(cause) => info!(session = self.desk.session().0, cause, "ZooKeeper session ended"),
             }
             self.desk.next_session();
             if began.elapsed() > PAUSE_MAX {
                 pause = PAUSE_MIN;
-            } else if self.pause(&mut pause).await.is_none() {
-                // A session that ends as soon as it begins must not be rebuilt in a tight loop.
+                continue;
+            }
+            // Each session costs the ensemble two transactions, so short-lived ones back off exponentially.
+            if self.meanwhile(sleep(pause)).await.is_none() {
                 return;
             }
+            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 
@@ -79,26 +87,23 @@ impl Connection {
             if names.are_old() {
                 self.meanwhile(names.failed()).await?;
             }
-            let attempt = connect_once(self.config.clone(), names.servers());
-            match self.meanwhile(attempt).await? {
+            self.diagnostics = Diagnostics::new(self.config.session_timeout);
+            let attempt = Box::pin(connect(self.config.clone(), names.servers(), self.diagnostics.clone()));
+            let error = match self.meanwhile(attempt).await? {
                 Ok(client) => {
                     self.trouble = None;
                     names.served();
                     return Some(client);
                 }
-                Err(error) => {
-                    let unresolved = self.meanwhile(names.failed()).await?;
-                    self.report_trouble(&error, unresolved);
-                }
-            }
-            self.pause(&mut pause).await?;
+                Err(error) => error,
+            };
+            let unresolved = self.meanwhile(names.failed()).await?;
+            self.report_trouble(&error, unresolved);
+            self.meanwhile(sleep(pause)).await?;
+            // A rejection needs an operator, whereas an outage may end at any moment.
+            let rejected = matches!(error, ConnectError::Client(Error::AuthFailed));
+            pause = if rejected { pause * 2 } else { pause * 9 / 8 }.min(PAUSE_MAX);
         }
-    }
-
-    async fn pause(&mut self, pause: &mut Duration) -> Option<()> {
-        self.meanwhile(sleep(*pause)).await?;
-        *pause = (*pause * 9 / 8).min(PAUSE_MAX);
-        Some(())
     }
 
     /// Waits for `future` while there is no session; `None` when the keeper was dropped.
@@ -148,12 +153,12 @@ impl Connection {
 
     async fn serve(&mut self, client: Arc<Client>) -> End {
         let acls = if self.config.address.credentials.is_some() { Acls::creator_all() } else { Acls::anyone_all() };
-        let mut outstanding = Outstanding::new(Arc::clone(&client), acls);
+        let mut outstanding = Outstanding::new(Arc::clone(&client), acls, self.diagnostics.clone());
         let end = self.carry_requests(&client, &mut outstanding).await;
         drop(client);
         let cause = match &end {
             End::Over(cause) => cause.as_str(),
-            End::Closed => "the keeper was shut down",
+            End::Closed => "the ZooKeeper client was shut down",
         };
         let session = self.desk.session();
         let watched = outstanding.end(cause).await;
@@ -183,7 +188,7 @@ impl Connection {
                 }
                 let now = Instant::now();
                 if let Some(since) = up_since.take() {
-                    broke = now - since < LASTING;
+                    broke = now - since < STABLE_AFTER;
                     searching = searching.filter(|_| broke);
                 }
                 if !up || broke {
@@ -193,7 +198,7 @@ impl Connection {
                 // requests of one number if they are many, and takes the second answer for a server's mistake.
                 let ends = searching.and_then(|since| since.checked_add(self.config.search));
                 if up && broke && ends.is_some_and(|ends| now > ends) {
-                    return End::Over("no connection lasts".to_owned());
+                    return self.abandon_session(broke);
                 }
                 up_since = up.then_some(now);
                 // What follows is a new session. The same one with a new client would be none to trust: servers match the outcomes of
@@ -245,15 +250,26 @@ impl Connection {
                     }
                 }
                 () = wait_until(alarm) => alarm = self.expire(outstanding),
-                () = wait_until(search_ends) => return End::Over("no server was found again at once".to_owned()),
+                () = wait_until(search_ends) => return self.abandon_session(broke),
             }
         }
+    }
+
+    /// Ends a session that did not regain a stable connection in time.
+    fn abandon_session(&self, unstable: bool) -> End {
+        if !unstable {
+            return End::Over(self.diagnostics.with_timeout_warning("could not reconnect to ZooKeeper".to_owned()));
+        }
+        let cause = self.diagnostics.instability();
+        self.desk.emit(KeeperEvent::Trouble(cause.clone()));
+        End::Over(cause)
     }
 
     fn note_state(&mut self, state: SessionState, up: &mut bool, client: &Client) -> Option<End> {
         let session = self.desk.session();
         // The library keeps the latest state alone: connected while connected means that it was not, in between.
         if std::mem::replace(up, false) {
+            info!(session = session.0, "disconnected from ZooKeeper");
             self.desk.emit(KeeperEvent::Disconnected { session });
         }
         match state {
@@ -264,10 +280,10 @@ impl Connection {
             }
             SessionState::Disconnected => None,
             SessionState::AuthFailed => {
-                self.report_trouble(&Error::AuthFailed, None);
-                Some(End::Over("the credentials were refused".to_owned()))
+                self.report_trouble(&Error::AuthFailed.into(), None);
+                Some(End::Over(AUTH_FAILED.to_owned()))
             }
-            over => Some(End::Over(format!("the session ended: {over}"))),
+            over => Some(End::Over(self.diagnostics.with_timeout_warning(format!("the session ended: {over}")))),
         }
     }
 
@@ -277,45 +293,39 @@ impl Connection {
         queued.into_iter().chain(outstanding.expire(Instant::now())).min()
     }
 
-    fn connected(&self, client: &Client) {
+    fn connected(&mut self, client: &Client) {
         let session = self.desk.session();
-        let granted = client.session_timeout();
-        info!(session = session.0, id = %client.session_id(), ?granted, "connected to ZooKeeper");
+        let (server, granted) = (self.diagnostics.server(), self.diagnostics.session_timeout());
+        info!(session = session.0, id = %client.session_id(), %server, ?granted, "connected to ZooKeeper");
+        let previous = std::mem::replace(&mut self.timeout_warning, self.diagnostics.timeout_warning());
+        if let Some(warning) = self.timeout_warning.as_ref().filter(|_| self.timeout_warning != previous) {
+            warn!("{warning}");
+        }
         let timeout_ms = u64::try_from(granted.as_millis()).unwrap_or(u64::MAX);
         self.desk.emit(KeeperEvent::Connected { session, timeout_ms });
     }
 
-    fn report_trouble(&mut self, error: &Error, unresolved: Option<String>) {
-        let address = &self.config.address;
-        let text = match error {
-            Error::NoHosts | Error::Timeout if unresolved.is_some() => {
-                let why = unresolved.unwrap_or_default();
-                format!("no ZooKeeper server answers, and not every name can be resolved: address={address}, {why}")
-            }
-            Error::AuthFailed => format!("ZooKeeper refuses who we are, or demands to know: address={address}"),
-            Error::NoHosts | Error::Timeout | Error::ConnectionLoss => {
-                format!("no ZooKeeper server answers: address={address}")
-            }
-            error => format!("cannot use ZooKeeper: address={address}, {error}"),
+    /// Reports a failed connection attempt. Details vary between attempts, so only a new kind of problem is logged.
+    fn report_trouble(&mut self, error: &ConnectError, unresolved: Option<String>) {
+        const UNREACHABLE: &str = "no ZooKeeper server answers";
+        let (problem, details) = match error {
+            ConnectError::Client(Error::NoHosts | Error::Timeout | Error::ConnectionLoss) => match unresolved {
+                Some(why) => ("no ZooKeeper server answers, and not every name can be resolved", why),
+                None => (UNREACHABLE, self.diagnostics.connect_failure()),
+            },
+            ConnectError::Relay(_) => (UNREACHABLE, error.to_string()),
+            ConnectError::Client(Error::AuthFailed) => (AUTH_FAILED, "check user:password in the address".to_owned()),
+            ConnectError::Client(_) => ("cannot use ZooKeeper", error.to_string()),
         };
-        if self.trouble.as_ref() != Some(&text) {
+        let text = format!("{problem}: address={}, {details}", self.config.address);
+        let previous = self.trouble.replace((problem, details));
+        if previous.as_ref().is_none_or(|(logged, _)| *logged != problem) {
             warn!("{text}");
-            self.desk.emit(KeeperEvent::Trouble(text.clone()));
-            self.trouble = Some(text);
+        }
+        if previous != self.trouble {
+            self.desk.emit(KeeperEvent::Trouble(text));
         }
     }
-}
-
-/// Tries every server once.
-async fn connect_once(config: Config, servers: String) -> Result<Client, Error> {
-    // Failing eagerly leaves the pause between attempts to us; the library's own grows without bound.
-    let mut connector = Client::connector().with_session_timeout(config.session_timeout).with_fail_eagerly();
-    if let Some(credentials) = &config.address.credentials {
-        let secret = format!("{}:{}", credentials.user, credentials.password);
-        connector = connector.with_auth("digest", secret.as_bytes());
-    }
-    let client = connector.connect(&servers).await?;
-    client.chroot(config.address.chroot.as_str()).map_err(|_| Error::BadArguments(&"chroot"))
 }
 
 /// Waits until the client, of which nobody holds a handle any more, has closed its session.

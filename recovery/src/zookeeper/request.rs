@@ -1,5 +1,6 @@
 //! One request as the client library takes it, and what its answer means.
 
+use super::diagnostics::AUTH_FAILED;
 use super::watches::Watched;
 use crate::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, Stat};
 use crate::segment::REQUEST_BYTES_MAX;
@@ -19,6 +20,8 @@ pub(super) struct Answer {
     pub(super) watcher: Option<(Watched, OneshotWatcher)>,
     /// The library itself is at fault: nothing more is to be expected of this client.
     pub(super) broken: bool,
+    /// The connection ended before the reply arrived.
+    pub(super) connection_lost: bool,
     /// The operations of a transaction, back.
     pub(super) ops: Vec<Op>,
     /// What came of each, where several znodes were read together.
@@ -27,7 +30,7 @@ pub(super) struct Answer {
 
 impl Answer {
     fn of(outcome: Outcome) -> Self {
-        Self { outcome, watcher: None, broken: false, ops: Vec::new(), each: Vec::new() }
+        Self { outcome, watcher: None, broken: false, connection_lost: false, ops: Vec::new(), each: Vec::new() }
     }
 
     fn refused(op: usize, reason: Reason) -> Self {
@@ -37,7 +40,12 @@ impl Answer {
     fn unknown(error: &Error) -> Self {
         // A request the library lost, or a server it does not understand: it never recovers from some of these.
         let broken = matches!(error, Error::UnexpectedError(_) | Error::UnmarshalError { .. });
-        Self { broken, ..Self::of(Outcome::Unknown(error.to_string())) }
+        let connection_lost = matches!(error, Error::ConnectionLoss | Error::Custom(_));
+        let cause = match error {
+            Error::AuthFailed => AUTH_FAILED.to_owned(),
+            error => error.to_string(),
+        };
+        Self { broken, connection_lost, ..Self::of(Outcome::Unknown(cause)) }
     }
 
     fn panicked() -> Self {

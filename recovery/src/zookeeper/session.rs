@@ -1,6 +1,7 @@
 //! One session: what is outstanding on it, and what it is told.
 
-use super::request::{carry, poll_guarded, read_together, Answer};
+use super::diagnostics::Diagnostics;
+use super::request::{carry, chroot_bytes, frame_bytes, poll_guarded, read_together, Answer};
 use super::siblings::Siblings;
 use super::ticket::Ticket;
 use super::watches::Watches;
@@ -21,7 +22,8 @@ struct Flight {
     // until the client has answered: the request may still lie in the client's queue, which has no bound of its own.
     tickets: Vec<Option<Ticket>>,
     bundle: Option<Bundle>,
-    transaction: bool,
+    /// Size of the request, if it is a transaction.
+    transaction_bytes: Option<usize>,
     // Of the znodes read, if they are to be noted.
     parent: Option<String>,
     state: State,
@@ -37,7 +39,7 @@ enum State {
 impl Flight {
     fn new(owners: Vec<Ticket>, answer: Pin<Box<Answering>>) -> Self {
         let tickets = owners.into_iter().map(Some).collect();
-        Self { tickets, bundle: None, transaction: false, parent: None, state: State::Pending(answer) }
+        Self { tickets, bundle: None, transaction_bytes: None, parent: None, state: State::Pending(answer) }
     }
 
     /// What it takes of the window: a bundle is one transaction, reads are as many as they are.
@@ -82,6 +84,7 @@ async fn oldest_answered(flights: &mut VecDeque<Flight>) {
 pub(super) struct Outstanding {
     client: Arc<Client>,
     acls: Acls<'static>,
+    diagnostics: Diagnostics,
     flights: VecDeque<Flight>,
     /// Flights with a bundle.
     shared: usize,
@@ -92,9 +95,9 @@ pub(super) struct Outstanding {
 }
 
 impl Outstanding {
-    pub(super) fn new(client: Arc<Client>, acls: Acls<'static>) -> Self {
+    pub(super) fn new(client: Arc<Client>, acls: Acls<'static>, diagnostics: Diagnostics) -> Self {
         let (siblings, watches) = (Siblings::default(), Watches::default());
-        Self { client, acls, flights: VecDeque::new(), shared: 0, weight: 0, siblings, watches }
+        Self { client, acls, diagnostics, flights: VecDeque::new(), shared: 0, weight: 0, siblings, watches }
     }
 
     /// How much of the window is taken.
@@ -109,7 +112,7 @@ impl Outstanding {
 
     /// Whether a transaction was sent last: what is read now has to wait for it, since servers serve a session in order.
     pub(super) fn ends_with_transaction(&self) -> bool {
-        self.flights.back().is_some_and(|flight| flight.transaction)
+        self.flights.back().is_some_and(|flight| flight.transaction_bytes.is_some())
     }
 
     /// How many children of `parent` are to be read by one request; as many as there is room for in the window at most.
@@ -120,10 +123,13 @@ impl Outstanding {
     /// Hands a request to the client before this returns: the order of calls is the order of sending.
     pub(super) async fn launch(&mut self, parcel: Parcel<Ticket>) {
         let Parcel { owners, request, bundle } = parcel;
-        let transaction = matches!(request, Request::Multi(_));
+        let transaction_bytes = match &request {
+            Request::Multi(ops) => Some(frame_bytes(chroot_bytes(self.client.path()), ops)),
+            _ => None,
+        };
         self.shared += usize::from(bundle.is_some());
         let answer = carry(Arc::clone(&self.client), self.acls, request);
-        self.fly(Flight { bundle, transaction, ..Flight::new(owners, Box::pin(answer)) }).await;
+        self.fly(Flight { bundle, transaction_bytes, ..Flight::new(owners, Box::pin(answer)) }).await;
     }
 
     /// The same for reads that leave no watches; of children of `parent`, if what they are like is to be noted.
@@ -160,7 +166,7 @@ impl Outstanding {
             () = oldest_answered(flights) => {}
             path = watches.fired() => return Happening::Fired(path),
         }
-        let Some(flight) = self.flights.pop_front() else { return Happening::Answered(Vec::new()) };
+        let Some(flight) = self.pop_oldest() else { return Happening::Answered(Vec::new()) };
         self.weight -= flight.weight();
         let Flight { tickets, bundle, parent, state: State::Ready(answer), .. } = flight else {
             return Happening::Answered(Vec::new());
@@ -180,6 +186,18 @@ impl Outstanding {
         } else {
             Happening::Answered(again)
         }
+    }
+
+    /// Removes the oldest request. If it was lost with its connection, replaces the library's error with the cause.
+    fn pop_oldest(&mut self) -> Option<Flight> {
+        let mut oldest = self.flights.pop_front()?;
+        if let State::Ready(Answer { connection_lost: true, outcome: Outcome::Unknown(cause), .. }) = &mut oldest.state
+        {
+            let largest =
+                self.flights.iter().map(|flight| flight.transaction_bytes).fold(oldest.transaction_bytes, Ord::max);
+            *cause = self.diagnostics.request_failure(cause, largest.unwrap_or(0));
+        }
+        Some(oldest)
     }
 
     /// Reports an outcome, and only then lets the watch left with it be heard of. Returns what is to be sent again.

@@ -1,6 +1,6 @@
 //! Exactly one outcome for every request.
 
-use super::Config;
+use super::config::Config;
 use crate::keeper::{KeeperEvent, Op, Outcome, Request, RequestId, SessionNumber, Urgency};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -99,7 +99,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.close(Outcome::Unknown("the keeper was shut down".to_owned()));
+        self.close(Outcome::Unknown("the ZooKeeper client was shut down".to_owned()));
     }
 }
 

@@ -1,0 +1,137 @@
+//! Explains failed connections and requests to operators.
+//!
+//! The client library reports little more than "connection lost". The relay records here what it saw on the server's
+//! socket. The resulting text goes to logs and the status; no decision depends on it.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The library reports rejected credentials and missing ones as the same error.
+pub(super) const AUTH_FAILED: &str =
+    "ZooKeeper authentication failed (the credentials were rejected, or enforce.auth requires credentials)";
+
+/// Smaller requests are not suspected of exceeding a server's size limit.
+const LARGE_REQUEST_BYTES: usize = 1024;
+
+/// Observations about the connections of one session. Clones share them.
+#[derive(Clone)]
+pub(super) struct Diagnostics {
+    requested_timeout: Duration,
+    observed: Arc<Mutex<Observed>>,
+}
+
+#[derive(Default)]
+struct Observed {
+    /// The server that was dialled last.
+    server: String,
+    granted_timeout: Option<Duration>,
+    /// The result of the last attempt to reach each server.
+    attempts: BTreeMap<String, String>,
+    /// The server that closed the last connection, unless the client closed it.
+    closed_by: Option<String>,
+    /// The last request failure that a size limit would explain.
+    size_failure: Option<String>,
+}
+
+impl Diagnostics {
+    pub(super) fn new(requested_timeout: Duration) -> Self {
+        Self { requested_timeout, observed: Arc::default() }
+    }
+
+    pub(super) fn dialling(&self, server: &str) {
+        self.observed().server = server.to_owned();
+        self.record_attempt("no response");
+    }
+
+    pub(super) fn dial_failed(&self, error: &io::Error) {
+        match error.kind() {
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
+                self.record_attempt("closed during the handshake (no quorum, or maxClientCnxns reached)");
+            }
+            _ => self.record_attempt(&error.to_string()),
+        }
+    }
+
+    pub(super) fn connected(&self, granted_timeout: Duration) {
+        self.record_attempt("no response after the handshake");
+        if !granted_timeout.is_zero() {
+            self.observed().granted_timeout = Some(granted_timeout);
+        }
+    }
+
+    pub(super) fn disconnected(&self, by_server: bool) {
+        if by_server {
+            self.record_attempt("closed after the handshake (check the credentials if enforce.auth is enabled)");
+        }
+        self.observed().closed_by = by_server.then(|| self.server());
+    }
+
+    pub(super) fn server(&self) -> String {
+        self.observed().server.clone()
+    }
+
+    /// The session timeout of the latest connection. The library only exposes that of the first.
+    pub(super) fn session_timeout(&self) -> Duration {
+        self.observed().granted_timeout.unwrap_or(self.requested_timeout)
+    }
+
+    /// A warning if the server granted a shorter session timeout than requested.
+    pub(super) fn timeout_warning(&self) -> Option<String> {
+        let (granted, asked) = (self.session_timeout().as_millis(), self.requested_timeout.as_millis());
+        (granted < asked).then(|| {
+            format!("ZooKeeper lowered the session timeout: granted={granted}ms asked={asked}ms; raise its maxSessionTimeout")
+        })
+    }
+
+    /// Why no server could be used.
+    pub(super) fn connect_failure(&self) -> String {
+        let each: Vec<_> = self.observed().attempts.iter().map(|(server, why)| format!("{server}: {why}")).collect();
+        if each.is_empty() {
+            return "cannot connect to this process over loopback; check the firewall and the open file limit".into();
+        }
+        self.with_timeout_warning(each.join(", "))
+    }
+
+    /// Why a request was lost with its connection. `request_bytes` is the size of the largest unanswered request.
+    pub(super) fn request_failure(&self, library_error: &str, request_bytes: usize) -> String {
+        let closed_by = self.observed().closed_by.clone();
+        let cause = match closed_by {
+            // ZooKeeper rejects an oversized request by closing the connection, which looks the same as a crash.
+            Some(server) if request_bytes >= LARGE_REQUEST_BYTES => {
+                let cause = format!(
+                    "ZooKeeper closed the connection: server={server} request_bytes={request_bytes}; \
+                     if this repeats, check its jute.maxbuffer and largeRequestMaxBytes"
+                );
+                self.observed().size_failure.insert(cause).clone()
+            }
+            Some(server) => format!("ZooKeeper closed the connection: server={server}"),
+            None => format!("connection to ZooKeeper lost: {library_error}"),
+        };
+        self.with_timeout_warning(cause)
+    }
+
+    /// Why the session was abandoned after several short-lived connections.
+    pub(super) fn instability(&self) -> String {
+        let detail = self.observed().size_failure.clone();
+        let detail = detail.unwrap_or_else(|| format!("server={}", self.server()));
+        self.with_timeout_warning(format!("connections to ZooKeeper keep failing: {detail}"))
+    }
+
+    pub(super) fn with_timeout_warning(&self, cause: String) -> String {
+        match self.timeout_warning() {
+            Some(warning) => format!("{cause}; {warning}"),
+            None => cause,
+        }
+    }
+
+    fn record_attempt(&self, result: &str) {
+        let server = self.server();
+        self.observed().attempts.insert(server, result.to_owned());
+    }
+
+    fn observed(&self) -> MutexGuard<'_, Observed> {
+        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

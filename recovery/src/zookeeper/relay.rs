@@ -1,0 +1,128 @@
+//! An in-process relay between the client library and ZooKeeper that sends creates as plain `Create`.
+//!
+//! `zookeeper-client` encodes every create inside a multi as `Create2`. From ZooKeeper 3.7.2, 3.8.2 and 3.9.0 on, the
+//! leader logs that opcode unchanged (ZOOKEEPER-4026). Older members acknowledge such a transaction without applying
+//! the create, so a mixed ensemble loses acknowledged writes. Every version applies `Create`. The library has no
+//! option for it and no pluggable transport, so it connects to loopback ports and the relay changes the opcode.
+//!
+//! ```text
+//! client library -> listener (token check) -> link (rewrite) -> server
+//! ```
+//!
+//! The relay never retries, reorders or answers a data request. To both sides, any failure in it is a lost connection.
+//!
+//! The relay must see plaintext, so TLS belongs on the server side of [`Link::open`]. With SASL, the library holds
+//! back auth packets until the exchange completes, so the token check would have to precede it by other means.
+
+mod frame;
+mod link;
+mod listener;
+mod rewrite;
+#[cfg(test)]
+mod tests;
+
+use std::future::{poll_fn, Future};
+use std::io;
+use std::pin::pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::FutureExt;
+
+use super::diagnostics::Diagnostics;
+use link::{Closed, Link};
+use listener::{Listener, Verified};
+
+/// A connection that ends sooner counts as unstable.
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);
+/// The library reconnects without delay after any successful handshake. After this many unstable connections in a row,
+/// the relay waits for [`REDIAL_DELAY`] before it dials.
+const UNSTABLE_MAX: u32 = 2;
+const REDIAL_DELAY: Duration = Duration::from_millis(200);
+
+/// The relay of one session.
+pub(super) struct Relay {
+    listener: Listener,
+    state: State,
+    unstable_links: u32,
+    diagnostics: Diagnostics,
+}
+
+/// The client has one connection at a time, so a new one replaces whatever came before.
+enum State {
+    Idle,
+    Dialling(BoxFuture<'static, io::Result<Link>>),
+    Linked(Link),
+}
+
+impl Relay {
+    /// Opens a loopback port for each of the comma-separated `servers`.
+    pub(super) fn bind(servers: &str, diagnostics: Diagnostics) -> io::Result<Self> {
+        Ok(Self { listener: Listener::bind(servers.split(','))?, state: State::Idle, unstable_links: 0, diagnostics })
+    }
+
+    /// The connect string for the client.
+    pub(super) fn endpoints(&self) -> String {
+        self.listener.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    /// The secret that the client must send in its first auth packet.
+    pub(super) fn token(&self) -> &[u8] {
+        &self.listener.token
+    }
+
+    /// Runs `client` to completion and relays its connections.
+    ///
+    /// Each poll follows the data: replies, client, requests. Bytes then cross the loopback connection within one
+    /// poll, without a thread switch or a turn of the reactor.
+    pub(super) async fn serve<T>(&mut self, client: impl Future<Output = T>) -> T {
+        let mut client = pin!(client);
+        poll_fn(|context| {
+            self.poll_connect(context);
+            self.poll_link(|link| link.replies.poll_unpin(context));
+            let output = client.as_mut().poll(context);
+            self.poll_link(|link| link.requests.poll_unpin(context));
+            output
+        })
+        .await
+    }
+
+    fn poll_connect(&mut self, context: &mut Context<'_>) {
+        if let Some(verified) = self.listener.poll_verified(context) {
+            self.diagnostics.dialling(&verified.server);
+            self.state = State::Dialling(dial(verified, self.unstable_links).boxed());
+        }
+        let State::Dialling(dialling) = &mut self.state else { return };
+        match dialling.poll_unpin(context) {
+            Poll::Ready(Ok(link)) => {
+                self.diagnostics.connected(link.session_timeout);
+                self.state = State::Linked(link);
+            }
+            Poll::Ready(Err(error)) => {
+                self.diagnostics.dial_failed(&error);
+                self.state = State::Idle;
+            }
+            Poll::Pending => {}
+        }
+    }
+
+    fn poll_link(&mut self, direction: impl FnOnce(&mut Link) -> Poll<Closed>) {
+        let State::Linked(link) = &mut self.state else { return };
+        let Poll::Ready(closed) = direction(link) else { return };
+        let stable = link.opened.elapsed() >= STABLE_AFTER;
+        self.unstable_links = if stable { 0 } else { self.unstable_links.saturating_add(1) };
+        if let Closed::Malformed = closed {
+            tracing::error!("zookeeper-client sent a request in an unknown format; closing the connection");
+        }
+        self.diagnostics.disconnected(matches!(closed, Closed::ByServer));
+        self.state = State::Idle;
+    }
+}
+
+async fn dial(verified: Verified, unstable_links: u32) -> io::Result<Link> {
+    if unstable_links >= UNSTABLE_MAX {
+        async_io::Timer::after(REDIAL_DELAY).await;
+    }
+    Link::open(verified).await
+}

@@ -1,0 +1,91 @@
+//! Joins one client connection to one server connection.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use async_net::TcpStream;
+use futures::future::BoxFuture;
+use futures::{AsyncReadExt, AsyncWriteExt, FutureExt};
+
+use super::frame::{self, PREFIX};
+use super::listener::Verified;
+use super::rewrite::use_plain_create;
+
+/// Initial buffer size per direction. The request buffer grows to the largest request.
+const BUFFER_BYTES: usize = 64 * 1024;
+/// Position of the session timeout in a connect response, after the protocol version.
+const TIMEOUT_OFFSET: usize = 4;
+
+/// Why a link ended.
+pub(super) enum Closed {
+    ByClient,
+    ByServer,
+    /// The client sent a request that cannot be rewritten.
+    Malformed,
+}
+
+/// An established link. Dropping it closes both connections; nothing is carried over to the next link.
+pub(super) struct Link {
+    pub(super) requests: BoxFuture<'static, Closed>,
+    pub(super) replies: BoxFuture<'static, Closed>,
+    /// The session timeout that the server granted. Zero if the session has expired.
+    pub(super) session_timeout: Duration,
+    pub(super) opened: Instant,
+}
+
+impl Link {
+    /// Dials the server and relays the handshake. The client library applies the timeout.
+    pub(super) async fn open(verified: Verified) -> io::Result<Self> {
+        let Verified { stream: mut client, server, connect_request, token_reply } = verified;
+        let mut server = TcpStream::connect(server).await?;
+        server.set_nodelay(true)?;
+        client.set_nodelay(true)?;
+        server.write_all(&connect_request).await?;
+        let response = frame::read_handshake(&mut server).await?;
+        let timeout_ms = u32::from_be_bytes(frame::field(&response, TIMEOUT_OFFSET)?);
+        client.write_all(&[response, token_reply].concat()).await?;
+        Ok(Self {
+            requests: forward_requests(client.clone(), server.clone()).boxed(),
+            replies: forward_replies(server, client).boxed(),
+            session_timeout: Duration::from_millis(timeout_ms.into()),
+            opened: Instant::now(),
+        })
+    }
+}
+
+/// Forwards whole requests in order. Requests that were read together are written together.
+async fn forward_requests(mut client: TcpStream, mut server: TcpStream) -> Closed {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut filled = 0;
+    loop {
+        if filled == buffer.len() {
+            buffer.resize(filled * 2, 0);
+        }
+        let Ok(count @ 1..) = client.read(&mut buffer[filled..]).await else { return Closed::ByClient };
+        filled += count;
+        let mut ready = 0;
+        while let Some(size) = frame::size(&buffer[ready..filled]).filter(|size| *size <= filled - ready) {
+            if use_plain_create(&mut buffer[ready + PREFIX..ready + size]).is_err() {
+                return Closed::Malformed;
+            }
+            ready += size;
+        }
+        if ready > 0 {
+            if server.write_all(&buffer[..ready]).await.is_err() {
+                return Closed::ByServer;
+            }
+            buffer.copy_within(ready..filled, 0);
+            filled -= ready;
+        }
+    }
+}
+
+async fn forward_replies(mut server: TcpStream, mut client: TcpStream) -> Closed {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let Ok(count @ 1..) = server.read(&mut buffer).await else { return Closed::ByServer };
+        if client.write_all(&buffer[..count]).await.is_err() {
+            return Closed::ByClient;
+        }
+    }
+}
