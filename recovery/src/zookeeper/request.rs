@@ -139,7 +139,10 @@ async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
             return reason(&error).map_or_else(|| Answer::unknown(&error), |reason| Answer::refused(index, reason));
         }
     }
-    match writer.commit().await {
+    // The call sends the request, so the padding follows it directly.
+    let commit = writer.commit();
+    pad(client, ops);
+    match commit.await {
         Ok(results) if results.len() == ops.len() => Answer::of(Outcome::Ok(Reply::Done)),
         Ok(results) => Answer::of(Outcome::Unknown(short_results(&results, ops.len()))),
         Err(MultiWriteError::OperationFailed { index, source }) => match reason(&source) {
@@ -147,6 +150,22 @@ async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
             _ => Answer::unknown(&source),
         },
         Err(MultiWriteError::RequestFailed { source }) => Answer::unknown(&source),
+    }
+}
+
+/// A server retains its last 500 transactions in three copies, whatever their size. Two empty transactions after each
+/// large one bound that memory at 500 MiB instead of 1,500. `bequest::zookeeper_heap_bytes` relies on it.
+fn pad(client: &Client, ops: &[Op]) {
+    // Three arrays of this length fit a 1 MiB G1 region. Segments of the default size stay below it.
+    const UNPADDED_BYTES_MAX: usize = 320 << 10;
+    if frame_bytes(chroot_bytes(client.path()), ops) > UNPADDED_BYTES_MAX {
+        for _ in 0..2 {
+            let mut writer = client.new_multi_writer();
+            if writer.add_check_version("/", -1).is_ok() {
+                // It changes nothing, and it is retained even if it fails.
+                drop(writer.commit());
+            }
+        }
     }
 }
 

@@ -134,12 +134,9 @@ impl Outstanding {
 
     /// The same for reads that leave no watches; of children of `parent`, if what they are like is to be noted.
     pub(super) async fn launch_reads(&mut self, parent: Option<String>, reads: Vec<(Ticket, Request)>) {
-        let (owners, mut requests): (Vec<_>, Vec<_>) = reads.into_iter().unzip();
-        let client = Arc::clone(&self.client);
-        let answer: Pin<Box<Answering>> = match requests.pop_if(|_| owners.len() == 1) {
-            Some(request) => Box::pin(carry(client, self.acls, request)),
-            None => Box::pin(read_together(client, requests)),
-        };
+        let (owners, requests) = reads.into_iter().unzip();
+        // Even a single read is a multiRead: servers cache their last 400 getData responses, also of deleted znodes.
+        let answer = Box::pin(read_together(Arc::clone(&self.client), requests));
         self.fly(Flight { parent, ..Flight::new(owners, answer) }).await;
     }
 
