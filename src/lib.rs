@@ -42,7 +42,8 @@
 #[cfg(test)]
 extern crate self as bequest;
 
-pub mod apply;
+#[cfg(feature = "node")]
+mod api;
 #[cfg(feature = "node")]
 mod bootstrap;
 pub mod command;
@@ -57,23 +58,17 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 #[cfg(feature = "node")]
-mod group;
-#[cfg(feature = "node")]
 mod heap;
-#[cfg(feature = "node")]
-mod kv;
-mod machine;
-#[cfg(feature = "node")]
-mod node;
 pub mod replica;
-pub mod sessions;
+mod state_machine;
 #[cfg(any(feature = "node", test, fuzzing))]
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "without sockets only what judges bytes is used"))]
 mod wire;
 
 pub use command::SessionRequest;
 pub use error::{GroupError, Leader, NodeError, ProposeError, ReadError};
-pub use machine::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
+pub use state_machine::{applier as apply, sessions};
+pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 pub use replica::event::NodeId;
 pub use replica::status::{GroupStatus, Mode, ReasonCode, Role, SuccessionReport};
 
@@ -92,10 +87,12 @@ pub use bequest_storage as storage;
 pub use {
     bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
     config::{ConfigError, DiskSync, NodeConfig},
-    driver::counters::PeerCounters,
-    group::{Group, HandOverError, JoinError, Request, Session, StatusWatch, PROPOSAL_BYTES_MAX},
+    driver::net::counters::PeerCounters,
+    api::error::{HandOverError, JoinError, OpenError},
+    api::status_watch::StatusWatch,
+    api::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
     heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
-    node::{Node, NodeBuilder, OpenError},
+    api::node::{Node, NodeBuilder},
     replica::event::default_limits,
 };
 

@@ -1,25 +1,20 @@
-//! What carries the core's effects out: the raft thread, the disk thread, the threads of the state
-//! machines, and links to the peers.
+//! The threads and sockets around the pure core. The driver executes effects and makes no protocol decisions.
 //!
-//! Nothing in here decides anything about the protocol. One thread owns the core and never waits for anything but its
-//! inbox; disk, machines and sockets each have their own, and answer into that inbox.
+//! ```text
+//!  API --calls--> event_loop --effects--> net     peer connections
+//!                     ^                   disk    the local Raft log
+//!                     |                   apply   state machines
+//!                     +------ inbox <------+
+//! ```
+//!
+//! One thread owns the core and waits only for its inputs. Everything that can block runs on another thread and reports
+//! to the [`inbox`]. [`net`], [`disk`] and [`apply`] depend neither on each other nor on the [`event_loop`].
 
-pub(crate) mod call;
-pub(crate) mod counters;
+pub(crate) mod apply;
 pub(crate) mod disk;
-mod eager;
-mod frame;
-pub(crate) mod gate;
-mod handshake;
-pub(crate) mod home;
+pub(crate) mod event_loop;
 pub(crate) mod inbox;
-pub(crate) mod io;
-mod lifeline;
-mod link;
-mod listener;
-pub(crate) mod machine;
-pub(crate) mod peers;
-pub(crate) mod pool;
+pub(crate) mod net;
 mod queue;
-pub(crate) mod raft;
 pub(crate) mod requester;
+pub(crate) mod sync;

@@ -1,0 +1,127 @@
+//! Looks up the cluster and its groups in ZooKeeper, before the core is involved.
+
+use std::time::{Duration, Instant};
+
+use bequest_recovery::address::Address;
+use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request};
+use bequest_recovery::path::{GroupPaths, NODES};
+use bequest_recovery::record::{self, Genesis, Uuid};
+use bytes::Bytes;
+
+use super::error::{JoinError, OpenError};
+use crate::driver::requester::Requester;
+use crate::error::{GroupError, NodeError};
+use crate::CHUNK_BYTES_MAX;
+
+// The largest request a node sends: one chunk or entry, and what is around it.
+const REQUEST_BYTES_MAX: usize = CHUNK_BYTES_MAX + 8 * 1024;
+// How often a large request must fail, small ones passing, before its size is blamed.
+const LARGE_ATTEMPTS: usize = 3;
+const PAUSE: Duration = Duration::from_millis(200);
+const LOG_PAUSE: Duration = Duration::from_secs(5);
+
+/// Waits for ZooKeeper and looks whether a cluster is there; if so, also whether large requests pass.
+pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> Result<bool, OpenError> {
+    let mut logged: Option<Instant> = None;
+    let mut large_attempts = 0;
+    loop {
+        let cause = match requester.request(Request::Get { path: "/".to_owned(), watch: false }).await {
+            Outcome::Ok(Reply::Data(found)) if found.as_ref().is_none_or(|(data, _)| data.is_empty()) => {
+                return Ok(false)
+            }
+            Outcome::Ok(_) => match probe_request_sizes(requester).await {
+                (Outcome::Ok(_), _) => return Ok(true),
+                (Outcome::Refused(refusal), _) if refusal.reason == Reason::NoAuth => return Err(denied(NODES)),
+                // Something else lies here, or what makes it a cluster was deleted.
+                (Outcome::Refused(refusal), _) if refusal.reason == Reason::NoNode => {
+                    return Err(OpenError::Node(NodeError::NoSuchCluster { path: NODES.to_owned() }));
+                }
+                (Outcome::Refused(refusal), _) => format!("{refusal:?}"),
+                (Outcome::Unknown(cause), is_large) => {
+                    large_attempts = if is_large { large_attempts + 1 } else { 0 };
+                    if large_attempts >= LARGE_ATTEMPTS {
+                        return Err(OpenError::RequestTooLarge { bytes: REQUEST_BYTES_MAX });
+                    }
+                    cause
+                }
+            },
+            Outcome::Refused(refusal) if refusal.reason == Reason::NoAuth => return Err(denied("/")),
+            Outcome::Refused(refusal) => format!("{refusal:?}"),
+            Outcome::Unknown(cause) => {
+                // It was not for their size that large ones failed.
+                large_attempts = 0;
+                cause
+            }
+        };
+        if logged.is_none_or(|logged| logged.elapsed() >= LOG_PAUSE) {
+            logged = Some(Instant::now());
+            tracing::warn!(%address, cause, "waiting for zookeeper");
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// What became of a small request, or, if that passed, of the largest, and whether it is that: where small ones are not written either, it
+/// is not for its size that a large one is not.
+async fn probe_request_sizes(requester: &Requester) -> (Outcome, bool) {
+    match probe_request(requester, 0).await {
+        Outcome::Ok(_) => (probe_request(requester, REQUEST_BYTES_MAX).await, true),
+        other => (other, false),
+    }
+}
+
+/// Creates and deletes a znode of so many bytes in one transaction: it is never there for anybody to see or to
+/// clean up, and yet the request travels the whole way, also between the servers.
+async fn probe_request(requester: &Requester, bytes: usize) -> Outcome {
+    let path = format!("{NODES}/size-{:016x}", rand::random::<u64>());
+    let data = Bytes::from(vec![0; bytes]);
+    let create = Op::Create { path: path.clone(), data, ephemeral: false };
+    requester.request(Request::Multi(vec![create, Op::Delete { path, version: Some(0) }])).await
+}
+
+fn denied(path: &str) -> OpenError {
+    OpenError::Node(NodeError::Denied { path: path.to_owned() })
+}
+
+/// Reads a group's genesis, waiting for ZooKeeper as long as it takes.
+pub(super) async fn read_genesis(requester: &Requester, name: &str) -> Result<(Uuid, Genesis), JoinError> {
+    let path = GroupPaths::new(name).genesis().to_owned();
+    loop {
+        match requester.request(Request::Get { path: path.clone(), watch: false }).await {
+            Outcome::Ok(Reply::Data(Some((data, _)))) => {
+                let damaged = |what| GroupError::Damaged { path: path.clone(), index: 0, what };
+                let genesis: Genesis = record::open(&data, None).map_err(|error| damaged(error.to_string()))?;
+                let uuid = Uuid::from_slice(&genesis.uuid).ok_or_else(|| damaged("uuid".to_owned()))?;
+                return Ok((uuid, genesis));
+            }
+            // A server may lag; only a transaction's "no" is certain.
+            Outcome::Ok(_) if is_missing(requester, NODES).await => {
+                return Err(NodeError::NoSuchCluster { path: NODES.to_owned() }.into());
+            }
+            Outcome::Ok(_) if is_missing(requester, &path).await => return Err(GroupError::NoSuchGroup { path }.into()),
+            Outcome::Refused(_) => return Err(GroupError::Denied { path }.into()),
+            Outcome::Ok(_) => {}
+            Outcome::Unknown(cause) => tracing::debug!(cause, "waiting for zookeeper"),
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Whether a transaction says that the znode does not exist.
+async fn is_missing(requester: &Requester, path: &str) -> bool {
+    let check = Op::Check { path: path.to_owned(), version: 0 };
+    let outcome = requester.request(Request::Multi(vec![check])).await;
+    matches!(outcome, Outcome::Refused(refusal) if refusal.reason == Reason::NoNode)
+}
+
+/// Waits until the session sees the group. It was created on another one, which this one may lag behind.
+pub(super) async fn wait_for_group(requester: &Requester, name: &str) {
+    let path = GroupPaths::new(name).genesis().to_owned();
+    loop {
+        let found = requester.request(Request::Exists { path: path.clone(), watch: false }).await;
+        if matches!(found, Outcome::Ok(Reply::Stat(Some(_)))) {
+            return;
+        }
+        tokio::time::sleep(PAUSE / 10).await;
+    }
+}

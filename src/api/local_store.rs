@@ -1,0 +1,81 @@
+//! Opens and validates the data directory, and loads a group's local log from it.
+
+use std::collections::HashMap;
+
+use bequest_recovery::record::Uuid;
+use bequest_storage::{GroupMeta, GroupUuid, Opened, Options, StorageError, Store};
+
+use super::error::{JoinError, OpenError};
+use crate::config::NodeConfig;
+use crate::driver::disk::local_group;
+use crate::error::GroupError;
+use crate::replica::event::LocalGroup;
+
+/// Opens the store and reads what it has of every group, so that damage is met while everything can still be rebuilt. Returns which
+/// groups these are.
+pub(super) async fn open_store(config: &NodeConfig) -> Result<(Store, HashMap<String, GroupUuid>), OpenError> {
+    let dir = config.data_dir.clone();
+    let opened = tokio::task::spawn_blocking(move || -> Result<_, StorageError> {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let (store, opened) = Store::open(&dir, Options::default())?;
+            if let Opened::Quarantined { moved_to, reason } = &opened {
+                let moved_to = moved_to.display();
+                tracing::error!(%moved_to, reason, "local data was damaged and moved aside; rebuilding from zookeeper");
+            }
+            match check_logs(&store) {
+                Ok(local) => return Ok((store, local)),
+                Err(error @ StorageError::Damaged { .. }) if attempts == 1 => {
+                    tracing::error!(%error, "local data is damaged");
+                    // Opening it again moves it aside.
+                    store.condemn(&error.to_string());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    });
+    // The task is not cancelled, and storage does not panic on what it reads.
+    let opened = opened.await.map_err(|error| OpenError::Thread(std::io::Error::other(error)))?;
+    Ok(opened?)
+}
+
+/// Nothing of it is kept: a node may have many groups, and join few of them.
+fn check_logs(store: &Store) -> Result<HashMap<String, GroupUuid>, StorageError> {
+    let mut groups = HashMap::new();
+    for GroupMeta { uuid, name, .. } in store.groups()? {
+        store.load(uuid, u64::MAX)?;
+        groups.insert(name, uuid);
+    }
+    Ok(groups)
+}
+
+/// Reads what the disk has of a group, with all that its machine, which is at `applied`, still has to apply.
+pub(super) async fn load_group(
+    store: &Store,
+    group: GroupUuid,
+    applied: u64,
+) -> Result<Option<Box<LocalGroup>>, JoinError> {
+    let store = store.clone();
+    let loaded = tokio::task::spawn_blocking(move || {
+        let loaded = store.load(group, applied.saturating_add(1));
+        if let Err(error @ StorageError::Damaged { .. }) = &loaded {
+            // It was whole when the store was opened. The next open moves it aside.
+            store.condemn(&error.to_string());
+        }
+        loaded
+    });
+    let loaded = loaded.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
+    let loaded = loaded.map_err(|error| GroupError::Failed { message: error.to_string() })?;
+    Ok(loaded.map(|log| Box::new(local_group(log))))
+}
+
+/// The cluster the directory belongs to, if it was used before.
+pub(super) fn check_identity(store: &Store, node: u64) -> Result<Option<Uuid>, OpenError> {
+    let Some(found) = store.identity()? else { return Ok(None) };
+    if found.node != node {
+        let given = bequest_storage::Identity { node, ..found };
+        return Err(StorageError::IdentityMismatch { found, given }.into());
+    }
+    Ok(Some(Uuid(found.cluster)))
+}

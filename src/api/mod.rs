@@ -1,0 +1,13 @@
+//! The public API: [`node`] opens a node and joins groups, and [`group`] proposes and reads.
+
+mod cluster;
+pub(crate) mod error;
+mod gate;
+pub(crate) mod group;
+mod kv;
+mod local_store;
+pub(crate) mod node;
+mod open;
+mod sequence;
+pub(crate) mod status_watch;
+mod threads;

@@ -1,0 +1,415 @@
+//! A node: a process' part in a cluster.
+
+use std::collections::{HashMap, HashSet};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use bequest_recovery::path::valid_group_name;
+use bequest_recovery::record::{Genesis, Limits, Uuid};
+use bequest_storage::GroupUuid;
+use tokio::sync::watch;
+
+use super::error::{JoinError, OpenError};
+use super::gate::Gate;
+use super::group::{Group, Shared};
+use super::kv::KeyValue;
+use super::open::{open, Components};
+use super::threads::Threads;
+use super::{cluster, local_store};
+use crate::bootstrap::{bootstrap, BootstrapError, Bootstrapped};
+use crate::config::NodeConfig;
+use crate::driver::apply::{Machine, Machines, Started};
+use crate::driver::event_loop::call::{Call, Join};
+use crate::driver::event_loop::inputs::Calls;
+use crate::driver::event_loop::raft::NodeState;
+use crate::driver::inbox::Inbox;
+use crate::driver::net::counters::{Counters, PeerCounters};
+use crate::driver::requester::Requester;
+use crate::driver::sync::lock;
+use crate::error::{GroupError, NodeError};
+use crate::replica::event::{default_limits, GroupNumber};
+use crate::replica::status::{GroupStatus, Role};
+use crate::state_machine::traits::StateMachine;
+
+// A clean shutdown hands over what it can in this time; what is left ends as by a crash, which loses nothing.
+const SHUT_DOWN_LIMIT: Duration = Duration::from_secs(5);
+// A node that is dropped waits this long for its threads.
+const DROP_LIMIT: Duration = Duration::from_secs(2);
+
+/// A node. Dropping it ends it at once, as a crash would: nothing acknowledged is lost, and another node takes over. It blocks for
+/// up to 2 s, until the node's threads have ended.
+/// [`shutdown`](Self::shutdown) does it without an interruption for clients.
+pub struct Node {
+    id: u64,
+    address: String,
+    inbox: Inbox,
+    calls: Calls,
+    gate: Arc<Gate>,
+    counters: Arc<Counters>,
+    requester: Requester,
+    state: watch::Receiver<NodeState>,
+    groups: Arc<Mutex<Groups>>,
+    store: bequest_storage::Store,
+}
+
+#[derive(Default)]
+struct Groups {
+    joined: HashSet<String>,
+    numbers: u32,
+    // Groups that the local disk has something of and that are not joined yet.
+    local: HashMap<String, GroupUuid>,
+    threads: Threads,
+}
+
+/// A name that nobody else may join, given back unless it was taken.
+struct Reserved {
+    groups: Arc<Mutex<Groups>>,
+    name: String,
+    taken: bool,
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        if !self.taken {
+            lock(&self.groups).joined.remove(&self.name);
+        }
+    }
+}
+
+/// Sets up a [`Node`]. Made by [`Node::builder`].
+#[derive(Clone, Debug)]
+pub struct NodeBuilder {
+    config: NodeConfig,
+}
+
+impl NodeBuilder {
+    /// Where ZooKeeper is: `zk://[user:password@]host:port,host:port/path`.
+    #[must_use]
+    pub fn keeper(mut self, address: impl Into<String>) -> Self {
+        self.config.keeper = address.into();
+        self
+    }
+
+    /// Where the peer port listens: `host:port`.
+    #[must_use]
+    pub fn listen(mut self, address: impl Into<String>) -> Self {
+        self.config.listen = address.into();
+        self
+    }
+
+    /// Where peers reach it, if not where it listens: `host:port`.
+    #[must_use]
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.config.advertise = Some(address.into());
+        self
+    }
+
+    /// What status and errors tell clients of this node: free text, for instance a URL.
+    #[must_use]
+    pub fn client_address(mut self, text: impl Into<String>) -> Self {
+        self.config.client_address = text.into();
+        self
+    }
+
+    /// The directory for everything local.
+    #[must_use]
+    pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.config.data_dir = dir.into();
+        self
+    }
+
+    /// Changes any other value; see [`NodeConfig`] for them and their defaults.
+    #[must_use]
+    pub fn configure(mut self, change: impl FnOnce(&mut NodeConfig)) -> Self {
+        change(&mut self.config);
+        self
+    }
+
+    /// Opens the node; see [`Node::open`].
+    ///
+    /// # Errors
+    /// As for [`Node::open`].
+    pub async fn open(self) -> Result<Node, OpenError> {
+        Node::open(self.config).await
+    }
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    /// Begins to set up a node with this id. `keeper`, `listen` and `data_dir` have no defaults.
+    pub fn builder(id: u64) -> NodeBuilder {
+        NodeBuilder { config: NodeConfig::new(id, "", "", "") }
+    }
+
+    /// Opens the data directory and the peer port, and registers the node in its cluster.
+    ///
+    /// Waits for ZooKeeper as long as it takes, and says so in the log. Dropping the future ends everything it began; the directory is free
+    /// a moment later, when what was being read there has been.
+    /// Returns when the node is registered, or, if there is no cluster at the address yet, when that is known:
+    /// [`bootstrap`](Self::bootstrap) then creates it, and the first [`join`](Self::join) registers the node.
+    ///
+    /// Damaged local data is moved aside, logged, and rebuilt from ZooKeeper.
+    ///
+    /// # Errors
+    /// See [`OpenError`]. Nothing runs then.
+    pub async fn open(config: NodeConfig) -> Result<Self, OpenError> {
+        let Components { inbox, calls, counters, requester, mut state, store, local, threads } = open(&config).await?;
+        let running = threads.raft.is_some();
+        // Built before the wait below, so that dropping this future stops the threads.
+        let node = Self {
+            id: config.id,
+            gate: Arc::new(Gate::new(&config)),
+            address: config.keeper,
+            inbox,
+            calls,
+            counters,
+            requester,
+            state: state.clone(),
+            groups: Arc::new(Mutex::new(Groups { local, threads, ..Groups::default() })),
+            store,
+        };
+        if running {
+            let registered = state.wait_for(|state| *state != NodeState::Starting).await.map(|state| state.clone());
+            if let Ok(NodeState::Failed(error)) = registered {
+                return Err(OpenError::Node(error));
+            }
+        }
+        Ok(node)
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Creates the cluster, if it is not there, and in it the group `name` with these voters, with the default limits.
+    /// Done once for a group, by anybody; if the same group is there already, nothing is changed.
+    ///
+    /// # Errors
+    /// See [`BootstrapError`]; the node itself is not affected.
+    pub async fn bootstrap(&self, name: &str, voters: &[u64]) -> Result<Bootstrapped, BootstrapError> {
+        self.bootstrap_with(name, voters, default_limits()).await
+    }
+
+    /// As [`bootstrap`](Self::bootstrap), with limits of the caller's choice.
+    ///
+    /// # Errors
+    /// See [`BootstrapError`].
+    pub async fn bootstrap_with(
+        &self,
+        name: &str,
+        voters: &[u64],
+        limits: Limits,
+    ) -> Result<Bootstrapped, BootstrapError> {
+        let done = bootstrap(&self.address, name, voters, limits).await?;
+        // Another session did it. This node's own must not look for the group in a past without it.
+        tokio::select! {
+            () = cluster::wait_for_group(&self.requester, name) => {}
+            // Whoever joins is told why.
+            _ = self.ended() => {}
+        }
+        Ok(done)
+    }
+
+    /// Hosts a replica of a group: reads what ZooKeeper has of it, replays what is missing here, and takes part from
+    /// then on. Returns when it follows (or leads already); waits for ZooKeeper as long as it takes. If the future is
+    /// dropped the group may go on being joined, and only a node that is opened anew can give a handle to it.
+    ///
+    /// Never creates a group: if it is not there, that is an error, and joining it can be tried again once it is.
+    ///
+    /// # Errors
+    /// See [`JoinError`].
+    pub async fn join(&self, name: &str, machine: impl StateMachine) -> Result<Group, JoinError> {
+        let reserved = self.reserve(name)?;
+        self.genesis(name).await?;
+        self.host(reserved, machine).await
+    }
+
+    /// Looked for before anything begins that cannot be taken back.
+    async fn genesis(&self, name: &str) -> Result<(Uuid, Genesis), JoinError> {
+        tokio::select! {
+            found = cluster::read_genesis(&self.requester, name) => found,
+            why = self.why_ended() => Err(why),
+        }
+    }
+
+    async fn host(&self, reserved: Reserved, machine: impl StateMachine) -> Result<Group, JoinError> {
+        let name = reserved.name.clone();
+        let (number, stored, pool) = self.begin_join(reserved)?;
+        let started = Machine::start(&pool, number, &name, Box::new(machine), self.inbox.clone());
+        drop(pool);
+        let Started { machine, ended, recovered } =
+            started.map_err(|error| JoinError::Thread { message: error.to_string() })?;
+        self.groups().threads.machines.push(ended);
+        let applied = match recovered.await {
+            Ok(recovered) => recovered?,
+            Err(_) => {
+                let message = "the thread that recovers the state machine ended".to_owned();
+                return Err(JoinError::Thread { message });
+            }
+        };
+        let local = match stored {
+            Some(uuid) => local_store::load_group(&self.store, uuid, applied).await?,
+            None => None,
+        };
+        let (status_sender, mut status) = watch::channel(None);
+        let join =
+            Join { group: number, name: name.clone(), local, applied, machine: machine.clone(), status: status_sender };
+        if !self.calls.send(Call::Join(Box::new(join))) {
+            return Err(self.why_ended().await);
+        }
+        // Who is on the way to lead may not have read anything yet.
+        let born = |status: &Option<GroupStatus>| {
+            status.as_ref().is_some_and(|status| matches!(status.role, Role::Follower | Role::Leader | Role::Stopped))
+        };
+        let first = status.wait_for(born).await.map(|status| status.clone());
+        let Ok(first) = first else { return Err(self.why_ended().await) };
+        match first.and_then(|status| status.stopped) {
+            None => {}
+            Some(GroupError::Node(error)) => return Err(JoinError::Node(error)),
+            Some(error) => return Err(JoinError::Group(error)),
+        }
+        Ok(Group::new(Shared {
+            name,
+            number,
+            calls: self.calls.clone(),
+            gate: self.gate.clone(),
+            machine,
+            stale_reads: Group::stale_reads(),
+            status,
+        }))
+    }
+
+    /// Joins a group whose machine is the key-value store on this node's own RocksDB: put, delete, compare-and-set, get,
+    /// and scan. What it is told and answers are messages of [`storage`](crate::storage).
+    ///
+    /// ```no_run
+    /// use bequest::storage::{kv_response::Response, KvAnswer, KvCommand, KvQuery, KvResponse};
+    ///
+    /// # async fn example(node: bequest::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// let group = node.join_key_value("orders").await?;
+    /// let answer = group.propose(KvCommand::put("17", "two of them")).await?;
+    /// // `StateFull`, `Conflict` and `Invalid` are answers too, and changed nothing.
+    /// assert!(matches!(KvResponse::try_from(answer)?.response, Some(Response::Done(_))));
+    /// println!("{:?}", KvAnswer::try_from(group.read(KvQuery::get("17")).await?)?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`join`](Self::join).
+    pub async fn join_key_value(&self, name: &str) -> Result<Group, JoinError> {
+        // Before the state is opened: nobody else may be at work on it.
+        let reserved = self.reserve(name)?;
+        let (uuid, genesis) = self.genesis(name).await?;
+        let store = self.store.clone();
+        let opened = tokio::task::spawn_blocking(move || {
+            // With the name, which is given back behind the machine where nobody waits for them any more.
+            KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, reserved))
+        });
+        let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
+        let (machine, reserved) = opened?;
+        self.host(reserved, machine).await
+    }
+
+    fn reserve(&self, name: &str) -> Result<Reserved, JoinError> {
+        if !valid_group_name(name) {
+            return Err(JoinError::Name { name: name.to_owned() });
+        }
+        match self.groups().joined.insert(name.to_owned()) {
+            true => Ok(Reserved { groups: self.groups.clone(), name: name.to_owned(), taken: false }),
+            false => Err(JoinError::AlreadyJoined { name: name.to_owned() }),
+        }
+    }
+
+    /// Takes the name for good: from here on there may be a replica.
+    fn begin_join(&self, mut reserved: Reserved) -> Result<(GroupNumber, Option<GroupUuid>, Arc<Machines>), JoinError> {
+        reserved.taken = true;
+        let mut groups = self.groups();
+        let Some(pool) = groups.threads.pool.clone() else { return Err(JoinError::ShutDown) };
+        if let Some((raft_thread, driver)) = groups.threads.waiting.take() {
+            let begun = raft_thread.begin(driver).map_err(|error| JoinError::Thread { message: error.to_string() })?;
+            groups.threads.raft = Some(begun);
+        }
+        groups.numbers += 1;
+        Ok((GroupNumber(groups.numbers), groups.local.remove(&reserved.name), pool))
+    }
+
+    /// Waits until the node has ended, for whoever joins a group.
+    async fn why_ended(&self) -> JoinError {
+        self.ended().await.map_or_else(JoinError::Node, |()| JoinError::ShutDown)
+    }
+
+    /// Counts of what peers and strangers did to the peer port.
+    pub fn peer_counters(&self) -> PeerCounters {
+        self.counters.read()
+    }
+
+    /// Waits until the node has ended. Where it failed, its disk may still be at work: its directory is free once the node is dropped,
+    /// or at most when the last write has returned.
+    ///
+    /// # Errors
+    /// Why it ended, if not by [`shutdown`](Self::shutdown). Open it again once the reason is gone.
+    pub async fn ended(&self) -> Result<(), NodeError> {
+        let mut state = self.state.clone();
+        let ended = state.wait_for(NodeState::has_ended).await.map(|state| state.clone());
+        match ended {
+            Ok(NodeState::Failed(error)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends the node cleanly: stops accepting proposals, drains what is in flight, hands every leadership over, and
+    /// ends. Takes at most about seven seconds; what is not done then ends as by a crash, which loses nothing.
+    ///
+    /// On return the data directory is free, unless a state machine is still busy, or somebody was joining a group.
+    ///
+    /// # Errors
+    /// If the node had ended already, why.
+    pub async fn shutdown(self) -> Result<(), NodeError> {
+        let began = Instant::now();
+        // One that waits for its cluster has nobody to tell.
+        if self.groups().threads.waiting.is_none() {
+            // Refused by a node that is ending already; why, is known when it has.
+            self.calls.send(Call::ShutDown);
+            let mut state = self.state.clone();
+            let ended = async { drop(state.wait_for(NodeState::has_ended).await) };
+            if tokio::time::timeout(SHUT_DOWN_LIMIT, ended).await.is_err() {
+                tracing::warn!(limit = ?SHUT_DOWN_LIMIT, "shutdown is taking too long, ending at once");
+                self.calls.send(Call::Abort);
+            }
+        }
+        let threads = self.take_threads();
+        let left = SHUT_DOWN_LIMIT.saturating_sub(began.elapsed()).max(DROP_LIMIT);
+        if !tokio::task::spawn_blocking(move || threads.join(left)).await.unwrap_or(false) {
+            tracing::warn!("a state machine or the disk does not come back");
+        }
+        match &*self.state.borrow() {
+            NodeState::Failed(error) => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    fn take_threads(&self) -> Threads {
+        std::mem::take(&mut self.groups().threads)
+    }
+
+    fn groups(&self) -> MutexGuard<'_, Groups> {
+        lock(&self.groups)
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // Fails if the raft thread has ended, which is what is wanted.
+        self.calls.send(Call::Abort);
+        let threads = self.take_threads();
+        threads.join(DROP_LIMIT);
+    }
+}

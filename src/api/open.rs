@@ -1,0 +1,174 @@
+//! What happens before a node runs: local data, peer port, ZooKeeper, and a look at what it finds there.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bequest_lifeline::Lifeline;
+use bequest_recovery::record::{Addresses, Uuid};
+use bequest_recovery::zookeeper::{Config as KeeperConfig, ZooKeeper};
+use bequest_storage::{GroupUuid, Store};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use super::cluster::cluster_exists;
+use super::error::OpenError;
+use super::local_store::{check_identity, open_store};
+use super::threads::Threads;
+use crate::config::NodeConfig;
+use crate::driver::apply::Machines;
+use crate::driver::disk::Disk;
+use crate::driver::event_loop::inputs::{channels, Calls};
+use crate::driver::event_loop::raft::{CloseSession, Driver, NodeState};
+use crate::driver::event_loop::thread::RaftThread;
+use crate::driver::inbox::{Inbox, Input};
+use crate::driver::net::{self, counters::Counters, peers::Peers, runtime::IoRuntime};
+use crate::driver::requester::{Requester, Waiting};
+use crate::error::NodeError;
+use crate::replica::event::{Config, Event, NodeId};
+
+/// Segments of all groups on their way to ZooKeeper beyond which other groups wait for their turn: more of them make it no faster,
+/// and what waits is appended together.
+const APPENDS_IN_FLIGHT: usize = 64;
+
+/// Handles to the started parts of a node.
+pub(super) struct Components {
+    pub(super) inbox: Inbox,
+    pub(super) calls: Calls,
+    pub(super) counters: Arc<Counters>,
+    pub(super) requester: Requester,
+    pub(super) state: watch::Receiver<NodeState>,
+    pub(super) store: Store,
+    /// The groups that have a local log, by name.
+    pub(super) local: HashMap<String, GroupUuid>,
+    pub(super) threads: Threads,
+}
+
+pub(super) async fn open(config: &NodeConfig) -> Result<Components, OpenError> {
+    let address = config.check()?;
+    let runtime = IoRuntime::start().map_err(OpenError::Thread)?;
+    let raft_thread = RaftThread::start(runtime.handle().clone()).map_err(OpenError::Thread)?;
+    let (inbox, calls, receiver) = channels();
+    let waiting = Arc::<Waiting>::default();
+    let keeper = {
+        let (failure, inbox, waiting) = (StopNodeOnPanic(inbox.clone()), inbox.clone(), waiting.clone());
+        let mut keeper = KeeperConfig::new(address.clone()).session_timeout(config.session_timeout);
+        // One group alone has as many segments on their way as it may have.
+        keeper.window_shared = keeper.window_shared.max(config.segments_in_flight);
+        // What is not asked for here waits in the inbox until the core starts, in order.
+        let sink = move |event| {
+            if let Some(event) = waiting.sift(event) {
+                inbox.event(Event::Keeper(event));
+            }
+        };
+        let (keeper, work) = ZooKeeper::new(keeper, sink);
+        raft_thread.spawn(async move {
+            let _failure = failure;
+            work.await;
+        });
+        Arc::new(keeper)
+    };
+    let requester = Requester::new(&keeper, waiting);
+    let open_local = async {
+        let (store, local) = open_store(config).await?;
+        let cluster = check_identity(&store, config.id)?;
+        Ok::<_, OpenError>((store, local, cluster, listen(config, &runtime).await?))
+    };
+    // What is wrong here is said at once, also where there is no ZooKeeper. What is wrong with ZooKeeper is said when the store
+    // is open: nothing is left to hold its folder, should the caller try again.
+    let find_cluster = async { Ok(cluster_exists(&requester, &address).await) };
+    let ((store, local, cluster, listener), exists) = tokio::try_join!(open_local, find_cluster)?;
+    let exists = exists?;
+
+    let nonce = rand::random();
+    let lifeline = start_lifeline(&listener, nonce);
+    let counters = Arc::<Counters>::default();
+    let no_thread = OpenError::Thread;
+    let port = lifeline.as_ref().map(Lifeline::port);
+    let handle = runtime.handle().clone();
+    let peers = Peers::new(NodeId(config.id), nonce, port, inbox.clone(), handle.clone(), counters.clone());
+    handle.spawn(net::listener::listen(peers.clone(), listener));
+    let disk = Disk::start(store.clone(), config.id, config.disk_sync, inbox.clone()).map_err(no_thread)?;
+    let pool = Machines::start(machine_threads()).map_err(no_thread)?;
+    let (state_sender, state) = watch::channel(NodeState::Starting);
+    let driver = Driver {
+        config: core_config(config, nonce, cluster),
+        inbox: receiver,
+        keeper: keeper.clone(),
+        peers,
+        disk,
+        state: state_sender,
+        close_session: close_session(keeper),
+        runtime,
+        lifeline,
+    };
+    let mut threads = Threads { pool: Some(pool), ..Threads::default() };
+    if exists {
+        threads.raft = Some(raft_thread.begin(driver).map_err(no_thread)?);
+    } else {
+        tracing::warn!(%address, "no cluster at this address yet");
+        threads.waiting = Some((raft_thread, driver));
+    }
+    Ok(Components { inbox, calls, counters, requester, state, store, local, threads })
+}
+
+/// Ends the node if its way to ZooKeeper ends by a panic: it would wait for ever, and seem to.
+struct StopNodeOnPanic(Inbox);
+
+impl Drop for StopNodeOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let message = "the way to zookeeper failed, see standard error".to_owned();
+            self.0.put(Input::Fatal(NodeError::Internal { message }));
+        }
+    }
+}
+
+/// Starts a lifeline beside the peer port. A node without one runs as well; its death is noticed later.
+fn start_lifeline(listener: &TcpListener, nonce: u64) -> Option<Lifeline> {
+    let started = listener.local_addr().and_then(|address| Lifeline::start(address.ip(), nonce));
+    started.inspect_err(|error| tracing::info!(%error, "no lifeline, peers notice a death of this node later")).ok()
+}
+
+async fn listen(config: &NodeConfig, runtime: &IoRuntime) -> Result<TcpListener, OpenError> {
+    let address = config.listen.clone();
+    let failed = |source| OpenError::Listen { address: config.listen.clone(), source };
+    // On the runtime that will use it.
+    let bound = runtime.handle().spawn(async move { TcpListener::bind(address).await }).await;
+    bound.map_err(|error| failed(std::io::Error::other(error)))?.map_err(failed)
+}
+
+/// Threads for the state machines of all groups: as many as can work at once, and a few where that is few, as a machine
+/// may wait for something.
+fn machine_threads() -> usize {
+    std::thread::available_parallelism().map_or(0, std::num::NonZero::get).clamp(4, 16)
+}
+
+fn close_session(keeper: Arc<ZooKeeper>) -> CloseSession {
+    Box::pin(async move {
+        // Another holder is about to drop it, which ends the session too, only not awaited.
+        if let Ok(keeper) = Arc::try_unwrap(keeper) {
+            drop(tokio::time::timeout(Duration::from_secs(1), keeper.close()).await);
+        }
+    })
+}
+
+fn core_config(config: &NodeConfig, nonce: u64, cluster: Option<Uuid>) -> Config {
+    Config {
+        node: NodeId(config.id),
+        addresses: Addresses { peer: config.advertised().to_owned(), client: config.client_address.clone() },
+        nonce,
+        seed: rand::random(),
+        cluster,
+        beat: config.beat,
+        election_timeout: config.election_timeout,
+        poll: config.poll,
+        segment_bytes: config.segment_bytes,
+        segments_in_flight: config.segments_in_flight,
+        appends_in_flight: APPENDS_IN_FLIGHT,
+        proposal_bytes_in_flight: config.proposal_bytes_in_flight,
+        proposals_in_flight: config.proposals_in_flight,
+        reads_in_flight: config.reads_in_flight,
+        log_cache_bytes: config.log_cache_bytes,
+    }
+}

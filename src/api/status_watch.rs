@@ -1,0 +1,59 @@
+//! Waiting for changes of a group's status.
+
+use tokio::sync::watch;
+
+use crate::replica::status::GroupStatus;
+
+/// A watch of a group's status.
+#[derive(Clone, Debug)]
+pub struct StatusWatch {
+    pub(super) status: watch::Receiver<Option<GroupStatus>>,
+}
+
+impl StatusWatch {
+    /// The newest status.
+    pub fn get(&mut self) -> GroupStatus {
+        self.status.borrow_and_update().clone().expect("a group is handed out after its first status")
+    }
+
+    /// Waits until the status differs from the one seen last; `None` if the node has ended. Dropping the future loses
+    /// nothing.
+    pub async fn changed(&mut self) -> Option<GroupStatus> {
+        self.status.changed().await.ok()?;
+        Some(self.get())
+    }
+
+    /// Waits for a status that satisfies `wanted`; `None` if the node has ended. A group that is [`Role::Stopped`] stays so for as long
+    /// as its node lives: who waits for another role should look for that one too.
+    pub async fn wait_for(&mut self, mut wanted: impl FnMut(&GroupStatus) -> bool) -> Option<GroupStatus> {
+        // Not under the lock that the node's own thread takes to tell the next one: `wanted` may do what it likes.
+        let mut status = self.get();
+        while !wanted(&status) {
+            status = self.changed().await?;
+        }
+        Some(status)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn who_waits_for_a_status_may_look_at_it_while_the_node_tells_the_next_one() {
+        let (node, status) = watch::channel(Some(GroupStatus::unknown()));
+        let mut waiting = StatusWatch { status: status.clone() };
+        let (done, is_done) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            let found = async_io::block_on(waiting.wait_for(|seen| {
+                // As the node does, and nobody could if this were called under a lock.
+                node.send_replace(Some(GroupStatus { term: seen.term + 1, ..GroupStatus::unknown() }));
+                seen.term == 3
+            }));
+            let _ = done.send(found.map(|status| status.term));
+        });
+        assert_eq!(is_done.recv_timeout(Duration::from_secs(60)), Ok(Some(3)));
+    }
+}

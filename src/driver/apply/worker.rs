@@ -1,0 +1,378 @@
+//! The state machine of a group at work, taking its jobs in order.
+//!
+//! Which thread that is, is another matter (`hosted.rs`). A restore is taken chunk by chunk, while the old state stays in
+//! force. Snapshots are written out on threads of their own, as fast as the core grants credit.
+
+use std::collections::VecDeque;
+use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use std::vec::IntoIter;
+
+use crossbeam_channel::{Receiver, Sender};
+
+use super::job::{MachineJob, ProposeAnswer};
+use crate::driver::inbox::{Inbox, Input};
+use crate::driver::sync::lock;
+use crate::error::{GroupError, ReadError};
+use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent};
+use crate::state_machine::applier::{Applier, Restoring, SnapshotStream};
+use crate::state_machine::traits::MachineError;
+
+// Entries applied as one batch at most, so that the first of them is not answered late.
+pub(super) const BATCH_ENTRIES_MAX: usize = 4096;
+// No batch is longer, though a machine may be given all that a log holds at once: the core is to see that it gets on.
+pub(super) const LIST_ENTRIES_MAX: usize = 4 * BATCH_ENTRIES_MAX;
+// For the same reason none takes much longer, however slow the machine's commands are.
+pub(super) const BATCH_TIME_MAX: Duration = Duration::from_secs(1);
+// Entries after which the clock is looked at.
+pub(super) const TIMED_ENTRIES: usize = 8;
+// Jobs after which another group has its turn; each query counts as one.
+pub(super) const JOBS_MAX: usize = 64;
+/// Queries in one job at most.
+pub(crate) const QUERIES_MAX: usize = JOBS_MAX;
+
+/// What becomes of a machine after some of its jobs.
+pub(super) enum Next {
+    /// There may be more to do.
+    More,
+    /// Nothing is left to do.
+    Idle,
+    /// A snapshot is to be restored.
+    Restore(u64),
+    End,
+}
+
+pub(super) struct Worker {
+    group: GroupNumber,
+    inbox: Inbox,
+    jobs: Receiver<MachineJob>,
+    // Taken from the queue already, to be done first.
+    next: VecDeque<MachineJob>,
+    joined: bool,
+    // What the core was told last.
+    ready: Option<bool>,
+    upload: Arc<Mutex<Option<Upload>>>,
+    // Whether the machine was told last that its node leads.
+    leads: bool,
+    // Asked to look while it could not.
+    look_later: bool,
+    // Threads that write snapshots, abandoned ones too: each uses what the machine keeps its state in.
+    writers: Vec<JoinHandle<()>>,
+}
+
+// A snapshot on its way out. Dropping the credit's sender ends it.
+//
+// Credit does not pass the machine's queue: each would wait there until everything before it is applied, and under load a
+// snapshot would get on no faster than the log that it is to replace.
+pub(super) struct Upload {
+    pub(super) number: u64,
+    pub(super) credit: Sender<u32>,
+}
+
+impl Worker {
+    pub(super) fn new(
+        group: GroupNumber,
+        inbox: Inbox,
+        jobs: Receiver<MachineJob>,
+        upload: Arc<Mutex<Option<Upload>>>,
+    ) -> Self {
+        let (next, writers) = (VecDeque::new(), Vec::new());
+        Self { group, inbox, jobs, next, joined: false, ready: None, upload, leads: false, look_later: false, writers }
+    }
+
+    /// Does what there is to do, but not more than is fair to other groups.
+    pub(super) fn run(&mut self, applier: &mut Applier, looked: &AtomicBool) -> Next {
+        let mut done = 0;
+        while done < JOBS_MAX {
+            let job = match self.next.pop_front() {
+                Some(job) => job,
+                None => match self.jobs.try_recv() {
+                    Ok(job) => job,
+                    Err(_) => return Next::Idle,
+                },
+            };
+            done += if let MachineJob::Query(queries, _) = &job { queries.len() } else { 1 };
+            match job {
+                MachineJob::Stop => return Next::End,
+                MachineJob::RestoreBegin { restore } => return Next::Restore(restore),
+                MachineJob::Look => {
+                    looked.store(false, Ordering::Release);
+                    self.tell_ready(applier);
+                }
+                job => self.carry_out(applier, job),
+            }
+        }
+        Next::More
+    }
+
+    /// Drops the state machine and closes its queue. Returns the snapshot threads that are still running.
+    pub(super) fn stop(self, mut applier: Applier) -> Vec<JoinHandle<()>> {
+        // The user's code may do what it likes in there.
+        drop(catch_unwind(AssertUnwindSafe(|| {
+            if self.leads {
+                // A node that ends by itself says so to nobody. Others may ask the machine's service whether it leads.
+                let _ = applier.leadership(false);
+            }
+            drop(applier);
+        })));
+        let mut writers = self.writers;
+        drop((self.jobs, self.next));
+        *lock(&self.upload) = None;
+        writers.retain(|writer| !writer.is_finished());
+        writers
+    }
+
+    fn carry_out(&mut self, applier: &mut Applier, job: MachineJob) {
+        match job {
+            MachineJob::Joined => {
+                self.joined = true;
+                self.tell_applied(applier);
+            }
+            MachineJob::Apply { entries, answers } => self.apply(applier, entries, answers),
+            MachineJob::Query(queries, _places) => {
+                // Callers who went away need no answer.
+                queries.into_iter().for_each(|(query, answer)| drop(answer.send(applier.query(&query))));
+            }
+            MachineJob::QueryStale { query, answer, permit } => {
+                let result = applier.query(&query).map(|bytes| (applier.applied(), bytes));
+                drop(answer.send(result));
+                drop(permit);
+            }
+            MachineJob::SnapshotTake { upload, credit } => self.take_snapshot(applier, upload, credit),
+            MachineJob::SnapshotAbandon { upload } => self.abandon(upload),
+            // A restore that failed or was dropped is still sent what was on its way to it.
+            MachineJob::RestoreChunk { .. } | MachineJob::RestoreFinish { .. } | MachineJob::RestoreAbandon { .. } => {}
+            MachineJob::Leadership(leads) => self.tell_leadership(applier, leads),
+            MachineJob::RestoreBegin { .. } | MachineJob::Look | MachineJob::Stop => {
+                unreachable!("ends or passes the loop before it comes here")
+            }
+        }
+    }
+
+    fn apply(&mut self, applier: &mut Applier, mut entries: Vec<Apply>, mut answers: Vec<Option<ProposeAnswer>>) {
+        // What has queued up is applied as one batch: one commit for all of it.
+        while entries.len() < BATCH_ENTRIES_MAX {
+            match self.jobs.try_recv() {
+                Ok(MachineJob::Apply { entries: more, answers: more_answers }) => {
+                    entries.extend(more);
+                    answers.extend(more_answers);
+                }
+                Ok(other) => {
+                    self.next.push_back(other);
+                    break;
+                }
+                Err(_) => break,
+            }
+        }
+        let (mut entries, mut answers) = (entries.into_iter(), answers.into_iter());
+        while entries.len() > 0 {
+            if !self.apply_batch(applier, &mut entries, &mut answers) {
+                return;
+            }
+        }
+        assert_eq!(answers.len(), 0, "one answer for each token");
+    }
+
+    /// Whether the machine goes on.
+    fn apply_batch(
+        &mut self,
+        applier: &mut Applier,
+        entries: &mut IntoIter<Apply>,
+        answers: &mut IntoIter<Option<ProposeAnswer>>,
+    ) -> bool {
+        let (began, mut count) = (Instant::now(), 0);
+        let enough = || {
+            count += 1;
+            count == LIST_ENTRIES_MAX || (count % TIMED_ENTRIES == 0 && began.elapsed() >= BATCH_TIME_MAX)
+        };
+        match applier.apply_some(entries, enough) {
+            Ok(results) => {
+                for (_, result) in results {
+                    // A caller who went away is not answered; the command has taken effect all the same.
+                    if let Some(answer) = answers.next().expect("one answer for each token") {
+                        let _ = answer.send(Ok(result));
+                    }
+                }
+                self.tell_applied(applier);
+                true
+            }
+            Err(error) => {
+                // Unanswered, the callers learn that the outcome is unknown: another node may apply it.
+                answers.for_each(drop);
+                self.fail(error);
+                false
+            }
+        }
+    }
+
+    fn take_snapshot(&mut self, applier: &mut Applier, upload: u64, credit: u32) {
+        *lock(&self.upload) = None;
+        let stream = match applier.snapshot() {
+            Ok(stream) => stream,
+            Err(error) => return self.tell(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
+        };
+        self.tell(MachineEvent::SnapshotTaken { upload, applied: stream.applied() });
+        let (sender, credits) = crossbeam_channel::unbounded();
+        let _ = sender.send(credit);
+        // Set before the thread starts: more credit may come as soon as a chunk is out.
+        *lock(&self.upload) = Some(Upload { number: upload, credit: sender });
+        let (group, inbox) = (self.group, self.inbox.clone());
+        let spawned = std::thread::Builder::new()
+            .name("snapshot".into())
+            .spawn(move || send_chunks(stream, upload, group, &inbox, &credits));
+        match spawned {
+            // The thread ends by itself: with the last chunk, or as soon as it wants credit after being abandoned.
+            Ok(writer) => {
+                self.writers.retain(|writer| !writer.is_finished());
+                self.writers.push(writer);
+            }
+            Err(error) => {
+                self.abandon(upload);
+                self.tell(MachineEvent::SnapshotFailed { upload, message: error.to_string() });
+            }
+        }
+    }
+
+    fn abandon(&self, upload: u64) {
+        lock(&self.upload).take_if(|current| current.number == upload);
+    }
+
+    /// Takes a restore from its beginning to its end; the machine can do nothing else meanwhile.
+    pub(super) fn restore(&mut self, applier: &mut Applier, restore: u64) {
+        // Told to the machine when the restore has let go of it.
+        let mut leading = None;
+        let outcome = match applier.restore() {
+            Ok(restoring) => self.take_chunks(restoring, restore, &mut leading),
+            Err(error) => Some(Err(MachineError::new(error.to_string()))),
+        };
+        match outcome {
+            Some(Ok(())) => {
+                self.tell(MachineEvent::Restored { restore });
+                self.tell_applied(applier);
+            }
+            Some(Err(error)) => self.tell(MachineEvent::RestoreFailed { restore, message: error.to_string() }),
+            None => {}
+        }
+        if let Some(leading) = leading {
+            self.tell_leadership(applier, leading);
+        }
+        if std::mem::take(&mut self.look_later) {
+            self.next.push_back(MachineJob::Look);
+        }
+    }
+
+    /// Returns how the restore ended; `None` if it was dropped.
+    fn take_chunks(
+        &mut self,
+        mut restoring: Restoring<'_>,
+        restore: u64,
+        leading: &mut Option<bool>,
+    ) -> Option<Result<(), MachineError>> {
+        loop {
+            let job = match self.next.pop_front() {
+                Some(job) => job,
+                None => self.jobs.recv().ok()?,
+            };
+            match job {
+                MachineJob::RestoreChunk { restore: number, chunk } if number == restore => {
+                    if let Err(error) = restoring.write(chunk) {
+                        return Some(Err(error));
+                    }
+                    self.tell(MachineEvent::RestoreTook { restore });
+                }
+                MachineJob::RestoreFinish { restore: number, applied } if number == restore => {
+                    return Some(restoring.finish(applied));
+                }
+                MachineJob::RestoreAbandon { restore: number } if number == restore => return None,
+                MachineJob::RestoreChunk { .. }
+                | MachineJob::RestoreFinish { .. }
+                | MachineJob::RestoreAbandon { .. } => {}
+                MachineJob::Leadership(leads) => *leading = Some(leads),
+                MachineJob::Look => self.look_later = true,
+                MachineJob::Query(queries, _places) => {
+                    queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(restoring_now()))));
+                }
+                MachineJob::QueryStale { answer, permit, .. } => {
+                    drop(answer.send(Err(restoring_now())));
+                    drop(permit);
+                }
+                MachineJob::SnapshotTake { upload, .. } => {
+                    let message = "a snapshot is being restored".to_owned();
+                    self.tell(MachineEvent::SnapshotFailed { upload, message });
+                }
+                MachineJob::SnapshotAbandon { upload } => self.abandon(upload),
+                // The core applies nothing while it restores. Doing either would lose the other without a word.
+                MachineJob::Apply { .. } => {
+                    return Some(Err(MachineError::new("entries to apply in the middle of a restore")));
+                }
+                job @ (MachineJob::RestoreBegin { .. } | MachineJob::Joined | MachineJob::Stop) => {
+                    // The core has moved on without a word: the old state stays in force.
+                    self.next.push_front(job);
+                    return None;
+                }
+            }
+        }
+    }
+
+    fn tell_leadership(&mut self, applier: &mut Applier, leading: bool) {
+        self.leads = leading;
+        // A leader whose machine is of no more use would look well, and answer nothing.
+        if let Err(error) = applier.leadership(leading) {
+            self.fail(error);
+        }
+    }
+
+    fn tell_applied(&mut self, applier: &Applier) {
+        let ready_to_lead = applier.ready_to_lead();
+        self.ready = Some(ready_to_lead);
+        self.tell(MachineEvent::Applied { index: applier.applied(), ready_to_lead });
+    }
+
+    fn tell_ready(&mut self, applier: &Applier) {
+        if self.joined && self.ready != Some(applier.ready_to_lead()) {
+            self.tell_applied(applier);
+        }
+    }
+
+    fn fail(&self, error: GroupError) {
+        let message = error.to_string();
+        self.inbox.put(Input::MachineFailed(self.group, error));
+        self.tell(MachineEvent::Failed { message });
+    }
+
+    pub(super) fn tell(&self, event: MachineEvent) {
+        self.inbox.event(Event::Machine(self.group, event));
+    }
+}
+
+pub(super) fn restoring_now() -> ReadError {
+    ReadError::Busy { reason: "a snapshot is being restored" }
+}
+
+fn send_chunks(stream: SnapshotStream, upload: u64, group: GroupNumber, inbox: &Inbox, credits: &Receiver<u32>) {
+    let tell = |event| inbox.event(Event::Machine(group, event));
+    let mut credit = 0u64;
+    let mut abandoned = false;
+    let written = stream.write_to(&mut |chunk| {
+        while credit == 0 {
+            match credits.recv() {
+                Ok(more) => credit += u64::from(more),
+                Err(_) => {
+                    abandoned = true;
+                    return Err(MachineError::new("snapshot abandoned"));
+                }
+            }
+        }
+        credit -= 1;
+        tell(MachineEvent::SnapshotChunk { upload, chunk });
+        Ok(())
+    });
+    match written {
+        Ok(()) => tell(MachineEvent::SnapshotEnd { upload }),
+        Err(_) if abandoned => {}
+        Err(error) => tell(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
+    }
+}

@@ -1,0 +1,44 @@
+//! What the API asks of the raft thread, and how answers find their callers.
+
+use bytes::Bytes;
+use tokio::sync::{watch, OwnedSemaphorePermit};
+
+use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer};
+use crate::replica::event::{GroupNumber, LocalGroup};
+use crate::replica::status::GroupStatus;
+
+/// A call of the API.
+pub(crate) enum Call {
+    Propose {
+        group: GroupNumber,
+        data: Bytes,
+        answer: ProposeAnswer,
+        permits: Permits,
+    },
+    Read {
+        group: GroupNumber,
+        query: Bytes,
+        answer: ReadAnswer,
+        permits: Permits,
+    },
+    Join(Box<Join>),
+    HandOver {
+        group: GroupNumber,
+    },
+    ShutDown,
+    /// End without a word: the last handle is gone, or a shutdown took too long.
+    Abort,
+}
+
+/// The bounds a call counts against until the core has taken it over.
+pub(crate) type Permits = [OwnedSemaphorePermit; 2];
+
+/// A group to be hosted.
+pub(crate) struct Join {
+    pub(crate) group: GroupNumber,
+    pub(crate) name: String,
+    pub(crate) local: Option<Box<LocalGroup>>,
+    pub(crate) applied: u64,
+    pub(crate) machine: Machine,
+    pub(crate) status: watch::Sender<Option<GroupStatus>>,
+}

@@ -1,0 +1,134 @@
+//! The event loop's two queues, and the order in which it reads them.
+//!
+//! The inbox has priority over API calls. Calls can arrive faster than they are processed, and a leader that saw
+//! heartbeats and ZooKeeper's responses only after them would appear dead, or suspect ZooKeeper.
+
+use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
+
+use super::call::Call;
+use crate::driver::inbox::{inbox, Inbox, Input};
+
+/// Maximum inputs per turn, so that the effects of the first do not wait long for the last.
+const TURN_MAX: usize = 4096;
+/// The part of a turn in which the inbox has priority. Calls have it in the rest, so neither queue starves.
+const INBOX_FIRST: usize = TURN_MAX / 2;
+
+/// An item from either queue.
+pub(super) enum Received {
+    Input(Input),
+    Call(Call),
+}
+
+/// The sending side of the call queue. The permits that calls hold bound its length.
+#[derive(Clone)]
+pub(crate) struct Calls(UnboundedSender<Call>);
+
+/// The receiving side of both queues.
+pub(crate) struct Inputs {
+    inbox: UnboundedReceiver<Input>,
+    calls: UnboundedReceiver<Call>,
+}
+
+pub(crate) fn channels() -> (Inbox, Calls, Inputs) {
+    let ((input_sender, inbox), (call_sender, calls)) = (inbox(), unbounded_channel());
+    (input_sender, Calls(call_sender), Inputs { inbox, calls })
+}
+
+impl Calls {
+    /// Queues a call. Drops it and returns `false` if the event loop has exited.
+    pub(crate) fn send(&self, call: Call) -> bool {
+        self.0.send(call).is_ok()
+    }
+}
+
+impl Inputs {
+    /// Waits for the next item. Returns `None` once all senders are dropped.
+    pub(super) async fn recv(&mut self) -> Option<Received> {
+        tokio::select! {
+            biased;
+            Some(input) = self.inbox.recv() => Some(Received::Input(input)),
+            Some(call) = self.calls.recv() => Some(Received::Call(call)),
+            else => None,
+        }
+    }
+
+    /// Returns the next queued item for a turn that already has `taken` events.
+    pub(super) fn next(&mut self, taken: usize) -> Option<Received> {
+        let mut input = || self.inbox.try_recv().ok().map(Received::Input);
+        let mut call = || self.calls.try_recv().ok().map(Received::Call);
+        match taken {
+            TURN_MAX.. => None,
+            INBOX_FIRST.. => call().or_else(input),
+            _ => input().or_else(call),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.inbox.is_empty() && self.calls.is_empty()
+    }
+
+    /// Closes both queues and drops their content, which wakes every waiting caller.
+    ///
+    /// Dropping the receivers is not enough. An item sent concurrently would stay queued until the last sender is
+    /// dropped, and the caller that waits for it holds a sender.
+    pub(super) async fn end(&mut self) {
+        self.inbox.close();
+        self.calls.close();
+        while self.recv().await.is_some() {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use tokio::sync::{oneshot, Semaphore};
+
+    use super::*;
+    use crate::replica::event::{Event, GroupNumber, NodeId};
+
+    #[test]
+    fn what_happened_is_heard_of_before_all_that_callers_asked_for() {
+        let (inbox, calls, mut inputs) = channels();
+        let is_call = |input, expected| matches!(input, Some(Received::Call(Call::HandOver { group })) if group == GroupNumber(expected));
+        let is_event = |input| matches!(input, Some(Received::Input(Input::Event(Event::Tick))));
+        for group in 0..3 {
+            assert!(calls.send(Call::HandOver { group: GroupNumber(group) }));
+        }
+        (0..3).for_each(|_| inbox.event(Event::Tick));
+        assert!(is_event(async_io::block_on(inputs.recv())) && is_event(inputs.next(1)));
+        assert!(is_call(inputs.next(INBOX_FIRST), 0), "calls have their part");
+        assert!(is_event(inputs.next(2)) && is_call(inputs.next(3), 1));
+        assert!(inputs.next(TURN_MAX).is_none() && !inputs.is_empty());
+        assert!(is_call(inputs.next(0), 2) && inputs.is_empty());
+        drop((inbox, calls));
+        assert!(async_io::block_on(inputs.recv()).is_none());
+    }
+
+    #[test]
+    fn whoever_puts_something_in_at_the_very_end_gets_it_dropped() {
+        const ROUNDS: usize = 3_000;
+        let waiting = Arc::new(Semaphore::new(1 << 20));
+        for _ in 0..ROUNDS {
+            let (inbox, calls, mut inputs) = channels();
+            let permit = || waiting.clone().try_acquire_owned().expect("there are enough");
+            let tell = || inbox.put(Input::Message { peer: NodeId(1), message: Bytes::new(), permit: permit() });
+            let ask = || {
+                let (group, data, answer) = (GroupNumber(1), Bytes::new(), oneshot::channel().0);
+                calls.send(Call::Propose { group, data, answer, permits: [permit(), permit()] })
+            };
+            std::thread::scope(|threads| {
+                threads.spawn(|| while tell() {});
+                threads.spawn(|| while ask() {});
+                async_io::block_on(async {
+                    inputs.recv().await;
+                    inputs.end().await;
+                });
+                drop(inputs);
+            });
+            // The inbox is still there, as it is with a caller who waits.
+            assert_eq!(waiting.available_permits(), 1 << 20);
+        }
+    }
+}

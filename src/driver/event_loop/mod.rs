@@ -1,0 +1,8 @@
+//! The Raft thread: it feeds inputs to the core and dispatches the core's effects. Start reading at [`raft`].
+
+mod alarm;
+pub(crate) mod call;
+mod eager;
+pub(crate) mod inputs;
+pub(crate) mod raft;
+pub(crate) mod thread;

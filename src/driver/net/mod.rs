@@ -1,0 +1,14 @@
+//! Peer connections over TCP.
+//!
+//! [`peers`] keeps one [`link`] per peer, and the [`listener`] accepts incoming ones. Both run on the node's own
+//! [`runtime`]. The byte formats are in [`wire`](crate::wire).
+
+pub(crate) mod counters;
+mod frame;
+mod handshake;
+mod lifeline;
+mod link;
+pub(crate) mod listener;
+pub(crate) mod peers;
+mod reconnect;
+pub(crate) mod runtime;
