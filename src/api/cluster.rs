@@ -13,14 +13,14 @@ use crate::driver::requester::Requester;
 use crate::error::{GroupError, NodeError};
 use crate::CHUNK_BYTES_MAX;
 
-// The largest request a node sends: one chunk or entry, and what is around it.
+// The largest request that a node sends: one chunk or entry, plus overhead.
 const REQUEST_BYTES_MAX: usize = CHUNK_BYTES_MAX + 8 * 1024;
-// How often a large request must fail, small ones passing, before its size is blamed.
+// Consecutive failures of a large request, while small ones succeed, before its size is reported as the cause.
 const LARGE_ATTEMPTS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(200);
 const LOG_PAUSE: Duration = Duration::from_secs(5);
 
-/// Waits for ZooKeeper and looks whether a cluster is there; if so, also whether large requests pass.
+/// Waits for ZooKeeper and returns whether the cluster exists. If it does, checks that large requests succeed.
 pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> Result<bool, OpenError> {
     let mut logged: Option<Instant> = None;
     let mut large_attempts = 0;
@@ -32,7 +32,7 @@ pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> 
             Outcome::Ok(_) => match probe_request_sizes(requester).await {
                 (Outcome::Ok(_), _) => return Ok(true),
                 (Outcome::Refused(refusal), _) if refusal.reason == Reason::NoAuth => return Err(denied(NODES)),
-                // Something else lies here, or what makes it a cluster was deleted.
+                // The path holds other data, or the cluster's znodes were deleted.
                 (Outcome::Refused(refusal), _) if refusal.reason == Reason::NoNode => {
                     return Err(OpenError::Node(NodeError::NoSuchCluster { path: NODES.to_owned() }));
                 }
@@ -48,7 +48,7 @@ pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> 
             Outcome::Refused(refusal) if refusal.reason == Reason::NoAuth => return Err(denied("/")),
             Outcome::Refused(refusal) => format!("{refusal:?}"),
             Outcome::Unknown(cause) => {
-                // It was not for their size that large ones failed.
+                // Small requests fail too, so size is not the cause.
                 large_attempts = 0;
                 cause
             }
@@ -61,8 +61,7 @@ pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> 
     }
 }
 
-/// What became of a small request, or, if that passed, of the largest, and whether it is that: where small ones are not written either, it
-/// is not for its size that a large one is not.
+/// Sends a small request and, if it succeeds, the largest. Returns the last outcome and whether it is the large one's.
 async fn probe_request_sizes(requester: &Requester) -> (Outcome, bool) {
     match probe_request(requester, 0).await {
         Outcome::Ok(_) => (probe_request(requester, REQUEST_BYTES_MAX).await, true),
@@ -70,8 +69,8 @@ async fn probe_request_sizes(requester: &Requester) -> (Outcome, bool) {
     }
 }
 
-/// Creates and deletes a znode of so many bytes in one transaction: it is never there for anybody to see or to
-/// clean up, and yet the request travels the whole way, also between the servers.
+/// Creates and deletes a znode of this size in one transaction. It leaves nothing to clean up, but is still replicated
+/// between the servers.
 async fn probe_request(requester: &Requester, bytes: usize) -> Outcome {
     let path = format!("{NODES}/size-{:016x}", rand::random::<u64>());
     let data = Bytes::from(vec![0; bytes]);
@@ -83,7 +82,7 @@ fn denied(path: &str) -> OpenError {
     OpenError::Node(NodeError::Denied { path: path.to_owned() })
 }
 
-/// Reads a group's genesis, waiting for ZooKeeper as long as it takes.
+/// Reads a group's metadata. Waits for ZooKeeper without a timeout.
 pub(super) async fn read_genesis(requester: &Requester, name: &str) -> Result<(Uuid, Genesis), JoinError> {
     let path = GroupPaths::new(name).genesis().to_owned();
     loop {
@@ -94,7 +93,7 @@ pub(super) async fn read_genesis(requester: &Requester, name: &str) -> Result<(U
                 let uuid = Uuid::from_slice(&genesis.uuid).ok_or_else(|| damaged("uuid".to_owned()))?;
                 return Ok((uuid, genesis));
             }
-            // A server may lag; only a transaction's "no" is certain.
+            // A server may lag, so only a transaction proves that a znode does not exist.
             Outcome::Ok(_) if is_missing(requester, NODES).await => {
                 return Err(NodeError::NoSuchCluster { path: NODES.to_owned() }.into());
             }
@@ -114,7 +113,7 @@ async fn is_missing(requester: &Requester, path: &str) -> bool {
     matches!(outcome, Outcome::Refused(refusal) if refusal.reason == Reason::NoNode)
 }
 
-/// Waits until the session sees the group. It was created on another one, which this one may lag behind.
+/// Waits until this ZooKeeper session sees a group that another session created.
 pub(super) async fn wait_for_group(requester: &Requester, name: &str) {
     let path = GroupPaths::new(name).genesis().to_owned();
     loop {

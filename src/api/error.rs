@@ -5,11 +5,11 @@ use std::time::Duration;
 use crate::config::ConfigError;
 use crate::error::{GroupError, NodeError};
 
-/// Why a node was not opened. Whatever was begun has been ended again.
+/// An error from [`Node::open`](crate::Node::open). Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// A value of the configuration makes no sense.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The data directory cannot be used.
@@ -20,10 +20,10 @@ pub enum OpenError {
     Listen {
         /// The address.
         address: String,
-        /// The system's answer.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// ZooKeeper hangs up on requests of the size this node needs.
+    /// ZooKeeper closes the connection on requests of the size that this node needs.
     #[error(
         "zookeeper takes no request of bytes={bytes}: raise jute.maxbuffer to at least {} on all of its servers",
         bequest_recovery::zookeeper::FRAME_BYTES_MAX
@@ -32,7 +32,7 @@ pub enum OpenError {
         /// The size that was tried.
         bytes: usize,
     },
-    /// The node may not run.
+    /// The node cannot register in the cluster.
     #[error(transparent)]
     Node(#[from] NodeError),
     /// The system refused a thread.
@@ -40,11 +40,11 @@ pub enum OpenError {
     Thread(std::io::Error),
 }
 
-/// Why a group was not joined.
+/// An error from [`Node::join`](crate::Node::join).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// The group is refused on this node; see the reason.
+    /// The group cannot run on this node.
     #[error(transparent)]
     Group(#[from] GroupError),
     /// The node has ended.
@@ -53,13 +53,13 @@ pub enum JoinError {
     /// The node was shut down.
     #[error("node is shut down")]
     ShutDown,
-    /// The group was joined before on this node: use that handle. If that join failed, open the node anew.
+    /// The group was already joined on this node. Use that handle, or reopen the node if that join failed.
     #[error("group was joined before: name={name}")]
     AlreadyJoined {
         /// The name.
         name: String,
     },
-    /// The name cannot name a group.
+    /// The group name is invalid.
     #[error("bad group name: name={name}; 1 to 64 letters, digits, _ - . and no dot first")]
     Name {
         /// The name.
@@ -68,19 +68,19 @@ pub enum JoinError {
     /// The system refused a thread.
     #[error("cannot start a thread: {message}")]
     Thread {
-        /// The system's words.
+        /// The operating system's error.
         message: String,
     },
 }
 
-/// Why a leadership was not handed over. Nothing is lost either way.
+/// An error from a leadership transfer. No data is lost.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandOverError {
     /// This node does not lead.
     #[error("not leader: nothing to hand over")]
     NotLeader,
-    /// It still leads: the node does not get on, and will give the leadership up as soon as it does.
+    /// The transfer timed out because the node is stalled. The node steps down when it resumes.
     #[error("still leading after {0:?}")]
     StillLeading(Duration),
     /// The node has ended.

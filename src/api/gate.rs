@@ -1,4 +1,4 @@
-//! The bound on calls that the core has not taken yet: beyond it callers are refused as busy at once.
+//! Admission control: bounds the calls that wait for the core, and rejects further ones as busy.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio::sync::Semaphore;
 use crate::config::NodeConfig;
 use crate::driver::event_loop::call::Permits;
 
-// Bytes are counted in such units.
+// Bytes per semaphore permit.
 const UNIT_BYTES: usize = 1024;
 
 /// Lets calls through to the raft thread.
@@ -18,15 +18,15 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// Room for what one group may have in flight, and as much again behind it, over all groups: the core bounds what it
-    /// took over itself.
+    /// Sizes the limits, which all groups share, from what one group may have in flight. The core bounds the calls that
+    /// it has accepted.
     pub(crate) fn new(config: &NodeConfig) -> Self {
         let calls = config.proposals_in_flight + config.reads_in_flight;
         let units = config.proposal_bytes_in_flight / UNIT_BYTES * 2;
         Self { calls: Arc::new(Semaphore::new(calls)), units: Arc::new(Semaphore::new(units)) }
     }
 
-    /// Lets a call with this much data through, or says which bound is met.
+    /// Admits a call of this size, or names the limit that it exceeds.
     pub(crate) fn enter(&self, bytes: usize) -> Result<Permits, &'static str> {
         // A call larger than the whole bound can never pass; the limit on proposals is far below.
         let units = u32::try_from(bytes / UNIT_BYTES + 1).map_err(|_| "the call's own size")?;

@@ -1,4 +1,4 @@
-//! A replica of one group on this node, as its user sees it.
+//! Handles for proposing to and reading from a group.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,17 +20,18 @@ use crate::replica::event::GroupNumber;
 use crate::replica::status::{GroupStatus, Role};
 use crate::state_machine::applier::Answer;
 
-/// Bytes a command may have: with everything around it, half of what ZooKeeper takes at once.
+/// The maximum size of a command, in bytes.
 pub const PROPOSAL_BYTES_MAX: usize = crate::replica::PROPOSAL_BYTES_MAX - COMMAND_OVERHEAD_BYTES_MAX;
 
-// Stale reads that wait for the state machine at once.
+// Maximum stale reads queued for the state machine.
 const STALE_READS_MAX: usize = 4096;
-// What a handover may take before it counts as refused.
+// Timeout of a leadership transfer.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(10);
 
-/// A replica of one group on this node. Clones are the same replica; all of them may be used at once.
+/// A handle to this node's replica of a group, for writes, reads and status.
 ///
-/// Dropping all clones does not stop the replica: it goes on following, and leading, until its node ends.
+/// Clones refer to the same replica and may be used concurrently. The replica runs until its node stops, even if every
+/// handle is dropped.
 #[derive(Clone)]
 pub struct Group {
     pub(crate) shared: Arc<Shared>,
@@ -52,7 +53,7 @@ impl std::fmt::Debug for Group {
     }
 }
 
-/// What became of a command. Dropped without an answer: the node ended, and whether it had passed the command on is not known.
+/// Maps a dropped response channel to `Unknown`: the node stopped, and may or may not have replicated the command.
 fn outcome(answered: Result<Result<Answer, ProposeError>, RecvError>) -> Result<Answer, ProposeError> {
     answered.unwrap_or(Err(ProposeError::Unknown))
 }
@@ -71,66 +72,64 @@ impl Group {
         &self.shared.name
     }
 
-    /// Replicates a command and returns the state machine's answer to it.
+    /// Replicates a command and returns the state machine's response.
     ///
-    /// When it returns an answer, the command is durable in ZooKeeper, applied here, and will never be lost. Proposals
-    /// made at the same time may take effect in any order. If the future is dropped the command may still take effect.
-    /// A node that is taking over answers when it leads, or as soon as it is clear that this will take longer.
+    /// On success the command is durable in ZooKeeper and applied on this node. Concurrent proposals may take effect in
+    /// any order. If the future is dropped, the command may still take effect. During a failover, the candidate holds
+    /// the proposal until it leads, or rejects it if the failover is slow.
     ///
     /// # Errors
-    /// See [`ProposeError`]: each variant says whether something may have been done, and what to do. After `Unknown`
-    /// a plain command that is proposed again may take effect twice; a [`Session`] prevents that.
+    /// Each [`ProposeError`] says whether the command may have taken effect. A retry after `Unknown` may apply the
+    /// command twice; a [`Session`] prevents that.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Bytes, ProposeError> {
         let answered = self.submit(Command::Plain(command.into()))?;
         outcome(answered.await)?.into_result()
     }
 
-    /// Opens a client session: requests made through it take effect once, however often each is tried again.
+    /// Opens a client session, whose requests take effect at most once even if they are retried.
     ///
-    /// The session lives in the replicated state, not in this process. The group keeps 1,024 of them, and 32 MiB of their last answers
-    /// together: beyond either it evicts the one that was used least recently.
+    /// Sessions are part of the replicated state. A group retains 1,024 sessions and 32 MiB of their responses. Beyond
+    /// either limit it evicts the least recently used session.
     ///
     /// # Errors
-    /// As for [`propose`](Self::propose). After `Unknown` just open another one; the first is evicted some day.
+    /// As for [`propose`](Self::propose). After `Unknown`, open another session; the first is eventually evicted.
     pub async fn open_session(&self) -> Result<Session, ProposeError> {
         let answered = self.submit(Command::OpenSession)?;
         match outcome(answered.await)? {
             Answer::Opened { session } => Ok(self.resume_session(session, 1)),
-            // The applier answers an opening in no other way.
+            // The applier has no other response to `OpenSession`.
             _ => Err(ProposeError::Unknown),
         }
     }
 
-    /// Takes up a session, opened through whatever node. All its requests below `next_sequence` are settled, answered or given up; none
-    /// from there on was ever sent.
+    /// Resumes a session that was opened on any node of this group.
     ///
-    /// So whoever wants to go on after a crash calls [`Session::request`], stores what [`Session::next_sequence`] returns then, and only
-    /// then sends the request.
+    /// Every request below `next_sequence` must be completed or abandoned, and no later one may have been sent. To
+    /// resume after a crash, call [`Session::request`], persist [`Session::next_sequence`], and only then send.
     pub fn resume_session(&self, session: u64, next_sequence: u64) -> Session {
         let open = Sequences::starting_at(next_sequence);
         Session { group: self.clone(), id: session, open: Arc::new(Mutex::new(open)) }
     }
 
-    /// Makes one attempt of a request of a client session whose numbers the caller keeps. See [`Session`] for a
-    /// client that keeps them itself.
+    /// Sends one attempt of a session request that the caller has numbered. [`Session`] does the numbering for you.
     ///
-    /// The same request, with the same bytes, may be tried again here or on any other node until it is answered.
+    /// The same request, with the same bytes, may be retried on any node of this group.
     ///
     /// # Errors
-    /// As for [`propose`](Self::propose), also `SessionGone`, `Superseded` and `SequenceReused`: not applied *by this attempt*. And
-    /// `BadSessionRequest`, if the numbers make no sense.
+    /// As for [`propose`](Self::propose). `SessionGone`, `Superseded` and `SequenceReused` mean that *this attempt* was
+    /// not applied. `BadSessionRequest` means that the numbers are invalid.
     pub async fn propose_in_session(
         &self,
         request: SessionRequest,
         command: impl Into<Bytes>,
     ) -> Result<Bytes, ProposeError> {
-        // In the log it would stop every replica.
+        // An invalid request in the log would stop every replica.
         request.check().map_err(|field| ProposeError::BadSessionRequest { field })?;
         let answered = self.submit(Command::InSession(request, command.into()))?;
         outcome(answered.await)?.into_result()
     }
 
-    /// Passes a command on. Nothing of it is left in the future that waits for the answer: there may be thousands of them.
+    /// Queues a command. Not async, so that the thousands of futures that may be waiting stay small.
     fn submit(&self, command: Command) -> Result<oneshot::Receiver<Result<Answer, ProposeError>>, ProposeError> {
         let (size, limit) = (command.carried_bytes(), PROPOSAL_BYTES_MAX);
         if size > limit {
@@ -141,17 +140,18 @@ impl Group {
         let (answer, answered) = oneshot::channel();
         let call = Call::Propose { group: self.shared.number, data, answer, permits };
         if !self.shared.calls.send(call) {
-            // A node that ended by itself has said why.
+            // A failed node has recorded the cause in the status.
             return Err(self.status().stopped.map_or(ProposeError::ShuttingDown, ProposeError::Stopped));
         }
         Ok(answered)
     }
 
-    /// Asks the state machine a question, linearizably: the answer reflects every command that was acknowledged, to
-    /// anybody anywhere, before this was called. Writes nothing to the log.
+    /// Runs a linearizable query: the result reflects every command acknowledged before this call.
+    ///
+    /// Only the leader serves it. Nothing is written to the log.
     ///
     /// # Errors
-    /// See [`ReadError`]. Reads have no effect: any may be tried again.
+    /// See [`ReadError`]. A read is always safe to retry.
     pub async fn read(&self, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
         let query = query.into();
         let permits = self.shared.gate.enter(query.len()).map_err(|reason| ReadError::Busy { reason })?;
@@ -163,16 +163,17 @@ impl Group {
         answered.await.unwrap_or_else(|_| Err(self.unread()))
     }
 
-    /// Asks this node's own state a question, whatever its age: works on a follower and without ZooKeeper. Returns the
-    /// index up to which the state had applied the log, and the answer.
+    /// Queries this node's local state, which may be stale. Returns the applied index and the result.
+    ///
+    /// Works on a follower and without ZooKeeper.
     ///
     /// # Errors
-    /// If the machine refuses the question, is being restored, or the replica is stopped.
+    /// If the state machine rejects the query or is restoring a snapshot, or the replica has stopped.
     pub async fn read_stale(&self, query: impl Into<Bytes>) -> Result<(u64, Bytes), ReadError> {
         let reads = self.shared.stale_reads.clone();
         let permit = reads.try_acquire_owned().map_err(|_| ReadError::Busy { reason: "stale reads waiting" })?;
         let (answer, answered) = oneshot::channel();
-        self.shared.machine.give(MachineJob::QueryStale { query: query.into(), answer, permit });
+        self.shared.machine.submit(MachineJob::QueryStale { query: query.into(), answer, permit });
         answered.await.unwrap_or_else(|_| Err(self.unread()))
     }
 
@@ -184,18 +185,19 @@ impl Group {
         }
     }
 
-    /// What this replica does now, who leads, and how well the group is off.
+    /// Returns this replica's role, leader and progress. Never waits for the Raft thread.
     pub fn status(&self) -> GroupStatus {
         self.shared.status.borrow().clone().expect("a group is handed out after its first status")
     }
 
-    /// A watch of [`status`](Self::status). Sees the newest value; those in between may be skipped. Ends with the node.
+    /// Returns a watch of [`status`](Self::status). It yields the latest value and may skip intermediate ones.
     pub fn watch_status(&self) -> StatusWatch {
         StatusWatch { status: self.shared.status.clone() }
     }
 
-    /// Gives the leadership to a follower that has caught up, or just gives it up where there is none. Returns when
-    /// this node no longer leads; who leads next is seen in the status.
+    /// Transfers leadership to an up-to-date follower, or steps down if there is none.
+    ///
+    /// Returns once this node is no longer the leader. The status shows the next leader.
     ///
     /// # Errors
     /// See [`HandOverError`].
@@ -217,10 +219,9 @@ impl Group {
     }
 }
 
-/// A client session of a group: each of its requests takes effect once, however often it is tried.
+/// A client session, whose requests take effect at most once even if they are retried.
 ///
-/// The session is replicated state; this is its client's side, which numbers the requests. Use one client at a time
-/// for a session. Clones share the numbers.
+/// This handle numbers the requests, and its clones share the numbers. Only one client may use a session at a time.
 #[derive(Clone, Debug)]
 pub struct Session {
     group: Group,
@@ -234,13 +235,12 @@ impl Session {
         self.id
     }
 
-    /// The number the next request will get. All numbers below that are not open in a [`Request`] are settled.
+    /// Returns the next request's sequence number. All lower numbers without a live [`Request`] are settled.
     pub fn next_sequence(&self) -> u64 {
         self.numbers().next()
     }
 
-    /// Makes one attempt of a new request. To try again after an error, use [`request`](Self::request), which keeps
-    /// its number; after an error here the request is given up, and what became of it stays unknown.
+    /// Sends a new request once. After an error it is abandoned; use [`request`](Self::request) to be able to retry.
     ///
     /// # Errors
     /// As for [`Group::propose_in_session`].
@@ -248,10 +248,10 @@ impl Session {
         self.request(command)?.send().await
     }
 
-    /// Numbers a request, to be sent as often as needed.
+    /// Assigns a sequence number to a command, which can then be sent repeatedly.
     ///
     /// # Errors
-    /// `Busy` if too many requests of the session are open, or were made since the oldest that is.
+    /// `Busy` if too many requests were made since the oldest one that is still open.
     pub fn request(&self, command: impl Into<Bytes>) -> Result<Request, ProposeError> {
         let taken = self.numbers().take();
         let sequence = taken.ok_or(ProposeError::Busy { reason: "open requests of the client session" })?;
@@ -263,7 +263,9 @@ impl Session {
     }
 }
 
-/// A numbered request of a [`Session`]. Dropping it settles its number: it is answered, or given up.
+/// A retryable request of a [`Session`].
+///
+/// Dropping it settles its sequence number, which allows the group to discard the response.
 #[derive(Debug)]
 pub struct Request {
     session: Session,
@@ -272,8 +274,10 @@ pub struct Request {
 }
 
 impl Request {
-    /// Makes an attempt. May be called again after any error but `SessionGone`, `Superseded` and `SequenceReused`, for instance when
-    /// there is a leader again: the command takes effect once, and every successful attempt returns the same answer.
+    /// Sends one attempt. The command takes effect at most once, and every successful attempt returns the same
+    /// response.
+    ///
+    /// May be retried after any error except `SessionGone`, `Superseded` and `SequenceReused`.
     ///
     /// # Errors
     /// As for [`Group::propose_in_session`].
@@ -289,7 +293,7 @@ impl Request {
         group.propose_in_session(self.numbers(), self.command.clone()).await
     }
 
-    /// The request's numbers as they are now, to be carried to a node of another process.
+    /// Returns the request's current numbers, for forwarding it to another process's replica of the same group.
     pub fn numbers(&self) -> SessionRequest {
         let lowest_open = self.session.numbers().lowest_open();
         SessionRequest { session: self.session.id, sequence: self.sequence, lowest_open }

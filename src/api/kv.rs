@@ -1,4 +1,4 @@
-//! The key-value machine of `bequest-storage` as a state machine of this library.
+//! Adapts the key-value store of `bequest-storage` to [`StateMachine`].
 
 use bequest_recovery::record::{Genesis, Uuid};
 use bequest_storage::{KvError, KvMachine, KvOptions, KvRestore, KvSnapshot, StorageError, Store};
@@ -28,7 +28,7 @@ impl KeyValue {
         };
         let machine = match open() {
             Err(error @ StorageError::Damaged { .. }) => {
-                tracing::error!(group = %uuid, %error, "local key-value state is damaged; rebuilding from zookeeper");
+                tracing::error!(group = %uuid, %error, "local key-value state is corrupt; rebuilding from zookeeper");
                 store.forget(uuid.0).and_then(|()| open())
             }
             opened => opened,
@@ -84,7 +84,7 @@ struct KeyValueSnapshot {
     store: Store,
 }
 
-// What ends the writing of a snapshot: our own side, or where it goes.
+// The side that failed while a snapshot was written.
 enum Ended {
     Storage(StorageError),
     Sink(MachineError),

@@ -11,8 +11,8 @@ use crate::driver::disk::local_group;
 use crate::error::GroupError;
 use crate::replica::event::LocalGroup;
 
-/// Opens the store and reads what it has of every group, so that damage is met while everything can still be rebuilt. Returns which
-/// groups these are.
+/// Opens the store and reads every log, so that corruption is found while it can still be repaired from ZooKeeper.
+/// Returns the groups that have a log.
 pub(super) async fn open_store(config: &NodeConfig) -> Result<(Store, HashMap<String, GroupUuid>), OpenError> {
     let dir = config.data_dir.clone();
     let opened = tokio::task::spawn_blocking(move || -> Result<_, StorageError> {
@@ -22,12 +22,12 @@ pub(super) async fn open_store(config: &NodeConfig) -> Result<(Store, HashMap<St
             let (store, opened) = Store::open(&dir, Options::default())?;
             if let Opened::Quarantined { moved_to, reason } = &opened {
                 let moved_to = moved_to.display();
-                tracing::error!(%moved_to, reason, "local data was damaged and moved aside; rebuilding from zookeeper");
+                tracing::error!(%moved_to, reason, "corrupt local data was moved aside; rebuilding from zookeeper");
             }
             match check_logs(&store) {
                 Ok(local) => return Ok((store, local)),
                 Err(error @ StorageError::Damaged { .. }) if attempts == 1 => {
-                    tracing::error!(%error, "local data is damaged");
+                    tracing::error!(%error, "local data is corrupt");
                     // Opening it again moves it aside.
                     store.condemn(&error.to_string());
                 }
@@ -40,7 +40,7 @@ pub(super) async fn open_store(config: &NodeConfig) -> Result<(Store, HashMap<St
     Ok(opened?)
 }
 
-/// Nothing of it is kept: a node may have many groups, and join few of them.
+/// Retains no entries, because a node may store many groups and join few.
 fn check_logs(store: &Store) -> Result<HashMap<String, GroupUuid>, StorageError> {
     let mut groups = HashMap::new();
     for GroupMeta { uuid, name, .. } in store.groups()? {
@@ -50,7 +50,7 @@ fn check_logs(store: &Store) -> Result<HashMap<String, GroupUuid>, StorageError>
     Ok(groups)
 }
 
-/// Reads what the disk has of a group, with all that its machine, which is at `applied`, still has to apply.
+/// Loads a group's log, with the payloads of all entries after `applied`.
 pub(super) async fn load_group(
     store: &Store,
     group: GroupUuid,

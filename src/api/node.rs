@@ -1,4 +1,4 @@
-//! A node: a process' part in a cluster.
+//! [`Node`] and its builder.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -32,14 +32,15 @@ use crate::replica::event::{default_limits, GroupNumber};
 use crate::replica::status::{GroupStatus, Role};
 use crate::state_machine::traits::StateMachine;
 
-// A clean shutdown hands over what it can in this time; what is left ends as by a crash, which loses nothing.
+// Time allowed for leadership transfers in a graceful shutdown. After it the node stops as in a crash.
 const SHUT_DOWN_LIMIT: Duration = Duration::from_secs(5);
 // A node that is dropped waits this long for its threads.
 const DROP_LIMIT: Duration = Duration::from_secs(2);
 
-/// A node. Dropping it ends it at once, as a crash would: nothing acknowledged is lost, and another node takes over. It blocks for
-/// up to 2 s, until the node's threads have ended.
-/// [`shutdown`](Self::shutdown) does it without an interruption for clients.
+/// A member of a cluster, which hosts replicas of one or more groups.
+///
+/// Dropping a node stops it immediately, like a crash: no acknowledged write is lost, and another node takes over. The
+/// drop blocks for up to 2 s while the node's threads exit. [`shutdown`](Self::shutdown) transfers leadership first.
 pub struct Node {
     id: u64,
     address: String,
@@ -57,12 +58,12 @@ pub struct Node {
 struct Groups {
     joined: HashSet<String>,
     numbers: u32,
-    // Groups that the local disk has something of and that are not joined yet.
+    // Groups that have a local log and are not joined yet.
     local: HashMap<String, GroupUuid>,
     threads: Threads,
 }
 
-/// A name that nobody else may join, given back unless it was taken.
+/// Reserves a group name during a join. Dropping it releases the name unless it was taken.
 struct Reserved {
     groups: Arc<Mutex<Groups>>,
     name: String,
@@ -77,42 +78,42 @@ impl Drop for Reserved {
     }
 }
 
-/// Sets up a [`Node`]. Made by [`Node::builder`].
+/// Configures and opens a [`Node`].
 #[derive(Clone, Debug)]
 pub struct NodeBuilder {
     config: NodeConfig,
 }
 
 impl NodeBuilder {
-    /// Where ZooKeeper is: `zk://[user:password@]host:port,host:port/path`.
+    /// Sets the ZooKeeper address: `zk://[user:password@]host:port,host:port/path`.
     #[must_use]
     pub fn keeper(mut self, address: impl Into<String>) -> Self {
         self.config.keeper = address.into();
         self
     }
 
-    /// Where the peer port listens: `host:port`.
+    /// Sets the `host:port` on which to listen for peers.
     #[must_use]
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.config.listen = address.into();
         self
     }
 
-    /// Where peers reach it, if not where it listens: `host:port`.
+    /// Sets the `host:port` that peers dial. Defaults to the listen address.
     #[must_use]
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.config.advertise = Some(address.into());
         self
     }
 
-    /// What status and errors tell clients of this node: free text, for instance a URL.
+    /// Sets the address that the status and `NotLeader` errors report for this node. Any text, such as a URL.
     #[must_use]
     pub fn client_address(mut self, text: impl Into<String>) -> Self {
         self.config.client_address = text.into();
         self
     }
 
-    /// The directory for everything local.
+    /// Sets the data directory.
     #[must_use]
     pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.config.data_dir = dir.into();
@@ -142,22 +143,23 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// Begins to set up a node with this id. `keeper`, `listen` and `data_dir` have no defaults.
+    /// Returns a builder for the node with this id. `keeper`, `listen` and `data_dir` are required.
     pub fn builder(id: u64) -> NodeBuilder {
         NodeBuilder { config: NodeConfig::new(id, "", "", "") }
     }
 
     /// Opens the data directory and the peer port, and registers the node in its cluster.
     ///
-    /// Waits for ZooKeeper as long as it takes, and says so in the log. Dropping the future ends everything it began; the directory is free
-    /// a moment later, when what was being read there has been.
-    /// Returns when the node is registered, or, if there is no cluster at the address yet, when that is known:
-    /// [`bootstrap`](Self::bootstrap) then creates it, and the first [`join`](Self::join) registers the node.
+    /// Waits for ZooKeeper without a timeout, and logs while it does. Dropping the future stops everything that it
+    /// started; the directory is released once reads in progress have finished.
     ///
-    /// Damaged local data is moved aside, logged, and rebuilt from ZooKeeper.
+    /// If the cluster does not exist yet, returns without registering. [`bootstrap`](Self::bootstrap) then creates it,
+    /// and the first [`join`](Self::join) registers the node.
+    ///
+    /// Corrupt local data is moved aside and rebuilt from ZooKeeper.
     ///
     /// # Errors
-    /// See [`OpenError`]. Nothing runs then.
+    /// See [`OpenError`].
     pub async fn open(config: NodeConfig) -> Result<Self, OpenError> {
         let Components { inbox, calls, counters, requester, mut state, store, local, threads } = open(&config).await?;
         let running = threads.raft.is_some();
@@ -188,8 +190,9 @@ impl Node {
         self.id
     }
 
-    /// Creates the cluster, if it is not there, and in it the group `name` with these voters, with the default limits.
-    /// Done once for a group, by anybody; if the same group is there already, nothing is changed.
+    /// Creates the group `name` with these voters and the default limits, and the cluster if it does not exist.
+    ///
+    /// Any node may call this. If an identical group exists, nothing changes.
     ///
     /// # Errors
     /// See [`BootstrapError`]; the node itself is not affected.
@@ -208,18 +211,21 @@ impl Node {
         limits: Limits,
     ) -> Result<Bootstrapped, BootstrapError> {
         let done = bootstrap(&self.address, name, voters, limits).await?;
-        // Another session did it. This node's own must not look for the group in a past without it.
+        // Another ZooKeeper session created the group, and this node's session may lag behind it.
         tokio::select! {
             () = cluster::wait_for_group(&self.requester, name) => {}
-            // Whoever joins is told why.
+            // The next join reports the cause.
             _ = self.ended() => {}
         }
         Ok(done)
     }
 
-    /// Hosts a replica of a group: reads what ZooKeeper has of it, replays what is missing here, and takes part from
-    /// then on. Returns when it follows (or leads already); waits for ZooKeeper as long as it takes. If the future is
-    /// dropped the group may go on being joined, and only a node that is opened anew can give a handle to it.
+    /// Starts this node's replica of an existing group, and replays from ZooKeeper what it lacks.
+    ///
+    /// Returns once the replica is a follower or the leader. Waits for ZooKeeper without a timeout. If the future is
+    /// dropped, the join may still complete, and only reopening the node yields a handle to the group.
+    ///
+    /// Never creates a group. If the group does not exist, the join fails and may be retried later.
     ///
     /// Never creates a group: if it is not there, that is an error, and joining it can be tried again once it is.
     ///
@@ -231,7 +237,7 @@ impl Node {
         self.host(reserved, machine).await
     }
 
-    /// Looked for before anything begins that cannot be taken back.
+    /// Reads the group's metadata. A join can still be retried if this fails.
     async fn genesis(&self, name: &str) -> Result<(Uuid, Genesis), JoinError> {
         tokio::select! {
             found = cluster::read_genesis(&self.requester, name) => found,
@@ -264,7 +270,7 @@ impl Node {
         if !self.calls.send(Call::Join(Box::new(join))) {
             return Err(self.why_ended().await);
         }
-        // Who is on the way to lead may not have read anything yet.
+        // A candidate may not have read the WAL yet.
         let born = |status: &Option<GroupStatus>| {
             status.as_ref().is_some_and(|status| matches!(status.role, Role::Follower | Role::Leader | Role::Stopped))
         };
@@ -286,8 +292,9 @@ impl Node {
         }))
     }
 
-    /// Joins a group whose machine is the key-value store on this node's own RocksDB: put, delete, compare-and-set, get,
-    /// and scan. What it is told and answers are messages of [`storage`](crate::storage).
+    /// Joins a group that runs the built-in key-value store: put, delete, compare-and-set, get and scan.
+    ///
+    /// Commands, queries and responses are the messages in [`storage`](crate::storage). Requires the `node` feature.
     ///
     /// ```no_run
     /// use bequest::storage::{kv_response::Response, KvAnswer, KvCommand, KvQuery, KvResponse};
@@ -305,12 +312,12 @@ impl Node {
     /// # Errors
     /// As for [`join`](Self::join).
     pub async fn join_key_value(&self, name: &str) -> Result<Group, JoinError> {
-        // Before the state is opened: nobody else may be at work on it.
+        // Reserve first: only one state machine may have the state open.
         let reserved = self.reserve(name)?;
         let (uuid, genesis) = self.genesis(name).await?;
         let store = self.store.clone();
         let opened = tokio::task::spawn_blocking(move || {
-            // With the name, which is given back behind the machine where nobody waits for them any more.
+            // If the caller is cancelled, the name is released only after the state machine is dropped.
             KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, reserved))
         });
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
@@ -328,7 +335,7 @@ impl Node {
         }
     }
 
-    /// Takes the name for good: from here on there may be a replica.
+    /// Takes the name permanently, because a replica may exist from here on.
     fn begin_join(&self, mut reserved: Reserved) -> Result<(GroupNumber, Option<GroupUuid>, Arc<Machines>), JoinError> {
         reserved.taken = true;
         let mut groups = self.groups();
@@ -341,21 +348,22 @@ impl Node {
         Ok((GroupNumber(groups.numbers), groups.local.remove(&reserved.name), pool))
     }
 
-    /// Waits until the node has ended, for whoever joins a group.
+    /// Waits until the node has stopped, and returns the cause as a join error.
     async fn why_ended(&self) -> JoinError {
         self.ended().await.map_or_else(JoinError::Node, |()| JoinError::ShutDown)
     }
 
-    /// Counts of what peers and strangers did to the peer port.
+    /// Returns the error counters of the peer port.
     pub fn peer_counters(&self) -> PeerCounters {
         self.counters.read()
     }
 
-    /// Waits until the node has ended. Where it failed, its disk may still be at work: its directory is free once the node is dropped,
-    /// or at most when the last write has returned.
+    /// Waits until the node has stopped.
+    ///
+    /// After a failure, the data directory is released once the node is dropped and its last write has returned.
     ///
     /// # Errors
-    /// Why it ended, if not by [`shutdown`](Self::shutdown). Open it again once the reason is gone.
+    /// The cause, unless it was [`shutdown`](Self::shutdown). Fix it and reopen the node.
     pub async fn ended(&self) -> Result<(), NodeError> {
         let mut state = self.state.clone();
         let ended = state.wait_for(NodeState::has_ended).await.map(|state| state.clone());
@@ -365,30 +373,30 @@ impl Node {
         }
     }
 
-    /// Ends the node cleanly: stops accepting proposals, drains what is in flight, hands every leadership over, and
-    /// ends. Takes at most about seven seconds; what is not done then ends as by a crash, which loses nothing.
+    /// Shuts down gracefully: rejects new proposals, drains those in flight and transfers every leadership.
     ///
-    /// On return the data directory is free, unless a state machine is still busy, or somebody was joining a group.
+    /// Takes at most about seven seconds, after which the node stops as in a crash. On return the data directory is
+    /// released, unless a state machine is still busy or a join was in progress.
     ///
     /// # Errors
-    /// If the node had ended already, why.
+    /// The cause, if the node had already failed.
     pub async fn shutdown(self) -> Result<(), NodeError> {
         let began = Instant::now();
-        // One that waits for its cluster has nobody to tell.
+        // A node that is waiting for its cluster has no event loop yet.
         if self.groups().threads.waiting.is_none() {
-            // Refused by a node that is ending already; why, is known when it has.
+            // Fails if the node is already stopping. The cause is returned below.
             self.calls.send(Call::ShutDown);
             let mut state = self.state.clone();
             let ended = async { drop(state.wait_for(NodeState::has_ended).await) };
             if tokio::time::timeout(SHUT_DOWN_LIMIT, ended).await.is_err() {
-                tracing::warn!(limit = ?SHUT_DOWN_LIMIT, "shutdown is taking too long, ending at once");
+                tracing::warn!(limit = ?SHUT_DOWN_LIMIT, "graceful shutdown timed out, stopping immediately");
                 self.calls.send(Call::Abort);
             }
         }
         let threads = self.take_threads();
         let left = SHUT_DOWN_LIMIT.saturating_sub(began.elapsed()).max(DROP_LIMIT);
         if !tokio::task::spawn_blocking(move || threads.join(left)).await.unwrap_or(false) {
-            tracing::warn!("a state machine or the disk does not come back");
+            tracing::warn!("timed out waiting for a state machine or the disk to stop");
         }
         match &*self.state.borrow() {
             NodeState::Failed(error) => Err(error.clone()),

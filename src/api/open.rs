@@ -1,4 +1,4 @@
-//! What happens before a node runs: local data, peer port, ZooKeeper, and a look at what it finds there.
+//! Starts the parts of a node and connects them to the event loop.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ use crate::driver::requester::{Requester, Waiting};
 use crate::error::NodeError;
 use crate::replica::event::{Config, Event, NodeId};
 
-/// Segments of all groups on their way to ZooKeeper beyond which other groups wait for their turn: more of them make it no faster,
-/// and what waits is appended together.
+/// Maximum segments in flight across all groups. More would not speed ZooKeeper up, and groups that wait form larger
+/// batches.
 const APPENDS_IN_FLIGHT: usize = 64;
 
 /// Handles to the started parts of a node.
@@ -53,9 +53,9 @@ pub(super) async fn open(config: &NodeConfig) -> Result<Components, OpenError> {
     let keeper = {
         let (failure, inbox, waiting) = (StopNodeOnPanic(inbox.clone()), inbox.clone(), waiting.clone());
         let mut keeper = KeeperConfig::new(address.clone()).session_timeout(config.session_timeout);
-        // One group alone has as many segments on their way as it may have.
+        // A single group must be able to fill its window.
         keeper.window_shared = keeper.window_shared.max(config.segments_in_flight);
-        // What is not asked for here waits in the inbox until the core starts, in order.
+        // Events for the core wait in the inbox, in order, until it starts.
         let sink = move |event| {
             if let Some(event) = waiting.sift(event) {
                 inbox.event(Event::Keeper(event));
@@ -74,8 +74,8 @@ pub(super) async fn open(config: &NodeConfig) -> Result<Components, OpenError> {
         let cluster = check_identity(&store, config.id)?;
         Ok::<_, OpenError>((store, local, cluster, listen(config, &runtime).await?))
     };
-    // What is wrong here is said at once, also where there is no ZooKeeper. What is wrong with ZooKeeper is said when the store
-    // is open: nothing is left to hold its folder, should the caller try again.
+    // Local errors are returned immediately, even without ZooKeeper. ZooKeeper errors wait for the store to open, so
+    // that no background task holds the directory when the caller retries.
     let find_cluster = async { Ok(cluster_exists(&requester, &address).await) };
     let ((store, local, cluster, listener), exists) = tokio::try_join!(open_local, find_cluster)?;
     let exists = exists?;
@@ -112,22 +112,26 @@ pub(super) async fn open(config: &NodeConfig) -> Result<Components, OpenError> {
     Ok(Components { inbox, calls, counters, requester, state, store, local, threads })
 }
 
-/// Ends the node if its way to ZooKeeper ends by a panic: it would wait for ever, and seem to.
+/// Stops the node if the ZooKeeper client panics. The node would otherwise wait forever.
 struct StopNodeOnPanic(Inbox);
 
 impl Drop for StopNodeOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let message = "the way to zookeeper failed, see standard error".to_owned();
+            let message = "the zookeeper client panicked, see standard error".to_owned();
             self.0.put(Input::Fatal(NodeError::Internal { message }));
         }
     }
 }
 
-/// Starts a lifeline beside the peer port. A node without one runs as well; its death is noticed later.
+/// Starts a lifeline beside the peer port. Without one, peers take longer to detect a crash.
 fn start_lifeline(listener: &TcpListener, nonce: u64) -> Option<Lifeline> {
     let started = listener.local_addr().and_then(|address| Lifeline::start(address.ip(), nonce));
-    started.inspect_err(|error| tracing::info!(%error, "no lifeline, peers notice a death of this node later")).ok()
+    started
+        .inspect_err(
+            |error| tracing::info!(%error, "cannot open the lifeline port; peers will take longer to detect a crash"),
+        )
+        .ok()
 }
 
 async fn listen(config: &NodeConfig, runtime: &IoRuntime) -> Result<TcpListener, OpenError> {
@@ -138,8 +142,7 @@ async fn listen(config: &NodeConfig, runtime: &IoRuntime) -> Result<TcpListener,
     bound.map_err(|error| failed(std::io::Error::other(error)))?.map_err(failed)
 }
 
-/// Threads for the state machines of all groups: as many as can work at once, and a few where that is few, as a machine
-/// may wait for something.
+/// One thread per CPU, but at least four because state machines may block.
 fn machine_threads() -> usize {
     std::thread::available_parallelism().map_or(0, std::num::NonZero::get).clamp(4, 16)
 }

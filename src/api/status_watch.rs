@@ -4,7 +4,7 @@ use tokio::sync::watch;
 
 use crate::replica::status::GroupStatus;
 
-/// A watch of a group's status.
+/// Waits for changes of a group's status.
 #[derive(Clone, Debug)]
 pub struct StatusWatch {
     pub(super) status: watch::Receiver<Option<GroupStatus>>,
@@ -16,17 +16,17 @@ impl StatusWatch {
         self.status.borrow_and_update().clone().expect("a group is handed out after its first status")
     }
 
-    /// Waits until the status differs from the one seen last; `None` if the node has ended. Dropping the future loses
-    /// nothing.
+    /// Waits for a new status. Returns `None` once the node has stopped. Cancel safe.
     pub async fn changed(&mut self) -> Option<GroupStatus> {
         self.status.changed().await.ok()?;
         Some(self.get())
     }
 
-    /// Waits for a status that satisfies `wanted`; `None` if the node has ended. A group that is [`Role::Stopped`] stays so for as long
-    /// as its node lives: who waits for another role should look for that one too.
+    /// Waits for a status that satisfies `wanted`. Returns `None` once the node has stopped.
+    ///
+    /// [`Role::Stopped`](crate::Role::Stopped) is final until the node is reopened, so `wanted` should accept it too.
     pub async fn wait_for(&mut self, mut wanted: impl FnMut(&GroupStatus) -> bool) -> Option<GroupStatus> {
-        // Not under the lock that the node's own thread takes to tell the next one: `wanted` may do what it likes.
+        // `wanted` may block, so it must not run under the lock that the Raft thread takes to publish.
         let mut status = self.get();
         while !wanted(&status) {
             status = self.changed().await?;
@@ -48,7 +48,7 @@ mod tests {
         let (done, is_done) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let found = async_io::block_on(waiting.wait_for(|seen| {
-                // As the node does, and nobody could if this were called under a lock.
+                // This would deadlock if the predicate ran under the lock.
                 node.send_replace(Some(GroupStatus { term: seen.term + 1, ..GroupStatus::unknown() }));
                 seen.term == 3
             }));

@@ -38,7 +38,7 @@ struct End(Arc<Sleepers>);
 struct Sleepers {
     /// How many there are.
     count: Mutex<usize>,
-    /// How many of them nobody has called since they last looked, or more. Changed by who holds the count.
+    /// How many of them nobody has called since they last poll_pending, or more. Changed by who holds the count.
     uncalled: AtomicUsize,
     call: Condvar,
 }

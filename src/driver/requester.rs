@@ -53,7 +53,7 @@ impl Requester {
 
     /// Sends one request, once.
     pub(crate) async fn request(&self, request: Request) -> Outcome {
-        let gone = || Outcome::Unknown("the keeper was dropped".to_owned());
+        let gone = || Outcome::Unknown("the zookeeper client was closed".to_owned());
         let id = RequestId(OWN | self.next.fetch_add(1, Ordering::Relaxed));
         let (answer, outcome) = oneshot::channel();
         {

@@ -1,7 +1,7 @@
-//! A group's state: the user's machine and the client sessions beside it, moved by committed entries alone.
+//! Applies committed entries to the user's state machine and to the client sessions.
 //!
-//! An [`Applier`] belongs to one thread. What the user's code does wrong, panics included, ends in an error that names
-//! the index; from then on the applier refuses everything, because to skip an entry would be to make a different state.
+//! An error or panic in user code becomes an error that names the index. The [`Applier`] then rejects every call,
+//! because skipping an entry would make replicas diverge.
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
@@ -16,10 +16,10 @@ use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::event::{Apply, Token};
 use crate::CHUNK_BYTES_MAX;
 
-/// What became of a committed command.
+/// The result of a committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The machine's answer: this time's, or the first one's where a client session retried.
+    /// The state machine's response. A retried session request gets the original one.
     Machine(Bytes),
     /// A client session was opened.
     Opened {
@@ -81,10 +81,10 @@ impl std::fmt::Debug for Applier {
 }
 
 impl Applier {
-    /// Takes over a machine with whatever durable state it has.
+    /// Recovers the durable state of `machine`.
     ///
     /// # Errors
-    /// If the machine cannot tell, or keeps library rows that are none.
+    /// If recovery fails or the library's rows are corrupt.
     pub fn recover(mut machine: Box<dyn StateMachine>) -> Result<Self, GroupError> {
         let recovered = guard("recover", || machine.recover())?.map_err(|error| failure(&error))?;
         let sessions = SessionTable::from_rows(&recovered.rows, recovered.applied).map_err(|error| failure(&error))?;
@@ -97,8 +97,7 @@ impl Applier {
         self.applied
     }
 
-    /// Applies committed entries, which follow each other and what was applied before without gaps, as one batch, which
-    /// the machine commits. Returns the answers that somebody waits for, in order.
+    /// Applies consecutive committed entries and commits them as one batch. Returns the results of those with a token.
     ///
     /// # Errors
     /// If the machine fails or panics, or an entry is of a newer release. Nothing of the batch is committed then, nobody
@@ -110,7 +109,7 @@ impl Applier {
         self.apply_some(entries, || false)
     }
 
-    /// As [`Applier::apply`], of as many entries as are taken until it is `enough`, which is asked after each.
+    /// As [`Applier::apply`], but ends the batch early when `enough` returns `true` after an entry.
     ///
     /// # Errors
     /// As [`Applier::apply`].
@@ -189,7 +188,7 @@ impl Applier {
         guard_with(|| format!("apply: index={index}"), || self.machine.apply(index, data))
     }
 
-    /// Answers a question from the state as it is.
+    /// Runs a query on the current state.
     ///
     /// # Errors
     /// If the machine refuses the question or panics over it, or the applier has failed.
@@ -217,7 +216,7 @@ impl Applier {
     /// # Errors
     /// If the machine panics over it, and had not failed before.
     pub fn leadership(&mut self, leading: bool) -> Result<(), GroupError> {
-        // One that failed hears all the same that it leads no more: others may ask its service whether it does.
+        // A failed state machine is still notified, because its service may advertise leadership.
         let told = guard("leadership", || self.machine.leadership(leading));
         if self.failed.is_some() {
             return Ok(());
@@ -259,7 +258,7 @@ fn guard<T>(what: &str, run: impl FnOnce() -> T) -> Result<T, GroupError> {
     guard_with(|| what.to_owned(), run)
 }
 
-/// As [`guard`], for what is not worth putting into words each time.
+/// As [`guard`], but formats the description only on failure.
 fn guard_with<T>(what: impl FnOnce() -> String, run: impl FnOnce() -> T) -> Result<T, GroupError> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|payload| {
         let what = what();

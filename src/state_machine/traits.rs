@@ -1,9 +1,10 @@
-//! What a service implements to be replicated.
+//! The traits that a service implements to be replicated.
 
 use bytes::Bytes;
 
-/// Why a state machine could not do what it must. Where nothing else is said, the node stops this group, with the message,
-/// and loses nothing.
+/// An error returned by a state machine.
+///
+/// Unless a method says otherwise, it stops the group on this node. No data is lost.
 #[derive(Debug, thiserror::Error)]
 #[error("state machine failed: {message}")]
 pub struct MachineError {
@@ -17,8 +18,8 @@ impl MachineError {
         Self { message: message.into(), unreadable: false }
     }
 
-    /// The error of a [query](StateMachine::query) that is not at fault: the state cannot be read. Whoever asked is told
-    /// [`ReadError::Unreadable`](crate::ReadError::Unreadable), and may ask another node.
+    /// Creates the error for a valid [query](StateMachine::query) whose state cannot be read. The caller receives
+    /// [`ReadError::Unreadable`](crate::ReadError::Unreadable) and may try another node.
     pub fn unreadable(message: impl Into<String>) -> Self {
         Self { message: message.into(), unreadable: true }
     }
@@ -28,10 +29,10 @@ impl MachineError {
     }
 }
 
-/// A row the library keeps beside the state: opaque key, and value or `None` to delete it.
+/// A change to the library's rows in a durable state machine: an opaque key, and a value or `None` to delete it.
 pub type RowChange = (Bytes, Option<Bytes>);
 
-/// How far a state machine's durable state reaches when it is opened.
+/// The applied index and the library's rows, as a durable state machine last stored them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// Index of the last entry whose effect is in the state; 0 for an empty or volatile machine.
@@ -40,40 +41,40 @@ pub struct Recovered {
     pub rows: Vec<(Bytes, Bytes)>,
 }
 
-/// A replicated state machine.
+/// The deterministic state machine that a group replicates.
 ///
-/// All methods are called in the order of the log and one at a time, though not always on the same thread. `apply` must
-/// be deterministic: same entries, same state and answers, on every node and at every repetition.
+/// Methods are called one at a time and in log order, but not always on the same thread. The same commands must produce
+/// the same state and responses on every node and in every replay.
 ///
-/// A *volatile* machine (state in memory) implements only [`apply`](Self::apply), [`query`](Self::query),
-/// [`snapshot`](Self::snapshot) and [`restore`](Self::restore); it is rebuilt from the archive's snapshot and the log
-/// whenever its node starts. A *durable* machine also implements [`recover`](Self::recover) and
-/// [`commit`](Self::commit), and then only replays what is missing.
+/// A *volatile* state machine implements only [`apply`](Self::apply), [`query`](Self::query),
+/// [`snapshot`](Self::snapshot) and [`restore`](Self::restore). It is rebuilt from a snapshot and the log at every
+/// start. A *durable* one also implements [`recover`](Self::recover) and [`commit`](Self::commit), and replays only the
+/// entries that it lacks.
 pub trait StateMachine: Send + 'static {
-    /// How far the durable state reaches. Called once, first.
+    /// Loads the durable state. Called once, before any other method.
     ///
     /// # Errors
-    /// If the state cannot be read. The group is refused on this node.
+    /// If the state cannot be read. The join fails.
     fn recover(&mut self) -> Result<Recovered, MachineError> {
         Ok(Recovered::default())
     }
 
-    /// Applies one committed command and returns its answer. `index` ascends; not every index carries a command.
+    /// Applies one committed command and returns its response. `index` increases, but may skip values.
     ///
-    /// A slice of `command` costs no copy, and is meant for what is kept until the next [`commit`](Self::commit): it holds the
-    /// memory of up to a megabyte of commands that came together.
+    /// A slice of `command` avoids a copy, but pins a buffer of up to a megabyte. Copy data that outlives the next
+    /// [`commit`](Self::commit).
     ///
-    /// Must not panic: the command is committed, so every replica would stop at it, and again after each start, until there is a
-    /// machine that can apply it. Answer bytes that make no sense instead.
+    /// Must not panic. The command is committed, so every replica would stop at it after every restart. Encode an error
+    /// in the response instead.
     ///
-    /// Must return, as a query must. A leader whose machine applies nothing of what it has for thirty seconds leaves the group to
-    /// another node, if there is one; whoever waits for an answer here goes on waiting for the machine.
+    /// Must not hang. A leader that applies nothing for thirty seconds transfers leadership if another node is
+    /// available, and its pending callers keep waiting.
     fn apply(&mut self, index: u64, command: &Bytes) -> Bytes;
 
-    /// Ends a batch: everything applied since the last one, `applied`, and the changed rows are kept together, or are lost
-    /// together in a crash. None of it need be on disk when this returns: a crash may take any number of whole batches, if
-    /// they are the last ones, and never one before another that stays. What it takes is applied again, from the index
-    /// that [`recover`](Self::recover) then gives.
+    /// Ends a batch. Must store the batch's effects, `applied` and the changes in `rows` atomically.
+    ///
+    /// They need not be on disk on return. A crash may lose any number of whole batches, but only the most recent ones.
+    /// Those are replayed from the index that [`recover`](Self::recover) returns.
     ///
     /// # Errors
     /// If the state cannot be written. The node stops this group.
@@ -82,62 +83,63 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Answers a question from the current state without changing it. One that takes longer than half a minute may cost this node its
-    /// leadership, as a machine does that hangs.
+    /// Runs a read-only query. One that takes over thirty seconds may cost this node its leadership.
     ///
     /// # Errors
-    /// If the question makes no sense, or the state cannot be read ([`MachineError::unreadable`]).
+    /// If the query is invalid, or the state cannot be read ([`MachineError::unreadable`]).
     fn query(&self, query: &[u8]) -> Result<Bytes, MachineError>;
 
-    /// Takes a consistent view of the current state. Must be quick; it is written out on another thread while
-    /// commands go on being applied.
+    /// Takes a consistent view of the state. Must be fast: another thread writes the view out while commands are
+    /// applied.
     ///
     /// # Errors
     /// If no view can be taken; it is tried again later.
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError>;
 
-    /// Begins to replace the whole state. The old one stays in force until [`Restore::finish`].
+    /// Starts replacing the whole state. The old state must remain intact until [`Restore::finish`].
     ///
     /// # Errors
-    /// If the new state cannot be begun. The node stops this group.
+    /// If the restore cannot start. The node stops this group.
     fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError>;
 
-    /// Whether this node may lead now. A node that says `false` does not take over; one that leads already goes on
-    /// until [`Group::hand_over`](crate::Group::hand_over). Asked after each batch that was applied and ten
-    /// times a second; the last answer counts, so it must be cheap.
+    /// Returns whether this node may become leader. A current leader remains one until it transfers leadership.
+    ///
+    /// Called after each batch and ten times per second, so it must be cheap.
     fn ready_to_lead(&self) -> bool {
         true
     }
 
-    /// Tells that this node began (`true`) or ceased to lead. For the service's own use; nothing depends on it.
+    /// Notifies the state machine that this node became leader (`true`) or stepped down. Informational only.
     fn leadership(&mut self, leading: bool) {
         let _ = leading;
     }
 }
 
-/// A consistent view of a state machine's state, on its way to the archive.
+/// A consistent view of a state machine's state, which can be written out in chunks.
 pub trait Snapshot: Send {
-    /// Writes the state as chunks of 1 byte to [`CHUNK_BYTES_MAX`](crate::CHUNK_BYTES_MAX), 11,800 at most: make them 128 KiB or
-    /// larger on average. With more, no snapshot is made, the log fills up, and proposals are busy. Equal chunks of different
-    /// snapshots are stored once: cut so that what did not change gives the same bytes again.
+    /// Writes the state as at most 11,800 chunks of 1 to [`CHUNK_BYTES_MAX`](crate::CHUNK_BYTES_MAX) bytes.
+    ///
+    /// Aim for an average of at least 128 KiB. With too many chunks the snapshot fails, the WAL fills, and proposals
+    /// are rejected as busy. Identical chunks are stored once across snapshots, so keep chunk boundaries stable.
     ///
     /// # Errors
-    /// Those of `chunk`, which must be passed on at once, and failures to read the state.
+    /// If the state cannot be read. An error from `chunk` must be returned immediately.
     fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError>;
 }
 
-/// A state being replaced by a snapshot's.
+/// Rebuilds a state machine's state from the chunks of a snapshot.
 pub trait Restore {
-    /// Takes the next chunk, exactly as [`Snapshot::write_to`] wrote it.
+    /// Receives the next chunk, exactly as [`Snapshot::write_to`] wrote it.
     ///
     /// # Errors
-    /// If the chunk does not fit or cannot be stored; the old state stays in force.
+    /// If the chunk is invalid or cannot be stored. The old state must remain intact.
     fn write(&mut self, chunk: Bytes) -> Result<(), MachineError>;
 
-    /// Puts the new state in force, at index `applied` and with exactly these library rows. Like a batch
-    /// ([`StateMachine::commit`]) it need not be on disk when this returns: after a crash the old state may be back, whole.
+    /// Atomically installs the new state with the index `applied`, and replaces all the library's rows with `rows`.
+    ///
+    /// As with [`StateMachine::commit`], it need not be on disk on return. A crash may bring back the whole old state.
     ///
     /// # Errors
-    /// If the state is incomplete or cannot be stored; the old state stays in force.
+    /// If the state is incomplete or cannot be stored. The old state must remain intact.
     fn finish(self: Box<Self>, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), MachineError>;
 }

@@ -151,9 +151,9 @@ async fn a_peer_whose_name_nobody_knows_is_named_and_done_without() {
     })
     .await;
     let [first, second] = &mut world.nodes;
-    second.wrote("cannot link, trying again", 1).await;
+    second.wrote("cannot connect to peer, retrying", 1).await;
     let log = second.log();
-    let why = log.lines().find(|line| line.contains("cannot link")).expect("it was written");
+    let why = log.lines().find(|line| line.contains("cannot connect to peer")).expect("it was written");
     assert!(why.contains(NOWHERE) && why.contains("failed to lookup address information"), "{why}");
     idleness.holds();
     // What it needs it has from ZooKeeper.

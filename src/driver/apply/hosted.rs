@@ -1,6 +1,6 @@
-//! On which thread a state machine is at work, and when: on one of a [pool](super::pool) while it has jobs.
+//! Schedules a state machine on the [pool](super::pool) while it has jobs.
 //!
-//! What may take long has a thread of its own: recovering the machine's durable state, and a restore.
+//! Recovery and restores can take long, so each gets its own thread.
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{fence, AtomicBool, AtomicU32, Ordering};
@@ -20,16 +20,16 @@ use crate::replica::event::{Event, GroupNumber, MachineEvent};
 use crate::state_machine::applier::Applier;
 use crate::state_machine::traits::StateMachine;
 
-/// Looks without an answer after which a machine counts as silent: five seconds.
-const LOOKS_MISSED: u32 = 50;
+/// Missed polls after which a state machine is reported as unresponsive: five seconds.
+const POLLS_MISSED: u32 = 50;
 
-/// Queries that may wait for a machine: more than callers make at once, and a bound where it is slower than they ask.
+/// Maximum queries queued for one state machine.
 pub(super) const QUERIES_WAITING_MAX: usize = 1 << 16;
 
 /// The threads of all machines of a node.
 pub(crate) type Machines = Pool<Hosted>;
 
-/// The way to a group's machine.
+/// A handle to a group's state machine.
 ///
 /// Its queue is bounded by what the core has in flight; stale queries, which do not pass the core, carry permits.
 #[derive(Clone)]
@@ -65,7 +65,7 @@ impl Machine {
             jobs,
             // Recovering comes first.
             busy: AtomicBool::new(true),
-            looked: AtomicBool::new(false),
+            poll_pending: AtomicBool::new(false),
             missed: AtomicU32::new(0),
             group,
             inbox: inbox.clone(),
@@ -94,15 +94,15 @@ impl Machine {
         Ok(Started { machine: Self { hosted }, ended, recovered })
     }
 
-    /// Gives the machine a job. If it has ended, the job is dropped, and with it whoever waits for an answer.
-    pub(crate) fn give(&self, job: MachineJob) {
-        self.hosted.give(job);
+    /// Queues a job. If the state machine has stopped, the job is dropped, which wakes its caller.
+    pub(crate) fn submit(&self, job: MachineJob) {
+        self.hosted.submit(job);
     }
 
-    /// Has the machine answer these, unless too many wait for it.
+    /// Queues queries, or rejects them as busy if too many are waiting.
     pub(crate) fn ask(&self, queries: Vec<(Bytes, ReadAnswer)>) {
         match self.hosted.queries.clone().try_acquire_many_owned(queries.len() as u32) {
-            Ok(places) => self.give(MachineJob::Query(queries, places)),
+            Ok(places) => self.submit(MachineJob::Query(queries, places)),
             Err(_) => {
                 let busy = || ReadError::Busy { reason: "reads that wait for the state machine" };
                 queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(busy()))));
@@ -110,23 +110,23 @@ impl Machine {
         }
     }
 
-    /// Lets so many more chunks of a snapshot out, at once, if it is the one under way.
+    /// Allows `credit` more chunks of the snapshot, if it is the current one.
     pub(crate) fn grant(&self, upload: u64, credit: u32) {
         if let Some(current) = lock(&self.hosted.upload).as_ref().filter(|current| current.number == upload) {
-            // Ended already: its thread has said why.
+            // A snapshot thread that exited has reported the cause.
             let _ = current.credit.send(credit);
         }
     }
 }
 
-/// A machine with its queue, on a thread or not.
+/// A state machine with its job queue and scheduling state.
 pub(crate) struct Hosted {
     jobs: Sender<MachineJob>,
-    // Waits for a thread of the pool, or has one, or one of its own: nobody else may give it one.
+    // Scheduled or running. While set, it must not be scheduled again.
     busy: AtomicBool,
-    // Asked to look, and has not done it.
-    looked: AtomicBool,
-    // Looks that came meanwhile.
+    // A poll is queued.
+    poll_pending: AtomicBool,
+    // Poll intervals without progress since then.
     missed: AtomicU32,
     group: GroupNumber,
     inbox: Inbox,
@@ -134,9 +134,9 @@ pub(crate) struct Hosted {
     upload: Arc<Mutex<Option<Upload>>>,
     // Places for queries.
     queries: Arc<Semaphore>,
-    // Not there while it is at work, nor after the end.
+    // `None` while running, and after stopping.
     body: Mutex<Option<Body>>,
-    // Not kept alive: what waits in the pool for a thread is kept by it.
+    // Weak, because the pool's queue holds strong references to this.
     pool: Weak<Machines>,
 }
 
@@ -148,13 +148,13 @@ struct Body {
 }
 
 impl Hosted {
-    fn give(self: &Arc<Self>, job: MachineJob) {
+    fn submit(self: &Arc<Self>, job: MachineJob) {
         if self.jobs.send(job).is_ok() {
             self.wake();
         }
     }
 
-    /// Sees to it that whatever is in the queue now will be done.
+    /// Schedules the state machine unless it already is.
     fn wake(self: &Arc<Self>) {
         fence(Ordering::SeqCst);
         if !self.busy.swap(true, Ordering::AcqRel) {
@@ -180,13 +180,13 @@ impl Hosted {
 
     /// Restores a snapshot on a thread of its own, and then goes on.
     fn restore_aside(self: &Arc<Self>, restore: u64) {
-        // Held strongly, the queue would never close, should everybody else let go of the machine.
+        // A strong reference would keep the queue open after all handles are dropped.
         let back = Arc::downgrade(self);
         let here = back.clone();
         let spawned =
             std::thread::Builder::new().name("bequest-restore".into()).spawn(move || restore_here(&back, restore));
         if let Err(error) = spawned {
-            tracing::info!(%error, "no thread to restore a snapshot on, other groups wait for it");
+            tracing::info!(%error, "cannot start a restore thread; other groups may be delayed");
             restore_here(&here, restore);
         }
     }
@@ -214,13 +214,13 @@ impl Drop for Hosted {
 
 impl Work for Hosted {
     fn work(self: &Arc<Self>) -> bool {
-        // Whoever is busy with it is the only one.
+        // `busy` guarantees exclusive access.
         let Some(mut body) = self.take() else { return false };
-        // It gets on with what is in its queue, however much that is.
+        // Any progress counts, however long the queue is.
         self.missed.store(0, Ordering::Relaxed);
         let Body { applier, worker, .. } = &mut body;
         // An assertion that fails must not leave a leader behind whose machine is gone.
-        match catch_unwind(AssertUnwindSafe(|| worker.run(applier, &self.looked))) {
+        match catch_unwind(AssertUnwindSafe(|| worker.run(applier, &self.poll_pending))) {
             Ok(Next::More) => {
                 self.put(body);
                 return true;
@@ -228,8 +228,8 @@ impl Work for Hosted {
             Ok(Next::Idle) => {
                 self.put(body);
                 self.busy.store(false, Ordering::Release);
-                // A job that came in between was given to one that seemed busy: either its giver sees that this one is
-                // not, or the job is seen here.
+                // A job may have arrived while `busy` was set. Either its sender sees the cleared flag, or this thread
+                // sees the job.
                 fence(Ordering::SeqCst);
                 return !self.jobs.is_empty() && !self.busy.swap(true, Ordering::AcqRel);
             }
@@ -249,38 +249,38 @@ impl Work for Hosted {
         }
     }
 
-    fn look(self: &Arc<Self>) {
-        if !self.looked.swap(true, Ordering::AcqRel) {
+    fn poll(self: &Arc<Self>) {
+        if !self.poll_pending.swap(true, Ordering::AcqRel) {
             self.missed.store(0, Ordering::Relaxed);
-            self.give(MachineJob::Look);
-        } else if self.missed.fetch_add(1, Ordering::Relaxed) % LOOKS_MISSED == LOOKS_MISSED - 1 {
+            self.submit(MachineJob::Poll);
+        } else if self.missed.fetch_add(1, Ordering::Relaxed) % POLLS_MISSED == POLLS_MISSED - 1 {
             self.inbox.event(Event::Machine(self.group, MachineEvent::Silent));
         }
     }
 }
 
 impl Body {
-    /// The end: its queue is closed, the machine dropped, and then nothing is waited for but threads that still write.
+    /// Stops the state machine, and closes `ended` once its snapshot threads have exited.
     fn end(self) {
         let Self { applier, worker, ended } = self;
         let writers = worker.stop(applier);
         if writers.is_empty() {
             return;
         }
-        // Nothing is left that they could wait for. A panic there has been printed.
+        // Their credit channels are closed, so they will exit.
         let spawned = std::thread::Builder::new().name("bequest-end".into()).spawn(move || {
             writers.into_iter().for_each(|writer| drop(writer.join()));
             drop(ended);
         });
         if let Err(error) = spawned {
-            tracing::warn!(%error, "snapshots that are being written are not waited for");
+            tracing::warn!(%error, "cannot wait for snapshot threads to exit");
         }
     }
 
-    /// The end after an assertion that failed.
+    /// Stops the state machine after a failed assertion.
     fn fail(self) {
         let message = "an assertion failed while applying, see standard error".to_owned();
-        self.worker.tell(MachineEvent::Failed { message });
+        self.worker.report(MachineEvent::Failed { message });
         self.end();
     }
 }

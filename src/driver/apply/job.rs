@@ -7,24 +7,24 @@ use crate::error::{ProposeError, ReadError};
 use crate::replica::event::Apply;
 use crate::state_machine::applier::Answer;
 
-/// Where a proposal's answer goes. Dropped unanswered, the caller learns that the outcome is unknown.
+/// Returns a proposal's result. Dropping it reports an unknown outcome.
 pub(crate) type ProposeAnswer = oneshot::Sender<Result<Answer, ProposeError>>;
-/// Where a read's answer goes. Dropped unanswered, the caller learns that the node ended.
+/// Returns a read's result. Dropping it reports that the node has stopped.
 pub(crate) type ReadAnswer = oneshot::Sender<Result<Bytes, ReadError>>;
 
 /// Where the answer of [`MachineJob::QueryStale`] goes.
 pub(crate) type StaleAnswer = oneshot::Sender<Result<(u64, Bytes), ReadError>>;
 
-/// What a machine is asked for. Carried out in order.
+/// A job for a state machine. Jobs run in order.
 pub(crate) enum MachineJob {
-    /// The core knows the group now: it may be told things.
+    /// The core knows the group, so the worker may send it events.
     Joined,
     /// The answers are those of the entries with a token, in their order.
     Apply {
         entries: Vec<Apply>,
         answers: Vec<Option<ProposeAnswer>>,
     },
-    /// Up to [`QUERIES_MAX`] queries, and their places among those that may wait.
+    /// A batch of queries, with their admission permits.
     Query(Vec<(Bytes, ReadAnswer)>, OwnedSemaphorePermit),
     QueryStale {
         query: Bytes,
@@ -53,7 +53,7 @@ pub(crate) enum MachineJob {
         restore: u64,
     },
     Leadership(bool),
-    /// Time goes on: is the machine still ready to lead, or not yet?
-    Look,
+    /// Periodically polls `ready_to_lead`, and shows that the state machine is responsive.
+    Poll,
     Stop,
 }

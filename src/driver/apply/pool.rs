@@ -27,7 +27,7 @@ pub(crate) trait Work: Send + Sync + 'static {
     fn work(self: &Arc<Self>) -> bool;
 
     /// Says, now and then, that time goes on. Must not block.
-    fn look(self: &Arc<Self>);
+    fn poll(self: &Arc<Self>);
 
     /// Ends what waits for a thread, as there will be none.
     fn abandon(&self);
@@ -190,7 +190,7 @@ impl<W: Work> Shared<W> {
             let was_short = std::mem::replace(short, added.is_err());
             if let Err(error) = added {
                 if !was_short {
-                    tracing::warn!(%error, "state machines keep their threads, and no other can be started");
+                    tracing::warn!(%error, "all state machine threads are busy and no new thread can be started");
                 }
                 break;
             }
@@ -204,7 +204,7 @@ impl<W: Work> Shared<W> {
         });
         for work in there {
             // The last one to hold it drops it.
-            drop(catch_unwind(AssertUnwindSafe(|| work.look())));
+            drop(catch_unwind(AssertUnwindSafe(|| work.poll())));
             drop(catch_unwind(AssertUnwindSafe(|| drop(work))));
         }
     }

@@ -139,7 +139,7 @@ impl Bench {
         let Started { machine, ended, recovered } = started;
         assert_eq!(recovered.blocking_recv().expect("recovered"), Ok(0));
         let bench = Self { machine, inputs, register, ended, _pool: pool };
-        bench.machine.give(MachineJob::Joined);
+        bench.machine.submit(MachineJob::Joined);
         assert_eq!(bench.next(), "applied 0 ready=false");
         bench
     }
@@ -170,7 +170,7 @@ impl Bench {
 
     fn apply(&self, index: u64, command: &'static [u8]) -> oneshot::Receiver<Result<Answer, ProposeError>> {
         let (job, answer) = job(index, command);
-        self.machine.give(job);
+        self.machine.submit(job);
         answer
     }
 
@@ -180,7 +180,7 @@ impl Bench {
 
     /// The chunks of a snapshot of the state as it is.
     fn snapshot(&self) -> Vec<Bytes> {
-        self.machine.give(MachineJob::SnapshotTake { upload: 99, credit: 1000 });
+        self.machine.submit(MachineJob::SnapshotTake { upload: 99, credit: 1000 });
         let mut chunks = Vec::new();
         loop {
             match self.inputs.recv_timeout(LIMIT).expect("an event") {
@@ -194,7 +194,7 @@ impl Bench {
 
 impl Drop for Bench {
     fn drop(&mut self) {
-        self.machine.give(MachineJob::Stop);
+        self.machine.submit(MachineJob::Stop);
     }
 }
 
@@ -236,7 +236,7 @@ fn a_machine_that_panics_over_its_leadership_is_told_of_as_one_that_failed() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"proud"));
     assert_eq!(bench.next(), "applied 1 ready=false");
-    bench.machine.give(MachineJob::Leadership(true));
+    bench.machine.submit(MachineJob::Leadership(true));
     let told = [bench.next(), bench.next()];
     assert!(told[0].starts_with("stop: state machine panicked in leadership"), "{told:?}");
     assert!(told[1].starts_with("failed: "), "{told:?}");
@@ -245,10 +245,10 @@ fn a_machine_that_panics_over_its_leadership_is_told_of_as_one_that_failed() {
 #[test]
 fn a_machine_that_failed_hears_all_the_same_that_it_leads_no_more() {
     let bench = Bench::joined();
-    bench.machine.give(MachineJob::Leadership(true));
+    bench.machine.submit(MachineJob::Leadership(true));
     drop(bench.apply(1, b"poison"));
     assert!(bench.next().starts_with("stop: "), "it failed");
-    bench.machine.give(MachineJob::Leadership(false));
+    bench.machine.submit(MachineJob::Leadership(false));
     assert!(matches!(bench.query(), Err(ReadError::Stopped(_))));
     assert!(!bench.register.leading.load(Ordering::SeqCst));
 }
@@ -256,10 +256,10 @@ fn a_machine_that_failed_hears_all_the_same_that_it_leads_no_more() {
 #[test]
 fn a_machine_whose_node_ends_hears_that_it_leads_no_more() {
     let bench = Bench::joined();
-    bench.machine.give(MachineJob::Leadership(true));
+    bench.machine.submit(MachineJob::Leadership(true));
     assert!(bench.query().is_ok());
     assert!(bench.register.leading.load(Ordering::SeqCst));
-    bench.machine.give(MachineJob::Stop);
+    bench.machine.submit(MachineJob::Stop);
     assert_eq!(bench.ended.recv_timeout(LIMIT), Err(RecvTimeoutError::Disconnected));
     assert!(!bench.register.leading.load(Ordering::SeqCst));
 }
@@ -279,7 +279,7 @@ fn a_slow_machine_tells_that_it_gets_on_before_it_has_applied_all() {
     let bench = Bench::joined();
     let entries: Vec<Apply> = (1..=12).map(|index| entry(index, b"slow")).collect();
     let answers = entries.iter().map(|_| None).collect();
-    bench.machine.give(MachineJob::Apply { entries, answers });
+    bench.machine.submit(MachineJob::Apply { entries, answers });
     assert_eq!([bench.next(), bench.next()], ["applied 8 ready=false", "applied 12 ready=false"]);
 }
 
@@ -299,7 +299,7 @@ fn snapshot_chunks_come_no_faster_than_granted() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
-    bench.machine.give(MachineJob::SnapshotTake { upload: 7, credit: 2 });
+    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 2 });
     assert_eq!(bench.next(), "taken 7 at 1");
     assert_eq!((bench.next(), bench.next()), ("chunk of 7".into(), "chunk of 7".into()));
     // The machine goes on meanwhile.
@@ -320,7 +320,7 @@ fn a_snapshot_gets_on_while_its_machine_is_busy() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
-    bench.machine.give(MachineJob::SnapshotTake { upload: 7, credit: 1 });
+    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1 });
     assert_eq!((bench.next(), bench.next()), ("taken 7 at 1".into(), "chunk of 7".into()));
     let gate = bench.register.gate.clone();
     let closed = gate.lock().expect("no panic");
@@ -340,15 +340,15 @@ fn an_abandoned_snapshot_says_nothing_more() {
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
     for (upload, abandon) in [(7, true), (8, false)] {
-        bench.machine.give(MachineJob::SnapshotTake { upload, credit: 1 });
+        bench.machine.submit(MachineJob::SnapshotTake { upload, credit: 1 });
         assert_eq!(bench.next(), format!("taken {upload} at 1"));
         assert_eq!(bench.next(), format!("chunk of {upload}"));
         if abandon {
-            bench.machine.give(MachineJob::SnapshotAbandon { upload });
+            bench.machine.submit(MachineJob::SnapshotAbandon { upload });
         }
     }
     // A newer one abandons the one before it.
-    bench.machine.give(MachineJob::SnapshotTake { upload: 9, credit: 100 });
+    bench.machine.submit(MachineJob::SnapshotTake { upload: 9, credit: 100 });
     assert_eq!(bench.next(), "taken 9 at 1");
     for _ in 0..11 {
         assert_eq!(bench.next(), "chunk of 9");
@@ -363,13 +363,13 @@ fn a_machine_ends_after_the_snapshots_it_began() {
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
     for upload in [7, 8] {
-        bench.machine.give(MachineJob::SnapshotTake { upload, credit: 2 });
+        bench.machine.submit(MachineJob::SnapshotTake { upload, credit: 2 });
         assert_eq!(bench.next(), format!("taken {upload} at 1"));
         assert_eq!((bench.next(), bench.next()), (format!("chunk of {upload}"), format!("chunk of {upload}")));
     }
     let gate = bench.register.gate.clone();
     let closed = gate.lock().expect("no panic");
-    bench.machine.give(MachineJob::Stop);
+    bench.machine.submit(MachineJob::Stop);
     assert_eq!(bench.ended.recv_timeout(Duration::from_millis(50)), Err(RecvTimeoutError::Timeout), "both still write");
     // A writer that waits for its own group is not waited for in turn: nobody else is left to answer.
     let mut answered = ask(&bench.machine, b"");
@@ -385,14 +385,14 @@ fn a_restore_replaces_the_state_when_it_is_finished_and_not_before() {
     let chunks = source.snapshot();
 
     let bench = Bench::joined();
-    bench.machine.give(MachineJob::RestoreBegin { restore: 1 });
+    bench.machine.submit(MachineJob::RestoreBegin { restore: 1 });
     for chunk in chunks.clone() {
-        bench.machine.give(MachineJob::RestoreChunk { restore: 1, chunk });
+        bench.machine.submit(MachineJob::RestoreChunk { restore: 1, chunk });
         assert_eq!(bench.next(), "took 1");
     }
-    bench.machine.give(MachineJob::Leadership(true));
+    bench.machine.submit(MachineJob::Leadership(true));
     assert_eq!(bench.query(), Err(restoring_now()));
-    bench.machine.give(MachineJob::RestoreFinish { restore: 1, applied: 1 });
+    bench.machine.submit(MachineJob::RestoreFinish { restore: 1, applied: 1 });
     assert_eq!((bench.next(), bench.next()), ("restored 1".into(), "applied 1 ready=false".into()));
     assert_eq!(bench.query(), Ok(Bytes::from_static(b"inherited")));
     assert!(bench.register.leading.load(Ordering::SeqCst), "told when the restore was over");
@@ -407,17 +407,17 @@ fn a_restore_that_fails_or_is_dropped_leaves_the_old_state() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"old"));
     assert_eq!(bench.next(), "applied 1 ready=false");
-    bench.machine.give(MachineJob::RestoreBegin { restore: 1 });
-    bench.machine.give(MachineJob::RestoreChunk { restore: 1, chunk: Bytes::from_static(b"damaged header") });
+    bench.machine.submit(MachineJob::RestoreBegin { restore: 1 });
+    bench.machine.submit(MachineJob::RestoreChunk { restore: 1, chunk: Bytes::from_static(b"damaged header") });
     let refused = bench.next();
     assert!(refused.contains("not restored 1:") && refused.contains("snapshot chunk damaged"), "{refused}");
     // What was on its way to it is of no interest.
-    bench.machine.give(MachineJob::RestoreChunk { restore: 1, chunk: chunks[1].clone() });
-    bench.machine.give(MachineJob::RestoreFinish { restore: 1, applied: 1 });
-    bench.machine.give(MachineJob::RestoreBegin { restore: 2 });
-    bench.machine.give(MachineJob::RestoreChunk { restore: 2, chunk: chunks[0].clone() });
+    bench.machine.submit(MachineJob::RestoreChunk { restore: 1, chunk: chunks[1].clone() });
+    bench.machine.submit(MachineJob::RestoreFinish { restore: 1, applied: 1 });
+    bench.machine.submit(MachineJob::RestoreBegin { restore: 2 });
+    bench.machine.submit(MachineJob::RestoreChunk { restore: 2, chunk: chunks[0].clone() });
     assert_eq!(bench.next(), "took 2");
-    bench.machine.give(MachineJob::RestoreAbandon { restore: 2 });
+    bench.machine.submit(MachineJob::RestoreAbandon { restore: 2 });
     assert_eq!(bench.query(), Ok(Bytes::from_static(b"old")));
     drop(bench.apply(2, b"new"));
     assert_eq!(bench.next(), "applied 2 ready=false");
@@ -427,7 +427,7 @@ fn a_restore_that_fails_or_is_dropped_leaves_the_old_state() {
 #[test]
 fn entries_to_apply_in_the_middle_of_a_restore_end_it_with_an_error() {
     let bench = Bench::joined();
-    bench.machine.give(MachineJob::RestoreBegin { restore: 1 });
+    bench.machine.submit(MachineJob::RestoreBegin { restore: 1 });
     drop(bench.apply(1, b"early"));
     let refused = bench.next();
     assert!(refused.contains("not restored 1:") && refused.contains("in the middle of a restore"), "{refused}");

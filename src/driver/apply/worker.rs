@@ -1,7 +1,7 @@
-//! The state machine of a group at work, taking its jobs in order.
+//! Executes the jobs of one state machine, in order.
 //!
-//! Which thread that is, is another matter (`hosted.rs`). A restore is taken chunk by chunk, while the old state stays in
-//! force. Snapshots are written out on threads of their own, as fast as the core grants credit.
+//! A restore consumes chunks while the old state remains intact. Each snapshot is written on its own thread, as fast as
+//! the core grants credit.
 
 use std::collections::VecDeque;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -21,20 +21,20 @@ use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent};
 use crate::state_machine::applier::{Applier, Restoring, SnapshotStream};
 use crate::state_machine::traits::MachineError;
 
-// Entries applied as one batch at most, so that the first of them is not answered late.
+// Queued jobs are merged up to this many entries, which bounds the latency of the first.
 pub(super) const BATCH_ENTRIES_MAX: usize = 4096;
-// No batch is longer, though a machine may be given all that a log holds at once: the core is to see that it gets on.
+// A long replay is split into batches of this size, so that the core sees progress.
 pub(super) const LIST_ENTRIES_MAX: usize = 4 * BATCH_ENTRIES_MAX;
-// For the same reason none takes much longer, however slow the machine's commands are.
+// Slow commands end a batch after this time, for the same reason.
 pub(super) const BATCH_TIME_MAX: Duration = Duration::from_secs(1);
-// Entries after which the clock is looked at.
+// Entries between two clock readings.
 pub(super) const TIMED_ENTRIES: usize = 8;
 // Jobs after which another group has its turn; each query counts as one.
 pub(super) const JOBS_MAX: usize = 64;
 /// Queries in one job at most.
 pub(crate) const QUERIES_MAX: usize = JOBS_MAX;
 
-/// What becomes of a machine after some of its jobs.
+/// What the scheduler should do after a worker's turn.
 pub(super) enum Next {
     /// There may be more to do.
     More,
@@ -52,21 +52,20 @@ pub(super) struct Worker {
     // Taken from the queue already, to be done first.
     next: VecDeque<MachineJob>,
     joined: bool,
-    // What the core was told last.
+    // The last `ready_to_lead` reported to the core.
     ready: Option<bool>,
     upload: Arc<Mutex<Option<Upload>>>,
     // Whether the machine was told last that its node leads.
     leads: bool,
-    // Asked to look while it could not.
-    look_later: bool,
-    // Threads that write snapshots, abandoned ones too: each uses what the machine keeps its state in.
+    // A poll arrived during a restore.
+    poll_deferred: bool,
+    // Snapshot threads, including abandoned ones. They still use the state machine's storage.
     writers: Vec<JoinHandle<()>>,
 }
 
-// A snapshot on its way out. Dropping the credit's sender ends it.
+// A snapshot being uploaded. Dropping the credit sender cancels it.
 //
-// Credit does not pass the machine's queue: each would wait there until everything before it is applied, and under load a
-// snapshot would get on no faster than the log that it is to replace.
+// Credit bypasses the job queue. Behind queued entries, a snapshot would advance no faster than the log grows.
 pub(super) struct Upload {
     pub(super) number: u64,
     pub(super) credit: Sender<u32>,
@@ -80,11 +79,22 @@ impl Worker {
         upload: Arc<Mutex<Option<Upload>>>,
     ) -> Self {
         let (next, writers) = (VecDeque::new(), Vec::new());
-        Self { group, inbox, jobs, next, joined: false, ready: None, upload, leads: false, look_later: false, writers }
+        Self {
+            group,
+            inbox,
+            jobs,
+            next,
+            joined: false,
+            ready: None,
+            upload,
+            leads: false,
+            poll_deferred: false,
+            writers,
+        }
     }
 
-    /// Does what there is to do, but not more than is fair to other groups.
-    pub(super) fn run(&mut self, applier: &mut Applier, looked: &AtomicBool) -> Next {
+    /// Runs at most [`JOBS_MAX`] jobs, so that other groups get a turn.
+    pub(super) fn run(&mut self, applier: &mut Applier, poll_pending: &AtomicBool) -> Next {
         let mut done = 0;
         while done < JOBS_MAX {
             let job = match self.next.pop_front() {
@@ -98,11 +108,11 @@ impl Worker {
             match job {
                 MachineJob::Stop => return Next::End,
                 MachineJob::RestoreBegin { restore } => return Next::Restore(restore),
-                MachineJob::Look => {
-                    looked.store(false, Ordering::Release);
-                    self.tell_ready(applier);
+                MachineJob::Poll => {
+                    poll_pending.store(false, Ordering::Release);
+                    self.report_ready(applier);
                 }
-                job => self.carry_out(applier, job),
+                job => self.execute(applier, job),
             }
         }
         Next::More
@@ -110,10 +120,10 @@ impl Worker {
 
     /// Drops the state machine and closes its queue. Returns the snapshot threads that are still running.
     pub(super) fn stop(self, mut applier: Applier) -> Vec<JoinHandle<()>> {
-        // The user's code may do what it likes in there.
+        // User code may panic here.
         drop(catch_unwind(AssertUnwindSafe(|| {
             if self.leads {
-                // A node that ends by itself says so to nobody. Others may ask the machine's service whether it leads.
+                // A failed node sends no step-down, but the service may still advertise leadership.
                 let _ = applier.leadership(false);
             }
             drop(applier);
@@ -125,11 +135,11 @@ impl Worker {
         writers
     }
 
-    fn carry_out(&mut self, applier: &mut Applier, job: MachineJob) {
+    fn execute(&mut self, applier: &mut Applier, job: MachineJob) {
         match job {
             MachineJob::Joined => {
                 self.joined = true;
-                self.tell_applied(applier);
+                self.report_applied(applier);
             }
             MachineJob::Apply { entries, answers } => self.apply(applier, entries, answers),
             MachineJob::Query(queries, _places) => {
@@ -143,10 +153,10 @@ impl Worker {
             }
             MachineJob::SnapshotTake { upload, credit } => self.take_snapshot(applier, upload, credit),
             MachineJob::SnapshotAbandon { upload } => self.abandon(upload),
-            // A restore that failed or was dropped is still sent what was on its way to it.
+            // Jobs of a failed or cancelled restore may still be queued.
             MachineJob::RestoreChunk { .. } | MachineJob::RestoreFinish { .. } | MachineJob::RestoreAbandon { .. } => {}
-            MachineJob::Leadership(leads) => self.tell_leadership(applier, leads),
-            MachineJob::RestoreBegin { .. } | MachineJob::Look | MachineJob::Stop => {
+            MachineJob::Leadership(leads) => self.notify_leadership(applier, leads),
+            MachineJob::RestoreBegin { .. } | MachineJob::Poll | MachineJob::Stop => {
                 unreachable!("ends or passes the loop before it comes here")
             }
         }
@@ -176,7 +186,7 @@ impl Worker {
         assert_eq!(answers.len(), 0, "one answer for each token");
     }
 
-    /// Whether the machine goes on.
+    /// Applies one batch. Returns `false` if the state machine failed.
     fn apply_batch(
         &mut self,
         applier: &mut Applier,
@@ -196,7 +206,7 @@ impl Worker {
                         let _ = answer.send(Ok(result));
                     }
                 }
-                self.tell_applied(applier);
+                self.report_applied(applier);
                 true
             }
             Err(error) => {
@@ -212,9 +222,9 @@ impl Worker {
         *lock(&self.upload) = None;
         let stream = match applier.snapshot() {
             Ok(stream) => stream,
-            Err(error) => return self.tell(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
+            Err(error) => return self.report(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
         };
-        self.tell(MachineEvent::SnapshotTaken { upload, applied: stream.applied() });
+        self.report(MachineEvent::SnapshotTaken { upload, applied: stream.applied() });
         let (sender, credits) = crossbeam_channel::unbounded();
         let _ = sender.send(credit);
         // Set before the thread starts: more credit may come as soon as a chunk is out.
@@ -231,7 +241,7 @@ impl Worker {
             }
             Err(error) => {
                 self.abandon(upload);
-                self.tell(MachineEvent::SnapshotFailed { upload, message: error.to_string() });
+                self.report(MachineEvent::SnapshotFailed { upload, message: error.to_string() });
             }
         }
     }
@@ -250,17 +260,17 @@ impl Worker {
         };
         match outcome {
             Some(Ok(())) => {
-                self.tell(MachineEvent::Restored { restore });
-                self.tell_applied(applier);
+                self.report(MachineEvent::Restored { restore });
+                self.report_applied(applier);
             }
-            Some(Err(error)) => self.tell(MachineEvent::RestoreFailed { restore, message: error.to_string() }),
+            Some(Err(error)) => self.report(MachineEvent::RestoreFailed { restore, message: error.to_string() }),
             None => {}
         }
         if let Some(leading) = leading {
-            self.tell_leadership(applier, leading);
+            self.notify_leadership(applier, leading);
         }
-        if std::mem::take(&mut self.look_later) {
-            self.next.push_back(MachineJob::Look);
+        if std::mem::take(&mut self.poll_deferred) {
+            self.next.push_back(MachineJob::Poll);
         }
     }
 
@@ -281,7 +291,7 @@ impl Worker {
                     if let Err(error) = restoring.write(chunk) {
                         return Some(Err(error));
                     }
-                    self.tell(MachineEvent::RestoreTook { restore });
+                    self.report(MachineEvent::RestoreTook { restore });
                 }
                 MachineJob::RestoreFinish { restore: number, applied } if number == restore => {
                     return Some(restoring.finish(applied));
@@ -291,7 +301,7 @@ impl Worker {
                 | MachineJob::RestoreFinish { .. }
                 | MachineJob::RestoreAbandon { .. } => {}
                 MachineJob::Leadership(leads) => *leading = Some(leads),
-                MachineJob::Look => self.look_later = true,
+                MachineJob::Poll => self.poll_deferred = true,
                 MachineJob::Query(queries, _places) => {
                     queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(restoring_now()))));
                 }
@@ -301,15 +311,16 @@ impl Worker {
                 }
                 MachineJob::SnapshotTake { upload, .. } => {
                     let message = "a snapshot is being restored".to_owned();
-                    self.tell(MachineEvent::SnapshotFailed { upload, message });
+                    self.report(MachineEvent::SnapshotFailed { upload, message });
                 }
                 MachineJob::SnapshotAbandon { upload } => self.abandon(upload),
-                // The core applies nothing while it restores. Doing either would lose the other without a word.
+                // The core applies nothing during a restore. Continuing would silently lose the entries or the
+                // snapshot.
                 MachineJob::Apply { .. } => {
                     return Some(Err(MachineError::new("entries to apply in the middle of a restore")));
                 }
                 job @ (MachineJob::RestoreBegin { .. } | MachineJob::Joined | MachineJob::Stop) => {
-                    // The core has moved on without a word: the old state stays in force.
+                    // The core has abandoned this restore. The old state remains.
                     self.next.push_front(job);
                     return None;
                 }
@@ -317,33 +328,33 @@ impl Worker {
         }
     }
 
-    fn tell_leadership(&mut self, applier: &mut Applier, leading: bool) {
+    fn notify_leadership(&mut self, applier: &mut Applier, leading: bool) {
         self.leads = leading;
-        // A leader whose machine is of no more use would look well, and answer nothing.
+        // Otherwise a leader with a failed state machine would appear healthy.
         if let Err(error) = applier.leadership(leading) {
             self.fail(error);
         }
     }
 
-    fn tell_applied(&mut self, applier: &Applier) {
+    fn report_applied(&mut self, applier: &Applier) {
         let ready_to_lead = applier.ready_to_lead();
         self.ready = Some(ready_to_lead);
-        self.tell(MachineEvent::Applied { index: applier.applied(), ready_to_lead });
+        self.report(MachineEvent::Applied { index: applier.applied(), ready_to_lead });
     }
 
-    fn tell_ready(&mut self, applier: &Applier) {
+    fn report_ready(&mut self, applier: &Applier) {
         if self.joined && self.ready != Some(applier.ready_to_lead()) {
-            self.tell_applied(applier);
+            self.report_applied(applier);
         }
     }
 
     fn fail(&self, error: GroupError) {
         let message = error.to_string();
         self.inbox.put(Input::MachineFailed(self.group, error));
-        self.tell(MachineEvent::Failed { message });
+        self.report(MachineEvent::Failed { message });
     }
 
-    pub(super) fn tell(&self, event: MachineEvent) {
+    pub(super) fn report(&self, event: MachineEvent) {
         self.inbox.event(Event::Machine(self.group, event));
     }
 }
@@ -353,7 +364,7 @@ pub(super) fn restoring_now() -> ReadError {
 }
 
 fn send_chunks(stream: SnapshotStream, upload: u64, group: GroupNumber, inbox: &Inbox, credits: &Receiver<u32>) {
-    let tell = |event| inbox.event(Event::Machine(group, event));
+    let report = |event| inbox.event(Event::Machine(group, event));
     let mut credit = 0u64;
     let mut abandoned = false;
     let written = stream.write_to(&mut |chunk| {
@@ -367,12 +378,12 @@ fn send_chunks(stream: SnapshotStream, upload: u64, group: GroupNumber, inbox: &
             }
         }
         credit -= 1;
-        tell(MachineEvent::SnapshotChunk { upload, chunk });
+        report(MachineEvent::SnapshotChunk { upload, chunk });
         Ok(())
     });
     match written {
-        Ok(()) => tell(MachineEvent::SnapshotEnd { upload }),
+        Ok(()) => report(MachineEvent::SnapshotEnd { upload }),
         Err(_) if abandoned => {}
-        Err(error) => tell(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
+        Err(error) => report(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
     }
 }

@@ -256,7 +256,7 @@ impl Syncer {
             };
             // A state machine that met a failing disk told only whoever asked it, and RocksDB tells only who writes to it.
             if let Err(error) = synced.and_then(|()| self.store.check()) {
-                tracing::error!(%error, "the local disk failed");
+                tracing::error!(%error, "local disk failed");
                 self.inbox.put(Input::Fatal(NodeError::Disk { message: error.to_string() }));
                 return;
             }

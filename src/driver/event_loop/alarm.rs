@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use tokio::time::{sleep_until, Sleep};
 
-/// Wakes the thread in time, by the clock of the node's own runtime: whoever else in the process uses the reactor that ZooKeeper's
-/// client shares with them must not hold up a beat.
+/// A timer on the node's own runtime. The ZooKeeper client's reactor is process-wide, so other users of it could delay
+/// heartbeats.
 #[derive(Default)]
 pub(super) struct Alarm {
     sleep: Option<Pin<Box<Sleep>>>,
 }
 
 impl Alarm {
-    /// Returns when this much time has passed, or earlier. The clock is set again only where it would be late: the core names
-    /// another moment in nearly every turn, mostly a later one, and never hears of most of them.
+    /// Returns after at most `wait`. The timer is reset only if it would fire late, because the core moves its deadline
+    /// back in nearly every turn.
     pub(super) async fn after(&mut self, wait: Duration) {
         if wait.is_zero() {
             return;

@@ -1,4 +1,4 @@
-//! What the API asks of the raft thread, and how answers find their callers.
+//! Requests from the API to the event loop.
 
 use bytes::Bytes;
 use tokio::sync::{watch, OwnedSemaphorePermit};
@@ -26,11 +26,11 @@ pub(crate) enum Call {
         group: GroupNumber,
     },
     ShutDown,
-    /// End without a word: the last handle is gone, or a shutdown took too long.
+    /// Stops immediately: the node was dropped, or its shutdown timed out.
     Abort,
 }
 
-/// The bounds a call counts against until the core has taken it over.
+/// Admission permits that a call holds until the core has processed it.
 pub(crate) type Permits = [OwnedSemaphorePermit; 2];
 
 /// A group to be hosted.

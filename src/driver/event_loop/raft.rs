@@ -1,8 +1,7 @@
-//! The raft thread: gives the core what happened and carries out what it wants done, turn by turn.
+//! The event loop. Each turn collects inputs, steps the core and dispatches the effects.
 //!
-//! It never waits for anything but its inbox: effects are handed to queues that take them at once, those for the disk when what
-//! the turn asks of ZooKeeper is out. It decides nothing. Between its turns the thread runs ZooKeeper's client
-//! ([`RaftThread`](super::thread::RaftThread)).
+//! It waits only for inputs: every effect goes to a queue that accepts it immediately. Between turns, the
+//! [thread](super::thread) runs the ZooKeeper client.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -33,7 +32,7 @@ use crate::wire::handshake::Identity;
 // Wait for events when the core names no moment; it is woken by the first one anyway.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// How far a node has come.
+/// The lifecycle of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NodeState {
     /// Not registered yet.
@@ -52,7 +51,7 @@ impl NodeState {
     }
 }
 
-/// What the raft thread works with. All of it ends with the thread.
+/// The resources of the event loop, which are released when it exits.
 pub(crate) struct Driver {
     pub(crate) config: Config,
     pub(crate) inbox: Inputs,
@@ -62,20 +61,20 @@ pub(crate) struct Driver {
     pub(crate) state: watch::Sender<NodeState>,
     /// Runs the peers' sockets.
     pub(crate) runtime: IoRuntime,
-    /// Tells the peers when this process is killed. Let go of after the peer port, which its end speaks for.
+    /// Signals a crash to peers. Dropped after the peer port, because peers infer from it that the port is closed.
     pub(crate) lifeline: Option<Lifeline>,
     /// Ends the ZooKeeper session of a node that shuts down cleanly.
     pub(crate) close_session: CloseSession,
 }
 
-/// Ends a ZooKeeper session and waits for it, for a moment.
+/// Closes a ZooKeeper session, with a short timeout.
 pub(crate) type CloseSession = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Group {
     name: String,
     machine: Machine,
     status: watch::Sender<Option<GroupStatus>>,
-    /// Why its machine failed, in its own terms; the core knows only the words.
+    /// The typed cause of a state machine failure. The core has only its text.
     failure: Option<GroupError>,
     role: Option<Role>,
     // What was said last to be wrong though it is served.
@@ -120,7 +119,7 @@ pub(super) async fn run(driver: Driver) {
     drop(runtime);
     drop(lifeline);
     if matches!(end, NodeState::Failed(_)) {
-        // Before its last writes: a disk that hangs must not keep the process from ending.
+        // Publish before the final writes, so that a hung disk cannot keep the process from exiting.
         state.send_replace(end.clone());
     }
     drop(disk);
@@ -136,7 +135,7 @@ struct EventLoop<'a> {
     disk: &'a Disk,
     state: &'a watch::Sender<NodeState>,
     began: Instant,
-    // Of the turn under way.
+    // Buffers of the current turn.
     events: Vec<Event>,
     permits: Vec<OwnedSemaphorePermit>,
     call_permits: Option<Permits>,
@@ -157,14 +156,14 @@ impl EventLoop<'_> {
             let wait = self.wake_at.map_or(IDLE, |wake_at| wake_at.since(self.now()));
             let first = tokio::select! {
                 biased;
-                // The last handle went away without a word.
+                // `None` means that every handle was dropped.
                 input = self.inbox.recv() => match input {
                     Some(input) => Some(input),
                     None => return NodeState::ShutDown,
                 },
                 () = self.alarm.after(wait) => None,
             };
-            // An assertion of the core that fails must end the node like any other fault: callers answered, port closed.
+            // A panic in the core must stop the node like any other failure: callers are woken and the port closes.
             let turn = catch_unwind(AssertUnwindSafe(|| self.turn(first)));
             let failed = |_| {
                 let message = "an assertion failed, see standard error".to_owned();
@@ -175,21 +174,21 @@ impl EventLoop<'_> {
                 return end;
             }
             if !self.writes.is_empty() || !self.inbox.is_empty() {
-                // What this turn asks of ZooKeeper goes out.
+                // Let the ZooKeeper client send this turn's requests.
                 tokio::task::yield_now().await;
             }
-            // Only now: where there are few processors, the disk's thread may take this one's as soon as it has something to do.
+            // Disk jobs go second: with few CPUs, waking the disk thread may preempt this one.
             self.write();
             if !self.inbox.is_empty() {
-                // Before the next turn, or the one after, what has come from ZooKeeper is taken.
+                // Let the ZooKeeper client read responses, even under constant load.
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Gives the core what is at hand, and carries out what it wants; how the node ends, if it does.
+    /// Runs one turn. Returns the final state if the node must stop.
     fn turn(&mut self, first: Option<Received>) -> Option<NodeState> {
-        if let Some(end) = self.gather(first) {
+        if let Some(end) = self.collect_inputs(first) {
             return Some(end);
         }
         let now = self.now();
@@ -199,15 +198,15 @@ impl EventLoop<'_> {
         let effects = self.core.step(now, self.events.drain(..));
         self.permits.clear();
         self.call_permits = None;
-        self.carry_out(effects)
+        self.execute(effects)
     }
 
     fn now(&self) -> Now {
         Now(self.began.elapsed())
     }
 
-    /// Takes what is at hand: what has happened, and then what callers ask for.
-    fn gather(&mut self, first: Option<Received>) -> Option<NodeState> {
+    /// Collects the queued inputs and calls for this turn.
+    fn collect_inputs(&mut self, first: Option<Received>) -> Option<NodeState> {
         let mut next = first;
         while let Some(input) = next {
             let end = match input {
@@ -259,7 +258,7 @@ impl EventLoop<'_> {
         None
     }
 
-    /// Keeps a call's permits until the core has taken it: all of them together, as they go back one by one under a lock.
+    /// Holds a call's permits until the turn ends. They are merged because each release takes a lock.
     fn keep(&mut self, permits: Permits) {
         match &mut self.call_permits {
             Some(kept) => kept.iter_mut().zip(permits).for_each(|(kept, permit)| kept.merge(permit)),
@@ -279,14 +278,14 @@ impl EventLoop<'_> {
         if let Some(local) = &local {
             self.writes.push(DiskJob::Attach(group, local.uuid));
         }
-        // The machine speaks to the core only from here on, so the core hears of the group first.
+        // The state machine reports only after `Joined`, so the core learns of the group first.
         self.events.push(Event::Join { group, name: name.clone(), local, applied });
-        machine.give(MachineJob::Joined);
+        machine.submit(MachineJob::Joined);
         let entry = Group { name, machine, status, failure: None, role: None, trouble: None };
         self.groups.insert(group, entry);
     }
 
-    fn carry_out(&mut self, effects: Effects) -> Option<NodeState> {
+    fn execute(&mut self, effects: Effects) -> Option<NodeState> {
         self.wake_at = effects.wake_at;
         for effect in effects.list {
             if !matches!(effect, Effect::Query(..)) {
@@ -309,19 +308,19 @@ impl EventLoop<'_> {
                 Effect::StopNode(error) => return Some(NodeState::Failed(error)),
                 Effect::Registered { cluster, incarnation } => {
                     let identity = Identity { cluster, incarnation };
-                    tracing::info!(%cluster, incarnation = incarnation.0, "registered");
+                    tracing::info!(%cluster, incarnation = incarnation.0, "node registered");
                     self.peers.identify(identity);
                     self.state.send_replace(NodeState::Registered(identity));
                 }
                 Effect::ShutDown => return Some(NodeState::ShutDown),
-                effect => self.give_machine(effect),
+                effect => self.submit_to_machine(effect),
             }
         }
         self.flush_queries();
         None
     }
 
-    /// Has a group's machine answer a read, together with those right before it.
+    /// Adds a read to the current batch of queries.
     fn queue_query(&mut self, group: GroupNumber, token: Token) {
         let Some(Waiter::Read(_, query, answer)) = self.waiters.remove(&token) else { return };
         if self.query_group != group || self.queries.len() == QUERIES_MAX {
@@ -341,7 +340,7 @@ impl EventLoop<'_> {
         }
     }
 
-    fn give_machine(&mut self, effect: Effect) {
+    fn submit_to_machine(&mut self, effect: Effect) {
         let (group, job) = match effect {
             Effect::Apply(group, entries) => {
                 let tokens = entries.iter().filter_map(|apply| apply.token);
@@ -366,14 +365,14 @@ impl EventLoop<'_> {
             other => unreachable!("carried out before it comes here: {other:?}"),
         };
         if let Some(group) = self.groups.get(&group) {
-            group.machine.give(job);
+            group.machine.submit(job);
         }
     }
 
-    /// Gives the disk thread what it is to do.
+    /// Sends this turn's jobs to the disk thread.
     fn write(&mut self) {
         for job in self.writes.drain(..) {
-            // If the disk thread has ended it has said why, and that input ends this thread too.
+            // A disk thread that exited has queued a fatal error.
             let _ = self.disk.jobs.send(job);
         }
     }
@@ -387,7 +386,7 @@ impl EventLoop<'_> {
 
     fn refuse_proposal(&mut self, token: Token, error: ProposeError) {
         if let Some(answer) = self.proposal(token) {
-            // Nothing is to be done for a caller who went away.
+            // The caller may have been cancelled.
             let _ = answer.send(Err(error));
         }
     }
@@ -422,14 +421,14 @@ impl EventLoop<'_> {
         let Some(group) = self.groups.get_mut(&number) else { return };
         let error = group.failure.clone().unwrap_or(error);
         tracing::error!(group = group.name, %error, "group stopped");
-        group.machine.give(MachineJob::Stop);
+        group.machine.submit(MachineJob::Stop);
         let mut status = group.status.borrow().clone().unwrap_or_else(GroupStatus::unknown);
         status.role = Role::Stopped;
         status.mode = Mode::Fenced;
         status.reason = error.to_string();
         status.stopped = Some(error.clone());
         group.status.send_replace(Some(status));
-        // Whoever still waits learns it now. A proposal may be carried on by others, so its outcome is unknown.
+        // Another node may still commit a pending proposal, so its outcome is unknown.
         let waiting: Vec<Token> =
             self.waiters.iter().filter(|(_, waiter)| waiter.group() == number).map(|(token, _)| *token).collect();
         for token in waiting {
@@ -441,10 +440,10 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Ends the machines, says so in every status, and drops everybody who waits.
+    /// Stops the state machines, publishes the final statuses and wakes all callers.
     async fn end(mut self, end: &NodeState) {
         for group in self.groups.values() {
-            group.machine.give(MachineJob::Stop);
+            group.machine.submit(MachineJob::Stop);
             let mut status = group.status.borrow().clone().unwrap_or_else(GroupStatus::unknown);
             status.role = Role::Stopped;
             status.mode = Mode::Fenced;

@@ -1,7 +1,7 @@
-//! The thread that the core shares with ZooKeeper's client.
+//! The thread that runs both the core and the ZooKeeper client.
 //!
-//! Each write and each linearizable read goes from the core to ZooKeeper, and its answer comes back to the core. With threads of their
-//! own for the client and for its socket, three more have to be woken on that way, which takes longer than the work they do.
+//! Every write and linearizable read makes a round trip between them. Separate threads would add three wake-ups, which
+//! cost more than the work itself.
 
 use std::future::Future;
 use std::sync::{Arc, Weak};
@@ -15,12 +15,11 @@ use tokio::sync::oneshot;
 use super::eager::Eager;
 use super::raft::{self, Driver};
 
-/// The thread, before it has a core: it runs what is [spawned](Self::spawn) here. If it was given none, it has ended once this is
-/// dropped.
+/// The thread before its event loop starts, when it runs only [spawned](Self::spawn) tasks. Dropping this joins it.
 pub(crate) struct RaftThread {
-    // The thread's own. What it would run is dropped with it.
+    // Weak, so that pending tasks are dropped when the thread exits.
     tasks: Weak<Executor<'static>>,
-    // There until it has its core.
+    // `None` once the event loop has started.
     waiting: Option<(oneshot::Sender<Driver>, JoinHandle<()>)>,
 }
 
@@ -44,7 +43,7 @@ impl RaftThread {
             let _io = io.enter();
             let _tasks = spawns_core::enter(&own);
             async_io::block_on(Eager::new(own.0.run(async {
-                // Else nobody will ever give it one.
+                // Fails if the node is dropped before its event loop starts.
                 if let Ok(driver) = begun.await {
                     raft::run(driver).await;
                 }
@@ -60,9 +59,9 @@ impl RaftThread {
         }
     }
 
-    /// Gives the thread its core. It ends with the node.
+    /// Starts the event loop. The thread exits when the node stops.
     pub(crate) fn begin(mut self, driver: Driver) -> std::io::Result<JoinHandle<()>> {
-        let ended = || std::io::Error::other("the thread for the core has ended, see standard error");
+        let ended = || std::io::Error::other("the raft thread has exited, see standard error");
         let (begin, thread) = self.waiting.take().ok_or_else(ended)?;
         begin.send(driver).map_err(|_| ended())?;
         Ok(thread)
@@ -70,7 +69,7 @@ impl RaftThread {
 }
 
 impl Drop for RaftThread {
-    /// Waits for the thread, which does nothing that takes long: the runtime whose clocks it uses may be dropped next.
+    /// Joins the thread, because the runtime that provides its timers may be dropped next.
     fn drop(&mut self) {
         if let Some((begin, thread)) = self.waiting.take() {
             drop(begin);

@@ -1,18 +1,18 @@
-//! What is counted on the peer port.
+//! Error counters of the peer port.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts of what peers and strangers did to this node's peer port since it was opened.
+/// Counts of rejected connections and dropped messages on a node's peer port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PeerCounters {
-    /// Connections that sent bytes no node sends: closed at once.
+    /// Connections closed because they sent invalid data.
     pub bad_frames: u64,
     /// Links refused: another cluster, node or protocol version, or an incarnation that has ended.
     pub handshakes_refused: u64,
-    /// Connections closed because too many others had not said who they are.
+    /// Connections closed because too many handshakes were pending.
     pub turned_away: u64,
-    /// Messages not sent because there was no link or its queue was full. Raft sends again what matters.
+    /// Messages dropped because the link was down or its queue was full. Raft retransmits as needed.
     pub messages_dropped: u64,
 }
 

@@ -12,7 +12,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::reconnect::{was_reset, CONNECT_LIMIT, GOOD_LINK_MIN, HURRIED_MAX};
+use super::reconnect::{was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN};
 use crate::wire::handshake::Lifeline;
 
 /// Returns when the process at the other end of the link is dead, if its lifeline shows it; otherwise never.
@@ -33,7 +33,7 @@ pub(super) fn death(link: &TcpStream, lifeline: Option<Lifeline>) -> impl Future
 /// Returns when the process is dead, or why there is no telling.
 async fn watch(address: SocketAddr, nonce: u64) -> Result<()> {
     let mut answered = false;
-    let mut hurried = HURRIED_MAX;
+    let mut fast_retries = FAST_RETRIES_MAX;
     loop {
         let began = Instant::now();
         match hold(address, nonce).await {
@@ -45,11 +45,11 @@ async fn watch(address: SocketAddr, nonce: u64) -> Result<()> {
             Err(error) => return Err(error),
         }
         if began.elapsed() >= GOOD_LINK_MIN {
-            hurried = HURRIED_MAX;
-        } else if hurried == 0 {
+            fast_retries = FAST_RETRIES_MAX;
+        } else if fast_retries == 0 {
             return Err(Error::other("it ends again and again"));
         } else {
-            hurried -= 1;
+            fast_retries -= 1;
         }
     }
 }

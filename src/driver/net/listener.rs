@@ -29,7 +29,7 @@ pub(crate) async fn listen(peers: Peers, listener: TcpListener) {
             Err(error) => {
                 // Once for each shortage: it may last, and the log may be on a disk.
                 if !std::mem::replace(&mut refused, true) {
-                    tracing::warn!(%error, "cannot accept peer connections, trying again");
+                    tracing::warn!(%error, "cannot accept peer connections, retrying");
                 }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
@@ -78,7 +78,7 @@ async fn welcome(peers: &Peers, stream: &mut TcpStream) -> Result<Option<Hello>,
     });
     if let Some(objection) = objection {
         peers.shared.counters.count_handshake_refused();
-        tracing::debug!(peer = peer.0, objection, "link refused");
+        tracing::debug!(peer = peer.0, objection, "peer handshake rejected");
     }
     let welcome = Welcome::new(me, nonce, identity, objection).with_lifeline(peers.shared.lifeline);
     handshake::write(stream, &welcome).await?;

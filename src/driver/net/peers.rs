@@ -24,7 +24,7 @@ use super::counters::Counters;
 use super::handshake::greet;
 use super::lifeline;
 use super::link::{self, SendQueue};
-use super::reconnect::{was_reset, CONNECT_LIMIT, GOOD_LINK_MIN, HURRIED_MAX};
+use super::reconnect::{was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN};
 use crate::driver::inbox::{Inbox, Input};
 use crate::replica::event::{Event, Incarnation, LinkEvent, NodeId};
 use crate::wire::frame::{FrameError, FRAME_BYTES_MAX};
@@ -111,7 +111,7 @@ impl Peers {
     pub(crate) fn dial(&self, peer: NodeId, incarnation: Incarnation, address: String) {
         let mut table = self.table();
         let Some(entry) = entry(&mut table, peer) else {
-            tracing::warn!(peer = peer.0, limit = PEERS_MAX, "too many peers, not linking");
+            tracing::warn!(peer = peer.0, limit = PEERS_MAX, "too many peers, not connecting");
             return;
         };
         entry.order.send_replace(Some(Order { incarnation, address }));
@@ -129,7 +129,7 @@ impl Peers {
     pub(crate) fn send(&self, peer: NodeId, message: Bytes) {
         if message.len() > FRAME_BYTES_MAX || message.is_empty() {
             // The core's own bounds keep messages far below. Dropping one is what a network may do.
-            tracing::error!(bytes = message.len(), limit = FRAME_BYTES_MAX, "message of impossible size not sent");
+            tracing::error!(bytes = message.len(), limit = FRAME_BYTES_MAX, "dropped a peer message of invalid size");
             return;
         }
         let table = self.table();
@@ -165,7 +165,7 @@ impl Peers {
         // The last reason told, so that each is told once.
         let mut told = None;
         // Attempts that may still be made without a pause.
-        let mut hurried = 0;
+        let mut fast_retries = 0;
         loop {
             let identity = match identities.wait_for(Option::is_some).await {
                 Ok(identity) => *identity,
@@ -182,7 +182,7 @@ impl Peers {
                     let _ = link.await;
                     if began.elapsed() >= GOOD_LINK_MIN {
                         back_off = BACK_OFF_MIN;
-                        hurried = HURRIED_MAX;
+                        fast_retries = FAST_RETRIES_MAX;
                         continue;
                     }
                 }
@@ -190,14 +190,14 @@ impl Peers {
                     if is_refused(&error) {
                         self.table().get_mut(&peer).into_iter().for_each(|entry| self.report_refused(peer, entry));
                     }
-                    if hurried > 0 && is_reset(&error) {
-                        hurried -= 1;
+                    if fast_retries > 0 && is_reset(&error) {
+                        fast_retries -= 1;
                         continue;
                     }
-                    tracing::debug!(peer = peer.0, address = order.address, %error, after = ?began.elapsed(), "no link");
+                    tracing::debug!(peer = peer.0, address = order.address, %error, after = ?began.elapsed(), "peer connection attempt failed");
                     let why = Some(error.to_string());
                     if told != why {
-                        tracing::info!(peer = peer.0, address = order.address, %error, "cannot link, trying again");
+                        tracing::info!(peer = peer.0, address = order.address, %error, "cannot connect to peer, retrying");
                         told = why;
                     }
                 }
@@ -261,8 +261,8 @@ impl Peers {
             }
         });
         entry.link = Some(Link { number, incarnation, queue, task: task.abort_handle() });
-        self.tell(peer, LinkEvent::Up { incarnation });
-        tracing::debug!(peer = peer.0, incarnation = incarnation.0, "link up");
+        self.report(peer, LinkEvent::Up { incarnation });
+        tracing::debug!(peer = peer.0, incarnation = incarnation.0, "peer connected");
         Some(task)
     }
 
@@ -281,8 +281,8 @@ impl Peers {
         if entry.link.take_if(|link| link.number == number).is_none() {
             return;
         }
-        tracing::debug!(peer = peer.0, %error, "link ended");
-        self.tell(peer, LinkEvent::Down);
+        tracing::debug!(peer = peer.0, %error, "peer disconnected");
+        self.report(peer, LinkEvent::Down);
         let order = entry.order.borrow().clone();
         // Who dials finds out by dialing again.
         if let Some(order) = order.filter(|_| self.shared.me < peer) {
@@ -296,7 +296,7 @@ impl Peers {
         let mut table = self.table();
         let current = |entry: &&mut Peer| entry.link.as_ref().is_some_and(|link| link.number == number);
         let Some(entry) = table.get_mut(&peer).filter(current) else { return };
-        tracing::debug!(peer = peer.0, "lifeline ended");
+        tracing::debug!(peer = peer.0, "peer process exited");
         self.close(peer, entry);
         self.report_refused(peer, entry);
     }
@@ -304,7 +304,7 @@ impl Peers {
     /// Finds out whether the peer that dialed this node is still there.
     async fn suspect(self, peer: NodeId, number: u64, order: Order) {
         let began = Instant::now();
-        let (mut pause, mut hurried) = (BACK_OFF_MIN, HURRIED_MAX);
+        let (mut pause, mut fast_retries) = (BACK_OFF_MIN, FAST_RETRIES_MAX);
         while began.elapsed() < SUSPICION_LIMIT {
             match self.ask(&order.address).await {
                 Err(error) if is_refused(&error) => {
@@ -317,8 +317,8 @@ impl Peers {
                     return;
                 }
                 Ok(_) => return,
-                Err(error) if hurried > 0 && is_reset(&error) => {
-                    hurried -= 1;
+                Err(error) if fast_retries > 0 && is_reset(&error) => {
+                    fast_retries -= 1;
                     continue;
                 }
                 Err(_) => {}
@@ -332,18 +332,18 @@ impl Peers {
         // A link that came up meanwhile has disproved it.
         if entry.link.is_none() && std::mem::take(&mut entry.armed) {
             tracing::debug!(peer = peer.0, "connection refused");
-            self.tell(peer, LinkEvent::Refused);
+            self.report(peer, LinkEvent::Refused);
         }
     }
 
     fn close(&self, peer: NodeId, entry: &mut Peer) {
         if let Some(link) = entry.link.take() {
             link.task.abort();
-            self.tell(peer, LinkEvent::Down);
+            self.report(peer, LinkEvent::Down);
         }
     }
 
-    fn tell(&self, peer: NodeId, event: LinkEvent) {
+    fn report(&self, peer: NodeId, event: LinkEvent) {
         self.shared.inbox.event(Event::Link(peer, event));
     }
 

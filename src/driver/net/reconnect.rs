@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-// A killed process closes its sockets one by one, within milliseconds, and the one it listens on late: a connection waits
-// there until then, and is reset. Whoever is reset right after a link's end tries again without a pause: every millisecond is one
-// without a leader. The next attempt, or the one after it, is refused.
-pub(super) const HURRIED_MAX: u32 = 4;
-// A link that held this long was a good one: when it ends the next attempt is made at once.
+// Immediate retries after a reset. A killed process closes its listener last, so a connection may be queued and then
+// reset. Retrying at once reaches the refusal that starts a failover.
+pub(super) const FAST_RETRIES_MAX: u32 = 4;
+// A link that lasted this long is redialled without back-off.
 pub(super) const GOOD_LINK_MIN: Duration = Duration::from_secs(1);
 pub(super) const CONNECT_LIMIT: Duration = Duration::from_secs(1);
 

@@ -37,7 +37,7 @@ fn a_machine_that_comes_back_when_its_threads_are_gone_ends_and_answers_nobody()
     assert_eq!(started.recovered.blocking_recv().expect("recovered"), Ok(0));
     let machine = started.machine;
     let (apply, applied) = job(1, b"a");
-    machine.give(apply);
+    machine.submit(apply);
     said.recv_timeout(LIMIT).expect("it is at work");
     // More than it does without letting others have their turn.
     let queries: Vec<_> = (0..4 * JOBS_MAX).map(|_| ask(&machine, b"")).collect();
@@ -49,7 +49,7 @@ fn a_machine_that_comes_back_when_its_threads_are_gone_ends_and_answers_nobody()
     drop(applied.blocking_recv());
     queries.into_iter().for_each(|query| drop(query.blocking_recv()));
     let (apply, applied) = job(2, b"b");
-    machine.give(apply);
+    machine.submit(apply);
     assert!(applied.blocking_recv().is_err(), "its queue is closed");
 }
 
@@ -59,12 +59,12 @@ fn a_restore_that_ends_when_its_threads_are_gone_ends_the_machine() {
     let pool = Machines::start(2).expect("threads");
     let started = Machine::start(&pool, GROUP, "bench", Box::new(Register::default()), inbox).expect("a thread");
     assert_eq!(started.recovered.blocking_recv().expect("recovered"), Ok(0));
-    started.machine.give(MachineJob::RestoreBegin { restore: 1 });
+    started.machine.submit(MachineJob::RestoreBegin { restore: 1 });
     // It is answered on the thread of the restore.
     assert_eq!(ask(&started.machine, b"").blocking_recv().expect("answered"), Err(restoring_now()));
     drop(pool);
     assert_eq!(started.ended.recv_timeout(Duration::from_millis(50)), Err(RecvTimeoutError::Timeout));
-    started.machine.give(MachineJob::Stop);
+    started.machine.submit(MachineJob::Stop);
     assert_eq!(started.ended.recv_timeout(LIMIT), Err(RecvTimeoutError::Disconnected));
 }
 
@@ -88,7 +88,7 @@ fn a_machine_that_does_not_come_back_holds_up_no_other() {
         .iter()
         .map(|(machine, ..)| {
             let (job, answer) = job(1, b"a");
-            machine.give(job);
+            machine.submit(job);
             answer
         })
         .collect();
@@ -97,7 +97,7 @@ fn a_machine_that_does_not_come_back_holds_up_no_other() {
     assert_eq!(last.blocking_recv(), Ok(Ok(Answer::Machine(Bytes::new()))), "five others keep their threads");
     drop(closed);
     answers.for_each(|answer| assert_eq!(answer.blocking_recv(), Ok(Ok(Answer::Machine(Bytes::new())))));
-    machines.iter().for_each(|(machine, ..)| machine.give(MachineJob::Stop));
+    machines.iter().for_each(|(machine, ..)| machine.submit(MachineJob::Stop));
     for (_, ended, _) in &machines {
         assert_eq!(ended.recv_timeout(LIMIT), Err(RecvTimeoutError::Disconnected));
     }
@@ -121,7 +121,7 @@ fn jobs_are_done_in_their_order_whoever_gives_them_and_however_many_groups_there
         .collect();
     let give = |(group, index): (usize, u64)| {
         let (job, answer) = job(index, index.to_string().as_bytes());
-        machines[group].0.give(job);
+        machines[group].0.submit(job);
         answer
     };
     // Two threads give, one after the other for each group, while the machines work.
@@ -146,6 +146,6 @@ fn jobs_are_done_in_their_order_whoever_gives_them_and_however_many_groups_there
         }
         drop(pass);
     });
-    machines.iter().for_each(|(machine, _)| machine.give(MachineJob::Stop));
+    machines.iter().for_each(|(machine, _)| machine.submit(MachineJob::Stop));
     drop(pool);
 }

@@ -261,13 +261,13 @@ fn same_logs(real: &Real, disk: &disk::Disk) -> Result<(), String> {
         let expected = disk.group(group);
         let log = real.local(group);
         if log.as_ref() != expected.log.as_ref() {
-            let tell = |log: Option<&LocalGroup>| {
+            let report = |log: Option<&LocalGroup>| {
                 log.map(|log| (log.term, log.commit, log.entries.base(), log.entries.last(), log.known))
             };
             return Err(format!(
                 "group {group}: real={:?} model={:?}",
-                tell(log.as_ref()),
-                tell(expected.log.as_ref())
+                report(log.as_ref()),
+                report(expected.log.as_ref())
             ));
         }
     }
