@@ -87,6 +87,7 @@ pub use bequest_storage as storage;
 pub use {
     bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
     config::{ConfigError, DiskSync, NodeConfig},
+    driver::monitor::health::Health,
     driver::net::counters::PeerCounters,
     api::error::{HandOverError, JoinError, OpenError},
     api::status_watch::StatusWatch,

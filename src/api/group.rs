@@ -15,6 +15,7 @@ use crate::command::{Command, SessionRequest, COMMAND_OVERHEAD_BYTES_MAX};
 use crate::driver::apply::{Machine, MachineJob};
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
+use crate::driver::monitor::health::{Health, Observations};
 use crate::error::{ProposeError, ReadError};
 use crate::replica::event::GroupNumber;
 use crate::replica::status::{GroupStatus, Role};
@@ -44,7 +45,7 @@ pub(crate) struct Shared {
     pub(crate) gate: Arc<Gate>,
     pub(crate) machine: Machine,
     pub(crate) stale_reads: Arc<Semaphore>,
-    pub(crate) status: watch::Receiver<Option<GroupStatus>>,
+    pub(crate) status: watch::Receiver<Observations>,
 }
 
 impl std::fmt::Debug for Group {
@@ -187,7 +188,16 @@ impl Group {
 
     /// Returns this replica's role, leader and progress. Never waits for the Raft thread.
     pub fn status(&self) -> GroupStatus {
-        self.shared.status.borrow().clone().expect("a group is handed out after its first status")
+        self.health().status
+    }
+
+    /// Returns the status with a stable reason code and the size of the state. Never waits for the Raft thread.
+    ///
+    /// If the Raft thread does not respond for two seconds, the code is
+    /// [`CoreStalled`](crate::ReasonCode::CoreStalled) and the mode is [`Recovering`](crate::Mode::Recovering).
+    /// Like the counters in the status, the size may lag by 50 ms.
+    pub fn health(&self) -> Health {
+        self.shared.status.borrow().health()
     }
 
     /// Returns a watch of [`status`](Self::status). It yields the latest value and may skip intermediate ones.
@@ -202,15 +212,15 @@ impl Group {
     /// # Errors
     /// See [`HandOverError`].
     pub async fn hand_over(&self) -> Result<(), HandOverError> {
-        let mut status = self.shared.status.clone();
-        let leads = |status: &Option<GroupStatus>| status.as_ref().is_some_and(|status| status.role == Role::Leader);
-        if !leads(&status.borrow_and_update()) {
+        let mut status = self.watch_status();
+        let leads = |status: &GroupStatus| status.role == Role::Leader;
+        if !leads(&status.get()) {
             return Err(HandOverError::NotLeader);
         }
         if !self.shared.calls.send(Call::HandOver { group: self.shared.number }) {
             return Err(HandOverError::ShutDown);
         }
-        let followed = async { status.wait_for(|status| !leads(status)).await.is_ok() };
+        let followed = async { status.wait_for(|status| !leads(status)).await.is_some() };
         match tokio::time::timeout(HAND_OVER_LIMIT, followed).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(HandOverError::ShutDown),

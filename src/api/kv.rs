@@ -67,6 +67,10 @@ impl StateMachine for KeyValue {
         })
     }
 
+    fn state_size_bytes(&self) -> Option<u64> {
+        Some(self.machine.state_bytes())
+    }
+
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
         let snapshot = self.machine.snapshot().map_err(|error| Self::lift(&self.store, &error))?;
         Ok(Box::new(KeyValueSnapshot { snapshot, store: self.store.clone() }))

@@ -15,6 +15,7 @@ use super::gate::Gate;
 use super::group::{Group, Shared};
 use super::kv::KeyValue;
 use super::open::{open, Components};
+use super::status_watch::StatusWatch;
 use super::threads::Threads;
 use super::{cluster, local_store};
 use crate::bootstrap::{bootstrap, BootstrapError, Bootstrapped};
@@ -24,6 +25,7 @@ use crate::driver::event_loop::call::{Call, Join};
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::event_loop::raft::NodeState;
 use crate::driver::inbox::Inbox;
+use crate::driver::monitor::publisher::Publisher;
 use crate::driver::net::counters::{Counters, PeerCounters};
 use crate::driver::requester::Requester;
 use crate::driver::sync::lock;
@@ -233,8 +235,8 @@ impl Node {
     /// See [`JoinError`].
     pub async fn join(&self, name: &str, machine: impl StateMachine) -> Result<Group, JoinError> {
         let reserved = self.reserve(name)?;
-        self.genesis(name).await?;
-        self.host(reserved, machine).await
+        let (_, genesis) = self.genesis(name).await?;
+        self.host(reserved, genesis, machine).await
     }
 
     /// Reads the group's metadata. A join can still be retried if this fails.
@@ -245,7 +247,7 @@ impl Node {
         }
     }
 
-    async fn host(&self, reserved: Reserved, machine: impl StateMachine) -> Result<Group, JoinError> {
+    async fn host(&self, reserved: Reserved, genesis: Genesis, machine: impl StateMachine) -> Result<Group, JoinError> {
         let name = reserved.name.clone();
         let (number, stored, pool) = self.begin_join(reserved)?;
         let started = Machine::start(&pool, number, &name, Box::new(machine), self.inbox.clone());
@@ -264,19 +266,18 @@ impl Node {
             Some(uuid) => local_store::load_group(&self.store, uuid, applied).await?,
             None => None,
         };
-        let (status_sender, mut status) = watch::channel(None);
+        let publisher = Publisher::new(&name, genesis.limits.unwrap_or_else(default_limits).state_bytes);
+        let status = publisher.subscribe();
         let join =
-            Join { group: number, name: name.clone(), local, applied, machine: machine.clone(), status: status_sender };
+            Join { group: number, name: name.clone(), local, applied, machine: machine.clone(), status: publisher };
         if !self.calls.send(Call::Join(Box::new(join))) {
             return Err(self.why_ended().await);
         }
         // A candidate may not have read the WAL yet.
-        let born = |status: &Option<GroupStatus>| {
-            status.as_ref().is_some_and(|status| matches!(status.role, Role::Follower | Role::Leader | Role::Stopped))
-        };
-        let first = status.wait_for(born).await.map(|status| status.clone());
-        let Ok(first) = first else { return Err(self.why_ended().await) };
-        match first.and_then(|status| status.stopped) {
+        let started = |status: &GroupStatus| matches!(status.role, Role::Follower | Role::Leader | Role::Stopped);
+        let mut watch = StatusWatch { status: status.clone() };
+        let Some(first) = watch.wait_for(started).await else { return Err(self.why_ended().await) };
+        match first.stopped {
             None => {}
             Some(GroupError::Node(error)) => return Err(JoinError::Node(error)),
             Some(error) => return Err(JoinError::Group(error)),
@@ -318,11 +319,11 @@ impl Node {
         let store = self.store.clone();
         let opened = tokio::task::spawn_blocking(move || {
             // If the caller is cancelled, the name is released only after the state machine is dropped.
-            KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, reserved))
+            KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, reserved, genesis))
         });
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
-        let (machine, reserved) = opened?;
-        self.host(reserved, machine).await
+        let (machine, reserved, genesis) = opened?;
+        self.host(reserved, genesis, machine).await
     }
 
     fn reserve(&self, name: &str) -> Result<Reserved, JoinError> {

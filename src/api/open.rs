@@ -22,6 +22,7 @@ use crate::driver::event_loop::inputs::{channels, Calls};
 use crate::driver::event_loop::raft::{CloseSession, Driver, NodeState};
 use crate::driver::event_loop::thread::RaftThread;
 use crate::driver::inbox::{Inbox, Input};
+use crate::driver::monitor::watchdog::Watchdog;
 use crate::driver::net::{self, counters::Counters, peers::Peers, runtime::IoRuntime};
 use crate::driver::requester::{Requester, Waiting};
 use crate::error::NodeError;
@@ -97,6 +98,7 @@ pub(super) async fn open(config: &NodeConfig) -> Result<Components, OpenError> {
         keeper: keeper.clone(),
         peers,
         disk,
+        watchdog: Watchdog::start().map_err(no_thread)?,
         state: state_sender,
         close_session: close_session(keeper),
         runtime,

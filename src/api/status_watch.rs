@@ -2,18 +2,19 @@
 
 use tokio::sync::watch;
 
+use crate::driver::monitor::health::Observations;
 use crate::replica::status::GroupStatus;
 
 /// Waits for changes of a group's status.
 #[derive(Clone, Debug)]
 pub struct StatusWatch {
-    pub(super) status: watch::Receiver<Option<GroupStatus>>,
+    pub(super) status: watch::Receiver<Observations>,
 }
 
 impl StatusWatch {
     /// The newest status.
     pub fn get(&mut self) -> GroupStatus {
-        self.status.borrow_and_update().clone().expect("a group is handed out after its first status")
+        self.status.borrow_and_update().health().status
     }
 
     /// Waits for a new status. Returns `None` once the node has stopped. Cancel safe.
@@ -40,16 +41,18 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::driver::monitor::publisher::Publisher;
+    use crate::replica::status::ReasonCode;
 
     #[test]
     fn who_waits_for_a_status_may_look_at_it_while_the_node_tells_the_next_one() {
-        let (node, status) = watch::channel(Some(GroupStatus::unknown()));
-        let mut waiting = StatusWatch { status: status.clone() };
+        let node = Publisher::new("orders", 1);
+        let mut waiting = StatusWatch { status: node.subscribe() };
         let (done, is_done) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let found = async_io::block_on(waiting.wait_for(|seen| {
                 // This would deadlock if the predicate ran under the lock.
-                node.send_replace(Some(GroupStatus { term: seen.term + 1, ..GroupStatus::unknown() }));
+                node.set_status(GroupStatus { term: seen.term + 1, ..GroupStatus::unknown() }, ReasonCode::Ok);
                 seen.term == 3
             }));
             let _ = done.send(found.map(|status| status.term));

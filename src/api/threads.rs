@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::driver::apply::{Ended, Machines};
 use crate::driver::event_loop::raft::Driver;
 use crate::driver::event_loop::thread::RaftThread;
+use crate::driver::monitor::log_relay;
 
 /// Threads that must exit before the process does: RocksDB's static destructors crash threads that outlive them.
 #[derive(Default)]
@@ -29,6 +30,7 @@ impl Threads {
             self.machines.into_iter().for_each(|machine| assert!(machine.recv().is_err(), "nothing is sent"));
             // State machines need the pool to shut down, so it is dropped after them.
             drop(self.pool);
+            log_relay::flush();
             drop(ended);
         });
         // Nothing is sent: the channel closes when the threads have exited.

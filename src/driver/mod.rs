@@ -9,11 +9,13 @@
 //!
 //! One thread owns the core and waits only for its inputs. Everything that can block runs on another thread and reports
 //! to the [`inbox`]. [`net`], [`disk`] and [`apply`] depend neither on each other nor on the [`event_loop`].
+//! [`monitor`] publishes each group's status and detects a stalled event loop.
 
 pub(crate) mod apply;
 pub(crate) mod disk;
 pub(crate) mod event_loop;
 pub(crate) mod inbox;
+pub(crate) mod monitor;
 pub(crate) mod net;
 mod queue;
 pub(crate) mod requester;

@@ -206,6 +206,14 @@ impl Applier {
         })
     }
 
+    /// Returns the size that the state machine reports.
+    pub(crate) fn state_bytes(&self) -> Option<u64> {
+        if self.failed.is_some() {
+            return None;
+        }
+        guard("state_size_bytes", || self.machine.state_size_bytes()).ok().flatten()
+    }
+
     /// Whether the machine would lead now.
     pub fn ready_to_lead(&self) -> bool {
         self.failed.is_none() && guard("ready_to_lead", || self.machine.ready_to_lead()).unwrap_or(false)

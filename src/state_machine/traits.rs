@@ -113,6 +113,14 @@ pub trait StateMachine: Send + 'static {
     fn leadership(&mut self, leading: bool) {
         let _ = leading;
     }
+
+    /// Returns the size of the state in bytes, if known. Called after each batch, so it must be cheap.
+    ///
+    /// The group's health reports it beside the `state_bytes` limit, and the node logs a warning at 80% of that limit.
+    /// Enforcing the limit is up to the state machine.
+    fn state_size_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// A consistent view of a state machine's state, which can be written out in chunks.

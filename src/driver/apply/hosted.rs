@@ -12,7 +12,7 @@ use tokio::sync::{oneshot, Semaphore};
 
 use super::job::{MachineJob, ReadAnswer};
 use super::pool::{Pool, Work};
-use super::worker::{Next, Upload, Worker};
+use super::worker::{Next, Shared, Worker};
 use crate::driver::inbox::Inbox;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, ReadError};
@@ -61,6 +61,7 @@ impl Machine {
         let (jobs, receiver) = crossbeam_channel::unbounded();
         let (tell_recovered, recovered) = oneshot::channel();
         let (tell_ended, ended) = crossbeam_channel::bounded(0);
+        let shared = Arc::<Shared>::default();
         let hosted = Arc::new(Hosted {
             jobs,
             // Recovering comes first.
@@ -69,7 +70,7 @@ impl Machine {
             missed: AtomicU32::new(0),
             group,
             inbox: inbox.clone(),
-            upload: Arc::default(),
+            shared: shared.clone(),
             queries: Arc::new(Semaphore::new(QUERIES_WAITING_MAX)),
             body: Mutex::new(None),
             pool: Arc::downgrade(pool),
@@ -77,17 +78,13 @@ impl Machine {
         pool.add(&hosted);
         let back = Arc::downgrade(&hosted);
         std::thread::Builder::new().name(format!("recover-{name}")).spawn(move || {
-            let recovered = Applier::recover(machine);
+            let recovered = Applier::recover(machine).inspect(|applier| shared.record_size(applier));
             let told = match &recovered {
                 Ok(applier) => tell_recovered.send(Ok(applier.applied())),
                 Err(error) => tell_recovered.send(Err(error.clone())),
             };
             if let (Ok(applier), Ok(()), Some(hosted)) = (recovered, told, back.upgrade()) {
-                hosted.put(Body {
-                    applier,
-                    worker: Worker::new(group, inbox, receiver, hosted.upload.clone()),
-                    ended: tell_ended,
-                });
+                hosted.put(Body { applier, worker: Worker::new(group, inbox, receiver, shared), ended: tell_ended });
                 hosted.run();
             }
         })?;
@@ -110,9 +107,14 @@ impl Machine {
         }
     }
 
+    /// Returns the size of the state after the last batch.
+    pub(crate) fn state_bytes(&self) -> Option<u64> {
+        *lock(&self.hosted.shared.state_bytes)
+    }
+
     /// Allows `credit` more chunks of the snapshot, if it is the current one.
     pub(crate) fn grant(&self, upload: u64, credit: u32) {
-        if let Some(current) = lock(&self.hosted.upload).as_ref().filter(|current| current.number == upload) {
+        if let Some(current) = lock(&self.hosted.shared.upload).as_ref().filter(|current| current.number == upload) {
             // A snapshot thread that exited has reported the cause.
             let _ = current.credit.send(credit);
         }
@@ -130,8 +132,7 @@ pub(crate) struct Hosted {
     missed: AtomicU32,
     group: GroupNumber,
     inbox: Inbox,
-    // The snapshot that it writes.
-    upload: Arc<Mutex<Option<Upload>>>,
+    shared: Arc<Shared>,
     // Places for queries.
     queries: Arc<Semaphore>,
     // `None` while running, and after stopping.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crossbeam_channel::RecvTimeoutError;
 
+use crate::driver::monitor::log_relay;
 use crate::driver::queue::{queue, Receiver, Sender};
 use crate::driver::sync::lock;
 
@@ -81,6 +82,7 @@ impl<W: Work> Pool<W> {
         let (looking, ends) = crossbeam_channel::bounded(0);
         let looker = std::thread::Builder::new().name("bequest-look".into());
         let looker = looker.spawn(move || {
+            log_relay::install();
             let mut short = false;
             while ends.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
                 shared.look_after(&mut short);

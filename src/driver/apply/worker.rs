@@ -54,7 +54,7 @@ pub(super) struct Worker {
     joined: bool,
     // The last `ready_to_lead` reported to the core.
     ready: Option<bool>,
-    upload: Arc<Mutex<Option<Upload>>>,
+    shared: Arc<Shared>,
     // Whether the machine was told last that its node leads.
     leads: bool,
     // A poll arrived during a restore.
@@ -71,13 +71,23 @@ pub(super) struct Upload {
     pub(super) credit: Sender<u32>,
 }
 
+/// The state of a worker that other threads access without going through the job queue.
+#[derive(Default)]
+pub(super) struct Shared {
+    pub(super) upload: Mutex<Option<Upload>>,
+    pub(super) state_bytes: Mutex<Option<u64>>,
+}
+
+impl Shared {
+    pub(super) fn record_size(&self, applier: &Applier) {
+        // User code must not run under a lock that the Raft thread takes.
+        let bytes = applier.state_bytes();
+        *lock(&self.state_bytes) = bytes;
+    }
+}
+
 impl Worker {
-    pub(super) fn new(
-        group: GroupNumber,
-        inbox: Inbox,
-        jobs: Receiver<MachineJob>,
-        upload: Arc<Mutex<Option<Upload>>>,
-    ) -> Self {
+    pub(super) fn new(group: GroupNumber, inbox: Inbox, jobs: Receiver<MachineJob>, shared: Arc<Shared>) -> Self {
         let (next, writers) = (VecDeque::new(), Vec::new());
         Self {
             group,
@@ -86,7 +96,7 @@ impl Worker {
             next,
             joined: false,
             ready: None,
-            upload,
+            shared,
             leads: false,
             poll_deferred: false,
             writers,
@@ -130,7 +140,7 @@ impl Worker {
         })));
         let mut writers = self.writers;
         drop((self.jobs, self.next));
-        *lock(&self.upload) = None;
+        *lock(&self.shared.upload) = None;
         writers.retain(|writer| !writer.is_finished());
         writers
     }
@@ -200,6 +210,7 @@ impl Worker {
         };
         match applier.apply_some(entries, enough) {
             Ok(results) => {
+                self.shared.record_size(applier);
                 for (_, result) in results {
                     // A caller who went away is not answered; the command has taken effect all the same.
                     if let Some(answer) = answers.next().expect("one answer for each token") {
@@ -219,7 +230,7 @@ impl Worker {
     }
 
     fn take_snapshot(&mut self, applier: &mut Applier, upload: u64, credit: u32) {
-        *lock(&self.upload) = None;
+        *lock(&self.shared.upload) = None;
         let stream = match applier.snapshot() {
             Ok(stream) => stream,
             Err(error) => return self.report(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
@@ -228,7 +239,7 @@ impl Worker {
         let (sender, credits) = crossbeam_channel::unbounded();
         let _ = sender.send(credit);
         // Set before the thread starts: more credit may come as soon as a chunk is out.
-        *lock(&self.upload) = Some(Upload { number: upload, credit: sender });
+        *lock(&self.shared.upload) = Some(Upload { number: upload, credit: sender });
         let (group, inbox) = (self.group, self.inbox.clone());
         let spawned = std::thread::Builder::new()
             .name("snapshot".into())
@@ -247,7 +258,7 @@ impl Worker {
     }
 
     fn abandon(&self, upload: u64) {
-        lock(&self.upload).take_if(|current| current.number == upload);
+        lock(&self.shared.upload).take_if(|current| current.number == upload);
     }
 
     /// Takes a restore from its beginning to its end; the machine can do nothing else meanwhile.
@@ -260,6 +271,7 @@ impl Worker {
         };
         match outcome {
             Some(Ok(())) => {
+                self.shared.record_size(applier);
                 self.report(MachineEvent::Restored { restore });
                 self.report_applied(applier);
             }

@@ -17,6 +17,7 @@ use bequest_storage::{
 
 use crate::config::DiskSync;
 use crate::driver::inbox::{Inbox, Input};
+use crate::driver::monitor::log_relay;
 use crate::driver::queue::{queue, Receiver, Sender};
 use crate::error::NodeError;
 use crate::replica::event::{self, Entries, Event, GroupNumber, LocalGroup, Persist, Slot};
@@ -85,6 +86,7 @@ impl Drop for Disk {
 
 /// Runs `work`. An assertion that fails there ends the node, as a disk that fails does: it would not persist anything any more.
 fn watched(inbox: &Inbox, work: impl FnOnce()) {
+    log_relay::install();
     if catch_unwind(AssertUnwindSafe(work)).is_err() {
         let message = "an assertion failed at the local disk, see standard error".to_owned();
         inbox.put(Input::Fatal(NodeError::Internal { message }));

@@ -1,11 +1,11 @@
 //! Requests from the API to the event loop.
 
 use bytes::Bytes;
-use tokio::sync::{watch, OwnedSemaphorePermit};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer};
+use crate::driver::monitor::publisher::Publisher;
 use crate::replica::event::{GroupNumber, LocalGroup};
-use crate::replica::status::GroupStatus;
 
 /// A call of the API.
 pub(crate) enum Call {
@@ -40,5 +40,5 @@ pub(crate) struct Join {
     pub(crate) local: Option<Box<LocalGroup>>,
     pub(crate) applied: u64,
     pub(crate) machine: Machine,
-    pub(crate) status: watch::Sender<Option<GroupStatus>>,
+    pub(crate) status: Publisher,
 }

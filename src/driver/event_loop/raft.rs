@@ -8,7 +8,7 @@ use std::future::Future;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bequest_lifeline::Lifeline;
 use bequest_recovery::keeper::Keeper;
@@ -21,16 +21,16 @@ use super::inputs::{Inputs, Received};
 use crate::driver::apply::{Machine, MachineJob, ProposeAnswer, ReadAnswer, QUERIES_MAX};
 use crate::driver::disk::{Disk, DiskJob};
 use crate::driver::inbox::Input;
+use crate::driver::monitor::log_relay;
+use crate::driver::monitor::publisher::Publisher;
+use crate::driver::monitor::watchdog::{Watchdog, RESET_INTERVAL};
 use crate::driver::net::peers::Peers;
 use crate::driver::net::runtime::IoRuntime;
 use crate::error::{GroupError, NodeError, ProposeError, ReadError};
 use crate::replica::event::{Config, Effect, Effects, Event, GroupNumber, LinkEvent, Now, Token};
-use crate::replica::status::{GroupStatus, Mode, Role};
+use crate::replica::status::{GroupStatus, ReasonCode};
 use crate::replica::Core;
 use crate::wire::handshake::Identity;
-
-// Wait for events when the core names no moment; it is woken by the first one anyway.
-const IDLE: Duration = Duration::from_secs(1);
 
 /// The lifecycle of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +58,7 @@ pub(crate) struct Driver {
     pub(crate) keeper: Arc<dyn Keeper>,
     pub(crate) peers: Peers,
     pub(crate) disk: Disk,
+    pub(crate) watchdog: Watchdog,
     pub(crate) state: watch::Sender<NodeState>,
     /// Runs the peers' sockets.
     pub(crate) runtime: IoRuntime,
@@ -71,14 +72,10 @@ pub(crate) struct Driver {
 pub(crate) type CloseSession = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Group {
-    name: String,
     machine: Machine,
-    status: watch::Sender<Option<GroupStatus>>,
+    status: Arc<Publisher>,
     /// The typed cause of a state machine failure. The core has only its text.
     failure: Option<GroupError>,
-    role: Option<Role>,
-    // What was said last to be wrong though it is served.
-    trouble: Option<String>,
 }
 
 enum Waiter {
@@ -88,7 +85,7 @@ enum Waiter {
 
 /// Runs the core until the node ends.
 pub(super) async fn run(driver: Driver) {
-    let Driver { config, inbox, keeper, peers, disk, state, runtime, lifeline, close_session } = driver;
+    let Driver { config, inbox, keeper, peers, disk, watchdog, state, runtime, lifeline, close_session } = driver;
     let mut raft = EventLoop {
         core: Core::new(config),
         inbox,
@@ -96,6 +93,7 @@ pub(super) async fn run(driver: Driver) {
         keeper,
         peers,
         disk: &disk,
+        watchdog,
         state: &state,
         began: Instant::now(),
         events: Vec::new(),
@@ -118,6 +116,7 @@ pub(super) async fn run(driver: Driver) {
     // Closes the peer port and all links: the other nodes notice at once.
     drop(runtime);
     drop(lifeline);
+    log_relay::flush();
     if matches!(end, NodeState::Failed(_)) {
         // Publish before the final writes, so that a hung disk cannot keep the process from exiting.
         state.send_replace(end.clone());
@@ -133,6 +132,7 @@ struct EventLoop<'a> {
     keeper: Arc<dyn Keeper>,
     peers: Peers,
     disk: &'a Disk,
+    watchdog: Watchdog,
     state: &'a watch::Sender<NodeState>,
     began: Instant,
     // Buffers of the current turn.
@@ -153,7 +153,8 @@ struct EventLoop<'a> {
 impl EventLoop<'_> {
     async fn run(&mut self) -> NodeState {
         loop {
-            let wait = self.wake_at.map_or(IDLE, |wake_at| wake_at.since(self.now()));
+            self.watchdog.reset();
+            let wait = self.wake_at.map_or(RESET_INTERVAL, |wake_at| wake_at.since(self.now()).min(RESET_INTERVAL));
             let first = tokio::select! {
                 biased;
                 // `None` means that every handle was dropped.
@@ -279,9 +280,11 @@ impl EventLoop<'_> {
             self.writes.push(DiskJob::Attach(group, local.uuid));
         }
         // The state machine reports only after `Joined`, so the core learns of the group first.
-        self.events.push(Event::Join { group, name: name.clone(), local, applied });
+        self.events.push(Event::Join { group, name, local, applied });
         machine.submit(MachineJob::Joined);
-        let entry = Group { name, machine, status, failure: None, role: None, trouble: None };
+        let status = Arc::new(status);
+        self.watchdog.add_group(&status);
+        let entry = Group { machine, status, failure: None };
         self.groups.insert(group, entry);
     }
 
@@ -402,32 +405,15 @@ impl EventLoop<'_> {
         if let (Some(_), Some(failure)) = (&status.stopped, &group.failure) {
             status.stopped = Some(failure.clone());
         }
-        let GroupStatus { role, term, reason, .. } = &status;
-        if group.role.replace(*role) != Some(*role) {
-            tracing::info!(group = group.name, ?role, term, reason, "role");
-        }
-        let trouble = status.trouble();
-        if matches!(status.mode, Mode::Full | Mode::Solo) && group.trouble.as_deref() != trouble {
-            match trouble {
-                Some(trouble) => tracing::warn!(group = group.name, trouble, "served all the same"),
-                None => tracing::info!(group = group.name, "trouble is over"),
-            }
-            group.trouble = trouble.map(str::to_owned);
-        }
-        group.status.send_replace(Some(status));
+        group.status.set_state_bytes(group.machine.state_bytes());
+        group.status.set_status(status, self.core.reason_code(number).unwrap_or(ReasonCode::Stopped));
     }
 
     fn stop_group(&mut self, number: GroupNumber, error: GroupError) {
         let Some(group) = self.groups.get_mut(&number) else { return };
         let error = group.failure.clone().unwrap_or(error);
-        tracing::error!(group = group.name, %error, "group stopped");
         group.machine.submit(MachineJob::Stop);
-        let mut status = group.status.borrow().clone().unwrap_or_else(GroupStatus::unknown);
-        status.role = Role::Stopped;
-        status.mode = Mode::Fenced;
-        status.reason = error.to_string();
-        status.stopped = Some(error.clone());
-        group.status.send_replace(Some(status));
+        group.status.group_stopped(&error);
         // Another node may still commit a pending proposal, so its outcome is unknown.
         let waiting: Vec<Token> =
             self.waiters.iter().filter(|(_, waiter)| waiter.group() == number).map(|(token, _)| *token).collect();
@@ -442,20 +428,13 @@ impl EventLoop<'_> {
 
     /// Stops the state machines, publishes the final statuses and wakes all callers.
     async fn end(mut self, end: &NodeState) {
+        let failure = match end {
+            NodeState::Failed(error) => Some(error),
+            _ => None,
+        };
         for group in self.groups.values() {
             group.machine.submit(MachineJob::Stop);
-            let mut status = group.status.borrow().clone().unwrap_or_else(GroupStatus::unknown);
-            status.role = Role::Stopped;
-            status.mode = Mode::Fenced;
-            status.leader = None;
-            match end {
-                NodeState::Failed(error) => {
-                    status.reason = error.to_string();
-                    status.stopped.get_or_insert(GroupError::Node(error.clone()));
-                }
-                _ => status.reason = "the node is shut down".to_owned(),
-            }
-            group.status.send_replace(Some(status));
+            group.status.node_stopped(failure);
         }
         self.inbox.end().await;
     }

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use super::eager::Eager;
 use super::raft::{self, Driver};
+use crate::driver::monitor::log_relay;
 
 /// The thread before its event loop starts, when it runs only [spawned](Self::spawn) tasks. Dropping this joins it.
 pub(crate) struct RaftThread {
@@ -40,6 +41,7 @@ impl RaftThread {
         let (begin, begun) = oneshot::channel();
         let thread = std::thread::Builder::new().name("bequest-raft".into());
         let thread = thread.spawn(move || {
+            log_relay::install();
             let _io = io.enter();
             let _tasks = spawns_core::enter(&own);
             async_io::block_on(Eager::new(own.0.run(async {

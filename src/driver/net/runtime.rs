@@ -2,6 +2,8 @@
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use crate::driver::monitor::log_relay;
+
 // Links are little work, and nothing in there waits: names are looked up elsewhere. A second thread
 // would be woken for each small thing, to find that the first one has done it.
 const THREADS: usize = 1;
@@ -14,8 +16,12 @@ pub(crate) struct IoRuntime {
 
 impl IoRuntime {
     pub(crate) fn start() -> std::io::Result<Self> {
-        let runtime =
-            Builder::new_multi_thread().worker_threads(THREADS).thread_name("bequest-io").enable_all().build();
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(THREADS)
+            .thread_name("bequest-io")
+            .on_thread_start(log_relay::install)
+            .enable_all()
+            .build();
         Ok(Self { runtime: Some(runtime?) })
     }
 

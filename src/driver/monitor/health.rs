@@ -1,0 +1,88 @@
+//! A group's health: the core's last status, combined with what the core cannot observe.
+
+use crate::replica::status::{GroupStatus, Mode, ReasonCode, Role};
+
+/// The share of its limit at which a state counts as nearly full.
+const NEARLY_FULL_PERCENT: u128 = 80;
+
+/// A replica's status, reason code and state size, for health checks and monitoring.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Health {
+    /// The replica's role, leader and progress.
+    pub status: GroupStatus,
+    /// The most severe current condition. `status.reason` has the details.
+    pub reason_code: ReasonCode,
+    /// The size of the local state, if the state machine [reports it](crate::StateMachine::state_size_bytes).
+    pub state_bytes: Option<u64>,
+    /// The group's limit on the size of the state.
+    pub state_bytes_limit: u64,
+}
+
+impl Health {
+    /// Returns whether this replica is a working leader, or a working follower of one.
+    pub fn is_healthy(&self) -> bool {
+        self.reason_code.can_serve() && matches!(self.status.role, Role::Leader | Role::Follower)
+    }
+
+    /// Returns whether this replica is a working leader. This is a routing hint, not a lock.
+    pub fn is_serving_leader(&self) -> bool {
+        self.is_healthy() && self.status.role == Role::Leader
+    }
+
+    /// Returns whether the state has reached 80% of its limit.
+    pub fn is_state_nearly_full(&self) -> bool {
+        self.state_bytes.is_some_and(|bytes| is_nearly_full(bytes, self.state_bytes_limit))
+    }
+}
+
+pub(super) fn is_nearly_full(bytes: u64, limit: u64) -> bool {
+    u128::from(bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT
+}
+
+/// The latest observations of a group, from which its [`Health`] is derived.
+#[derive(Debug)]
+pub(crate) struct Observations {
+    pub(super) reported: Health,
+    pub(super) core_stalled: bool,
+}
+
+impl Observations {
+    pub(crate) fn health(&self) -> Health {
+        let mut health = self.reported.clone();
+        if self.core_stalled && health.reason_code != ReasonCode::Stopped {
+            health.reason_code = ReasonCode::CoreStalled;
+            health.status.mode = Mode::Recovering;
+            health.status.reason = "the raft thread is not responding; the rest of this status is stale".to_owned();
+        } else if matches!(health.reason_code, ReasonCode::Ok | ReasonCode::PeerUnreachable)
+            && health.is_state_nearly_full()
+        {
+            // `status.reason` is left alone, because operators match on its text.
+            health.reason_code = ReasonCode::StateNearlyFull;
+        }
+        health
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_severe_condition_is_reported() {
+        use ReasonCode::*;
+        for (reason_code, state_bytes, core_stalled, expected) in [
+            (Ok, None, false, Ok),
+            (Ok, Some(799), false, Ok),
+            (Ok, Some(800), false, StateNearlyFull),
+            (PeerUnreachable, Some(u64::MAX), false, StateNearlyFull),
+            (SnapshotFailing, Some(800), false, SnapshotFailing),
+            (NoLeader, Some(800), false, NoLeader),
+            (Ok, Some(800), true, CoreStalled),
+            (Stopped, None, true, Stopped),
+        ] {
+            let reported = Health { status: GroupStatus::unknown(), reason_code, state_bytes, state_bytes_limit: 1000 };
+            assert_eq!(Observations { reported, core_stalled }.health().reason_code, expected);
+        }
+    }
+}

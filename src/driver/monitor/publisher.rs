@@ -1,0 +1,119 @@
+//! Publishes one group's status to its handles, and logs the changes.
+//!
+//! Logging never happens under the channel's lock, so a blocked subscriber cannot block readers of the status.
+
+use tokio::sync::watch;
+
+use super::health::{is_nearly_full, Health, Observations};
+use crate::error::{GroupError, NodeError};
+use crate::replica::status::{GroupStatus, Mode, ReasonCode, Role};
+
+/// The sending side of a group's status. Dropping it ends all watches.
+pub(crate) struct Publisher {
+    name: String,
+    sender: watch::Sender<Observations>,
+}
+
+impl Publisher {
+    pub(crate) fn new(name: &str, state_bytes_limit: u64) -> Self {
+        let status = GroupStatus { role: Role::Birth, mode: Mode::Recovering, ..GroupStatus::unknown() };
+        let reported = Health { status, reason_code: ReasonCode::Starting, state_bytes: None, state_bytes_limit };
+        Self { name: name.to_owned(), sender: watch::Sender::new(Observations { reported, core_stalled: false }) }
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Observations> {
+        self.sender.subscribe()
+    }
+
+    /// Publishes a status from the core.
+    pub(crate) fn set_status(&self, status: GroupStatus, code: ReasonCode) {
+        let previous = self.sender.borrow().reported.clone();
+        let group = self.name.as_str();
+        if previous.status.role != status.role {
+            log_role(group, &status);
+        }
+        match (degradation(&previous.status, previous.reason_code), degradation(&status, code)) {
+            (before, Some(cause)) if before != Some(cause) => match code.can_serve() {
+                true => tracing::warn!(group, %code, cause, "group degraded, still serving"),
+                false => tracing::warn!(group, %code, cause, "group cannot serve on this node"),
+            },
+            (Some(_), None) if code.can_serve() => tracing::info!(group, "group recovered"),
+            _ => {}
+        }
+        self.sender.send_modify(|current| {
+            current.reported.status = status;
+            current.reported.reason_code = code;
+        });
+    }
+
+    /// Publishes that the group has stopped on this node.
+    pub(crate) fn group_stopped(&self, error: &GroupError) {
+        tracing::error!(group = self.name, %error, "group stopped");
+        self.stop(|status| {
+            status.reason = error.to_string();
+            status.stopped = Some(error.clone());
+        });
+    }
+
+    /// Publishes that the node has stopped, because of `failure` or in a shutdown.
+    pub(crate) fn node_stopped(&self, failure: Option<&NodeError>) {
+        self.stop(|status| {
+            status.leader = None;
+            status.reason = failure.map_or_else(|| "the node is shut down".to_owned(), ToString::to_string);
+            status.stopped = status.stopped.take().or_else(|| failure.cloned().map(GroupError::Node));
+        });
+    }
+
+    fn stop(&self, describe: impl FnOnce(&mut GroupStatus)) {
+        self.sender.send_modify(|Observations { reported, .. }| {
+            reported.reason_code = ReasonCode::Stopped;
+            reported.status.role = Role::Stopped;
+            reported.status.mode = Mode::Fenced;
+            describe(&mut reported.status);
+        });
+    }
+
+    /// Publishes the size of the state. Does not wake watches: the size is not part of [`GroupStatus`].
+    pub(crate) fn set_state_bytes(&self, bytes: Option<u64>) {
+        let (mut was_nearly_full, mut limit) = (false, 0);
+        self.sender.send_if_modified(|Observations { reported, .. }| {
+            (was_nearly_full, limit) = (reported.is_state_nearly_full(), reported.state_bytes_limit);
+            reported.state_bytes = bytes;
+            false
+        });
+        if !was_nearly_full && bytes.is_some_and(|bytes| is_nearly_full(bytes, limit)) {
+            tracing::warn!(group = self.name, bytes, limit, "state is nearly full; delete data to free space");
+        }
+    }
+
+    pub(super) fn set_core_stalled(&self, stalled: bool) {
+        self.sender.send_if_modified(|current| std::mem::replace(&mut current.core_stalled, stalled) != stalled);
+    }
+}
+
+fn log_role(group: &str, status: &GroupStatus) {
+    let term = status.term;
+    match status.role {
+        Role::Birth => tracing::info!(term, group, "recovering from zookeeper"),
+        Role::Follower => {
+            let leader = status.leader.as_ref().map(|leader| leader.node.0);
+            tracing::info!(term, group, leader, "became follower");
+        }
+        Role::Successor => tracing::info!(term, group, reason = status.reason, "became candidate"),
+        Role::Leader => tracing::info!(term, group, "became leader"),
+        Role::Resigning => tracing::info!(term, group, "stepping down"),
+        // `group_stopped` logs this with the cause.
+        Role::Stopped => {}
+    }
+}
+
+/// Returns the cause of a condition that needs an operator's attention.
+fn degradation(status: &GroupStatus, code: ReasonCode) -> Option<&str> {
+    match code {
+        ReasonCode::AppendsFailing
+        | ReasonCode::DiskStalled
+        | ReasonCode::StateMachineStalled
+        | ReasonCode::SnapshotFailing => Some(&status.reason),
+        _ => None,
+    }
+}
