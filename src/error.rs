@@ -4,7 +4,7 @@ use bequest_recovery::record::{Addresses, Uuid};
 
 use crate::replica::event::NodeId;
 
-/// Who leads a group, as this node knows it.
+/// The id and addresses of a group's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     /// The node.
@@ -13,7 +13,7 @@ pub struct Leader {
     pub addresses: Addresses,
 }
 
-/// Why a proposal was not answered with a result.
+/// An error from a write. Each variant says whether the write may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
@@ -77,9 +77,19 @@ pub enum ProposeError {
     /// The node is shutting down. Nothing was done.
     #[error("node is shutting down")]
     ShuttingDown,
+    /// A session's request was addressed to a different group. Nothing was done.
+    #[error("request sent to another group: name={name} uuid={found}, session's group uuid={expected}; send it to a replica of the group that opened the session")]
+    OtherGroup {
+        /// The name of the group that the request was addressed to.
+        name: String,
+        /// The UUID of the session's group.
+        expected: Uuid,
+        /// The UUID of the group that the request was addressed to.
+        found: Uuid,
+    },
 }
 
-/// Why a read was not answered with a result. A read may always be tried again.
+/// An error from a read. Reads are always safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
@@ -116,8 +126,9 @@ pub enum ReadError {
     ShuttingDown,
 }
 
-/// Why a group is refused on this node. Nothing is lost. An operator must mend what it tells, and start the node again: within
-/// one life of a node, a group stays stopped.
+/// An error that stops one group on this node.
+///
+/// No data is lost. The group stays stopped until the cause is fixed and the node is reopened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
@@ -204,9 +215,23 @@ pub enum GroupError {
         /// What is unknown about it.
         what: String,
     },
+    /// The durable state machine holds the state of a different group.
+    #[error("state machine belongs to another group: stored uuid={stored} joined uuid={joined}; check the ZooKeeper path, the group name and the location of the state machine's data")]
+    ForeignState {
+        /// The UUID of the group that wrote the state.
+        stored: Uuid,
+        /// The UUID of the group being joined.
+        joined: Uuid,
+    },
+    /// The durable state machine has lost client sessions that the library gave it to store.
+    #[error("state machine lost client session rows: applied={applied}; StateMachine::commit and Restore::finish must store `rows`, and recover must return them. Fix that, then delete the state machine's data to rebuild it from ZooKeeper")]
+    RowsLost {
+        /// The index that the state machine recovered.
+        applied: u64,
+    },
 }
 
-/// Why a node cannot run.
+/// An error that stops a whole node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {

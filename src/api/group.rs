@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::sync::{watch, Semaphore};
@@ -40,6 +41,7 @@ pub struct Group {
 
 pub(crate) struct Shared {
     pub(crate) name: String,
+    pub(crate) uuid: Uuid,
     pub(crate) number: GroupNumber,
     pub(crate) calls: Calls,
     pub(crate) gate: Arc<Gate>,
@@ -298,8 +300,13 @@ impl Request {
     /// Makes an attempt through another replica of the same group.
     ///
     /// # Errors
-    /// As for [`send`](Self::send).
+    /// As for [`send`](Self::send). [`ProposeError::OtherGroup`] if `group` is not the session's group.
     pub async fn send_to(&self, group: &Group) -> Result<Bytes, ProposeError> {
+        // Session ids are log indexes, so another group may have an unrelated session with the same id.
+        let (expected, found) = (self.session.group.shared.uuid, group.shared.uuid);
+        if expected != found {
+            return Err(ProposeError::OtherGroup { name: group.name().to_owned(), expected, found });
+        }
         group.propose_in_session(self.numbers(), self.command.clone()).await
     }
 

@@ -4,6 +4,7 @@ mod cluster;
 pub(crate) mod error;
 mod gate;
 pub(crate) mod group;
+mod history;
 mod kv;
 mod local_store;
 pub(crate) mod node;

@@ -17,10 +17,10 @@ use super::kv::KeyValue;
 use super::open::{open, Components};
 use super::status_watch::StatusWatch;
 use super::threads::Threads;
-use super::{cluster, local_store};
+use super::{cluster, history, local_store};
 use crate::bootstrap::{bootstrap, BootstrapError, Bootstrapped};
 use crate::config::NodeConfig;
-use crate::driver::apply::{Machine, Machines, Started};
+use crate::driver::apply::{Machine, Machines, Recovery, Started};
 use crate::driver::event_loop::call::{Call, Join};
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::event_loop::raft::NodeState;
@@ -30,8 +30,9 @@ use crate::driver::net::counters::{Counters, PeerCounters};
 use crate::driver::requester::Requester;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
-use crate::replica::event::{default_limits, GroupNumber};
+use crate::replica::event::{default_limits, GroupNumber, LocalGroup};
 use crate::replica::status::{GroupStatus, Role};
+use crate::state_machine::audit::SessionAudit;
 use crate::state_machine::traits::StateMachine;
 
 // Time allowed for leadership transfers in a graceful shutdown. After it the node stops as in a crash.
@@ -235,8 +236,9 @@ impl Node {
     /// See [`JoinError`].
     pub async fn join(&self, name: &str, machine: impl StateMachine) -> Result<Group, JoinError> {
         let reserved = self.reserve(name)?;
-        let (_, genesis) = self.genesis(name).await?;
-        self.host(reserved, genesis, machine).await
+        let metadata = self.genesis(name).await?;
+        let bind_to = Some(metadata.0);
+        self.host(reserved, metadata, Box::new(machine), bind_to).await
     }
 
     /// Reads the group's metadata. A join can still be retried if this fails.
@@ -247,15 +249,25 @@ impl Node {
         }
     }
 
-    async fn host(&self, reserved: Reserved, genesis: Genesis, machine: impl StateMachine) -> Result<Group, JoinError> {
+    async fn host(
+        &self,
+        reserved: Reserved,
+        (uuid, genesis): (Uuid, Genesis),
+        machine: Box<dyn StateMachine>,
+        bind_to: Option<Uuid>,
+    ) -> Result<Group, JoinError> {
         let name = reserved.name.clone();
         let (number, stored, pool) = self.begin_join(reserved)?;
-        let started = Machine::start(&pool, number, &name, Box::new(machine), self.inbox.clone());
+        // Report a foreign data directory before a foreign state, because it is the more general mistake.
+        if let Some(local) = stored.map(Uuid).filter(|local| *local != uuid) {
+            return Err(GroupError::OtherGroup { name, local, found: uuid }.into());
+        }
+        let started = Machine::start(&pool, number, &name, machine, bind_to, self.inbox.clone());
         drop(pool);
         let Started { machine, ended, recovered } =
             started.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         self.groups().threads.machines.push(ended);
-        let applied = match recovered.await {
+        let Recovery { applied, audit } = match recovered.await {
             Ok(recovered) => recovered?,
             Err(_) => {
                 let message = "the thread that recovers the state machine ended".to_owned();
@@ -266,10 +278,20 @@ impl Node {
             Some(uuid) => local_store::load_group(&self.store, uuid, applied).await?,
             None => None,
         };
+        if let Some(audit) = &audit {
+            self.audit(audit, &name, uuid, local.as_deref()).await?;
+        }
         let publisher = Publisher::new(&name, genesis.limits.unwrap_or_else(default_limits).state_bytes);
         let status = publisher.subscribe();
-        let join =
-            Join { group: number, name: name.clone(), local, applied, machine: machine.clone(), status: publisher };
+        let join = Join {
+            group: number,
+            name: name.clone(),
+            local,
+            applied,
+            audit,
+            machine: machine.clone(),
+            status: publisher,
+        };
         if !self.calls.send(Call::Join(Box::new(join))) {
             return Err(self.why_ended().await);
         }
@@ -284,6 +306,7 @@ impl Node {
         }
         Ok(Group::new(Shared {
             name,
+            uuid,
             number,
             calls: self.calls.clone(),
             gate: self.gate.clone(),
@@ -323,7 +346,30 @@ impl Node {
         });
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         let (machine, reserved, genesis) = opened?;
-        self.host(reserved, genesis, machine).await
+        // The store keys each state by its group's UUID and always keeps rows, so it needs no binding.
+        self.host(reserved, (uuid, genesis), Box::new(machine), None).await
+    }
+
+    /// Checks a durable state that is not bound to a group against this group's history.
+    async fn audit(
+        &self,
+        audit: &SessionAudit,
+        name: &str,
+        uuid: Uuid,
+        log: Option<&LocalGroup>,
+    ) -> Result<(), JoinError> {
+        tracing::warn!(
+            group = name,
+            "durable state has no current group row; expected once after an upgrade, otherwise check that \
+             StateMachine::commit and Restore::finish store `rows`"
+        );
+        if let Some(log) = log {
+            history::audit_local_log(audit, &self.store, log).await?;
+        }
+        tokio::select! {
+            result = history::audit_snapshots(audit, &self.requester, name, uuid) => result,
+            why = self.why_ended() => Err(why),
+        }
     }
 
     fn reserve(&self, name: &str) -> Result<Reserved, JoinError> {

@@ -6,8 +6,11 @@
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
 use bequest_recovery::planted;
+use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 
+use super::audit::SessionAudit;
+use super::binding::{self, Binding};
 use super::preamble::{encode_rows, write_preamble, Preamble};
 use super::sessions::{Admission, SessionTable};
 use super::traits::{MachineError, Restore, Snapshot, StateMachine};
@@ -72,6 +75,8 @@ pub struct Applier {
     sessions: SessionTable,
     applied: u64,
     failed: Option<GroupError>,
+    /// The group that each commit and restore binds the state to.
+    bind_to: Option<Uuid>,
 }
 
 impl std::fmt::Debug for Applier {
@@ -85,11 +90,23 @@ impl Applier {
     ///
     /// # Errors
     /// If recovery fails or the library's rows are corrupt.
-    pub fn recover(mut machine: Box<dyn StateMachine>) -> Result<Self, GroupError> {
-        let recovered = guard("recover", || machine.recover())?.map_err(|error| failure(&error))?;
+    pub fn recover(machine: Box<dyn StateMachine>) -> Result<Self, GroupError> {
+        Self::recover_bound(machine, None).map(|(applier, _)| applier)
+    }
+
+    /// As [`recover`](Self::recover), but rejects a state that is bound to another group or has lost rows.
+    ///
+    /// If an audit is returned, the group's history must pass it before anything is applied.
+    pub(crate) fn recover_bound(
+        mut machine: Box<dyn StateMachine>,
+        bind_to: Option<Uuid>,
+    ) -> Result<(Self, Option<SessionAudit>), GroupError> {
+        let mut recovered = guard("recover", || machine.recover())?.map_err(|error| failure(&error))?;
+        let stored = Binding::take_from(&mut recovered.rows)?;
         let sessions = SessionTable::from_rows(&recovered.rows, recovered.applied).map_err(|error| failure(&error))?;
         let applied = if planted!(AppliedIndexLost) { 0 } else { recovered.applied };
-        Ok(Self { machine, sessions, applied, failed: None })
+        let audit = bind_to.map_or(Ok(None), |group| binding::verify(stored, group, applied, &sessions))?;
+        Ok((Self { machine, sessions, applied, failed: None, bind_to }, audit))
     }
 
     /// Index of the last entry whose effect is in the state.
@@ -150,8 +167,12 @@ impl Applier {
                 break;
             }
         }
-        let rows = self.sessions.take_changes();
+        let mut rows = self.sessions.take_changes();
         let applied = self.applied;
+        if let Some(group) = self.bind_to {
+            let (key, value) = Binding::new(group, applied, &self.sessions).to_row();
+            rows.push((key, Some(value)));
+        }
         guard("commit", || self.machine.commit(applied, &rows))?.map_err(|error| failure(&error))?;
         Ok(answers)
     }
@@ -254,9 +275,9 @@ impl Applier {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let Self { machine, sessions, applied, failed: _ } = self;
+        let Self { machine, sessions, applied, failed: _, bind_to } = self;
         let machine = guard("restore", || machine.restore())?.map_err(|error| failure(&error))?;
-        Ok(Restoring { machine, sessions, applied, preamble: Preamble::Header })
+        Ok(Restoring { machine, sessions, applied, bind_to: *bind_to, preamble: Preamble::Header })
     }
 }
 
@@ -319,6 +340,7 @@ pub struct Restoring<'a> {
     machine: Box<dyn Restore + 'a>,
     sessions: &'a mut SessionTable,
     applied: &'a mut u64,
+    bind_to: Option<Uuid>,
     preamble: Preamble,
 }
 
@@ -339,13 +361,14 @@ impl Restoring<'_> {
     /// # Errors
     /// If the state is incomplete, of another index, or cannot be stored. The old state stays in force.
     pub fn finish(self, applied: u64) -> Result<(), MachineError> {
-        let Preamble::Done { applied: found, rows } = self.preamble else {
+        let Preamble::Done { applied: found, mut rows } = self.preamble else {
             return Err(MachineError::new("snapshot ends before its rows do"));
         };
         if found != applied {
             return Err(MachineError::new(format!("snapshot of another index: found={found} expected={applied}")));
         }
         let table = SessionTable::from_rows(&rows, applied).map_err(|error| MachineError::new(error.to_string()))?;
+        rows.extend(self.bind_to.map(|group| Binding::new(group, applied, &table).to_row()));
         let machine = self.machine;
         guard("restore", || machine.finish(applied, &rows)).map_err(|error| MachineError::new(error.to_string()))??;
         *self.sessions = table;

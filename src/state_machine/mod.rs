@@ -1,8 +1,12 @@
 //! The replicated state: the user's state machine ([`traits`]) and the library's client [`sessions`].
 //!
 //! The [`applier`] advances both from committed entries. Nothing here does I/O, so the simulator runs the same code.
+//! [`binding`] and [`audit`] check that a durable state belongs to its group and has kept its sessions.
+#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only the node checks durable state"))]
 
 pub mod applier;
+pub(crate) mod audit;
+mod binding;
 pub(crate) mod preamble;
 pub mod sessions;
 pub(crate) mod traits;

@@ -61,6 +61,8 @@ pub struct SessionTable {
     sessions: BTreeMap<u64, ClientSession>,
     // Session by the index that used it last: the first one is evicted first. An index uses at most one session.
     by_use: BTreeMap<u64, u64>,
+    // The wrapping sum of the keys of `by_use`.
+    use_sum: u64,
     bytes: usize,
     changed: BTreeSet<RowKey>,
 }
@@ -94,6 +96,7 @@ impl SessionTable {
         let replaced = self.sessions.insert(index, session);
         assert!(replaced.is_none(), "an index opens one session: index={index}");
         self.by_use.insert(index, index);
+        self.use_sum = self.use_sum.wrapping_add(index);
         self.changed.insert(RowKey { session: index, sequence: None });
         if self.sessions.len() > SESSIONS_MAX {
             self.evict_least_used();
@@ -107,6 +110,7 @@ impl SessionTable {
         };
         self.by_use.remove(&session.used);
         self.by_use.insert(index, request.session);
+        self.use_sum = self.use_sum.wrapping_sub(session.used).wrapping_add(index);
         session.used = index;
         self.changed.insert(RowKey { session: request.session, sequence: None });
         if request.lowest_open > session.lowest_open {
@@ -192,6 +196,7 @@ impl SessionTable {
                     if table.by_use.insert(session.used, key.session).is_some() {
                         return Err(error("two sessions used by one index"));
                     }
+                    table.use_sum = table.use_sum.wrapping_add(session.used);
                     if table.sessions.insert(key.session, session).is_some() {
                         return Err(error("twice"));
                     }
@@ -210,6 +215,18 @@ impl SessionTable {
         Ok(table)
     }
 
+    /// Returns two sums that reveal missing or outdated rows. They are stored, so their definition must not change.
+    ///
+    /// Every change to a session advances its last use, and every response adds to the size.
+    pub(super) fn fingerprint(&self) -> [u64; 2] {
+        [self.use_sum, self.bytes as u64]
+    }
+
+    /// Returns each session's id and the index of its last use.
+    pub(super) fn uses(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        self.by_use.iter().map(|(used, session)| (*session, *used))
+    }
+
     fn value(&self, key: RowKey) -> Option<Bytes> {
         let session = self.sessions.get(&key.session)?;
         match key.sequence {
@@ -222,6 +239,7 @@ impl SessionTable {
         let Some((_, id)) = self.by_use.pop_first() else { return };
         let session = self.sessions.remove(&id).expect("every use belongs to a session");
         self.bytes -= session.bytes;
+        self.use_sum = self.use_sum.wrapping_sub(session.used);
         self.changed.insert(RowKey { session: id, sequence: None });
         self.changed.extend(session.answers.keys().map(|sequence| RowKey { session: id, sequence: Some(*sequence) }));
     }
@@ -375,6 +393,7 @@ mod tests {
             index += 1;
             assert_eq!(apply(&mut table, index, request(id, 1, 1), &answer), Admission::Apply);
         }
+        assert_eq!(SessionTable::from_rows(&table.rows(), index).expect("own rows").fingerprint(), table.fingerprint());
         assert!(table.bytes <= TABLE_BYTES_MAX, "{}", table.bytes);
         assert_eq!(table.admit(index + 1, request(1, 1, 1), COMMAND), Admission::Gone);
         assert_eq!(table.bytes, table.sessions.values().map(|session| session.bytes).sum::<usize>());

@@ -50,6 +50,10 @@ pub struct Recovered {
 /// [`snapshot`](Self::snapshot) and [`restore`](Self::restore). It is rebuilt from a snapshot and the log at every
 /// start. A *durable* one also implements [`recover`](Self::recover) and [`commit`](Self::commit), and replays only the
 /// entries that it lacks.
+///
+/// A durable state machine must also store the library's [rows](RowChange). They hold the client sessions and bind the
+/// state to its group. A join fails with [`ForeignState`](crate::GroupError::ForeignState) if the state belongs to
+/// another group, and with [`RowsLost`](crate::GroupError::RowsLost) if session rows were discarded.
 pub trait StateMachine: Send + 'static {
     /// Loads the durable state. Called once, before any other method.
     ///

@@ -6,6 +6,7 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{fence, AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
+use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 use tokio::sync::{oneshot, Semaphore};
@@ -18,6 +19,7 @@ use crate::driver::sync::lock;
 use crate::error::{GroupError, ReadError};
 use crate::replica::event::{Event, GroupNumber, MachineEvent};
 use crate::state_machine::applier::Applier;
+use crate::state_machine::audit::SessionAudit;
 use crate::state_machine::traits::StateMachine;
 
 /// Missed polls after which a state machine is reported as unresponsive: five seconds.
@@ -42,8 +44,14 @@ pub(crate) struct Started {
     pub(crate) machine: Machine,
     /// Closed when the machine has been dropped and its threads have ended.
     pub(crate) ended: Ended,
-    /// Index to which the durable state reaches, or why it cannot be used.
-    pub(crate) recovered: oneshot::Receiver<Result<u64, GroupError>>,
+    pub(crate) recovered: oneshot::Receiver<Result<Recovery, GroupError>>,
+}
+
+/// What a state machine recovered.
+pub(crate) struct Recovery {
+    pub(crate) applied: u64,
+    /// Set if the recovered sessions must be checked against the group's history.
+    pub(crate) audit: Option<SessionAudit>,
 }
 
 /// Nothing is ever sent: it is closed at the end.
@@ -56,11 +64,12 @@ impl Machine {
         group: GroupNumber,
         name: &str,
         machine: Box<dyn StateMachine>,
+        bind_to: Option<Uuid>,
         inbox: Inbox,
     ) -> std::io::Result<Started> {
         let (jobs, receiver) = crossbeam_channel::unbounded();
-        let (tell_recovered, recovered) = oneshot::channel();
-        let (tell_ended, ended) = crossbeam_channel::bounded(0);
+        let (recovery_sender, recovered) = oneshot::channel();
+        let (ended_sender, ended) = crossbeam_channel::bounded(0);
         let shared = Arc::<Shared>::default();
         let hosted = Arc::new(Hosted {
             jobs,
@@ -78,13 +87,14 @@ impl Machine {
         pool.add(&hosted);
         let back = Arc::downgrade(&hosted);
         std::thread::Builder::new().name(format!("recover-{name}")).spawn(move || {
-            let recovered = Applier::recover(machine).inspect(|applier| shared.record_size(applier));
-            let told = match &recovered {
-                Ok(applier) => tell_recovered.send(Ok(applier.applied())),
-                Err(error) => tell_recovered.send(Err(error.clone())),
+            let (applier, audit) = match Applier::recover_bound(machine, bind_to) {
+                Ok(recovered) => recovered,
+                Err(error) => return drop(recovery_sender.send(Err(error))),
             };
-            if let (Ok(applier), Ok(()), Some(hosted)) = (recovered, told, back.upgrade()) {
-                hosted.put(Body { applier, worker: Worker::new(group, inbox, receiver, shared), ended: tell_ended });
+            shared.record_size(&applier);
+            let sent = recovery_sender.send(Ok(Recovery { applied: applier.applied(), audit }));
+            if let (Ok(()), Some(hosted)) = (sent, back.upgrade()) {
+                hosted.put(Body { applier, worker: Worker::new(group, inbox, receiver, shared), ended: ended_sender });
                 hosted.run();
             }
         })?;

@@ -8,7 +8,7 @@ mod job;
 mod pool;
 mod worker;
 
-pub(crate) use hosted::{Ended, Machine, Machines, Started};
+pub(crate) use hosted::{Ended, Machine, Machines, Recovery, Started};
 pub(crate) use job::{MachineJob, ProposeAnswer, ReadAnswer};
 pub(crate) use worker::QUERIES_MAX;
 

@@ -135,9 +135,9 @@ impl Bench {
         let (inbox, inputs) = inbox();
         let register = Register::default();
         let pool = Machines::start(2).expect("threads");
-        let started = Machine::start(&pool, GROUP, "bench", Box::new(register.clone()), inbox).expect("a thread");
+        let started = Machine::start(&pool, GROUP, "bench", Box::new(register.clone()), None, inbox).expect("a thread");
         let Started { machine, ended, recovered } = started;
-        assert_eq!(recovered.blocking_recv().expect("recovered"), Ok(0));
+        assert_eq!(recovered.blocking_recv().expect("recovered").map(|found| found.applied), Ok(0));
         let bench = Self { machine, inputs, register, ended, _pool: pool };
         bench.machine.submit(MachineJob::Joined);
         assert_eq!(bench.next(), "applied 0 ready=false");

@@ -6,6 +6,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer};
 use crate::driver::monitor::publisher::Publisher;
 use crate::replica::event::{GroupNumber, LocalGroup};
+use crate::state_machine::audit::SessionAudit;
 
 /// A call of the API.
 pub(crate) enum Call {
@@ -39,6 +40,7 @@ pub(crate) struct Join {
     pub(crate) name: String,
     pub(crate) local: Option<Box<LocalGroup>>,
     pub(crate) applied: u64,
+    pub(crate) audit: Option<SessionAudit>,
     pub(crate) machine: Machine,
     pub(crate) status: Publisher,
 }

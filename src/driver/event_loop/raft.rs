@@ -27,9 +27,12 @@ use crate::driver::monitor::watchdog::{Watchdog, RESET_INTERVAL};
 use crate::driver::net::peers::Peers;
 use crate::driver::net::runtime::IoRuntime;
 use crate::error::{GroupError, NodeError, ProposeError, ReadError};
-use crate::replica::event::{Config, Effect, Effects, Event, GroupNumber, LinkEvent, Now, Token};
+use crate::replica::event::{
+    Config, Effect, Effects, Event, GroupNumber, LinkEvent, MachineEvent, Now, Persist, Token,
+};
 use crate::replica::status::{GroupStatus, ReasonCode};
 use crate::replica::Core;
+use crate::state_machine::audit::SessionAudit;
 use crate::wire::handshake::Identity;
 
 /// The lifecycle of a node.
@@ -76,6 +79,8 @@ struct Group {
     status: Arc<Publisher>,
     /// The typed cause of a state machine failure. The core has only its text.
     failure: Option<GroupError>,
+    /// Checks entries that the state machine has applied but the local log lacked at the join.
+    audit: Option<SessionAudit>,
 }
 
 enum Waiter {
@@ -275,7 +280,7 @@ impl EventLoop<'_> {
     }
 
     fn join(&mut self, join: Join) {
-        let Join { group, name, local, applied, machine, status } = join;
+        let Join { group, name, local, applied, audit, machine, status } = join;
         if let Some(local) = &local {
             self.writes.push(DiskJob::Attach(group, local.uuid));
         }
@@ -284,12 +289,18 @@ impl EventLoop<'_> {
         machine.submit(MachineJob::Joined);
         let status = Arc::new(status);
         self.watchdog.add_group(&status);
-        let entry = Group { machine, status, failure: None };
+        let entry = Group { machine, status, failure: None, audit };
         self.groups.insert(group, entry);
     }
 
     fn execute(&mut self, effects: Effects) -> Option<NodeState> {
         self.wake_at = effects.wake_at;
+        // Audit first: the core may emit entries to apply before it emits them to persist.
+        for effect in &effects.list {
+            if let Effect::Persist(group, persist) = effect {
+                self.audit(*group, persist);
+            }
+        }
         for effect in effects.list {
             if !matches!(effect, Effect::Query(..)) {
                 // Before any other effect: the machine's queue keeps the order of the effects.
@@ -321,6 +332,20 @@ impl EventLoop<'_> {
         }
         self.flush_queries();
         None
+    }
+
+    /// Stops the group if replayed entries show that its state machine has lost session rows.
+    fn audit(&mut self, number: GroupNumber, persist: &Persist) {
+        let Some(group) = self.groups.get_mut(&number) else { return };
+        let Some(audit) = &group.audit else { return };
+        let mut entries = persist.entries.iter().map(|(entry, _)| entry);
+        if let Err(error) = entries.try_for_each(|entry| audit.check_entry(entry.index, entry.kind, &entry.data)) {
+            // The core learns of it in the next turn. No later entry may be applied in this one.
+            group.machine.submit(MachineJob::Stop);
+            self.events.push(Event::Machine(number, MachineEvent::Failed { message: error.to_string() }));
+            (group.audit, group.failure) = (None, Some(error));
+            self.wake_at = Some(self.now());
+        }
     }
 
     /// Adds a read to the current batch of queries.
@@ -402,8 +427,11 @@ impl EventLoop<'_> {
 
     fn status(&mut self, number: GroupNumber, mut status: GroupStatus) {
         let Some(group) = self.groups.get_mut(&number) else { return };
-        if let (Some(_), Some(failure)) = (&status.stopped, &group.failure) {
-            status.stopped = Some(failure.clone());
+        match (&status.stopped, &group.failure) {
+            (Some(_), Some(failure)) => status.stopped = Some(failure.clone()),
+            // The core has not learned of the failure yet. This status must not complete a join.
+            (None, Some(_)) => return,
+            (_, None) => {}
         }
         group.status.set_state_bytes(group.machine.state_bytes());
         group.status.set_status(status, self.core.reason_code(number).unwrap_or(ReasonCode::Stopped));

@@ -2,6 +2,8 @@
 //!
 //! Logging never happens under the channel's lock, so a blocked subscriber cannot block readers of the status.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tokio::sync::watch;
 
 use super::health::{is_nearly_full, Health, Observations};
@@ -11,6 +13,7 @@ use crate::replica::status::{GroupStatus, Mode, ReasonCode, Role};
 /// The sending side of a group's status. Dropping it ends all watches.
 pub(crate) struct Publisher {
     name: String,
+    size_warned: AtomicBool,
     sender: watch::Sender<Observations>,
 }
 
@@ -18,7 +21,11 @@ impl Publisher {
     pub(crate) fn new(name: &str, state_bytes_limit: u64) -> Self {
         let status = GroupStatus { role: Role::Birth, mode: Mode::Recovering, ..GroupStatus::unknown() };
         let reported = Health { status, reason_code: ReasonCode::Starting, state_bytes: None, state_bytes_limit };
-        Self { name: name.to_owned(), sender: watch::Sender::new(Observations { reported, core_stalled: false }) }
+        Self {
+            name: name.to_owned(),
+            size_warned: AtomicBool::new(false),
+            sender: watch::Sender::new(Observations { reported, core_stalled: false }),
+        }
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Observations> {
@@ -75,13 +82,16 @@ impl Publisher {
 
     /// Publishes the size of the state. Does not wake watches: the size is not part of [`GroupStatus`].
     pub(crate) fn set_state_bytes(&self, bytes: Option<u64>) {
-        let (mut was_nearly_full, mut limit) = (false, 0);
-        self.sender.send_if_modified(|Observations { reported, .. }| {
-            (was_nearly_full, limit) = (reported.is_state_nearly_full(), reported.state_bytes_limit);
-            reported.state_bytes = bytes;
+        let Some(bytes) = bytes else { return };
+        self.sender.send_if_modified(|current| {
+            current.reported.state_bytes = Some(bytes);
             false
         });
-        if !was_nearly_full && bytes.is_some_and(|bytes| is_nearly_full(bytes, limit)) {
+        let limit = self.sender.borrow().reported.state_bytes_limit;
+        // The margin keeps a state that hovers at the threshold from flooding the log.
+        if !is_nearly_full(bytes.saturating_add(limit / 20), limit) {
+            self.size_warned.store(false, Ordering::Relaxed);
+        } else if is_nearly_full(bytes, limit) && !self.size_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(group = self.name, bytes, limit, "state is nearly full; delete data to free space");
         }
     }

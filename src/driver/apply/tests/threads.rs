@@ -33,8 +33,8 @@ fn a_machine_that_comes_back_when_its_threads_are_gone_ends_and_answers_nobody()
     let pool = Machines::start(2).expect("threads");
     let (say, said) = crossbeam_channel::unbounded();
     let stuck = Box::new(Stuck(say, gate.clone()));
-    let started = Machine::start(&pool, GROUP, "stuck", stuck, inbox).expect("a thread");
-    assert_eq!(started.recovered.blocking_recv().expect("recovered"), Ok(0));
+    let started = Machine::start(&pool, GROUP, "stuck", stuck, None, inbox).expect("a thread");
+    assert_eq!(started.recovered.blocking_recv().expect("recovered").map(|found| found.applied), Ok(0));
     let machine = started.machine;
     let (apply, applied) = job(1, b"a");
     machine.submit(apply);
@@ -57,8 +57,8 @@ fn a_machine_that_comes_back_when_its_threads_are_gone_ends_and_answers_nobody()
 fn a_restore_that_ends_when_its_threads_are_gone_ends_the_machine() {
     let (inbox, _inputs) = inbox();
     let pool = Machines::start(2).expect("threads");
-    let started = Machine::start(&pool, GROUP, "bench", Box::new(Register::default()), inbox).expect("a thread");
-    assert_eq!(started.recovered.blocking_recv().expect("recovered"), Ok(0));
+    let started = Machine::start(&pool, GROUP, "bench", Box::new(Register::default()), None, inbox).expect("a thread");
+    assert_eq!(started.recovered.blocking_recv().expect("recovered").map(|found| found.applied), Ok(0));
     started.machine.submit(MachineJob::RestoreBegin { restore: 1 });
     // It is answered on the thread of the restore.
     assert_eq!(ask(&started.machine, b"").blocking_recv().expect("answered"), Err(restoring_now()));
@@ -79,8 +79,8 @@ fn a_machine_that_does_not_come_back_holds_up_no_other() {
             let (inbox, inputs) = inbox();
             let machine: Box<dyn StateMachine> =
                 if number < 5 { Box::new(Stuck(say.clone(), gate.clone())) } else { Box::new(Register::default()) };
-            let started = Machine::start(&pool, GroupNumber(number), "one", machine, inbox).expect("a thread");
-            assert_eq!(started.recovered.blocking_recv().expect("recovered"), Ok(0));
+            let started = Machine::start(&pool, GroupNumber(number), "one", machine, None, inbox).expect("a thread");
+            assert_eq!(started.recovered.blocking_recv().expect("recovered").map(|found| found.applied), Ok(0));
             (started.machine, started.ended, inputs)
         })
         .collect();
@@ -113,9 +113,9 @@ fn jobs_are_done_in_their_order_whoever_gives_them_and_however_many_groups_there
         .map(|number| {
             let (inbox, _) = inbox();
             let register = Register::default();
-            let started =
-                Machine::start(&pool, GroupNumber(number), "one", Box::new(register.clone()), inbox).expect("a thread");
-            assert_eq!(started.recovered.blocking_recv().expect("recovered"), Ok(0));
+            let started = Machine::start(&pool, GroupNumber(number), "one", Box::new(register.clone()), None, inbox)
+                .expect("a thread");
+            assert_eq!(started.recovered.blocking_recv().expect("recovered").map(|found| found.applied), Ok(0));
             (started.machine, register)
         })
         .collect();

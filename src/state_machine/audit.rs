@@ -1,0 +1,60 @@
+//! Checks the sessions of a durable state that has no current [binding](super::binding) against the group's history.
+//!
+//! Such a state predates bindings, or its state machine discards the library's rows. Discarding them is harmless until a
+//! client session is used, so the state is rejected only on evidence: an applied entry changed a session, and the
+//! recovered table does not reflect it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::sessions::SessionTable;
+use crate::command::Command;
+use crate::error::GroupError;
+
+/// A recovered table's claim that no session changed between its last recorded use and the applied index.
+#[derive(Clone, Debug)]
+pub(crate) struct SessionAudit {
+    sessions: BTreeSet<u64>,
+    last_used: u64,
+    applied: u64,
+}
+
+impl SessionAudit {
+    pub(super) fn new(table: &SessionTable, applied: u64) -> Self {
+        let sessions = table.uses().map(|(session, _)| session).collect();
+        Self { sessions, last_used: table.uses().map(|(_, used)| used).max().unwrap_or(0), applied }
+    }
+
+    /// The indexes that the claim covers.
+    pub(crate) fn indexes(&self) -> Range<u64> {
+        self.last_used.saturating_add(1)..self.applied.saturating_add(1)
+    }
+
+    /// Checks the claim against one log entry.
+    pub(crate) fn check_entry(&self, index: u64, kind: u32, data: &Bytes) -> Result<(), GroupError> {
+        if kind != 0 || !self.indexes().contains(&index) {
+            return Ok(());
+        }
+        match Command::decode(data) {
+            Ok(Command::OpenSession) => self.check_change(index),
+            // A request of an unknown session changes nothing.
+            Ok(Command::InSession(request, _)) if self.sessions.contains(&request.session) => self.check_change(index),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the claim against the session table of a snapshot at any index.
+    pub(crate) fn check_snapshot(&self, table: &SessionTable) -> Result<(), GroupError> {
+        // A session's id is the index that opened it.
+        table.uses().try_for_each(|(opened, used)| self.check_change(opened).and(self.check_change(used)))
+    }
+
+    fn check_change(&self, index: u64) -> Result<(), GroupError> {
+        match self.indexes().contains(&index) {
+            true => Err(GroupError::RowsLost { applied: self.applied }),
+            false => Ok(()),
+        }
+    }
+}
