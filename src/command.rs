@@ -23,7 +23,7 @@ pub enum Command {
     Internal,
 }
 
-/// Which request of which client session, and which ones of that session are settled.
+/// The numbers that identify a request within a client session.
 ///
 /// Plain values: a client may carry them to another node and try the same request again there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -1,11 +1,12 @@
-//! A replicated state machine that goes on while one node of two lives, and is rebuilt when both lose everything: Raft
-//! whose log is also in ZooKeeper.
+//! A replicated state machine for two nodes: Raft with its write-ahead log (WAL) in ZooKeeper.
 //!
-//! A [`Node`] hosts replicas of groups; a [`Group`] is one of them, moved by a [`StateMachine`] of yours or by the
-//! library's key-value store. What [`Group::propose`] acknowledges is never lost while ZooKeeper keeps its data.
+//! Either node can serve alone, and both can be rebuilt from ZooKeeper after losing their disks. An acknowledged write is
+//! never lost as long as ZooKeeper keeps its data.
+//!
+//! Implement [`StateMachine`], open a [`Node`], and join a [`Group`] to write and read.
 //!
 //! ```no_run
-//! # #[cfg(feature = "node")]
+//! # #[cfg(feature = "node-lite")]
 //! # async fn example(machine: impl bequest::StateMachine) -> Result<(), Box<dyn std::error::Error>> {
 //! use bequest::{Node, Role};
 //!
@@ -15,41 +16,55 @@
 //!     .data_dir("/var/lib/shop")
 //!     .open()
 //!     .await?;
-//! // Once for a group, by anybody; nothing else ever creates one.
+//! // Creates the group if it does not exist. Joining never does.
 //! node.bootstrap("orders", &[1, 2]).await?;
 //! let group = node.join("orders", machine).await?;
 //! group.watch_status().wait_for(|status| matches!(status.role, Role::Leader | Role::Stopped)).await;
-//! let answer = group.propose("a command").await?;
-//! # drop(answer);
+//! let response = group.propose("a command").await?;
+//! # drop(response);
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Each error says whether something may have been done, and what to do next; `Unknown` is never success and never
-//! failure. To try again safely use a [`Session`]: its requests take effect once, also across failovers.
+//! # Errors and retries
 //!
-//! A node may end by itself, for instance when its disk fails: await [`Node::ended`] beside your service, then drop the node and open
-//! it again. What it waits for, and whatever else is worth a look, is told by events of `tracing`: install a subscriber.
+//! An indeterminate write returns [`ProposeError::Unknown`], never success or failure. To retry safely, use a
+//! [`Session`]: its requests take effect at most once, even across failovers.
 //!
-//! Limits: 1 to [`VOTERS_MAX`] nodes in a group, commands of at most [`PROPOSAL_BYTES_MAX`] bytes, and states that fit
-//! into ZooKeeper's memory ([`default_limits`]). All calls are async and want a tokio runtime with
-//! timers; the node's own threads and sockets do not depend on it.
+//! # Monitoring
 //!
-//! Without the feature `node` only the pure core remains: no threads, sockets, disk or clock.
+//! A node stops on a fatal error, such as a disk failure. Await [`Node::ended`] alongside your service, then drop the node
+//! and reopen it. Use [`Group::health`] for health checks. Logs are `tracing` events: install a global subscriber before
+//! opening a node.
+//!
+//! # Limits
+//!
+//! A group has 1 to [`VOTERS_MAX`] nodes, a command has at most [`PROPOSAL_BYTES_MAX`] bytes, and the state must fit in
+//! ZooKeeper's heap ([`zookeeper_heap_bytes`]). Async calls need a Tokio runtime with timers. The node runs on its own
+//! threads.
+//!
+//! # Features
+//!
+//! | Feature | Provides | Needs C++ and libclang |
+//! |---|---|---|
+//! | `node-lite` | [`Node`], for your own state machine | no |
+//! | `node` (default) | `node-lite` and a key-value store on RocksDB (`Node::join_key_value`) | yes |
+//! | `programs` (default) | `node` and the programs `bequest` and `rebirth` | yes |
 #![forbid(unsafe_code)]
 
 // Files of the tests that unit tests share call this crate by its name.
 #[cfg(test)]
 extern crate self as bequest;
 
-#[cfg(feature = "node")]
+#[cfg(feature = "node-lite")]
 mod api;
-#[cfg(feature = "node")]
+#[cfg(feature = "node-lite")]
 mod bootstrap;
+#[doc(hidden)]
 pub mod command;
-#[cfg(feature = "node")]
+#[cfg(feature = "node-lite")]
 mod config;
-#[cfg(feature = "node")]
+#[cfg(feature = "node-lite")]
 mod driver;
 mod error;
 // For fuzzers and the tests that replay their corpora: public, so that the fuzzers' own crate reaches it, and absent
@@ -57,45 +72,49 @@ mod error;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
-#[cfg(feature = "node")]
+#[cfg(feature = "node-lite")]
 mod heap;
+#[doc(hidden)]
 pub mod replica;
 mod state_machine;
-#[cfg(any(feature = "node", test, fuzzing))]
-#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "without sockets only what judges bytes is used"))]
+#[cfg(any(feature = "node-lite", test, fuzzing))]
+#[cfg_attr(not(feature = "node-lite"), allow(dead_code, reason = "without sockets only what judges bytes is used"))]
 mod wire;
 
 pub use command::SessionRequest;
 pub use error::{GroupError, Leader, NodeError, ProposeError, ReadError};
-pub use state_machine::{applier as apply, sessions};
-pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 pub use replica::event::NodeId;
 pub use replica::status::{GroupStatus, Mode, ReasonCode, Role, SuccessionReport};
+pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
+#[doc(hidden)]
+pub use state_machine::{applier as apply, sessions};
 
 pub use bequest_recovery::record::{Addresses, Uuid};
 
-#[cfg(feature = "node")]
+#[cfg(feature = "node-lite")]
 pub use bequest_recovery::{
     address::{Address, AddressError},
-    keeper::Reason,
-    record::{Limits, RecordError},
+    record::Limits,
 };
-/// What [`Node::join_key_value`] is told and answers, and the local [`Store`](storage::Store).
-#[cfg(feature = "node")]
+#[cfg(feature = "node-lite")]
+#[doc(hidden)]
+pub use bequest_recovery::{keeper::Reason, record::RecordError};
+/// Storage errors, and the commands and queries of the built-in key-value store.
+#[cfg(feature = "node-lite")]
 pub use bequest_storage as storage;
-#[cfg(feature = "node")]
+#[cfg(feature = "node-lite")]
 pub use {
+    api::error::{HandOverError, JoinError, OpenError},
+    api::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
+    api::node::{Node, NodeBuilder},
+    api::status_watch::StatusWatch,
     bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
     config::{ConfigError, DiskSync, NodeConfig},
     driver::monitor::health::Health,
     driver::net::counters::PeerCounters,
-    api::error::{HandOverError, JoinError, OpenError},
-    api::status_watch::StatusWatch,
-    api::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
     heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
-    api::node::{Node, NodeBuilder},
     replica::event::default_limits,
 };
 
-/// Bytes a snapshot's chunk may have at most.
+/// The maximum size of a snapshot chunk, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 512 * 1024;

@@ -5,6 +5,7 @@ pub(crate) mod error;
 mod gate;
 pub(crate) mod group;
 mod history;
+#[cfg(feature = "node")]
 mod kv;
 mod local_store;
 pub(crate) mod node;

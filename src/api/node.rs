@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::error::{JoinError, OpenError};
 use super::gate::Gate;
 use super::group::{Group, Shared};
+#[cfg(feature = "node")]
 use super::kv::KeyValue;
 use super::open::{open, Components};
 use super::status_watch::StatusWatch;
@@ -335,6 +336,7 @@ impl Node {
     ///
     /// # Errors
     /// As for [`join`](Self::join).
+    #[cfg(feature = "node")]
     pub async fn join_key_value(&self, name: &str) -> Result<Group, JoinError> {
         // Reserve first: only one state machine may have the state open.
         let reserved = self.reserve(name)?;

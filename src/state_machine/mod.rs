@@ -2,7 +2,7 @@
 //!
 //! The [`applier`] advances both from committed entries. Nothing here does I/O, so the simulator runs the same code.
 //! [`binding`] and [`audit`] check that a durable state belongs to its group and has kept its sessions.
-#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only the node checks durable state"))]
+#![cfg_attr(not(feature = "node-lite"), allow(dead_code, reason = "only the node checks durable state"))]
 
 pub mod applier;
 pub(crate) mod audit;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bequest_recovery::entry::Entry;
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
+use crossbeam_channel::{RecvTimeoutError, Sender};
 use tokio::sync::oneshot;
 
 use super::hosted::QUERIES_WAITING_MAX;
@@ -15,7 +15,7 @@ use crate::driver::inbox::tests::{inbox, Waiting};
 use crate::driver::inbox::Input;
 use crate::error::{ProposeError, ReadError};
 use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent, Token};
-use crate::state_machine::applier::{Answer, Applier};
+use crate::state_machine::applier::Answer;
 use crate::state_machine::traits::{MachineError, Restore, Snapshot, StateMachine};
 
 mod threads;

@@ -6,6 +6,7 @@ use super::*;
 use crate::driver::inbox::tests::{inbox, Waiting};
 use crate::replica::event::Birth;
 
+#[cfg(feature = "node")]
 mod power;
 
 const LIMIT: Duration = Duration::from_secs(20);
