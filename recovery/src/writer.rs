@@ -169,6 +169,11 @@ impl Writer {
         self.flights.len()
     }
 
+    /// Total size of the segments that are not yet acknowledged.
+    pub fn bytes_in_flight(&self) -> usize {
+        self.flights.iter().map(|flight| flight.record.len()).sum()
+    }
+
     /// The place of the last segment known to be in ZooKeeper, those of the ones that follow it, as far as they were cut, and
     /// of the next.
     pub fn last_places(&self) -> impl Iterator<Item = Place> + '_ {

@@ -83,7 +83,6 @@ pub(super) struct Leader {
     confirmed: u64,
     checks: usize,
     retry_at: Option<Now>,
-    retries: u32,
     /// When the commit path last moved, or had nothing to do.
     moved: Now,
     ticked: Now,
@@ -122,7 +121,6 @@ impl Leader {
             confirmed: 0,
             checks: 0,
             retry_at: None,
-            retries: 0,
             moved: cx.now,
             ticked: cx.now,
             first_own: engine.last(),
@@ -233,13 +231,10 @@ impl Replica {
 
     pub(super) fn writer_outcome(&mut self, cx: &mut Context<'_>, tag: u64, outcome: Outcome) {
         let Phase::Leader(leader) = &mut self.phase else { return };
-        if !matches!(outcome, Outcome::Unknown(_)) {
-            leader.retries = 0;
-        } else if leader.retry_at.is_none() {
-            // Doubles up to half a second, so that a struggling ZooKeeper is not trampled. But only once for all that was on its
-            // way when a connection broke.
-            leader.retries = (leader.retries + 1).min(8);
-            leader.retry_at = Some(cx.now + Duration::from_millis(2) * (1 << leader.retries));
+        if let Outcome::Unknown(cause) = &outcome {
+            let bytes = leader.writer.bytes_in_flight();
+            let retry_at = self.append_failures.unanswered(cx.now, cause, bytes, cx.facts.session_timeout);
+            leader.retry_at = leader.retry_at.max(Some(retry_at));
         }
         let failed = planted!(UnknownAppendIsFailed) && matches!(outcome, Outcome::Unknown(_));
         let (asks, events) = leader.writer.take(tag, outcome);
@@ -259,6 +254,7 @@ impl Replica {
         let seen = leader.won.seen.clone();
         match event {
             WriterEvent::Acknowledged { index } => {
+                self.append_failures.clear();
                 leader.moved = cx.now;
                 if let Some(engine) = &mut self.engine {
                     engine.acknowledge(index);
@@ -280,6 +276,7 @@ impl Replica {
             }
             WriterEvent::Refused { path, reason } => {
                 let why = format!("append refused by zookeeper: path={path} reason={reason:?}");
+                self.append_failures.refused(cx.now, &why, reason);
                 self.resign(cx, seen, &why, None);
             }
         }
@@ -289,6 +286,7 @@ impl Replica {
     pub(super) fn reissue(&mut self, cx: &mut Context<'_>) {
         let Phase::Leader(leader) = &mut self.phase else { return };
         if leader.retry_at.is_none() && leader.writer.must_reissue() && cx.facts.usable() {
+            self.append_failures.retrying();
             let asks = leader.writer.reissue();
             self.ask_writer(cx, asks);
         }

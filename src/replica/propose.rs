@@ -170,6 +170,9 @@ impl Replica {
         if leader.as_ref().is_some_and(|leader| leader.hand_over.is_some()) {
             return Err(ProposeError::Busy { reason: "handing over" });
         }
+        if leader.as_ref().is_some_and(|leader| leader.served) && self.append_failures.cause().is_some() {
+            return Err(ProposeError::Busy { reason: "appends failing" });
+        }
         let limits = &identity.limits;
         let (count, bytes) = (self.gathered.list.len(), self.gathered.bytes);
         if self.outstanding.len() + count >= cx.config.proposals_in_flight {

@@ -45,6 +45,13 @@ impl Replica {
         if let Phase::Stopped(error) = &self.phase {
             return (Mode::Fenced, ReasonCode::Stopped, error.to_string().into());
         }
+        // A failing append may itself break the connection, so only a known cause of a disconnection takes precedence.
+        if let Some(cause) = self.append_failures.cause() {
+            if cx.facts.connected || cx.facts.obstacle.is_none() {
+                let mode = if cx.facts.connected { Mode::Recovering } else { Mode::NoKeeper };
+                return (mode, ReasonCode::AppendsFailing, cause.into());
+            }
+        }
         if !cx.facts.connected {
             let reason = "no connection to zookeeper; writes wait until it is back";
             let obstacle = cx.facts.obstacle.as_ref();

@@ -9,6 +9,7 @@ use bequest_recovery::reader::Place;
 use bequest_recovery::record::{self, Ballot, Limits, Pointer, Uuid};
 
 use super::agenda::{Again, Plan};
+use super::append_failures::AppendFailures;
 use super::context::{Context, Owner};
 use super::doubt::DoubtChange;
 use super::engine::Engine;
@@ -155,6 +156,7 @@ pub(super) struct Replica {
     pub(super) proposals: u64,
     /// Last trouble, in words, for the status.
     pub(super) trouble: Option<String>,
+    pub(super) append_failures: AppendFailures,
     pub(super) told: Option<Told>,
     /// When counters that changed since are told, if something else has the replica looked at.
     pub(super) tell_at: Option<Now>,
@@ -210,6 +212,7 @@ impl Replica {
             busy: 0,
             proposals: 0,
             trouble: None,
+            append_failures: AppendFailures::default(),
             told: None,
             tell_at: None,
             handing_over: false,
@@ -491,6 +494,16 @@ impl Replica {
         self.line_up(cx);
         self.tell_peers(cx);
         self.lead_settle(cx);
+        if self.append_failures.failed_at().is_some_and(|at| self.other_leader_served_since(cx, at)) {
+            self.append_failures.clear();
+        }
         self.publish(cx, false);
+    }
+
+    /// Returns whether this replica follows a leader that is known to have been serving after `moment`.
+    fn other_leader_served_since(&self, cx: &Context<'_>, moment: Now) -> bool {
+        let follows = matches!(self.phase, Phase::Follower(_)) && self.other_leader(cx).is_some();
+        let heard = self.suspicion.last_heard() > moment && !self.awaits_leader(cx.config.node);
+        follows && (heard || self.suspicion.out_of_sight(cx))
     }
 }

@@ -85,6 +85,7 @@ impl Replica {
             Decision::Vacate => self.resign(cx, seen, "a seal of this incarnation landed late", None),
             Decision::Seal(_) if !self.ready_to_lead || cx.facts.shutting_down || self.handing_over => {}
             Decision::Seal(_) if self.must_give_way(cx).is_some() => {}
+            Decision::Seal(_) if self.append_failures.delays_campaign(cx.now) => {}
             Decision::Seal(cause) => self.seal(cx, cause),
             Decision::Doubt(holder) => self.doubt(cx, holder),
         }
@@ -197,7 +198,8 @@ impl Replica {
                 self.stop(cx, GroupError::Damaged { path, index: 0, what });
             }
             SealRefused::Other { path, reason } => {
-                self.trouble = Some(format!("seal refused by zookeeper: path={path} reason={reason:?}"));
+                let why = format!("seal refused by zookeeper: path={path} reason={reason:?}");
+                self.append_failures.refused(cx.now, &why, reason);
                 self.follow(cx);
             }
         }
