@@ -309,3 +309,32 @@ fn a_pinned_snapshot_is_kept_for_as_long_as_its_reader_says_so_again() {
     }
     assert!(world.zoo.head().get(&chunk).is_none(), "nothing was heard of its reader for long");
 }
+
+#[test]
+fn a_rollback_during_a_sweep_deletes_nothing_that_the_restored_pointer_needs() {
+    let mut world = World::new();
+    let mut keeping = world.keep(1);
+    for chunk in [b"aaaa", b"bbbb"] {
+        world.append_kept(&mut keeping);
+        world.snapshot(&mut keeping, &[chunk]);
+    }
+    world.append_kept(&mut keeping);
+    let znodes = |world: &World| -> Vec<String> {
+        world.zoo.head().below(world.paths.genesis()).map(|(path, _)| path.to_owned()).collect()
+    };
+    let (mut backup, needed) = (Some(world.zoo.backup()), znodes(&world));
+    // The third snapshot makes the first one obsolete. The ballot has the same version in the backup.
+    let mut roll_back_before_deleting = |world: &mut World, request: &Request| {
+        let deletes = matches!(request, Request::Multi(ops) if ops.iter().any(|op| matches!(op, Op::Delete { .. })));
+        if let Some(backup) = backup.take_if(|_| deletes) {
+            world.zoo.roll_back(&backup);
+            world.session = world.zoo.connect(0);
+        }
+        (SessionNumber(SESSION.0 + world.zoo.generation()), world.execute(request))
+    };
+    let end = keeping.writer.end();
+    world.snapshot_answered(&mut keeping, end, &[b"cccc"], &mut roll_back_before_deleting);
+    assert!(backup.is_none(), "the sweep tried to delete something");
+    assert_eq!(znodes(&world), needed);
+    assert!(!keeping.archive.deletes(), "this leader stops sweeping");
+}
