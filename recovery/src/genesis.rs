@@ -30,7 +30,7 @@ pub fn found_group(name: &str, uuid: Uuid, voters: &[u64], limits: Limits) -> Re
     let ballot = Ballot { format: FORMAT, uuid: owner.clone(), vacant: true, ..Ballot::default() };
     let header = WalHeader { format: FORMAT, uuid: owner.clone(), ..WalHeader::default() };
     let pointer = Pointer { format: FORMAT, uuid: owner, ..Pointer::default() };
-    Request::Multi(vec![
+    let mut ops = vec![
         create(paths.genesis(), record::seal(&genesis)),
         create(paths.ballot(), record::seal(&ballot)),
         create(paths.wals(), Bytes::new()),
@@ -39,5 +39,13 @@ pub fn found_group(name: &str, uuid: Uuid, voters: &[u64], limits: Limits) -> Re
         create(paths.manifests(), Bytes::new()),
         create(paths.pointer(), record::seal(&pointer)),
         create(paths.pins(), Bytes::new()),
-    ])
+    ];
+    ops.extend(create_anchor(&paths, uuid));
+    Request::Multi(ops)
+}
+
+/// The operations that create a group's [anchor](GroupPaths::anchor).
+#[doc(hidden)]
+pub fn create_anchor(paths: &GroupPaths, uuid: Uuid) -> [Op; 2] {
+    [create(paths.anchor_parent(), Bytes::new()), create(paths.anchor(uuid), Bytes::new())]
 }

@@ -1,5 +1,7 @@
 //! Names of the znodes, all of them deterministic.
 
+use crate::record::Uuid;
+
 /// Segments and marks one bucket holds at most.
 pub const BUCKET_SEGMENTS: u64 = 256;
 
@@ -97,6 +99,16 @@ impl GroupPaths {
     /// Genesis.
     pub fn genesis(&self) -> &str {
         &self.root
+    }
+
+    /// Parent of the anchor. It shows that there is an anchor to a client that does not know the uuid yet.
+    pub fn anchor_parent(&self) -> String {
+        format!("{}/id", self.root)
+    }
+
+    /// The anchor: an empty znode that exists only while the group at this path has this uuid.
+    pub fn anchor(&self, uuid: Uuid) -> String {
+        format!("{}/id/{:032x}", self.root, u128::from_be_bytes(uuid.0))
     }
 
     /// The ballot.

@@ -93,6 +93,7 @@ mod chosen {
         TokensOutliveLeadership: "clients of a leadership are not answered when it ends",
         ToldBeforeZooKeeper: "followers are told of entries that ZooKeeper does not have yet",
         TimeBeforeEvents: "a core lets its time pass before it looks at what happened",
+        TransactionWithoutAnchor: "a transaction does not check that the group at its path is still the same group",
     }
 
     thread_local! {

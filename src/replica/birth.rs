@@ -12,6 +12,7 @@ use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
 use bequest_recovery::record::{self, Genesis, Uuid};
 
+use super::anchor::{self, Install, Next};
 use super::context::Context;
 use super::engine::{conf_state, Engine, NODES_MAX};
 use super::event::{default_limits, Entries, NodeId, Persist};
@@ -28,14 +29,14 @@ impl Replica {
         match (ask, outcome) {
             // What somebody wrote again is there as well; its checksum tells whether it still is what it was.
             (Ask::Exists, Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion, .. })) => {
-                let request = Request::Get { path: self.paths.genesis().to_owned(), watch: false };
-                self.call(cx, Urgency::Normal, Ask::Genesis, request);
+                self.read_genesis(cx);
+            }
+            (Ask::Exists, Outcome::Refused(anchor::MISSING)) => {
+                let (install, request) = Install::start(&self.paths, cx.random.next());
+                self.call(cx, Urgency::Normal, Ask::Anchor(install), request);
             }
             (Ask::Exists, Outcome::Refused(Refusal { reason: Reason::NoAuth, .. })) => {
                 self.stop(cx, GroupError::Denied { path: self.paths.genesis().to_owned() });
-            }
-            (Ask::Exists, Outcome::Refused(Refusal { reason: Reason::NoNode, .. })) => {
-                self.stop(cx, GroupError::NoSuchGroup { path: self.paths.genesis().to_owned() });
             }
             (Ask::Genesis, Outcome::Ok(Reply::Data(Some((bytes, stat))))) => {
                 match record::open::<Genesis>(&bytes, None) {
@@ -45,6 +46,24 @@ impl Replica {
             }
             _ => self.phase = Phase::Genesis { retry_at: Some(cx.now + RETRY) },
         }
+    }
+
+    pub(super) fn install_anchor(&mut self, cx: &mut Context<'_>, next: Next) {
+        match next {
+            Next::Send(install, request) => self.call(cx, Urgency::Normal, Ask::Anchor(install), request),
+            Next::Done => self.read_genesis(cx),
+            Next::Retry => self.phase = Phase::Genesis { retry_at: Some(cx.now + RETRY) },
+            Next::Blocked(cause) => {
+                self.trouble = Some(cause);
+                self.phase = Phase::Genesis { retry_at: Some(cx.now + cx.config.poll) };
+            }
+            Next::Stop(error) => self.stop(cx, error),
+        }
+    }
+
+    fn read_genesis(&self, cx: &mut Context<'_>) {
+        let request = Request::Get { path: self.paths.genesis().to_owned(), watch: false };
+        self.call(cx, Urgency::Normal, Ask::Genesis, request);
     }
 
     fn identify(&mut self, cx: &mut Context<'_>, genesis: &Genesis, czxid: i64) {

@@ -4,6 +4,7 @@
 //! async in here: the same events give the same effects, always, so a seed replays a run exactly.
 
 mod agenda;
+mod anchor;
 mod append_failures;
 mod archive;
 mod ballot;

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request, SessionNumber, Urgency};
+use bequest_recovery::keeper::{Outcome, Reason, Reply, Request, SessionNumber, Urgency};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::reader::Place;
 use bequest_recovery::record::{self, Ballot, Limits, Pointer, Uuid};
 
 use super::agenda::{Again, Plan};
+use super::anchor::{self, Guard, Install};
 use super::append_failures::AppendFailures;
 use super::context::{Context, Owner};
 use super::doubt::DoubtChange;
@@ -35,6 +36,7 @@ pub(super) const RETRY: Duration = Duration::from_millis(20);
 pub(super) enum Ask {
     /// Does the group exist? By a transaction, whose "no" is certain.
     Exists,
+    Anchor(Install),
     Genesis,
     Ballot,
     /// Is the ballot really gone?
@@ -61,6 +63,7 @@ pub(super) enum Ask {
 pub(super) struct Call {
     epoch: u64,
     ask: Ask,
+    guard: Option<Guard>,
 }
 
 impl Call {
@@ -291,8 +294,10 @@ impl Replica {
 
     // ---- requests -------------------------------------------------------------------------------------------------
 
-    pub(super) fn call(&self, cx: &mut Context<'_>, urgency: Urgency, ask: Ask, request: Request) {
-        let call = Call { epoch: self.epoch, ask };
+    pub(super) fn call(&self, cx: &mut Context<'_>, urgency: Urgency, ask: Ask, mut request: Request) {
+        let uuid = self.uuid().filter(|_| !matches!(ask, Ask::Exists | Ask::Anchor(_)));
+        let guard = uuid.and_then(|uuid| Guard::add(&mut request, &self.paths, uuid));
+        let call = Call { epoch: self.epoch, ask, guard };
         cx.call(Owner::Group(self.number, call), urgency, request);
     }
 
@@ -308,8 +313,7 @@ impl Replica {
         self.ballot_asked = false;
         if let Phase::Genesis { retry_at } = &mut self.phase {
             *retry_at = None;
-            let check = Op::Check { path: self.paths.genesis().to_owned(), version: 0 };
-            self.call(cx, Urgency::Normal, Ask::Exists, Request::Multi(vec![check]));
+            self.call(cx, Urgency::Normal, Ask::Exists, anchor::probe(&self.paths));
             return;
         }
         if let Phase::Leader(leader) = &mut self.phase {
@@ -332,6 +336,10 @@ impl Replica {
     }
 
     pub(super) fn outcome(&mut self, cx: &mut Context<'_>, call: Call, session: SessionNumber, outcome: Outcome) {
+        if let Some(error) = call.guard.and_then(|guard| guard.violation(&self.paths, &outcome)) {
+            // A resigning replica stays in its epoch, and still needs the outcome of its vacate.
+            self.stop(cx, error);
+        }
         match call.ask {
             Ask::Ballot => {
                 self.ballot_asked = false;
@@ -362,6 +370,7 @@ impl Replica {
         }
         match call.ask {
             Ask::Exists | Ask::Genesis => self.genesis_outcome(cx, &call.ask, outcome),
+            Ask::Anchor(install) => self.install_anchor(cx, install.advance(&self.paths, session, outcome)),
             Ask::Pass(tag) => self.pass_outcome(cx, tag, session, outcome),
             Ask::Pin(replace) => self.pin_outcome(cx, replace, &outcome),
             Ask::Chunk(at) => self.chunk_outcome(cx, at, outcome),

@@ -98,7 +98,7 @@ pub struct GroupStatus {
 
 impl GroupStatus {
     /// What is wrong though the group is served: snapshots that fail, or a part of this node that hangs.
-    #[cfg(feature = "node")]
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only the driver calls it"))]
     pub(crate) fn trouble(&self) -> Option<&str> {
         let serves = matches!(self.mode, Mode::Full | Mode::Solo);
         // Behind who is linked.

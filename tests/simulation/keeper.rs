@@ -76,6 +76,8 @@ pub struct Keepers {
     pub down: bool,
     /// Nodes that reach no server.
     pub isolated: BTreeSet<u64>,
+    /// Nodes whose connection is closed when they send an append, as for an oversized request.
+    pub appends_dropped: BTreeSet<u64>,
     /// Nodes whose way to the servers is slow.
     pub dragged: BTreeSet<u64>,
     /// The servers get on with nothing until then.
@@ -144,7 +146,7 @@ fn watched(request: &Request) -> Option<&String> {
 }
 
 fn is_seal(request: &Request) -> bool {
-    matches!(request, Request::Multi(ops) if ops.len() == 3
+    matches!(request, Request::Multi(ops) if ops.len() >= 3
         && matches!(&ops[1], Op::Set { path, .. } if path.ends_with("/ballot")))
 }
 
@@ -226,6 +228,12 @@ impl World {
         }
         if self.request_struck(pid, session) {
             return;
+        }
+        let process = &self.processes[&pid];
+        if self.keepers.appends_dropped.contains(&process.place.node)
+            && self.zoo.oldest(session).is_some_and(|id| process.asked.is_append(id))
+        {
+            return self.break_connection(pid, 0);
         }
         let lag = self.zoo.lag(current.server);
         match self.zoo.serve(session) {

@@ -43,7 +43,8 @@ fn by(bug: Bug) -> By {
     use Bug::*;
     match bug {
         LateSealForgotten => By::Schedule("a_seal_that_lands_late_is_given_back"),
-        PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
+TransactionWithoutAnchor => By::Schedule("a_delayed_vacate_does_not_change_a_recreated_group"),
+PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         ClosingCheckIgnored => By::Schedule("what_a_pass_misses_is_not_believed_once_the_ballot_moved"),
         AnyIncarnationIsHeard => By::Covered(
             "A follower is told nothing that ZooKeeper lacks (`Outbox`), and reads it before it hears anybody: its next life \

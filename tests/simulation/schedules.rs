@@ -4,6 +4,8 @@
 //! one here: the order of events in which leaving it out breaks an invariant. With the rule the same events come to
 //! nothing. `planted.rs` plays every one of them with every bug.
 
+mod anchors;
+mod append_failures;
 mod lives;
 mod passes;
 mod reads;
@@ -11,7 +13,7 @@ mod seals;
 
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 
-use bequest::Role;
+use bequest::{GroupStatus, Role};
 
 use crate::dice::Dice;
 use crate::mix::{Micros, Mix, SECOND};
@@ -49,6 +51,18 @@ schedules! {
     reads::a_read_sees_what_was_replayed,
     reads::a_read_is_not_confirmed_by_what_was_asked_before_it,
     reads::a_deposed_leader_answers_nothing_as_done,
+    anchors::a_delayed_vacate_does_not_change_a_recreated_group,
+    anchors::a_delayed_seal_does_not_change_a_recreated_group,
+    anchors::a_delayed_append_does_not_change_a_recreated_group,
+    anchors::a_recreated_group_does_not_confirm_a_read,
+    anchors::a_delayed_installation_does_not_put_the_old_anchor_into_a_recreated_group,
+    anchors::the_anchor_is_installed_despite_a_fault_at_any_step,
+    anchors::a_quota_that_blocks_the_anchor_is_reported,
+    append_failures::unanswered_appends_back_off_and_report_the_cause,
+    append_failures::a_leader_that_cannot_append_is_replaced_and_becomes_a_healthy_follower,
+    append_failures::refused_appends_and_seals_back_off_and_report_the_cause,
+    append_failures::a_single_lost_connection_causes_no_back_off,
+    append_failures::a_disconnected_leader_steps_down_within_the_granted_session_timeout,
 }
 
 /// A world without chance or faults of its own, as golden scripts have it, in which a stop is a failure.
@@ -88,6 +102,10 @@ impl Stage {
 
     fn role(&self, node: u64) -> Role {
         self.process(node).replicas[0].role()
+    }
+
+    fn status(&self, node: u64) -> &GroupStatus {
+        self.process(node).replicas[0].status.as_ref().expect("it has reported a status")
     }
 
     fn term(&self) -> u64 {

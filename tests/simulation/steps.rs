@@ -147,6 +147,11 @@ impl Asked {
         self.open.remove(&id);
     }
 
+    /// Whether this outstanding request is an append.
+    pub fn is_append(&self, id: RequestId) -> bool {
+        matches!(self.open.get(&id), Some((_, Ask::Append)))
+    }
+
     fn has(&self, group: usize, what: Ask) -> bool {
         self.open.values().any(|open| *open == (Some(group), what))
     }

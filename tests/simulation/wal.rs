@@ -39,6 +39,8 @@ pub struct Mirror {
     pub pointer: Pointer,
     /// Whether somebody damaged the newest snapshot.
     pub is_damaged: bool,
+    /// Whether another group now has this path, so that there is nothing left to follow.
+    pub is_replaced: bool,
     // The process registered last, by node.
     registered: BTreeMap<u64, u64>,
 }
@@ -66,6 +68,7 @@ impl Mirror {
             chunks: BTreeSet::new(),
             pointer: Pointer::default(),
             is_damaged: false,
+            is_replaced: false,
             registered: BTreeMap::new(),
         }
     }
@@ -120,7 +123,7 @@ impl Mirror {
 
     /// Takes in what was committed since the last time.
     pub fn follow(&mut self, zoo: &ZooModel, counts: &mut Counts) {
-        if zoo.generation() != 0 {
+        if zoo.generation() != 0 || self.is_replaced {
             // The ensemble went backwards: there is no one history any more.
             return;
         }
@@ -143,6 +146,9 @@ impl Mirror {
         let pins = format!("{}/", self.paths.pins());
         let ballot = self.paths.ballot();
         let fenced = matches!(ops, [Op::Check { path, version }, ..] if *path == ballot && *version == self.ballot.1);
+        let anchor_parent = self.paths.anchor_parent();
+        // The planted bug must be found by the harm that it does.
+        let anchored = ops.last().is_some_and(checks_an_anchor) || bequest_recovery::planted!(TransactionWithoutAnchor);
         let seals = ops.iter().any(|op| matches!(op, Op::Set { path, .. } if *path == ballot));
         let first = ops.iter().find_map(|op| match op {
             Op::Create { path, data, .. } => {
@@ -163,7 +169,11 @@ impl Mirror {
                     counts.one("challenge answered");
                 }
             }
-            if matches!(op, Op::Check { .. }) || !path.starts_with(&inside) || path.starts_with(&pins) {
+            if matches!(op, Op::Check { .. }) || !path.starts_with(&inside) || path.starts_with(&anchor_parent) {
+                continue;
+            }
+            assert!(anchored, "I2: the anchor is not checked: {transaction:?}");
+            if path.starts_with(&pins) {
                 continue;
             }
             assert!(fenced || seals, "I2: not fenced: {transaction:?}");
@@ -372,6 +382,11 @@ impl Mirror {
 /// Whether this is a fence, or a part of one.
 pub fn checks_a_ballot(op: &Op) -> bool {
     matches!(op, Op::Check { path, .. } if path.starts_with(GROUPS) && path.ends_with("/ballot"))
+}
+
+/// Whether this checks a group's anchor or the anchor's parent.
+pub fn checks_an_anchor(op: &Op) -> bool {
+    matches!(op, Op::Check { path, .. } if path.starts_with(GROUPS) && path.split('/').nth(3) == Some("id"))
 }
 
 fn last_part(path: &str) -> &str {

@@ -11,6 +11,7 @@ use bequest_recovery::record::{self, Answer, Ballot, Manifest, Pin, Pointer, Rec
 use bytes::Bytes;
 
 use crate::genesis;
+use crate::wal::checks_an_anchor;
 
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +125,8 @@ impl Decoder {
         }
         match parts[..] {
             ["groups", _] => "genesis".to_owned(),
+            ["groups", _, "id"] => "anchor's parent".to_owned(),
+            ["groups", _, "id", _] => "anchor".to_owned(),
             ["groups", _, "wal"] => "list of wals".to_owned(),
             ["groups", _, "chunks"] => "list of chunks".to_owned(),
             ["groups", _, "snapshots"] => "list of manifests".to_owned(),
@@ -251,7 +254,10 @@ impl Decoder {
     /// A request, and what it does.
     pub fn request(&mut self, request: &Request) -> (String, Kind) {
         match request {
-            Request::Multi(ops) => self.multi(ops),
+            // Every transaction of a group checks the anchor. `Mirror` asserts that, so scripts omit it.
+            Request::Multi(ops) => {
+                self.multi(&ops.iter().filter(|op| !checks_an_anchor(op)).cloned().collect::<Vec<_>>())
+            }
             Request::Get { path, watch } | Request::Exists { path, watch } | Request::Children { path, watch } => {
                 (self.path(path), if *watch { Kind::Poll } else { Kind::Read })
             }

@@ -12,7 +12,7 @@ use crate::mix::Mix;
 const ALONE: Mix = Mix { name: "alone, by hand", nodes: 1, ..CALM };
 
 impl Stage {
-    fn quota(&mut self, exhausted: bool) {
+    pub(super) fn quota(&mut self, exhausted: bool) {
         let group = format!("{}/", GroupPaths::new(&genesis::name(0)).genesis());
         self.0.zoo.exhaust_quota(exhausted.then_some(&group));
     }
