@@ -33,7 +33,7 @@ impl std::ops::Add<Duration> for Now {
     }
 }
 
-/// A node: a process that hosts replicas. Not 0, high bit clear.
+/// The id of a node, from 1 to 2^63 - 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -406,7 +406,7 @@ pub struct Config {
     pub log_cache_bytes: u64,
 }
 
-/// Bounds a group gets at its genesis unless told otherwise.
+/// Returns the limits that a new group gets by default.
 pub fn default_limits() -> Limits {
     Limits { wal_bytes: 256 << 20, wal_segments: 100_000, state_bytes: 512 << 20 }
 }

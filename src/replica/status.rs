@@ -8,7 +8,7 @@ use crate::error::{GroupError, Leader};
 /// Between the parts of a reason.
 pub(super) const TROUBLE: &str = "; ";
 
-/// What this replica does.
+/// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// Reads ZooKeeper, before it may follow.
@@ -25,7 +25,7 @@ pub enum Role {
     Stopped,
 }
 
-/// How well the group is off, seen from this node.
+/// The availability of a group, as seen from this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// A leader serves and every other node's link is up.
@@ -40,7 +40,7 @@ pub enum Mode {
     Fenced,
 }
 
-/// What the last succession on this node took.
+/// The duration of each step of the last failover to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct SuccessionReport {
     /// Entries replayed from WALs.
@@ -59,7 +59,7 @@ pub struct SuccessionReport {
     pub stand: Duration,
 }
 
-/// A replica's view of its group.
+/// A replica's role, leader and progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
     /// What this replica does.
@@ -97,14 +97,6 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    /// What is wrong though the group is served: snapshots that fail, or a part of this node that hangs.
-    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only the driver calls it"))]
-    pub(crate) fn trouble(&self) -> Option<&str> {
-        let serves = matches!(self.mode, Mode::Full | Mode::Solo);
-        // Behind who is linked.
-        self.reason.split_once(TROUBLE).filter(|_| serves).map(|(_, trouble)| trouble)
-    }
-
     /// Of a group that has told nothing yet, or stopped before it did.
     pub(crate) fn unknown() -> Self {
         Self {
