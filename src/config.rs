@@ -1,5 +1,8 @@
 //! How a node is set up: plain values, and the one check of them.
 
+pub mod endpoint;
+
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ pub enum DiskSync {
 }
 
 /// How a node is set up. [`NodeConfig::new`] has the defaults; set fields as needed.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct NodeConfig {
     /// This node's id: 1 or above, highest bit clear, its own for ever.
     pub id: u64,
@@ -134,15 +137,14 @@ impl NodeConfig {
         } = self;
         let address = keeper.parse()?;
         require(valid_node_id(*id), "id", id, "1 or above, highest bit clear")?;
-        require(is_host_and_port(listen), "listen", listen, "host:port, with a port above 0")?;
-        let advertised = self.advertised();
-        require(is_host_and_port(advertised), "advertise", advertised, "host:port, with a port above 0")?;
-        require(
-            advertise.is_some() || !is_wildcard(listen),
-            "listen",
-            listen,
-            "with a wildcard address peers must be told another one: set advertise",
-        )?;
+        let listen = endpoint::listen("listen", listen)?;
+        if let Some(advertise) = advertise {
+            endpoint::advertised("advertise", advertise)?;
+        } else {
+            let remedy = "peers cannot connect to a wildcard address: set advertise";
+            require(!endpoint::is_wildcard(listen), "listen", listen, remedy)?;
+            endpoint::advertised("listen", listen)?;
+        }
         require(client_address.len() <= 1024, "client_address", client_address.len(), "at most 1024 bytes")?;
         require(!data_dir.as_os_str().is_empty(), "data_dir", data_dir.display(), "a directory")?;
         require(millis(1000..=600_000, *session_timeout), "session_timeout", debug(session_timeout), "1 s to 10 min")?;
@@ -151,7 +153,7 @@ impl NodeConfig {
             *election_timeout >= *beat * ELECTION_TIMEOUT_BEATS_MIN && millis(20..=60_000, *election_timeout),
             "election_timeout",
             debug(election_timeout),
-            "20 ms to 1 min, and at least three beats",
+            "20 ms to 1 min, and at least three heartbeat intervals",
         )?;
         require(millis(50..=60_000, *poll), "poll", debug(poll), "50 ms to 1 min")?;
         require(SEGMENT_BYTES.contains(segment_bytes), "segment_bytes", segment_bytes, "4 KiB to 512 KiB")?;
@@ -179,7 +181,40 @@ impl NodeConfig {
 
     /// Where peers reach this node.
     pub(crate) fn advertised(&self) -> &str {
-        self.advertise.as_ref().unwrap_or(&self.listen)
+        self.advertise.as_deref().map_or(self.listen_address(), endpoint::clean)
+    }
+
+    /// The address to bind the peer port to.
+    pub(crate) fn listen_address(&self) -> &str {
+        endpoint::clean(&self.listen)
+    }
+}
+
+/// Hides the ZooKeeper password.
+impl fmt::Debug for NodeConfig {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let keeper =
+            self.keeper.parse::<Address>().map_or_else(|_| "<invalid>".to_owned(), |address| address.to_string());
+        formatter
+            .debug_struct("NodeConfig")
+            .field("id", &self.id)
+            .field("keeper", &keeper)
+            .field("listen", &self.listen)
+            .field("advertise", &self.advertise)
+            .field("client_address", &self.client_address)
+            .field("data_dir", &self.data_dir)
+            .field("session_timeout", &self.session_timeout)
+            .field("beat", &self.beat)
+            .field("election_timeout", &self.election_timeout)
+            .field("poll", &self.poll)
+            .field("segment_bytes", &self.segment_bytes)
+            .field("segments_in_flight", &self.segments_in_flight)
+            .field("proposals_in_flight", &self.proposals_in_flight)
+            .field("proposal_bytes_in_flight", &self.proposal_bytes_in_flight)
+            .field("reads_in_flight", &self.reads_in_flight)
+            .field("log_cache_bytes", &self.log_cache_bytes)
+            .field("disk_sync", &self.disk_sync)
+            .finish()
     }
 }
 
@@ -204,14 +239,6 @@ fn debug(duration: &Duration) -> String {
     format!("{duration:?}")
 }
 
-fn is_host_and_port(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
-}
-
-fn is_wildcard(listen: &str) -> bool {
-    ["0.0.0.0:", "[::]:"].iter().any(|wildcard| listen.starts_with(wildcard))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,9 +253,28 @@ mod tests {
     }
 
     #[test]
+    fn debug_output_hides_the_password() {
+        for keeper in ["zk://ann:secret@h/x", "zk://ann:1/secret@h/x", "http://ann:secret@h"] {
+            let shown = format!("{:?}", NodeConfig { keeper: keeper.into(), ..config() });
+            assert!(shown.contains("127.0.0.1:7000") && !shown.contains("secret"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn peer_addresses_are_used_without_blanks_and_quotes() {
+        let mut config = NodeConfig { listen: " localhost:7000\r".into(), ..config() };
+        config.check().expect("valid");
+        assert_eq!((config.listen_address(), config.advertised()), ("localhost:7000", "localhost:7000"));
+        config.advertise = Some("'node-1:7001' # public".into());
+        config.check().expect("valid");
+        assert_eq!(config.advertised(), "node-1:7001");
+    }
+
+    #[test]
     fn a_bad_value_is_named_with_what_it_must_be() {
         type Spoil = fn(&mut NodeConfig);
-        let cases: [(&str, Spoil); 13] = [
+        let cases: [(&str, Spoil); 14] = [
+            ("advertise", |config| config.advertise = Some("0.0.0.0:7000".into())),
             ("id", |config| config.id = 0),
             ("id", |config| config.id = 1 << 63),
             ("listen", |config| config.listen = "7000".into()),
@@ -251,7 +297,7 @@ mod tests {
             assert!(matches!(&error, ConfigError::Field { field, .. } if *field == name), "{name}: {error}");
         }
         let mut config = config();
-        config.keeper = "localhost:2181".into();
+        config.keeper = "http://localhost:2181".into();
         assert_eq!(config.check(), Err(ConfigError::Address(AddressError::NoScheme)));
     }
 }

@@ -118,3 +118,7 @@ pub use {
 
 /// The maximum size of a snapshot chunk, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 512 * 1024;
+
+#[cfg(feature = "node-lite")]
+#[doc(hidden)]
+pub use config::endpoint;
