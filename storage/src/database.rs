@@ -1,17 +1,22 @@
 //! RocksDB behind a latch: the first failure that leaves the disk in doubt ends this handle.
 
+pub(crate) mod files;
+pub(crate) mod tuning;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rocksdb::properties::{self, PropName};
 use rocksdb::{BoundColumnFamily, DBWithThreadMode, ErrorKind, MultiThreaded};
 use rocksdb::{FlushOptions, WriteBatch, WriteOptions};
 
-use crate::directory::Directory;
+use self::tuning::{Family, Tuning, LEVEL_0_FILES_MAX, WRITE_BUFFERS_MAX};
+use crate::directory::exists;
 use crate::error::StorageError;
-use crate::options::{Family, Tuning, LEVEL_0_FILES_MAX, WRITE_BUFFERS_MAX};
+use crate::latch::Latch;
+use crate::options::Options;
 use crate::recent::Recent;
 
 pub(crate) type Rocks = DBWithThreadMode<MultiThreaded>;
@@ -31,59 +36,45 @@ pub(crate) struct Database {
     // Dropped in this order: RocksDB closes its files before the directory's lock is released.
     rocks: Rocks,
     pub(crate) recent: Recent,
-    tuning: Tuning,
-    poison: OnceLock<String>,
     /// Failures of flushes and merges that RocksDB counts, and got over.
     healed: AtomicU64,
-    directory: Directory,
-    #[cfg(test)]
-    pub(crate) fail_next_sync: std::sync::atomic::AtomicBool,
+    store_latch: Arc<Latch>,
     /// How often a write was.
     #[cfg(test)]
     pub(crate) held_back: std::sync::atomic::AtomicUsize,
 }
 
 impl Database {
-    /// Opens or creates RocksDB in `directory`. A failure gives the directory back, to move the damage aside.
-    pub(crate) fn open(directory: Directory, tuning: Tuning) -> Result<Self, Box<(Directory, Tuning, OpenFailure)>> {
-        match open_rocks(&directory.database(), directory.is_new(), &tuning) {
-            Ok(rocks) => Ok(Self {
-                rocks,
-                recent: tuning.recent(),
-                tuning,
-                poison: OnceLock::new(),
-                healed: AtomicU64::new(0),
-                directory,
-                #[cfg(test)]
-                fail_next_sync: std::sync::atomic::AtomicBool::new(false),
-                #[cfg(test)]
-                held_back: std::sync::atomic::AtomicUsize::new(0),
-            }),
-            Err(failure) => Err(Box::new((directory, tuning, failure))),
-        }
+    /// Opens RocksDB in the latch's directory, or creates it there.
+    pub(crate) fn open(store_latch: Arc<Latch>, options: &Options, create: bool) -> Result<Self, StorageError> {
+        let (directory, tuning) = (store_latch.directory(), Tuning::new(options.clone()));
+        let opened = if create || exists(&directory.database().join("CURRENT"))? {
+            open_rocks(&directory.database(), create, &tuning)
+        } else {
+            Err(OpenFailure::Damaged("its file CURRENT is missing".to_owned()))
+        };
+        Ok(Self {
+            rocks: opened.map_err(|failure| failure.into_error(directory.path().to_owned()))?,
+            recent: tuning.recent(),
+            healed: AtomicU64::new(0),
+            store_latch,
+            #[cfg(test)]
+            held_back: std::sync::atomic::AtomicUsize::new(0),
+        })
     }
 
-    /// Closes RocksDB, keeping the directory locked.
-    pub(crate) fn close(self) -> (Directory, Tuning) {
-        (self.directory, self.tuning)
+    pub(crate) fn store_latch(&self) -> &Arc<Latch> {
+        &self.store_latch
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.directory.path()
-    }
-
-    /// Declares the database complete: from now on, what is missing in it is damage.
-    pub(crate) fn adopt(&mut self) -> Result<(), StorageError> {
-        self.directory.adopt()
+        self.store_latch.directory().path()
     }
 
     /// # Errors
     /// An earlier failure stopped the store.
     pub(crate) fn check(&self) -> Result<(), StorageError> {
-        match self.poison.get() {
-            None => Ok(()),
-            Some(cause) => Err(StorageError::Poisoned { cause: cause.clone() }),
-        }
+        self.store_latch.check()
     }
 
     /// The database, unless an earlier failure stopped the store.
@@ -266,18 +257,6 @@ impl Database {
         }
     }
 
-    /// Calls `sync`, which makes the groups' logs survive the death of the machine. Any failure ends this handle.
-    pub(crate) fn sync(&self, sync: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
-        self.check()?;
-        #[cfg(test)]
-        if self.fail_next_sync.swap(false, std::sync::atomic::Ordering::SeqCst) {
-            return Err(self
-                .stop(StorageError::Database { dir: self.path().to_owned(), cause: "IO error: injected".to_owned() }));
-        }
-        // Files that were unlinked still take writes and syncs; only the name tells that they are lost.
-        self.directory.check_in_place().and_then(|()| sync()).map_err(|error| self.stop(error))
-    }
-
     pub(crate) fn get(&self, family: &str, key: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
         let handle = self.family(family)?;
         self.rocks()?.get_cf(&handle, key).map_err(|error| self.latch(error))
@@ -288,31 +267,26 @@ impl Database {
     /// Nothing is tried again: after a failed sync the system may have dropped the very pages that were not written,
     /// and report success the next time.
     pub(crate) fn latch(&self, error: rocksdb::Error) -> StorageError {
-        let error = match classify(&error) {
-            OpenFailure::Damaged(what) => {
-                // RocksDB finds a damaged block only when it reads it. The next open would succeed and meet it again.
-                self.directory.condemn(&what);
-                StorageError::Damaged { what, key: self.path().display().to_string() }
-            }
-            OpenFailure::DiskFull(cause) => StorageError::DiskFull { dir: self.path().to_owned(), cause },
-            OpenFailure::InUse => StorageError::InUse { dir: self.path().to_owned() },
-            OpenFailure::Other(cause) => StorageError::Database { dir: self.path().to_owned(), cause },
-        };
-        self.stop(error)
-    }
-
-    /// Marks the directory as damaged: the next open moves the database aside. Ends this handle.
-    pub(crate) fn condemn(&self, reason: &str) {
-        self.directory.condemn(reason);
-        let _ = self.poison.set(reason.to_owned());
+        let failure = classify(&error);
+        if let OpenFailure::Damaged(what) = &failure {
+            // RocksDB finds a corrupt block only when it reads it. The next open would succeed and meet it again.
+            files::condemn(self.store_latch.directory(), what);
+        }
+        self.stop(failure.into_error(self.path().to_owned()))
     }
 
     /// Ends this handle because of `error`.
     pub(crate) fn stop(&self, error: StorageError) -> StorageError {
-        if self.poison.set(error.to_string()).is_ok() {
-            tracing::error!(%error, "store stopped");
+        self.store_latch.stop(error)
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // RocksDB flushes what it has when it is closed.
+        if let Err(error) = self.write_back() {
+            tracing::debug!(%error, "the last commits will be applied again at the next start");
         }
-        error
     }
 }
 

@@ -1,17 +1,17 @@
-//! The data directory: whose it is, who holds it, and what happens to damage found in it.
+//! The data directory: its lock, its format, and the quarantine of corrupt files.
 //!
 //! ```text
-//! <dir>/lock           held by the process that uses the directory
-//!       format         "bequest-storage format=4 crc=..."; written last when the directory is created
-//!       rocksdb/       the database
-//!       rocksdb/raft/  the groups' logs (`log/files.rs`): beside the files of RocksDB, which leaves them alone, so that both are moved aside
-//!                      at once
-//!       condemned      reason; written when damage is met while running, so that the next open moves rocksdb/ aside
-//!       damaged-<n>/   a database that was moved aside, with its reason; never deleted by the program
+//! lock                     held by the process that uses the directory
+//! format                   "bequest-storage format=4 crc=..."; written after what it describes
+//! rocksdb/                 RocksDB's files (format 4 only)
+//! rocksdb/raft/            the groups' logs, with the records that detect a ZooKeeper rollback (`log/files.rs`)
+//! rocksdb/node-identity    cluster and node (`identity.rs`)
+//! rocksdb/condemned-state  a reason for the next open to quarantine RocksDB's files
+//! condemned                a reason for the next open to quarantine all of rocksdb/
+//! damaged-<n>/             quarantined files and the reason; never deleted by the program
 //! ```
 //!
-//! Damage is moved within the directory, not beside it: the directory may be a mount point, or its parent not ours to
-//! write to, and the lock stays where it is.
+//! Quarantined files stay inside the directory, which may be a mount point or have a read-only parent.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -21,66 +21,78 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::error::StorageError;
 
-/// Older ones were never released, so what is in them is moved aside. A release that changes it must carry over identity and
-/// what was known of ZooKeeper: without them a node takes another's directory for its own, and a ZooKeeper that lost
-/// acknowledged entries for a sound one.
-const FORMAT: u32 = 4;
 const LOCK_FILE: &str = "lock";
 const FORMAT_FILE: &str = "format";
 const DATABASE: &str = "rocksdb";
-const LOG: &str = "raft";
+pub(crate) const LOG: &str = "raft";
 const CONDEMNED_FILE: &str = "condemned";
 const DAMAGED_PREFIX: &str = "damaged-";
+pub(crate) const IDENTITY_FILE: &str = "node-identity";
 
-/// A locked data directory of a format this version reads.
+/// The formats that this version reads. Lower numbers were never released and are quarantined.
+///
+/// A new format must carry over the identity and the rollback records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// Logs and a complete RocksDB.
+    WithDatabase = 4,
+    /// Logs only; any RocksDB files are invalid. It needs its own number because version 0.1.0 quarantines the logs of
+    /// a format 4 directory that has no RocksDB.
+    LogOnly = 5,
+}
+
+/// What [`Directory::inspect`] found.
+pub(crate) enum Contents {
+    Usable(Format),
+    /// Empty or corrupt, for this reason.
+    Unusable(String),
+}
+
+/// A locked data directory.
 pub(crate) struct Directory {
     path: PathBuf,
     lock: File,
-    new: bool,
     condemning: Mutex<()>,
 }
 
-/// A database that was moved aside.
+/// Quarantined files.
 pub(crate) struct Moved {
     pub(crate) to: PathBuf,
     pub(crate) reason: String,
 }
 
 impl Directory {
-    /// Locks `path`, creating it if need be; returns also what was moved aside because it cannot be used.
-    pub(crate) fn open(path: &Path) -> Result<(Self, Option<Moved>), StorageError> {
+    /// Locks `path`, creating it if necessary.
+    pub(crate) fn lock(path: &Path) -> Result<Self, StorageError> {
         fs::create_dir_all(path).map_err(|error| io_error("create the data directory", path, error))?;
-        let marker = read_if_there(&path.join(FORMAT_FILE))?;
-        if marker.is_none() {
+        if !exists(&path.join(FORMAT_FILE))? {
             // Look before the lock file is made: a foreign directory is left exactly as it was.
             refuse_foreign(path)?;
         }
-        let mut directory =
-            Self { path: path.to_owned(), lock: take_lock(path)?, new: false, condemning: Mutex::default() };
-        let found = marker.as_deref().map(parse_marker);
-        if let Some(Marker::Format(found)) = found {
-            if found > FORMAT {
-                return Err(StorageError::UnsupportedFormat { found, max: FORMAT });
+        Ok(Self { path: path.to_owned(), lock: take_lock(path)?, condemning: Mutex::default() })
+    }
+
+    /// Reads the format. Changes nothing.
+    pub(crate) fn inspect(&self) -> Result<Contents, StorageError> {
+        let marker = read_if_there(&self.path.join(FORMAT_FILE))?;
+        let condemned = read_if_there(&self.path.join(CONDEMNED_FILE))?;
+        let max = Format::LogOnly as u32;
+        let reason = match (marker.as_deref().map(parse_marker), condemned) {
+            (Some(Marker::Format(found)), _) if found > max => {
+                return Err(StorageError::UnsupportedFormat { found, max });
             }
-        }
-        let condemned = read_if_there(&path.join(CONDEMNED_FILE))?;
-        let current = directory.database().join("CURRENT");
-        let reason = match (found, condemned) {
-            (None, _) => Some("its creation was interrupted, or its format file is missing".to_owned()),
-            (Some(Marker::Damaged), _) => Some("its format file is damaged".to_owned()),
-            (_, Some(reason)) => Some(String::from_utf8_lossy(&reason).into_owned()),
-            (Some(Marker::Format(found)), _) if found < FORMAT => {
-                Some(format!("it is in format {found}, which this version does not read any more"))
+            (None, _) => "its creation was interrupted, or its format file is missing".to_owned(),
+            (Some(Marker::Damaged), _) => "its format file is corrupt".to_owned(),
+            (_, Some(reason)) => String::from_utf8_lossy(&reason).into_owned(),
+            (Some(Marker::Format(found)), _) => {
+                match [Format::WithDatabase, Format::LogOnly].into_iter().find(|format| *format as u32 == found) {
+                    Some(format) if exists(&self.log())? => return Ok(Contents::Usable(format)),
+                    Some(_) => "its log is missing".to_owned(),
+                    None => format!("it is in format {found}, which this version does not read any more"),
+                }
             }
-            // RocksDB would create an empty database over the remains, and remove them as obsolete.
-            _ if !exists(&current)? => Some("its file CURRENT is missing".to_owned()),
-            _ => None,
         };
-        let moved = match reason {
-            Some(reason) => directory.move_aside(&reason)?,
-            None => None,
-        };
-        Ok((directory, moved))
+        Ok(Contents::Unusable(reason))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -97,40 +109,23 @@ impl Directory {
         self.database().join(LOG)
     }
 
-    /// Whether the database has yet to be created; [`Directory::adopt`] follows.
-    pub(crate) fn is_new(&self) -> bool {
-        self.new
-    }
-
-    /// Declares the database created: from now on the directory is ours, and what is missing in it is damage.
-    pub(crate) fn adopt(&mut self) -> Result<(), StorageError> {
-        let body = format!("bequest-storage format={FORMAT}");
+    /// Declares the files of `format` complete: from now on, a missing one is corruption.
+    pub(crate) fn set_format(&self, format: Format) -> Result<(), StorageError> {
+        let body = format!("bequest-storage format={}", format as u32);
         let text = format!("{body} crc={:08x}\n", crc32c::crc32c(body.as_bytes()));
         write_durably(&self.path, FORMAT_FILE, text.as_bytes())
-            .map_err(|error| io_error("write the format file", &self.path.join(FORMAT_FILE), error))?;
-        self.new = false;
-        Ok(())
+            .map_err(|error| io_error("write the format file", &self.path.join(FORMAT_FILE), error))
     }
 
-    /// Deletes a database that has yet to be created, and was not: nobody was told of anything in it. Moved aside, there would be one
-    /// more of them after each attempt.
-    pub(crate) fn discard(&self) {
-        if self.new {
-            // Not there, or the disk refuses this too.
-            let _ = fs::remove_dir_all(self.database());
-        }
-    }
-
-    /// Moves the database aside, if there is one, so that a new one can be created.
-    pub(crate) fn move_aside(&mut self, reason: &str) -> Result<Option<Moved>, StorageError> {
-        self.new = true;
+    /// Quarantines logs, identity and RocksDB. Returns `None` if there were none.
+    pub(crate) fn move_aside(&self, reason: &str) -> Result<Option<Moved>, StorageError> {
         // Without the format file an interrupted move is finished by the next open.
         remove_if_there(&self.path.join(FORMAT_FILE))?;
         let database = self.database();
         let moved = if exists(&database)? {
             let to = self.free_name()?;
-            fs::rename(&database, &to).map_err(|error| io_error("move damaged data aside", &database, error))?;
-            tracing::error!(to = %to.display(), reason, "local data is damaged and was moved aside");
+            fs::rename(&database, &to).map_err(|error| io_error("move corrupt data aside", &database, error))?;
+            tracing::error!(to = %to.display(), reason, "local data is corrupt and was moved aside");
             // The reason beside the files is for whoever looks at them later; nothing depends on it.
             let _ = fs::write(to.join("reason"), format!("{reason}\n"));
             Some(Moved { to, reason: reason.to_owned() })
@@ -142,17 +137,22 @@ impl Directory {
         Ok(moved)
     }
 
-    /// Has the next open move the database aside. Best effort: the disk has just failed.
+    /// Makes the next open quarantine everything.
     pub(crate) fn condemn(&self, reason: &str) {
-        if let Err(error) = self.note_damage(reason) {
-            tracing::error!(%error, reason, "cannot mark the local data as damaged");
+        self.mark(&self.path, CONDEMNED_FILE, reason);
+    }
+
+    /// Leaves `reason` in a file for the next open. Best effort: the disk has just failed.
+    pub(crate) fn mark(&self, dir: &Path, name: &str, reason: &str) {
+        if let Err(error) = self.write_mark(dir, name, reason) {
+            tracing::error!(%error, reason, "cannot mark the local data as corrupt");
         }
     }
 
-    fn note_damage(&self, reason: &str) -> io::Result<()> {
-        // Several threads may meet it at once.
+    fn write_mark(&self, dir: &Path, name: &str, reason: &str) -> io::Result<()> {
+        // Several threads may find the corruption at once.
         let _one = self.condemning.lock().unwrap_or_else(PoisonError::into_inner);
-        write_durably(&self.path, CONDEMNED_FILE, reason.as_bytes())
+        write_durably(dir, name, reason.as_bytes())
     }
 
     /// Fails if the name of the directory no longer leads to the files in use.
@@ -167,7 +167,8 @@ impl Directory {
         }
     }
 
-    fn free_name(&self) -> Result<PathBuf, StorageError> {
+    /// An unused name for a quarantine directory.
+    pub(crate) fn free_name(&self) -> Result<PathBuf, StorageError> {
         for number in 1..u32::MAX {
             let name = self.path.join(format!("{DAMAGED_PREFIX}{number}"));
             if !exists(&name)? {
@@ -236,7 +237,7 @@ fn temporary(name: &str) -> String {
 }
 
 /// Replaces `dir/name` by `bytes`: after a crash there is the old content or the new one.
-fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let new = dir.join(temporary(name));
     let mut file = File::create(&new)?;
     file.write_all(bytes)?;
@@ -250,7 +251,7 @@ pub(crate) fn sync_directory(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-fn read_if_there(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
+pub(crate) fn read_if_there(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -265,11 +266,11 @@ fn remove_if_there(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-fn exists(path: &Path) -> Result<bool, StorageError> {
+pub(crate) fn exists(path: &Path) -> Result<bool, StorageError> {
     path.try_exists().map_err(|error| io_error("look at", path, error))
 }
 
-fn io_error(what: &'static str, path: &Path, source: io::Error) -> StorageError {
+pub(crate) fn io_error(what: &'static str, path: &Path, source: io::Error) -> StorageError {
     match source.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
             StorageError::DiskFull { dir: path.to_owned(), cause: source.to_string() }
@@ -285,10 +286,14 @@ mod tests {
     #[test]
     fn damage_that_many_threads_meet_at_once_is_noted_by_each() {
         let scratch = tempfile::tempdir().expect("scratch directory");
-        let (directory, _) = Directory::open(&scratch.path().join("data")).expect("opens");
+        let directory = Directory::lock(&scratch.path().join("data")).expect("opens");
         std::thread::scope(|scope| {
             for _ in 0..4 {
-                scope.spawn(|| (0..50).for_each(|_| directory.note_damage("a bad block").expect("is noted")));
+                scope.spawn(|| {
+                    (0..50).for_each(|_| {
+                        directory.write_mark(directory.path(), CONDEMNED_FILE, "a bad block").expect("is noted")
+                    })
+                });
             }
         });
     }

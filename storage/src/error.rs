@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use crate::identity::Identity;
 use crate::record::hex;
-use crate::store::{GroupUuid, Identity};
+use crate::store::GroupUuid;
 
 /// Why an operation on the store failed. [`StorageError::remedy`] says what to do next.
 #[derive(Debug, thiserror::Error)]
@@ -80,7 +81,7 @@ pub enum StorageError {
         last: u64,
     },
     /// Bytes on this disk are not what was written.
-    #[error("local data is damaged: what={what}, key={key}; it is rebuilt from zookeeper")]
+    #[error("local data is corrupt: what={what}, key={key}; it is rebuilt from zookeeper")]
     Damaged {
         /// What was found.
         what: String,
@@ -88,7 +89,7 @@ pub enum StorageError {
         key: String,
     },
     /// A chunk of a snapshot is not what the writer of the snapshot produced. The old state is intact.
-    #[error("snapshot chunk is damaged: ordinal={ordinal}, reason={reason}; fetch it again, or another snapshot")]
+    #[error("snapshot chunk is corrupt: ordinal={ordinal}, reason={reason}; fetch it again, or another snapshot")]
     ChunkDamaged {
         /// Place of the chunk in the order it came, from 0.
         ordinal: u64,
@@ -96,7 +97,7 @@ pub enum StorageError {
         reason: &'static str,
     },
     /// A mark does not follow the one before it. Nothing was written.
-    #[error("mark moves backwards: applied={applied}, given={given}")]
+    #[error("applied index moves backwards: applied={applied}, given={given}")]
     MarkBackwards {
         /// The applied index of the state.
         applied: u64,
@@ -141,6 +142,17 @@ pub enum StorageError {
         /// The failure that stopped it.
         cause: String,
     },
+    /// This build has no RocksDB, and the directory's identity may be stored only there. Nothing was changed.
+    #[error(
+        "data directory keeps its identity in RocksDB, which this build lacks: dir={}; run the node once with this \
+         version built with RocksDB (the default features), then with this build",
+        dir.display()
+    )]
+    #[non_exhaustive]
+    NeedsRocksDb {
+        /// The directory.
+        dir: PathBuf,
+    },
 }
 
 /// What a caller does about a [`StorageError`].
@@ -165,6 +177,7 @@ impl StorageError {
             | Self::ForeignDirectory { .. }
             | Self::UnsupportedFormat { .. }
             | Self::IdentityMismatch { .. }
+            | Self::NeedsRocksDb { .. }
             | Self::Io { .. } => Remedy::Operator,
             Self::Damaged { .. } | Self::Vanished { .. } | Self::Database { .. } | Self::Poisoned { .. } => {
                 Remedy::Reopen

@@ -48,11 +48,12 @@ use rocksdb::{ReadOptions, WriteBatch};
 
 use crate::database::{Database, STATE};
 use crate::error::StorageError;
+use crate::generation::{put_generation, read_generation};
 use crate::kv::command::{check, check_key, Answers};
 use crate::kv::restore::Keeping;
 use crate::record;
 use crate::space::Space;
-use crate::store::{put_generation, read_generation, GroupUuid, Store};
+use crate::store::{GroupUuid, Store};
 
 pub use chunk::CHUNK_BYTES_MAX;
 pub use command::{kv_answer, kv_command, kv_query, kv_response};

@@ -28,25 +28,43 @@
 //! ```
 //!
 //! It knows nothing of Raft, ZooKeeper or the network: it takes and returns data.
+//!
+//! # Features
+//!
+//! `rocksdb` (default) adds the key-value state machine. Without it the crate needs no C++ compiler and no libclang.
+//! Each build opens the other's directories, except for the case of [`StorageError::NeedsRocksDb`].
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "rocksdb")]
 mod database;
 mod directory;
 mod error;
+#[cfg(feature = "rocksdb")]
+mod generation;
+mod identity;
+#[cfg(feature = "rocksdb")]
 mod kv;
+mod latch;
+#[cfg(feature = "rocksdb")]
 mod lengths;
 mod log;
 mod options;
+#[cfg(feature = "rocksdb")]
 mod recent;
 mod record;
+#[cfg(feature = "rocksdb")]
 mod space;
 mod store;
 
 pub use error::{Remedy, StorageError};
+pub use identity::Identity;
+#[cfg(feature = "rocksdb")]
 pub use kv::{kv_answer, kv_command, kv_query, kv_response};
+#[cfg(feature = "rocksdb")]
 pub use kv::{KvAnswer, KvCommand, KvError, KvMachine, KvOptions, KvPair, KvQuery, KvResponse, KvRestore, KvSnapshot};
+#[cfg(feature = "rocksdb")]
 pub use kv::{Recovered, CHUNK_BYTES_MAX, KEY_BYTES_MAX, SCAN_BYTES_MAX, SCAN_PAIRS_MAX, VALUE_BYTES_MAX};
 pub use log::{Base, HardState, Known, LocalLog, LogBatch, LogEntry, LogSlot};
 pub use options::Options;
-pub use store::{GroupMeta, GroupUuid, Identity, Opened, Store};
+pub use store::{GroupMeta, GroupUuid, Opened, Store};

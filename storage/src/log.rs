@@ -128,5 +128,5 @@ pub struct LogSlot {
     pub size: u64,
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "rocksdb"))]
 mod tests;

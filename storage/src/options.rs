@@ -1,10 +1,11 @@
 //! How much memory, how many files and how much log the store may use.
 
-use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel};
-
-use crate::recent::Recent;
+// Do not enable RocksDB's write option `memtable_insert_hint_per_batch`. With concurrent writers, RocksDB 11.8 loses
+// keys that share a batch with a range deletion.
 
 /// Limits of one store. The defaults suit a node with a few groups; all of them are per node, not per group.
+///
+/// Without the `rocksdb` feature only `log_file_bytes` has an effect.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Memory of the states' write buffer before it goes to a file: of a value that changes again before that, only the last goes
@@ -39,97 +40,5 @@ impl Default for Options {
             open_files_max: 512,
             log_file_bytes: 32 << 20,
         }
-    }
-}
-
-/// Files that wait to be merged before writes wait for that; RocksDB's own choice.
-pub(crate) const LEVEL_0_FILES_MAX: i32 = 36;
-
-/// Write buffers of a column family, the one that is filled included, before writes wait for a flush.
-pub(crate) const WRITE_BUFFERS_MAX: i32 = 3;
-
-/// What a column family holds, which decides how RocksDB treats it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Family {
-    /// Few, small, often overwritten records.
-    Meta,
-    /// A group's key-value pairs: point reads and scans.
-    State,
-}
-
-/// Turns [`Options`] into RocksDB's, with one cache for all column families.
-pub(crate) struct Tuning {
-    options: Options,
-    cache: Cache,
-}
-
-impl Tuning {
-    pub(crate) fn new(options: Options) -> Self {
-        let cache = Cache::new_lru_cache(options.block_cache_bytes);
-        Self { options, cache }
-    }
-
-    pub(crate) fn log_file_bytes(&self) -> u64 {
-        self.options.log_file_bytes
-    }
-
-    pub(crate) fn recent(&self) -> Recent {
-        Recent::new(self.options.recent_bytes, self.options.lengths_bytes)
-    }
-
-    pub(crate) fn database(&self) -> rocksdb::Options {
-        let mut tuned = rocksdb::Options::default();
-        tuned.set_paranoid_checks(true);
-        // A crash may leave any suffix of RocksDB's own log unwritten. RocksDB stops at the first record that is not whole, for
-        // all column families at the same point, and reports damage if a data file is ahead of that point.
-        tuned.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-        tuned.set_track_and_verify_wals_in_manifest(true);
-        tuned.set_db_write_buffer_size(self.options.write_buffers_bytes_max);
-        tuned.set_max_open_files(i32::try_from(self.options.open_files_max).unwrap_or(i32::MAX));
-        tuned.set_max_background_jobs(2);
-        // Without it the system writes a whole file back at once, and a sync of the log waits behind it.
-        tuned.set_bytes_per_sync(1 << 20);
-        tuned.set_log_level(LogLevel::Warn);
-        // RocksDB writes down each file it makes or deletes, and reads all that at open; by its own choice up to a gigabyte.
-        tuned.set_max_manifest_file_size(4 << 20);
-        tuned.set_keep_log_file_num(3);
-        tuned.set_max_log_file_size(4 << 20);
-        tuned.set_stats_dump_period_sec(0);
-        tuned.set_stats_persist_period_sec(0);
-        tuned
-    }
-
-    pub(crate) fn family(&self, family: Family) -> rocksdb::Options {
-        let mut table = BlockBasedOptions::default();
-        table.set_block_cache(&self.cache);
-        table.set_format_version(5);
-        let mut tuned = rocksdb::Options::default();
-        tuned.set_write_buffer_size(match family {
-            Family::State => self.options.write_buffer_bytes,
-            Family::Meta => self.options.write_buffer_bytes / 8,
-        });
-        tuned.set_max_write_buffer_number(WRITE_BUFFERS_MAX);
-        // Writes are stopped where merging falls too far behind, but never merely slowed: RocksDB counts the pause it asks for
-        // as taken, and who is told to come back later instead (`Database::put`) would be owed ever longer ones.
-        tuned.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_MAX);
-        tuned.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_MAX);
-        tuned.set_soft_pending_compaction_bytes_limit(0);
-        match family {
-            Family::Meta => tuned.set_compression_type(DBCompressionType::None),
-            Family::State => {
-                tuned.set_compression_type(DBCompressionType::Lz4);
-                // For puts of new keys, which are looked for too.
-                table.set_bloom_filter(10.0, false);
-                // In small parts, as the cache has 64 of its own. A whole index is as large as one of those: it would push out
-                // everything there, and be read anew for every few puts.
-                table.set_cache_index_and_filter_blocks(true);
-                table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-                table.set_partition_filters(true);
-                table.set_pin_top_level_index_and_filter(true);
-                table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-            }
-        }
-        tuned.set_block_based_table_factory(&table);
-        tuned
     }
 }

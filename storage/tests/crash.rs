@@ -218,7 +218,10 @@ fn read_when_told(dir: &Path) {
     assert!(error.to_string().contains("Input/output error"), "{error}");
     drop((store, machine));
     let (store, opened) = Store::open(dir, Options::default()).expect("opens");
-    assert!(matches!(&opened, Opened::Quarantined { reason, .. } if reason.contains("Input/output")), "{opened:?}");
+    assert!(
+        matches!(&opened, Opened::StateQuarantined { reason, .. } if reason.contains("Input/output")),
+        "{opened:?}"
+    );
     drop(store);
     say("refused");
 }

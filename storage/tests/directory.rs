@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bequest_storage::{
-    GroupMeta, HardState, Identity, KvCommand, KvError, KvMachine, KvOptions, KvQuery, LogBatch, LogEntry, Opened,
-    Options, Remedy, StorageError, Store,
+    GroupMeta, HardState, Identity, Known, KvCommand, KvError, KvMachine, KvOptions, KvQuery, LogBatch, LogEntry,
+    Opened, Options, Remedy, StorageError, Store,
 };
 use prost::Message;
 use rand::rngs::StdRng;
@@ -13,6 +13,7 @@ use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
 const GROUP: [u8; 16] = [7; 16];
+const KNOWN: Known = Known { term: 1, index: 810, entry_term: 1, hash: [0; 16] };
 
 fn scratch() -> (TempDir, PathBuf) {
     let scratch = tempfile::tempdir().expect("scratch directory");
@@ -52,7 +53,7 @@ fn filled(dir: &Path) {
     drop(store);
     let (store, opened) = open(dir).expect("opens");
     assert_eq!(opened, Opened::Existing);
-    store.write(&[batch(801..811)], true).expect("writes");
+    store.write(&[LogBatch { known: Some(KNOWN), ..batch(801..811) }], true).expect("writes");
 }
 
 fn files(dir: &Path, matches: impl Fn(&str) -> bool) -> Vec<PathBuf> {
@@ -73,6 +74,57 @@ fn quarantined(dir: &Path) -> (Store, String) {
             (store, reason)
         }
         (_, opened) => panic!("not moved aside: {opened:?}"),
+    }
+}
+
+/// Opens a [`filled`] directory whose RocksDB is corrupt, and checks that only the state is lost.
+fn state_quarantined(dir: &Path) -> (Store, String) {
+    let (store, opened) = open(dir).expect("opens");
+    let Opened::StateQuarantined { moved_to, reason, .. } = opened else { panic!("{opened:?}") };
+    assert!(moved_to.starts_with(dir) && moved_to.join("reason").is_file(), "{}", moved_to.display());
+    assert_eq!(store.identity().expect("reads"), Some(Identity { cluster: [1; 16], node: 1 }));
+    let log = store.load(GROUP, 1).expect("loads").expect("the log is kept");
+    assert_eq!((log.known, log.entries), (Some(KNOWN), batch(1..811).entries));
+    assert_eq!(KvMachine::open(&store, GROUP, KvOptions::default()).expect("opens").applied(), 0);
+    (store, reason)
+}
+
+#[test]
+fn a_condemned_state_is_moved_aside_without_the_log() {
+    let (_scratch, dir) = scratch();
+    filled(&dir);
+    let (store, _) = open(&dir).expect("opens");
+    store.condemn_state("a bad row");
+    assert!(matches!(store.groups(), Err(StorageError::Poisoned { .. })), "it is stopped");
+    drop(store);
+    assert_eq!(state_quarantined(&dir).1, "a bad row");
+    assert_eq!(open(&dir).expect("opens").1, Opened::Existing);
+}
+
+#[test]
+fn a_crash_while_the_state_is_moved_aside_keeps_the_log() {
+    let (scratch, dir) = scratch();
+    filled(&dir);
+    made_by(&dir, 5);
+    for (step, file) in files(&dir, |name| !["raft", "node-identity"].contains(&name)).iter().enumerate() {
+        let crashed = scratch.path().join(step.to_string());
+        copy(&dir, &crashed);
+        assert!(state_quarantined(&crashed).1.contains("interrupted"), "step={step}");
+        fs::remove_file(file).expect("removes");
+    }
+    assert_eq!(open(&dir).expect("opens").1, Opened::Existing);
+}
+
+#[test]
+fn a_missing_or_corrupt_identity_file_is_restored_from_rocksdb() {
+    let (_scratch, dir) = scratch();
+    filled(&dir);
+    let path = dir.join("rocksdb/node-identity");
+    let intact = fs::read(&path).expect("reads");
+    for corrupt in [None, Some(&intact[1..])] {
+        corrupt.map_or_else(|| fs::remove_file(&path), |bytes| fs::write(&path, bytes)).expect("changes");
+        assert_eq!(open(&dir).expect("opens").1, Opened::Existing);
+        assert_eq!(fs::read(&path).expect("reads"), intact);
     }
 }
 
@@ -128,10 +180,10 @@ fn made_by(dir: &Path, format: u32) {
 fn a_newer_format_is_refused_and_left_as_it_is() {
     let (_scratch, dir) = scratch();
     filled(&dir);
-    made_by(&dir, 5);
+    made_by(&dir, 6);
     let before = files(&dir, |_| true);
     let error = open(&dir).expect_err("is newer");
-    assert!(matches!(error, StorageError::UnsupportedFormat { found: 5, max: 4 }), "{error}");
+    assert!(matches!(error, StorageError::UnsupportedFormat { found: 6, max: 5 }), "{error}");
     assert_eq!(files(&dir, |_| true), before);
 }
 
@@ -191,7 +243,7 @@ fn missing_files_move_the_database_aside() {
         filled(&dir);
         let missing = files(&dir, |name| name.contains(kind)).remove(0);
         fs::remove_file(&missing).expect("removes");
-        let (store, reason) = quarantined(&dir);
+        let (store, reason) = state_quarantined(&dir);
         assert!(!reason.is_empty(), "{kind}");
         drop(store);
         assert_eq!(open(&dir).expect("opens").1, Opened::Existing, "{kind}: damage is moved aside once");
@@ -218,7 +270,7 @@ fn flipped_bytes_are_found_at_open_or_when_read_and_never_served() {
             bytes.iter_mut().step_by(64).for_each(|byte| *byte ^= 0x40);
             fs::write(&path, bytes).expect("writes");
         }
-        let (_store, reason) = quarantined(&dir);
+        let (_store, reason) = state_quarantined(&dir);
         assert!(!reason.is_empty(), "{kind}");
     }
 }
@@ -256,7 +308,7 @@ fn damage_met_while_running_stops_the_store_and_is_moved_aside_by_the_next_open(
     let error = store.sync().expect_err("is stopped");
     assert!(matches!(error, StorageError::Poisoned { .. }), "{error}");
     drop((state, store));
-    let (store, reason) = quarantined(&dir);
+    let (store, reason) = state_quarantined(&dir);
     assert!(reason.contains("Corruption"), "{reason}");
     drop(store);
     assert_eq!(open(&dir).expect("opens").1, Opened::Existing);
@@ -337,7 +389,6 @@ fn a_flipped_byte_in_the_database_log_loses_what_is_in_it_or_moves_all_aside() {
     let wal = files(&dir, |name| name.ends_with(".log")).pop().expect("RocksDB has a log");
     let whole = fs::read(&wal).expect("reads");
     assert!(whole.len() > 40, "the identity is in it: {} bytes", whole.len());
-    let mut lost = 0;
     for place in 0..whole.len() {
         let damaged = scratch.path().join(format!("copy-{place}"));
         copy(&dir, &damaged);
@@ -345,15 +396,10 @@ fn a_flipped_byte_in_the_database_log_loses_what_is_in_it_or_moves_all_aside() {
         bytes[place] ^= 0x40;
         fs::write(damaged.join("rocksdb").join(wal.file_name().expect("named")), bytes).expect("writes");
         let (store, opened) = open(&damaged).expect("opens");
-        let identity = store.identity().expect("reads");
-        assert!(identity.is_none_or(|found| found == ours), "{place}: {identity:?}");
-        lost += u32::from(identity.is_none());
-        match store.load(GROUP, 0).expect("loads") {
-            Some(log) => assert_eq!(log.entries, batch(1..11).entries, "{place}"),
-            None => assert!(matches!(opened, Opened::Quarantined { .. }), "{place}: {opened:?}"),
-        }
+        assert_eq!(store.identity().expect("reads"), Some(ours), "{place}: {opened:?}");
+        let log = store.load(GROUP, 0).expect("loads").expect("the log is kept");
+        assert_eq!(log.entries, batch(1..11).entries, "{place}");
     }
-    assert!(lost > 0, "none of the bytes counts");
 }
 
 #[test]

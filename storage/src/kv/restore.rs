@@ -10,10 +10,11 @@ use rocksdb::WriteBatch;
 
 use crate::database::{Database, STATE};
 use crate::error::StorageError;
+use crate::generation::put_generation;
 use crate::kv::chunk::Reader;
 use crate::kv::{put_mark, KvMachine, Mark, PAIR, ROW};
 use crate::space::Space;
-use crate::store::{put_generation, Store};
+use crate::store::Store;
 
 /// A state on its way in. Dropping it leaves the old one in force; if the process dies, the next open of the store
 /// removes what was written.

@@ -444,8 +444,7 @@ fn a_state_that_cannot_be_read_fails_the_commit_and_answers_nobody() {
     let (_dir, store, mut machine) = scratch();
     put(&mut machine, "a", b"1");
     machine.commit(1, &[]).expect("commits");
-    let database = &store.shared.database;
-    database.fail_next_sync.store(true, std::sync::atomic::Ordering::SeqCst);
+    store.shared.latch.fail_next_sync.store(true, std::sync::atomic::Ordering::SeqCst);
     store.sync().expect_err("was made to fail");
     assert_eq!(machine.apply(2, &KvCommand::put("b", "2").encode_to_vec().into()), Bytes::new());
     assert_eq!(machine.apply(3, &KvCommand::put("a", "2").encode_to_vec().into()), Bytes::new());
@@ -455,7 +454,7 @@ fn a_state_that_cannot_be_read_fails_the_commit_and_answers_nobody() {
     }
     assert!(matches!(machine.snapshot(), Err(StorageError::Poisoned { .. })));
     assert!(matches!(machine.restore(), Err(StorageError::Poisoned { .. })));
-    assert!(database.family(STATE).is_err());
+    assert!(store.shared.database.family(STATE).is_err());
 }
 
 #[test]

@@ -192,7 +192,7 @@ fn recover(files: &Files) -> Result<(Groups, Place), StorageError> {
         if let Some(found) = replay(files, number)? {
             return Ok(found);
         }
-        tracing::info!(file = format!("{number:x}"), "the log's last file was begun behind writes that are lost");
+        tracing::info!(file = format!("{number:x}"), "skipping a log file that follows lost writes");
         passed_over = Some(number);
     }
     Err(damaged(files, "its last file is not whole"))

@@ -7,9 +7,9 @@ use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
 use super::*;
+use crate::database::tuning::LEVEL_0_FILES_MAX;
 use crate::database::{Database, STATE};
 use crate::error::StorageError;
-use crate::options::LEVEL_0_FILES_MAX;
 use crate::{KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, Options, Store};
 
 mod files;
@@ -212,7 +212,7 @@ fn payloads_are_loaded_from_the_index_on_that_is_asked_for() {
 fn a_failed_sync_stops_the_store_for_good() {
     let (dir, store) = scratch();
     store.write(&[appended(GROUP, 1..=1, 1)], false).expect("writes");
-    store.shared.database.fail_next_sync.store(true, SeqCst);
+    store.shared.latch.fail_next_sync.store(true, SeqCst);
     let error = store.sync().expect_err("was made to fail");
     assert!(matches!(&error, StorageError::Database { cause, .. } if cause.contains("injected")), "{error}");
     // The next sync would succeed: it must not be tried, or what the first one lost would count as durable.

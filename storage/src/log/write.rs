@@ -14,17 +14,17 @@ impl Store {
     /// the store is well. Any other error stops the store, unless it is that the entry which a compaction names cannot be read: then
     /// nothing was written. See [`Store::load`].
     pub fn write(&self, batches: &[LogBatch], sync: bool) -> Result<(), StorageError> {
-        let database = &self.shared.database;
         let mut log = self.shared.log()?;
         check(&log, batches)?;
         let before: Vec<u64> = batches.iter().map(|batch| log.base(&batch.group)).collect();
-        log.write(batches).map_err(|error| database.stop(error))?;
+        log.write(batches).map_err(|error| self.shared.latch.stop(error))?;
         let compacted = batches.iter().zip(before).any(|(batch, base)| log.base(&batch.group) > base);
         drop(log);
         if compacted {
             // States are durable later than the log, and the next compaction may drop the entries of what is applied by
             // now. Not all is flushed in time for certain: a state that is found behind its log is restored.
-            database.begin_flush_of_states()?;
+            #[cfg(feature = "rocksdb")]
+            self.shared.database.begin_flush_of_states()?;
         }
         if sync {
             self.sync()?;
@@ -33,7 +33,7 @@ impl Store {
     }
 
     /// Makes everything that [`Store::write`] wrote so far survive the death of the machine, of all groups alike. Not what
-    /// [`KvMachine::commit`](crate::KvMachine::commit) put in force: that is durable once RocksDB has flushed it, which
+    /// `KvMachine::commit` put in force: that is durable once RocksDB has flushed it, which
     /// each compaction of a log begins and an orderly close waits for. What a death takes of it is applied again.
     ///
     /// # Errors
@@ -42,10 +42,9 @@ impl Store {
     pub fn sync(&self) -> Result<(), StorageError> {
         // One at a time: after one that failed, the next would succeed for pages that the system has dropped.
         let _one = self.shared.one_sync();
-        let database = &self.shared.database;
         let mut unsynced = self.shared.log()?.unsynced();
         // Not while others wait for the log.
-        database.sync(|| unsynced.sync())?;
+        self.shared.latch.sync(|| unsynced.sync())?;
         let freed = self.shared.log()?.note_synced(unsynced);
         // Not before the log is let go of.
         drop(freed);

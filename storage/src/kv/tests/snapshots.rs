@@ -324,9 +324,32 @@ fn a_state_that_is_named_and_not_there_is_damage() {
     drop((store, machine));
     let (_store, opened) = Store::open(dir.path().join("data"), Options::default()).expect("opens");
     match opened {
-        Opened::Quarantined { reason, .. } => assert!(reason.contains("state mark: missing"), "{reason}"),
+        Opened::StateQuarantined { reason, .. } => assert!(reason.contains("state mark: missing"), "{reason}"),
         other => panic!("{other:?}"),
     }
+}
+
+#[test]
+fn a_corrupt_state_is_forgotten_without_its_log() {
+    let (_dir, store, mut machine) = scratch();
+    let group = machine.space.group;
+    let meta = Some(GroupMeta { uuid: group, name: "orders".into(), genesis_czxid: 1 });
+    let entry = LogEntry { index: 1, term: 1, kind: 0, data: "a".into(), context: "".into(), hash: [1; 16] };
+    let known = Some(crate::Known { term: 1, index: 1, entry_term: 1, hash: [1; 16] });
+    store.write(&[LogBatch { meta, entries: vec![entry], known, ..LogBatch::new(group) }], true).expect("writes");
+    let log = store.load(group, 1).expect("loads");
+    put(&mut machine, "a", b"1");
+    machine.commit(1, &[]).expect("commits");
+    let corrupt = [(MARK, &b""[..], Some(&b"corrupt"[..]))];
+    store.shared.database.commit(machine.space, 0, corrupt.into_iter()).expect("commits");
+    drop(machine);
+    let error = KvMachine::open(&store, group, KvOptions::default()).expect_err("is corrupt");
+    assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
+
+    store.forget_state(group).expect("forgets");
+    let machine = KvMachine::open(&store, group, KvOptions::default()).expect("opens");
+    assert_eq!((machine.applied(), machine.committed(b"a").expect("reads")), (0, None));
+    assert_eq!(store.load(group, 1).expect("loads"), log);
 }
 
 #[test]
