@@ -1,26 +1,29 @@
 //! Two node processes and a ZooKeeper.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bequest_harness::{free_port, Process, ProcessBuilder, ZooKeeperServer};
+use bequest_harness::{
+    free_address, wait_until_settled, Cluster, Node, Process, ProcessBuilder, ZooKeeperServer, DEFAULT_GROUP,
+};
 use tempfile::TempDir;
 
 use crate::exchange::{ask, Answer};
 
 /// How long anything may take before a test gives up. Generous: machines that run tests are busy.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-const IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const BEQUEST: &str = env!("CARGO_BIN_EXE_bequest");
 
 /// The program under test.
 pub(crate) fn bequest() -> ProcessBuilder {
-    Process::builder(env!("CARGO_BIN_EXE_bequest")).env("BEQUEST_LOG", "info")
+    Process::builder(BEQUEST).env("BEQUEST_LOG", "info")
 }
 
 /// A free loopback address.
 pub(crate) fn address() -> SocketAddr {
-    SocketAddr::new(IP, free_port(IP).expect("a free port"))
+    free_address().expect("a free port")
 }
 
 /// Runs a command to its end; returns its exit code and everything it wrote.
@@ -31,7 +34,7 @@ pub(crate) async fn run(command: ProcessBuilder) -> (Option<i32>, String) {
 
 /// Arguments of `bequest init` for the group `kv` of nodes 1 and 2.
 pub(crate) fn init(zk: &str, voters: &str) -> ProcessBuilder {
-    bequest().args(["init", "--zk", zk, "--group", "kv", "--voters", voters])
+    bequest_harness::init(Path::new(BEQUEST), zk, DEFAULT_GROUP, voters).env("BEQUEST_LOG", "info")
 }
 
 /// A started ZooKeeper, Debian's.
@@ -47,13 +50,21 @@ pub(crate) struct Pair {
     _dir: TempDir,
 }
 
-/// One node.
-pub(crate) struct NodeProcess {
-    pub(crate) id: u64,
-    pub(crate) http: SocketAddr,
-    pub(crate) listen: SocketAddr,
-    pub(crate) data_dir: PathBuf,
-    pub(crate) process: Option<Process>,
+/// A [`Node`] that takes its ZooKeeper URL at each start.
+pub(crate) struct NodeProcess(Node);
+
+impl Deref for NodeProcess {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.0
+    }
+}
+
+impl DerefMut for NodeProcess {
+    fn deref_mut(&mut self) -> &mut Node {
+        &mut self.0
+    }
 }
 
 impl Pair {
@@ -61,18 +72,12 @@ impl Pair {
     pub(crate) async fn start() -> Self {
         let zookeeper = zookeeper().await;
         let zk = format!("zk://{}/pair", zookeeper.address());
-        let (code, written) = run(init(&zk, "1,2")).await;
-        assert_eq!(code, Some(0), "{written}");
         let dir = tempfile::tempdir().expect("temporary folders can be made");
-        let node = |id: u64| NodeProcess {
-            id,
-            http: address(),
-            listen: address(),
-            data_dir: dir.path().join(id.to_string()),
-            process: None,
-        };
-        let mut pair = Self { zk, nodes: [node(1), node(2)], _zookeeper: zookeeper, _dir: dir };
+        let cluster = Cluster::new(Path::new(BEQUEST), &zk, dir.path()).expect("free ports");
+        cluster.init(&[]).await.unwrap_or_else(|error| panic!("{error}"));
+        let mut pair = Self { zk, nodes: cluster.nodes.map(NodeProcess), _zookeeper: zookeeper, _dir: dir };
         for node in &mut pair.nodes {
+            node.environment.push(("BEQUEST_LOG".to_owned(), "info".to_owned()));
             node.start(&pair.zk);
         }
         pair.settled().await;
@@ -81,27 +86,9 @@ impl Pair {
 
     /// Waits until one node leads and the other follows it; returns their positions.
     pub(crate) async fn settled(&self) -> (usize, usize) {
-        let started = Instant::now();
-        loop {
-            let roles = [self.role(0).await, self.role(1).await];
-            match [roles[0].as_str(), roles[1].as_str()] {
-                ["leader", "follower"] if self.follows(1).await => return (0, 1),
-                ["follower", "leader"] if self.follows(0).await => return (1, 0),
-                _ => {}
-            }
-            assert!(started.elapsed() < PATIENCE, "not settled: {roles:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-
-    async fn role(&self, node: usize) -> String {
-        let status = ask(self.nodes[node].http, "GET", "/status", b"").await;
-        status.map_or_else(String::new, |status| status.json()["role"].as_str().unwrap_or_default().to_owned())
-    }
-
-    async fn follows(&self, node: usize) -> bool {
-        let health = ask(self.nodes[node].http, "GET", "/health", b"").await;
-        health.is_some_and(|health| health.status == 200)
+        let leader = wait_until_settled([&self.nodes[0], &self.nodes[1]], PATIENCE).await;
+        let leader = leader.unwrap_or_else(|error| panic!("{error}"));
+        (leader, 1 - leader)
     }
 
     /// Waits until a node's own state has everything up to an index.
@@ -120,24 +107,26 @@ impl Pair {
     }
 
     fn log(&self, node: usize) -> String {
-        self.nodes[node].process.as_ref().map_or_else(String::new, Process::log_tail)
+        self.nodes[node].log_tail()
     }
 }
 
 impl NodeProcess {
+    /// A stopped node on free ports, with its data in `dir/ID`.
+    pub(crate) fn new(id: u64, dir: &Path) -> Self {
+        let mut node = Node::new(Path::new(BEQUEST), id, "", dir.join(id.to_string())).expect("free ports");
+        node.environment.push(("BEQUEST_LOG".to_owned(), "info".to_owned()));
+        Self(node)
+    }
+
     /// The command that runs this node.
     pub(crate) fn command(&self, zk: &str) -> ProcessBuilder {
-        bequest()
-            .arg("serve")
-            .args(["--node", &self.id.to_string(), "--zk", zk, "--group", "kv"])
-            .args(["--listen", &self.listen.to_string(), "--http", &self.http.to_string()])
-            .arg("--data-dir")
-            .arg(&self.data_dir)
+        self.0.command_for(zk)
     }
 
     /// Starts it.
     pub(crate) fn start(&mut self, zk: &str) {
-        let log = self.data_dir.with_extension("log");
-        self.process = Some(self.command(zk).log(log).spawn().expect("the program starts"));
+        self.0.zk = zk.to_owned();
+        self.0.start().expect("the program starts");
     }
 }

@@ -8,7 +8,7 @@ use crate::exchange::ask;
 use crate::pair::{address, bequest, init, run, zookeeper, NodeProcess, Pair, PATIENCE};
 
 fn node(dir: &Path) -> NodeProcess {
-    NodeProcess { id: 1, http: address(), listen: address(), data_dir: dir.join("1"), process: None }
+    NodeProcess::new(1, dir)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +137,7 @@ async fn a_node_whose_log_cannot_be_written_serves() {
     let zk = format!("zk://{}/silent", zookeeper.address());
     let (code, written) = run(init(&zk, "1,2")).await;
     assert_eq!(code, Some(0), "{written}");
-    let NodeProcess { http, listen, data_dir, .. } = node(dir.path());
+    let (http, listen, data_dir) = (address(), address(), dir.path().join("1"));
     // Each line to there fails as on a full disk.
     let shell = ["-c", "exec \"$0\" \"$@\" 2>/dev/full", env!("CARGO_BIN_EXE_bequest")];
     let serve = ["serve", "--node", "1", "--zk", &zk, "--group", "kv", "--log", "info"];

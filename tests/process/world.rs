@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io::Write;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bequest_harness::{free_port, Process, ProcessBuilder, ZooKeeperServer};
+use bequest_harness::{
+    free_address, wait_until_settled, Node, Process, ProcessBuilder, ZooKeeperServer, DEFAULT_GROUP,
+};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -21,7 +24,6 @@ pub(crate) const CHROOT: &str = "/world";
 /// Limits at which a few writes make a snapshot.
 pub(crate) const SMALL: &[&str] = &["--wal-bytes", "400000"];
 const POLL: Duration = Duration::from_millis(20);
-const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// Polls until there is an answer.
 pub(crate) async fn eventually<T, F: Future<Output = Result<T, String>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
@@ -51,19 +53,15 @@ pub(crate) async fn refusal(program: &str, args: &[&str]) -> Option<String> {
 
 /// A free loopback address.
 pub(crate) fn address() -> SocketAddr {
-    SocketAddr::new(LOOPBACK, free_port(LOOPBACK).expect("a free port"))
+    free_address().expect("a free port")
 }
 
 /// The program under test.
 pub(crate) fn bequest() -> ProcessBuilder {
-    program(Path::new(BEQUEST))
+    Process::builder(BEQUEST).env("BEQUEST_LOG", "info")
 }
 
 const BEQUEST: &str = env!("CARGO_BIN_EXE_bequest");
-
-fn program(path: &Path) -> ProcessBuilder {
-    Process::builder(path).env("BEQUEST_LOG", "info")
-}
 
 /// Runs a command to its end; returns its exit code and everything it wrote.
 pub(crate) async fn run(command: ProcessBuilder) -> (Option<i32>, String) {
@@ -94,51 +92,32 @@ pub(crate) async fn init(zk: &str, voters: &str, more: &[&str]) {
 
 /// The command that creates the group `kv` at `zk`.
 pub(crate) fn init_command(zk: &str, voters: &str) -> ProcessBuilder {
-    bequest().args(["init", "--zk", zk, "--group", "kv", "--voters", voters])
+    bequest_harness::init(Path::new(BEQUEST), zk, DEFAULT_GROUP, voters).env("BEQUEST_LOG", "info")
 }
 
-/// One node.
-pub(crate) struct Member {
-    pub(crate) id: u64,
-    pub(crate) zk: String,
-    /// Where the test reaches its HTTP interface.
-    pub(crate) http: SocketAddr,
-    /// Where it listens for HTTP.
-    pub(crate) http_listen: SocketAddr,
-    pub(crate) listen: SocketAddr,
-    pub(crate) data_dir: PathBuf,
-    /// What runs it, like `ip netns exec NAME`.
-    pub(crate) prefix: Vec<String>,
-    /// More of its options.
-    pub(crate) options: Vec<String>,
-    /// The program under test, or a copy of it.
-    pub(crate) program: PathBuf,
-    process: Option<Process>,
+/// A [`Node`] with assertions. Its methods panic instead of returning errors.
+pub(crate) struct Member(Node);
+
+impl Deref for Member {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.0
+    }
+}
+
+impl DerefMut for Member {
+    fn deref_mut(&mut self) -> &mut Node {
+        &mut self.0
+    }
 }
 
 impl Member {
     /// A node on loopback whose files lie below `dir`.
     pub(crate) fn new(id: u64, zk: &str, dir: &Path) -> Self {
-        let http = address();
-        let (data_dir, zk) = (dir.join(id.to_string()), zk.to_owned());
-        let (prefix, options, program) = (Vec::new(), Vec::new(), PathBuf::from(BEQUEST));
-        Self { id, zk, http, http_listen: http, listen: address(), data_dir, prefix, options, program, process: None }
-    }
-
-    /// The command that runs it.
-    pub(crate) fn command(&self) -> ProcessBuilder {
-        program(&self.program)
-            .prefix(&self.prefix)
-            .arg("serve")
-            .args(["--node", &self.id.to_string(), "--zk", &self.zk, "--group", "kv"])
-            .args(["--listen", &self.listen.to_string(), "--http", &self.http_listen.to_string()])
-            .arg("--data-dir")
-            .arg(&self.data_dir)
-            .args(&self.options)
-    }
-
-    fn log_path(&self) -> PathBuf {
-        self.data_dir.with_extension("log")
+        let mut node = Node::new(Path::new(BEQUEST), id, zk, dir.join(id.to_string())).expect("free ports");
+        node.environment.push(("BEQUEST_LOG".to_owned(), "info".to_owned()));
+        Self(node)
     }
 
     /// Everything it wrote, in all its lives.
@@ -148,26 +127,23 @@ impl Member {
 
     /// Starts it.
     pub(crate) fn start(&mut self) {
-        let process = self.command().log(self.log_path()).spawn().expect("the program starts");
-        self.process = Some(process);
+        self.0.start().expect("the program starts");
     }
 
     /// Its process.
     pub(crate) fn process(&self) -> &Process {
-        self.process.as_ref().expect("it was started")
+        self.0.process().expect("it was started")
     }
 
     /// Kills it as by kill -9.
     pub(crate) async fn kill(&mut self) {
-        if let Some(process) = self.process.take() {
-            process.kill().await.expect("it can be killed");
-        }
+        self.0.kill().await.expect("it can be killed");
     }
 
     /// Deletes its disk; it must not run.
     pub(crate) fn wipe(&self) {
         assert!(self.process.is_none(), "a running node is not wiped");
-        std::fs::remove_dir_all(&self.data_dir).expect("its data can be deleted");
+        self.0.wipe().expect("its data can be deleted");
     }
 
     /// Starts it and waits until it ends with an error; returns what it wrote in that life.
@@ -193,7 +169,7 @@ impl Member {
             if status[field] == *value {
                 Ok(status)
             } else {
-                Err(format!("{status}\n{}", self.tail()))
+                Err(format!("{status}\n{}", self.log_tail()))
             }
         })
         .await
@@ -227,7 +203,7 @@ impl Member {
                 return Ok(self.log());
             }
             let status = self.status().await;
-            status["stopped"].as_str().map(str::to_owned).ok_or_else(|| format!("{status}\n{}", self.tail()))
+            status["stopped"].as_str().map(str::to_owned).ok_or_else(|| format!("{status}\n{}", self.log_tail()))
         })
         .await
     }
@@ -238,10 +214,6 @@ impl Member {
         let log = self.log();
         assert_eq!(ended.ok().and_then(|status| status.code()), Some(1), "{log}");
         log
-    }
-
-    fn tail(&self) -> String {
-        self.process.as_ref().map_or_else(|| "not running".to_owned(), Process::log_tail)
     }
 }
 
@@ -349,17 +321,8 @@ impl World {
 
 /// Waits until one of two nodes leads and the other follows it; returns their positions.
 pub(crate) async fn settled(nodes: &[Member; 2]) -> (usize, usize) {
-    eventually("one leader and one follower", || async {
-        let (first, second) = (nodes[0].status().await, nodes[1].status().await);
-        let full = first["mode"] == "full" && second["mode"] == "full";
-        let leaders = (&first["leader"]["node"], &second["leader"]["node"]);
-        match (first["role"].as_str(), second["role"].as_str()) {
-            (Some("leader"), Some("follower")) if full && leaders.0 == leaders.1 => Ok((0, 1)),
-            (Some("follower"), Some("leader")) if full && leaders.0 == leaders.1 => Ok((1, 0)),
-            _ => Err(format!("{first}\n{second}\n{}\n{}", nodes[0].tail(), nodes[1].tail())),
-        }
-    })
-    .await
+    let leader = wait_until_settled([&nodes[0], &nodes[1]], PATIENCE).await.unwrap_or_else(|error| panic!("{error}"));
+    (leader, 1 - leader)
 }
 
 impl Written {

@@ -5,8 +5,6 @@
 #![forbid(unsafe_code)]
 
 mod clock;
-#[path = "../bequest/duration.rs"]
-mod duration;
 mod journal;
 mod ledger;
 mod load;

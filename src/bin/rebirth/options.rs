@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bequest_harness::parse_duration;
 use clap::Parser;
-
-use super::duration::duration;
 
 /// The demo: two nodes die in every way there is, and clients watch whether a write is lost.
 ///
@@ -43,10 +42,10 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) clients: u32,
     /// How long a client pauses after an operation that was answered.
-    #[arg(long, value_name = "TIME", default_value = "2ms", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "2ms", value_parser = parse_duration)]
     pub(crate) pause: Duration,
     /// How long a client waits for an answer before the outcome counts as unknown.
-    #[arg(long, value_name = "TIME", default_value = "200ms", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "200ms", value_parser = parse_duration)]
     pub(crate) attempt_timeout: Duration,
     /// Bytes of further state to write before the first fault, up to 768 MiB.
     #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=STATE_BYTES_MAX))]
@@ -58,10 +57,10 @@ pub(crate) struct Options {
     #[arg(long, value_name = "SEGMENTS", default_value_t = bequest::default_limits().wal_segments)]
     pub(crate) wal_segments: u64,
     /// Session timeout of the nodes; step g stops the leader for longer than this. 2s by default, and 4s with --zk.
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     session_timeout: Option<Duration>,
     /// How long a step may go unserved before it has failed.
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub(crate) patience: Duration,
     /// Where data and logs go; by default a temporary folder.
     #[arg(long, value_name = "DIR")]

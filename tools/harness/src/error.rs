@@ -34,7 +34,7 @@ pub enum Error {
     #[error("no etcd in PATH: run `scripts/install bench` or `apt-get install etcd-server`, or measure without it")]
     NoEtcd,
     /// The node program is not where it should be.
-    #[error("no node program {}: build it with `cargo build --release`, or name it by --program", .program.display())]
+    #[error("no bequest executable at {}: install or build it next to this program, or pass --program", .program.display())]
     NoNodeProgram {
         /// Where it was looked for.
         program: PathBuf,
@@ -48,7 +48,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A process ended where it should have lived on.
-    #[error("process ended: name={name}, {status}; the end of its log:\n{log_tail}")]
+    #[error("process exited: name={name}, {status}; the end of its log:\n{log_tail}")]
     Ended {
         /// The process.
         name: String,
@@ -96,7 +96,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The folder for a run's data is in use.
-    #[error("{} is not empty: a run begins with empty disks; name another --dir", .dir.display())]
+    #[error("{} is not empty: pass an empty or new directory to --dir", .dir.display())]
     NotEmpty {
         /// The folder.
         dir: PathBuf,
@@ -112,7 +112,7 @@ pub enum Error {
         answer: String,
     },
     /// No port could be bound.
-    #[error("cannot bind address={address}; if it is in use, end the process that holds it")]
+    #[error("cannot bind address={address}; if it is in use, stop the process that holds it")]
     Bind {
         /// What was to be bound.
         address: SocketAddr,

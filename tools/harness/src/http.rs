@@ -69,7 +69,7 @@ impl HttpClient {
             .method(method)
             .uri(format!("http://{node}{path}"))
             .body(Full::from(body))
-            .map_err(|error| HttpFailure::Invalid(format!("{path} cannot be asked for: {error}")))?;
+            .map_err(|error| HttpFailure::Invalid(format!("invalid request path {path}: {error}")))?;
         let answer = async {
             let response = self.client.request(request).await.map_err(|error| {
                 if error.is_connect() {
@@ -83,7 +83,7 @@ impl HttpClient {
             let body = response.into_body().collect().await.map_err(|error| HttpFailure::Unknown(error.to_string()))?;
             Ok(HttpAnswer { status, leader, body: body.to_bytes() })
         };
-        let unanswered = || Err(HttpFailure::Unknown("no answer in time".to_owned()));
+        let unanswered = || Err(HttpFailure::Unknown("timed out".to_owned()));
         tokio::time::timeout(self.timeout, answer).await.unwrap_or_else(|_| unanswered())
     }
 }

@@ -1,13 +1,15 @@
 //! Where Java and ZooKeeper's jars are.
 
-use crate::process::find_program;
+use crate::process::{find_program, Process};
 use crate::Error;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const DEBIAN_JAR: &str = "/usr/share/java/zookeeper.jar";
 // Debian's class path has no logger in it; with this one the server's log reaches its error output.
 const DEBIAN_LOGGER: &str = "/usr/share/java/slf4j-simple.jar";
+const VERSION_TIMEOUT: Duration = Duration::from_secs(60);
 const HOME_VARIABLE: &str = "ZOOKEEPER_HOME";
 
 /// A ZooKeeper that can be started here: a Java runtime and a class path.
@@ -75,6 +77,21 @@ impl Installation {
             all.push(Self::below(&home)?);
         }
         Ok(all)
+    }
+
+    /// The ZooKeeper release, such as `3.8.0`. Runs Java, but starts no server.
+    ///
+    /// # Errors
+    /// As [`crate::ProcessBuilder::run`], or [`Error::Ended`] if no version is printed.
+    pub async fn version(&self) -> Result<String, Error> {
+        const CLASS: &str = "org.apache.zookeeper.Version";
+        let command = Process::builder(&self.java).arg("-cp").arg(&self.class_path).arg(CLASS);
+        let (status, output) = command.run(VERSION_TIMEOUT).await?;
+        let line = output.lines().find(|line| line.starts_with(|c: char| c.is_ascii_digit()));
+        match line.and_then(|line| line.split(['-', ',']).next()) {
+            Some(version) if status.success() => Ok(version.to_owned()),
+            _ => Err(Error::Ended { name: CLASS.to_owned(), status, log_tail: output }),
+        }
     }
 
     /// The Java program.

@@ -1,8 +1,11 @@
-//! Starts and torments real processes: ZooKeeper servers and ensembles, etcd clusters, any other program, and a TCP
-//! proxy that breaks connections in chosen ways; and asks nodes over HTTP. For the demo, the nemesis and the tests.
+//! Shared infrastructure for the demo, the nemesis, the benchmarks and the process tests.
 //!
-//! Everything listens on the loopback address unless told otherwise, on ports outside the kernel's ephemeral range,
-//! and dies with the process that started it, also when that process is killed.
+//! - Processes: [`Cluster`] and [`Node`] for bequest, [`ZooKeeperServer`], [`Ensemble`], [`Etcd`] and [`Process`].
+//! - Faults: a TCP [`Proxy`] and [`network`] namespaces.
+//! - Observation: an HTTP [`client`], [`stats`] and a [`report`] writer.
+//!
+//! By default everything listens on loopback, on ports outside the kernel's ephemeral range. Child processes exit with
+//! their parent, even if it is killed.
 //!
 //! ```no_run
 //! use bequest_harness::ZooKeeperServer;
@@ -20,7 +23,10 @@
 //! than skip.
 #![forbid(unsafe_code)]
 
+pub mod client;
+mod cluster;
 pub mod confine;
+mod duration;
 mod ensemble;
 mod error;
 mod etcd;
@@ -29,13 +35,18 @@ mod http;
 mod installation;
 pub mod kv;
 pub mod network;
+mod node;
 mod port;
 mod process;
 mod program;
 mod proxy;
+pub mod report;
 mod served;
 mod server;
+pub mod stats;
 
+pub use cluster::{wait_until_settled, Cluster};
+pub use duration::{parse_duration, parse_duration_in};
 pub use ensemble::{Ensemble, EnsembleBuilder};
 pub use error::Error;
 pub use etcd::{Etcd, EtcdBuilder, EtcdMember};
@@ -43,9 +54,10 @@ pub use gap::longest_gap;
 pub use http::{HttpAnswer, HttpClient, HttpFailure};
 pub use hyper::{Method, StatusCode};
 pub use installation::Installation;
+pub use node::{free_address, Node, DEFAULT_GROUP};
 pub use port::free_port;
 pub use process::{Process, ProcessBuilder};
 pub use program::{data_folder, html_escaped, interruption};
 pub use proxy::{Close, Framing, Proxy};
-pub use served::{node_program, serve};
+pub use served::{init, node_program, serve};
 pub use server::{four_letter_word, Mode, ServerInfo, ZooKeeperServer, ZooKeeperServerBuilder};

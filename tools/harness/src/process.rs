@@ -18,15 +18,26 @@ const DEATH_WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(2);
 
 /// How to start a program. See [`Process::builder`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ProcessBuilder {
     name: String,
     program: OsString,
     args: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
+    not_inherited: Vec<String>,
     prefix: Vec<OsString>,
     dir: Option<PathBuf>,
     log: Option<PathBuf>,
+}
+
+// Omits the arguments and the environment, which may contain a password.
+impl std::fmt::Debug for ProcessBuilder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ProcessBuilder")
+            .field("name", &self.name)
+            .field("program", &self.program)
+            .finish_non_exhaustive()
+    }
 }
 
 impl ProcessBuilder {
@@ -55,6 +66,13 @@ impl ProcessBuilder {
     #[must_use]
     pub fn env(mut self, key: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Self {
         self.environment.push((key.as_ref().to_owned(), value.as_ref().to_owned()));
+        self
+    }
+
+    /// Keeps the process from inheriting an environment variable.
+    #[must_use]
+    pub(crate) fn without_env(mut self, key: String) -> Self {
+        self.not_inherited.push(key);
         self
     }
 
@@ -89,6 +107,9 @@ impl ProcessBuilder {
         words.push(self.program.clone());
         words.extend(self.args.iter().cloned());
         let mut command = Command::new(&words[0]);
+        for key in &self.not_inherited {
+            command.env_remove(key);
+        }
         command.args(&words[1..]).envs(self.environment.iter().map(|(key, value)| (key, value))).stdin(Stdio::null());
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
@@ -121,7 +142,7 @@ impl ProcessBuilder {
         match ended {
             Ok(status) => Ok((status, written)),
             Err(_) => {
-                let (name, wanted) = (process.name.clone(), "its end".to_owned());
+                let (name, wanted) = (process.name.clone(), "it to exit".to_owned());
                 Err(Error::NotReady { name, wanted, waited: limit, log_tail: written })
             }
         }
@@ -174,6 +195,7 @@ impl Process {
             program,
             args: Vec::new(),
             environment: Vec::new(),
+            not_inherited: Vec::new(),
             prefix: Vec::new(),
             dir: None,
             log: None,
@@ -332,7 +354,7 @@ impl Process {
         Error::NotReady { name: self.name.clone(), wanted: wanted.to_owned(), waited, log_tail: self.log_tail() }
     }
 
-    fn ended(&self, status: ExitStatus) -> Error {
+    pub(crate) fn ended(&self, status: ExitStatus) -> Error {
         Error::Ended { name: self.name.clone(), status, log_tail: self.log_tail() }
     }
 

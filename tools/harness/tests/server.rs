@@ -19,6 +19,7 @@ async fn a_started_server_serves_as_the_version_asked_for() {
         let server = started(installation.clone()).await;
         let info = server.info().await.expect("it serves");
         assert_eq!(info.mode, Mode::Standalone);
+        assert_eq!(installation.version().await.expect("it prints its version"), info.version);
         if installation == Installation::debian().expect("Debian's is installed") {
             assert_eq!(info.version, "3.8.0");
         }
