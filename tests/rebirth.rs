@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bequest_harness::{Installation, Process};
+use bequest_harness::{Installation, Process, ZooKeeperServer};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(400);
+const PASSWORD: &str = "hunter2";
 
 /// Runs `rebirth` with `arguments` beside the usual ones; returns its results.
 async fn rebirth(dir: &Path, arguments: &[&str]) -> Value {
@@ -15,7 +16,11 @@ async fn rebirth(dir: &Path, arguments: &[&str]) -> Value {
         .args(["--cycles", "1", "--clients", "4"])
         // Unless a folder is named, Debian's.
         .env("ZOOKEEPER_HOME", "")
+        // A setting for another cluster, which `bequest serve` would reject.
+        .env("BEQUEST_HTTP_ADVERTISE", "not an address")
         .args(arguments)
+        // The demo must not depend on the checkout.
+        .dir(dir)
         .arg("--json")
         .arg(&json)
         .arg("--report")
@@ -29,8 +34,16 @@ async fn rebirth(dir: &Path, arguments: &[&str]) -> Value {
     assert!(last.starts_with("rebirth: cycles=1 acked=") && last.contains(" lost=0 stale=0 "), "{last}");
     let report = std::fs::read_to_string(dir.join("report.html")).expect("the report is written");
     assert!(report.contains(last), "the report ends as the output does: {last}");
-    let results = std::fs::read(&json).expect("the results are written");
-    serde_json::from_slice(&results).expect("the results are JSON")
+    let results = std::fs::read_to_string(&json).expect("the results are written");
+    let log = std::fs::read_to_string(dir.join("data/node-1.log")).expect("the log is kept");
+    for text in [&output, &report, &results, &log] {
+        assert!(!text.contains(PASSWORD), "{text}");
+    }
+    let results: Value = serde_json::from_str(&results).expect("the results are JSON");
+    let rebirth = |field: &str| results["rebirths"][0][field].as_u64().unwrap_or(0);
+    assert!(rebirth("snapshot") > 0 && rebirth("wal_first") > 1 && rebirth("tail_entries") > 0, "{output}");
+    assert!(output.contains(&format!("rebirth from a snapshot at index {} plus", rebirth("snapshot"))), "{output}");
+    results
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,8 +76,29 @@ async fn nothing_is_lost_while_snapshots_are_made_and_the_log_is_trimmed() {
     assert!(results["snapshot"].as_u64() > Some(0), "snapshots were made: {results}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_clients_see_a_rebirth_on_an_existing_zookeeper_with_credentials() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let zookeeper = ZooKeeperServer::builder().start().await.expect("ZooKeeper starts");
+    let url = format!("zk://demo:{PASSWORD}@{}/existing", zookeeper.address());
+    let results = rebirth(dir.path(), &["--zk", &url, "--steps", "h,f", "--pause", "200ms"]).await;
+    assert_eq!(results["steps"].as_array().map(Vec::len), Some(1), "step h is skipped: {results}");
+}
+
+#[tokio::test]
+async fn url_passed_to_the_wrong_flag_is_reported_without_its_password() {
+    let url = format!("zk://demo:{PASSWORD}@host.invalid:2181/path");
+    for flag in ["--zookeeper", "--cycles", "--keep"] {
+        let ran = Process::builder(env!("CARGO_BIN_EXE_rebirth")).args([flag, &url]).run(PATIENCE).await;
+        let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!(status.code(), Some(2), "{output}");
+        assert!(output.contains("demo:***@") && !output.contains(PASSWORD), "{output}");
+    }
+}
+
 /// What `--zookeeper` must name for this installation; `None` for Debian's.
 fn home_of(installation: &Installation) -> Option<String> {
     let debian = Installation::debian().expect("Debian's ZooKeeper is installed");
-    (*installation != debian).then(|| std::env::var("ZOOKEEPER_HOME").expect("it named this one"))
+    let home = std::env::var_os("ZOOKEEPER_HOME").filter(|_| *installation != debian)?;
+    Some(std::fs::canonicalize(home).expect("it exists").display().to_string())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bequest_harness::kv::Succession;
+use bequest_harness::client::Succession;
 
 use super::clock::{Clock, Moment};
 use super::options::Step;
@@ -38,6 +38,17 @@ impl Outage {
     }
 }
 
+/// A recovery of both nodes from empty disks that needed both a snapshot and the WAL behind it.
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+pub(crate) struct Rebirth {
+    /// The index of the snapshot.
+    pub(crate) snapshot: u64,
+    /// The first index in the WAL. Earlier writes survived only in snapshots.
+    pub(crate) wal_first: u64,
+    /// The entries from the snapshot to the last acknowledged write. They survived only in the WAL.
+    pub(crate) tail_entries: u64,
+}
+
 /// One step of one cycle.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(crate) struct StepRecord {
@@ -68,12 +79,14 @@ pub(crate) struct Journal {
     pub(crate) steps: Vec<StepRecord>,
     /// Index of the newest snapshot at the end; 0 if none was made.
     pub(crate) snapshot: u64,
+    /// Rebirths from a snapshot plus a WAL tail.
+    pub(crate) rebirths: Vec<Rebirth>,
 }
 
 impl Journal {
     /// An empty journal; `aloud` ones print what they are told.
     pub(crate) fn new(clock: Clock, aloud: bool) -> Self {
-        Self { clock, aloud, events: Vec::new(), steps: Vec::new(), snapshot: 0 }
+        Self { clock, aloud, events: Vec::new(), steps: Vec::new(), snapshot: 0, rebirths: Vec::new() }
     }
 
     /// Notes an event now.

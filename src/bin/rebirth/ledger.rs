@@ -188,7 +188,7 @@ impl Ledger {
         facts.totals.reads += 1;
         let register = &mut facts.registers[position as usize];
         let Some(number) = genuine(register, &key, value) else {
-            facts.stale(end, format!("read of {key} returned what was never written there: {value:?}"));
+            facts.stale(end, format!("read of {key} returned a value that was never written: {value:?}"));
             return;
         };
         if let Some(found) = register.read(number, start, end) {
@@ -232,7 +232,7 @@ impl Ledger {
             let value = found.get(key.as_str()).copied();
             let register = &mut facts.registers[position as usize];
             let Some(number) = genuine(register, &key, value) else {
-                facts.stale(end, format!("{source} holds what was never written to {key}: {value:?}"));
+                facts.stale(end, format!("{source} holds a value that was never written to {key}: {value:?}"));
                 continue;
             };
             present += u64::from(number > 0);
@@ -264,7 +264,7 @@ impl Ledger {
             if !facts.lasting.contains_key(*key) {
                 facts.stale(end, format!("{source} holds a key that was never written: {key}"));
             } else if *value != lasting_value(key) {
-                facts.stale(end, format!("{source} holds what was never written to {key}: {value:?}"));
+                facts.stale(end, format!("{source} holds a value that was never written to {key}: {value:?}"));
             }
         }
         let range = (
@@ -373,7 +373,7 @@ impl std::fmt::Display for Source {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Leader => f.write_str("the leader"),
-            Self::Own { node, .. } => write!(f, "node {node}'s own state"),
+            Self::Own { node, .. } => write!(f, "node {node}'s local state"),
         }
     }
 }

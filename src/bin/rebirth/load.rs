@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use bequest_harness::kv::{Failure, Kv};
+use bequest_harness::client::{Client, RequestError, Router};
 
 use super::ledger::Ledger;
 use super::value::{filler_key, lasting_value, unique_key, FILLER_BYTES};
@@ -20,8 +20,6 @@ pub(crate) const SLOTS: u32 = 4;
 const UNIQUES_KEPT: u64 = 500;
 /// Before the next attempt after a refusal: short, because this is the resolution downtime is measured with.
 const REFUSED_PAUSE_MS: u64 = 3;
-/// Redirects followed in a row before pausing.
-const REDIRECTS_MAX: u32 = 2;
 /// Fillers written at once.
 const FILL_WINDOW: u64 = 8;
 
@@ -53,11 +51,10 @@ impl Load {
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         for id in 0..manner.clients {
-            let client = Client {
+            let client = Worker {
                 id,
-                kv: Kv::new(manner.attempt_timeout),
-                nodes: manner.nodes.clone(),
-                current: id as usize % manner.nodes.len(),
+                kv: Client::new(manner.attempt_timeout),
+                router: Router::new(&manner.nodes, id as usize),
                 random: StdRng::seed_from_u64(manner.seed ^ (u64::from(id) << 32)),
                 pause: manner.pause,
                 ledger: Arc::clone(ledger),
@@ -83,11 +80,10 @@ impl Load {
 }
 
 #[derive(Debug)]
-struct Client {
+struct Worker {
     id: u32,
-    kv: Kv,
-    nodes: Vec<SocketAddr>,
-    current: usize,
+    kv: Client,
+    router: Router,
     random: StdRng,
     pause: Duration,
     ledger: Arc<Ledger>,
@@ -96,7 +92,7 @@ struct Client {
     kept: std::collections::VecDeque<u64>,
 }
 
-impl Client {
+impl Worker {
     async fn work(mut self) {
         while !*self.stopped.borrow() {
             match self.random.random_range(0..100) {
@@ -141,12 +137,12 @@ impl Client {
         let position = self.random.random_range(0..self.ledger.registers());
         let key = self.ledger.register_key(position);
         let start = self.ledger.clock().now();
-        let mut redirects = 0;
+        self.router.begin_request();
         while !*self.stopped.borrow() {
-            match self.kv.get(self.nodes[self.current], &key).await {
+            match self.kv.get(self.router.node(), &key).await {
                 Ok(value) => return self.ledger.register_read(position, start, value.as_deref()),
                 // A read may always be tried again; it began when its first attempt did.
-                Err(failure) => self.after(&failure, &mut redirects).await,
+                Err(failure) => self.after(&failure).await,
             }
         }
     }
@@ -154,23 +150,23 @@ impl Client {
     /// Writes (or, without a value, deletes) until that is acknowledged or its outcome unknown. Only a refused
     /// attempt is made again: repeating one of unknown outcome could apply an old value over a newer one.
     async fn write(&mut self, key: &str, value: Option<String>) -> Option<u64> {
-        let mut redirects = 0;
+        self.router.begin_request();
         while !*self.stopped.borrow() {
-            let node = self.nodes[self.current];
+            let node = self.router.node();
             let answer = match &value {
                 Some(value) => self.kv.put(node, key, value.clone()).await,
                 None => self.kv.delete(node, key).await,
             };
             match answer {
                 Ok(index) => return Some(index),
-                Err(failure @ Failure::Unknown(_)) => {
+                Err(failure) if failure.is_indeterminate() => {
                     self.ledger.write_unknown();
-                    self.after(&failure, &mut redirects).await;
+                    self.after(&failure).await;
                     return None;
                 }
                 Err(failure) => {
                     self.ledger.refused();
-                    self.after(&failure, &mut redirects).await;
+                    self.after(&failure).await;
                 }
             }
         }
@@ -178,15 +174,8 @@ impl Client {
     }
 
     /// Chooses where the next attempt goes, and when.
-    async fn after(&mut self, failure: &Failure, redirects: &mut u32) {
-        let named = match failure {
-            Failure::Elsewhere(leader) => self.nodes.iter().position(|node| node == leader),
-            Failure::Refused | Failure::Unknown(_) => None,
-        };
-        self.current = named.unwrap_or((self.current + 1) % self.nodes.len());
-        *redirects += 1;
-        if named.is_none() || *redirects > REDIRECTS_MAX {
-            *redirects = 0;
+    async fn after(&mut self, failure: &RequestError) {
+        if self.router.reroute(failure) {
             let pause = self.random.random_range(1..=REFUSED_PAUSE_MS);
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
@@ -198,27 +187,40 @@ pub(crate) async fn fill(manner: &Manner, ledger: &Arc<Ledger>, bytes: u64) {
     let count = bytes.div_ceil(FILLER_BYTES as u64);
     let mut writers = JoinSet::new();
     for writer in 0..FILL_WINDOW.min(count) {
-        let (kv, nodes, ledger) = (Kv::new(Duration::from_secs(5)), manner.nodes.clone(), Arc::clone(ledger));
+        let (mut loader, ledger) = (Loader::new(manner), Arc::clone(ledger));
         writers.spawn(async move {
-            let mut current = 0;
             for filler in (writer..count).step_by(FILL_WINDOW as usize) {
                 let key = filler_key(filler);
                 ledger.lasting_write_began(&key);
-                // The same value again is harmless here: the key is written by nobody else and never deleted.
-                loop {
-                    match kv.put(nodes[current], &key, lasting_value(&key)).await {
-                        Ok(index) => break ledger.lasting_write_acknowledged(&key, index),
-                        Err(Failure::Elsewhere(leader)) => {
-                            current = nodes.iter().position(|node| *node == leader).unwrap_or(current);
-                        }
-                        Err(_) => {
-                            current = (current + 1) % nodes.len();
-                            tokio::time::sleep(Duration::from_millis(REFUSED_PAUSE_MS)).await;
-                        }
-                    }
-                }
+                let index = loader.put(&key).await;
+                ledger.lasting_write_acknowledged(&key, index);
             }
         });
     }
     while writers.join_next().await.is_some() {}
+}
+
+/// Writes bulk data, retrying until each write is acknowledged.
+pub(crate) struct Loader {
+    kv: Client,
+    router: Router,
+}
+
+impl Loader {
+    pub(crate) fn new(manner: &Manner) -> Self {
+        Self { kv: Client::new(Duration::from_secs(5)), router: Router::new(&manner.nodes, 0) }
+    }
+
+    /// Writes a key and returns the log index. Retries are safe, because the value depends only on the key.
+    pub(crate) async fn put(&mut self, key: &str) -> u64 {
+        loop {
+            let error = match self.kv.put(self.router.node(), key, lasting_value(key)).await {
+                Ok(index) => return index,
+                Err(error) => error,
+            };
+            if self.router.reroute(&error) {
+                tokio::time::sleep(Duration::from_millis(REFUSED_PAUSE_MS)).await;
+            }
+        }
+    }
 }

@@ -1,7 +1,6 @@
-//! `rebirth`: two nodes die in every way there is, and clients watch whether a write is lost.
+//! `rebirth`: crashes two nodes in nine ways while clients check that no acknowledged write is lost.
 //!
-//! Everything is seen from outside: nodes are processes, clients use the public HTTP interface, and what counts is
-//! what clients were told. See `rebirth --help`.
+//! This is a black-box test: nodes are processes, and clients use the public HTTP API. See `rebirth --help`.
 #![forbid(unsafe_code)]
 
 mod clock;
@@ -9,9 +8,11 @@ mod journal;
 mod ledger;
 mod load;
 mod options;
+mod password;
 mod register;
 mod report;
 mod schedule;
+mod stored;
 mod summary;
 mod value;
 mod verify;
@@ -35,29 +36,36 @@ use summary::Summary;
 use world::{Processes, World};
 
 fn main() -> ExitCode {
-    let options = Options::parse();
-    match run(options) {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("rebirth: {error:#}");
-            ExitCode::from(2)
-        }
-    }
+    let message = match Options::try_parse().map(run) {
+        Ok(Ok(code)) => return code,
+        Ok(Err(error)) => format!("rebirth: {error:#}"),
+        Err(usage) if usage.use_stderr() => usage.to_string(),
+        Err(help) => help.exit(),
+    };
+    let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
+    eprintln!("{}", password::redact(message.trim_end(), arguments));
+    ExitCode::from(2)
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn run(mut options: Options) -> Result<ExitCode> {
     let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
     if options.zk.is_some() && options.steps.contains(&Step::H) {
-        println!("step h is left out: an existing ZooKeeper is not harmed");
+        println!("skipping step h: an existing ZooKeeper is never killed");
         options.steps.retain(|step| *step != Step::H);
+    }
+    if options.steps.contains(&Step::F) && !options.requires_rebirth() {
+        println!(
+            "no snapshot is forced before step f: the WAL limit is above {} MiB",
+            options::PADDED_WAL_BYTES_MAX >> 20
+        );
     }
     let (dir, temporary) = data_folder("rebirth", options.dir.as_deref())?;
     println!("rebirth: seed={seed}; data and logs are in {}", dir.display());
     // Whatever ends this block, an interruption too, drops the processes, which kills and waits for them.
     let outcome = tokio::select! {
         outcome = demonstrate(&options, &dir, seed) => outcome,
-        () = interruption() => Err(anyhow::anyhow!("interrupted; all processes are ended")),
+        () = interruption() => Err(anyhow::anyhow!("interrupted; all processes were stopped")),
     };
     let succeeded = matches!(&outcome, Ok(code) if *code == ExitCode::SUCCESS);
     if temporary && !options.keep && succeeded {
@@ -96,13 +104,14 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64) -> Result<ExitCod
             .with_context(|| format!("cannot write the results to {}: check --json", path.display()))?;
     }
     println!("\n{}", summary.table());
+    println!("{}", summary.rebirth_line());
     for violation in &summary.violations {
         println!("{:>7.2} s  VIOLATION: {}", violation.at.seconds(), violation.what);
     }
     for failure in &summary.failures {
         println!("FAILED: {failure}");
     }
-    println!("report: {}   again: rebirth --seed {seed}", options.report.display());
+    println!("report: {}   to repeat: rebirth --seed {seed}", options.report.display());
     println!("{}", summary.last_line());
     Ok(if summary.succeeded() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -6,21 +6,21 @@ use std::time::Duration;
 use bequest_harness::parse_duration;
 use clap::Parser;
 
-/// The demo: two nodes die in every way there is, and clients watch whether a write is lost.
+/// Crashes two nodes in nine ways while clients check that no acknowledged write is lost.
 ///
-/// Starts a private ZooKeeper and two `bequest serve` processes, lets clients write and read through the public
-/// HTTP interface, and brings death upon the nodes, cycle after cycle. Exits with 0 only if no acknowledged write
-/// was lost, no read was stale and every step was served again.
-#[derive(Clone, Debug, Parser)]
+/// Starts a private ZooKeeper and two `bequest serve` processes. Clients write and read through the HTTP API while the
+/// steps run. Exits with 0 only if no acknowledged write was lost, no read was stale, the cluster recovered from every
+/// step, and step f showed a rebirth from a snapshot plus a WAL tail.
+#[derive(Clone, Parser)]
 #[command(name = "rebirth", version, after_help = STEPS_HELP)]
 pub(crate) struct Options {
-    /// How often the whole schedule is run.
+    /// Number of times to run the steps.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) cycles: u64,
-    /// Seeds the clients' choices and the pauses between the faults; drawn if not given, and printed.
+    /// Seed for the workload and the pauses between faults. Random by default.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// Which steps a cycle has, in this order.
+    /// Steps of each cycle, in order.
     #[arg(long, value_delimiter = ',', default_value = "a,b,c,d,e,f,g,h,i")]
     pub(crate) steps: Vec<Step>,
     /// Writes the results as JSON to this file.
@@ -29,10 +29,10 @@ pub(crate) struct Options {
     /// Writes a self-contained HTML report to this file.
     #[arg(long, value_name = "FILE", default_value = "rebirth.html")]
     pub(crate) report: PathBuf,
-    /// The folder with ZooKeeper's jars; by default what ZOOKEEPER_HOME names, else Debian's package.
+    /// Directory with ZooKeeper's jars. Defaults to ZOOKEEPER_HOME, then to Debian's package.
     #[arg(long, value_name = "DIR", conflicts_with = "zk")]
     pub(crate) zookeeper: Option<PathBuf>,
-    /// An existing ZooKeeper, as zk://host:port,host:port/path; a new folder is made below it. Step h is left out.
+    /// Uses an existing ZooKeeper, zk://host:port,host:port/path, and creates a znode under that path. Skips step h.
     #[arg(long, value_name = "URL")]
     pub(crate) zk: Option<String>,
     /// How many ZooKeeper servers to start.
@@ -41,42 +41,56 @@ pub(crate) struct Options {
     /// How many clients write and read.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) clients: u32,
-    /// How long a client pauses after an operation that was answered.
+    /// Client pause between operations.
     #[arg(long, value_name = "TIME", default_value = "2ms", value_parser = parse_duration)]
     pub(crate) pause: Duration,
-    /// How long a client waits for an answer before the outcome counts as unknown.
+    /// Request timeout, after which the outcome counts as unknown.
     #[arg(long, value_name = "TIME", default_value = "200ms", value_parser = parse_duration)]
     pub(crate) attempt_timeout: Duration,
-    /// Bytes of further state to write before the first fault, up to 768 MiB.
+    /// Bytes of extra state to write before the first fault, up to 768 MiB.
     #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=STATE_BYTES_MAX))]
     pub(crate) state_bytes: u64,
-    /// Bytes of log ZooKeeper may hold for the group; small ones bring about many snapshots.
-    #[arg(long, value_name = "BYTES", default_value_t = bequest::default_limits().wal_bytes)]
-    pub(crate) wal_bytes: u64,
-    /// Segments of log ZooKeeper may hold for the group.
+    /// WAL size limit. Defaults to --state-bytes, clamped to 8..256 MiB. Above 64 MiB, step f forces no snapshot.
+    #[arg(long, value_name = "BYTES")]
+    wal_bytes: Option<u64>,
+    /// WAL limit in segments.
     #[arg(long, value_name = "SEGMENTS", default_value_t = bequest::default_limits().wal_segments)]
     pub(crate) wal_segments: u64,
-    /// Session timeout of the nodes; step g stops the leader for longer than this. 2s by default, and 4s with --zk.
+    /// Session timeout of the nodes; step g pauses the leader for longer than this. 2s by default, and 4s with --zk.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     session_timeout: Option<Duration>,
-    /// How long a step may go unserved before it has failed.
+    /// Recovery timeout: a step fails if the cluster is unavailable for this long.
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub(crate) patience: Duration,
-    /// Where data and logs go; by default a temporary folder.
+    /// Directory for data and logs. Temporary by default.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Keeps the temporary folder with data and logs. It is always kept after a failure.
+    /// Keeps the temporary directory. It is always kept after a failure.
     #[arg(long)]
     pub(crate) keep: bool,
-    /// The node program; by default the `bequest` beside this one.
+    /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
     #[arg(long, value_name = "FILE")]
     pub(crate) program: Option<PathBuf>,
 }
 
 /// A group may have a gigabyte, with keys and what clients write beside it.
 const STATE_BYTES_MAX: u64 = 768 << 20;
+/// Small enough that a short run takes snapshots and trims the WAL.
+const DEFAULT_WAL_BYTES_MIN: u64 = 8 << 20;
+/// Padding a larger WAL until it is trimmed would take too much time and ZooKeeper heap.
+pub(crate) const PADDED_WAL_BYTES_MAX: u64 = 64 << 20;
 
 impl Options {
+    /// The WAL size limit. The default grows with the state, so that a large state is not snapshotted continuously.
+    pub(crate) fn wal_bytes(&self) -> u64 {
+        self.wal_bytes.unwrap_or(self.state_bytes.clamp(DEFAULT_WAL_BYTES_MIN, bequest::default_limits().wal_bytes))
+    }
+
+    /// Whether the run fails unless it shows a rebirth from a snapshot plus a WAL tail.
+    pub(crate) fn requires_rebirth(&self) -> bool {
+        self.steps.contains(&Step::F) && self.wal_bytes() <= PADDED_WAL_BYTES_MAX
+    }
+
     /// What nodes ask for. A ZooKeeper with its usual ticks of two seconds grants no less than two of them.
     pub(crate) fn session_timeout(&self) -> Duration {
         self.session_timeout.unwrap_or(Duration::from_secs(if self.zk.is_some() { 4 } else { 2 }))
@@ -86,14 +100,14 @@ impl Options {
 const STEPS_HELP: &str = "\
 Steps:
   a  kill -9 the leader
-  b  kill -9 the follower, then return it
-  c  A dies, B commits alone, B dies, A returns alone
-  d  both die together and return
-  e  the follower dies and its disk is deleted
-  f  both die and both disks are deleted
-  g  the leader is stopped for longer than its session, and continued while the other leads
-  h  ZooKeeper is killed and restarted under load (of an ensemble: its leader)
-  i  clean shutdown of the leader";
+  b  kill -9 the follower, then restart it
+  c  A is killed, B commits alone, B is killed, A restarts alone
+  d  both nodes are killed and restarted
+  e  the follower is killed and its disk is deleted
+  f  both nodes are killed and both disks are deleted
+  g  the leader is paused beyond its session timeout, then resumed while the other leads
+  h  ZooKeeper is killed and restarted under load (in an ensemble, its leader)
+  i  graceful shutdown of the leader";
 
 /// A way to die.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
@@ -101,21 +115,21 @@ Steps:
 pub(crate) enum Step {
     /// Kill -9 the leader.
     A,
-    /// Kill -9 the follower, then return it.
+    /// Kill -9 the follower, then restart it.
     B,
-    /// A dies, B commits alone, B dies, A returns alone.
+    /// A is killed, B commits alone, B is killed, A restarts alone.
     C,
-    /// Both die together and return.
+    /// Both nodes are killed and restarted.
     D,
-    /// The follower dies and its disk is deleted.
+    /// The follower is killed and its disk is deleted.
     E,
-    /// Both die and both disks are deleted.
+    /// Both nodes are killed and both disks are deleted.
     F,
-    /// The leader is stopped for longer than its session, and continued.
+    /// The leader is paused beyond its session timeout, then resumed.
     G,
     /// ZooKeeper is killed and restarted.
     H,
-    /// Clean shutdown of the leader.
+    /// Graceful shutdown of the leader.
     I,
 }
 
@@ -139,14 +153,14 @@ impl Step {
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::A => "kill -9 the leader",
-            Self::B => "kill -9 the follower, then return it",
-            Self::C => "A dies, B commits alone, B dies, A returns alone",
-            Self::D => "both die together and return",
-            Self::E => "the follower dies and its disk is deleted",
-            Self::F => "both die and both disks are deleted",
-            Self::G => "the leader is stopped for longer than its session, and continued",
+            Self::B => "kill -9 the follower, then restart it",
+            Self::C => "A is killed, B commits alone, B is killed, A restarts alone",
+            Self::D => "both nodes are killed and restarted",
+            Self::E => "the follower is killed and its disk is deleted",
+            Self::F => "both nodes are killed and both disks are deleted",
+            Self::G => "the leader is paused beyond its session timeout, then resumed",
             Self::H => "ZooKeeper is killed and restarted",
-            Self::I => "clean shutdown of the leader",
+            Self::I => "graceful shutdown of the leader",
         }
     }
 }

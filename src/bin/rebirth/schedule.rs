@@ -3,18 +3,20 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure, Result};
+use anyhow::{bail, ensure, Context, Result};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use bequest_harness::kv::{Kv, Status, Succession};
+use bequest_harness::client::{Client, Status, Succession};
 
 use super::clock::Moment;
-use super::journal::{Journal, Outage};
+use super::journal::{Journal, Outage, Rebirth};
 use super::ledger::Ledger;
-use super::load::{fill, Load, Manner};
+use super::load::{fill, Load, Loader, Manner};
 use super::options::{Options, Step};
+use super::stored::Stored;
 use super::summary::bytes;
+use super::value::{FILLER_BYTES, PADDING};
 use super::verify::Verifier;
 use super::world::{Address, World};
 
@@ -27,11 +29,17 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const FREEZE_PERCENT: u32 = 160;
 /// Acknowledged writes that a node alone must bring about before it dies too.
 const ALONE_ACKS: usize = 100;
+/// A snapshot that completes just before the crash leaves no WAL tail. Step f is then repeated.
+const REBIRTH_ATTEMPTS: u32 = 5;
+/// The WAL is padded in this many parts, each followed by a check for trimming.
+const PADDING_PARTS: u64 = 16;
+/// Each inspection of ZooKeeper opens a session, so it is polled slowly.
+const ZOOKEEPER_POLL: Duration = Duration::from_millis(200);
 
 /// A run of the schedule on a world.
 pub(crate) struct Run<W> {
     world: W,
-    kv: Kv,
+    kv: Client,
     verifier: Verifier,
     ledger: Arc<Ledger>,
     journal: Journal,
@@ -41,6 +49,10 @@ pub(crate) struct Run<W> {
     session_timeout: Duration,
     patience: Duration,
     state_bytes: u64,
+    wal_bytes: u64,
+    requires_rebirth: bool,
+    /// The last index acknowledged before the first step. Once it is trimmed, verified keys depend on a snapshot.
+    initial_index: u64,
     random: StdRng,
 }
 
@@ -56,7 +68,7 @@ impl<W: World> Run<W> {
     ) -> Self {
         Self {
             world,
-            kv: Kv::new(STATUS_TIMEOUT),
+            kv: Client::new(STATUS_TIMEOUT),
             verifier: Verifier::new(options.patience),
             ledger,
             journal,
@@ -66,6 +78,9 @@ impl<W: World> Run<W> {
             session_timeout: options.session_timeout(),
             patience: options.patience,
             state_bytes: options.state_bytes,
+            wal_bytes: options.wal_bytes(),
+            requires_rebirth: options.requires_rebirth(),
+            initial_index: 0,
             random: StdRng::seed_from_u64(seed),
         }
     }
@@ -83,15 +98,16 @@ impl<W: World> Run<W> {
         let mut load = Load::start(&self.manner, &self.ledger);
         self.served_since(began, self.patience).await?;
         let leader = self.leader().await?;
-        self.journal.tell(format!("{} clients are served; node {} leads", self.manner.clients, self.id(leader)));
+        self.journal.tell(format!("serving {} clients; leader is node {}", self.manner.clients, self.id(leader)));
         self.both_verified().await?;
+        self.initial_index = self.ledger.index_max();
         let mut cycles = 0;
         'cycles: for cycle in 1..=self.cycles {
             for step in self.steps.clone() {
                 self.journal.begin(cycle, step);
                 let mut result = self.step(step).await;
                 if load.is_broken() {
-                    result = Err(anyhow::anyhow!("a client of the demo itself ended"));
+                    result = Err(anyhow::anyhow!("a demo client exited unexpectedly"));
                 }
                 let failure = result.err().map(|error| format!("cycle {cycle}, step {}: {error:#}", step.letter()));
                 self.journal.end(failure.clone());
@@ -104,10 +120,10 @@ impl<W: World> Run<W> {
         }
         load.stop().await;
         if cycles == self.cycles {
-            self.journal.tell("clients are stopped; checking everything once more");
+            self.journal.tell("stopped the clients; running the final check");
             if let Err(error) = self.both_verified().await {
                 // It must not hide what was found before.
-                let failure = format!("the last check: {error:#}");
+                let failure = format!("final check: {error:#}");
                 self.journal.tell(format!("FAILED: {failure}"));
                 self.journal.end(Some(failure));
             }
@@ -141,8 +157,8 @@ impl<W: World> Run<W> {
         let Some(status) = self.status(leader).await else { return };
         self.journal.snapshot = status.snapshot;
         self.journal.tell(format!(
-            "in ZooKeeper: a snapshot at index {}, and a log of {} in {} segments; the leader refused {} proposals as busy",
-            status.snapshot,
+            "ZooKeeper holds {} and a WAL of {} in {} segments; the leader rejected {} proposals as busy",
+            snapshot_text(status.snapshot),
             bytes(status.wal.bytes),
             status.wal.segments,
             status.busy
@@ -155,9 +171,9 @@ impl<W: World> Run<W> {
             Step::A => self.leader_killed().await?,
             Step::B => self.follower_killed().await?,
             Step::C => self.one_after_the_other().await?,
-            Step::D => self.both_killed(false).await?,
+            Step::D => self.both_killed().await?,
             Step::E => self.follower_wiped().await?,
-            Step::F => self.both_killed(true).await?,
+            Step::F => self.rebirth().await?,
             Step::G => self.leader_frozen().await?,
             Step::H => self.zookeeper_killed().await?,
             Step::I => self.leader_shut_down().await?,
@@ -195,21 +211,101 @@ impl<W: World> Run<W> {
         self.give_back(second)
     }
 
-    async fn both_killed(&mut self, wiped: bool) -> Result<()> {
+    async fn both_killed(&mut self) -> Result<()> {
+        let fault = self.kill_both().await?;
+        self.journal.tell("killed both nodes");
+        self.restart_both("d: both killed", fault).await
+    }
+
+    /// Step f. Its first run must show a rebirth from a snapshot plus a WAL tail.
+    async fn rebirth(&mut self) -> Result<()> {
+        if !self.requires_rebirth || !self.journal.rebirths.is_empty() {
+            return self.both_wiped().await;
+        }
+        self.pad_until_trimmed().await?;
+        for _ in 0..REBIRTH_ATTEMPTS {
+            self.served_since(self.ledger.clock().now(), self.patience).await?;
+            self.both_wiped().await?;
+            if !self.journal.rebirths.is_empty() {
+                return Ok(());
+            }
+        }
+        bail!("no rebirth from snapshot plus WAL tail in {REBIRTH_ATTEMPTS} attempts: the WAL had no tail")
+    }
+
+    /// Forces snapshots by volume, so that the outcome does not depend on the speed of the host.
+    async fn pad_until_trimmed(&mut self) -> Result<()> {
+        let (mut loader, timeout) = (Loader::new(&self.manner), self.patience);
+        let (mut padded, mut last_write) = (0, Instant::now());
+        while self.stored().await?.wal_first <= self.initial_index {
+            self.world.check()?;
+            if last_write.elapsed() > timeout {
+                bail!(
+                    "no rebirth from a snapshot: the WAL was not trimmed within {timeout:?}: {}",
+                    self.all_statuses().await
+                );
+            }
+            // After a whole WAL of padding, a trim is due or already in progress.
+            if padded > self.wal_bytes {
+                tokio::time::sleep(ZOOKEEPER_POLL).await;
+                continue;
+            }
+            let target = padded + self.wal_bytes / PADDING_PARTS;
+            while padded <= target && tokio::time::timeout(timeout, loader.put(PADDING)).await.is_ok() {
+                padded += FILLER_BYTES as u64;
+                last_write = Instant::now();
+            }
+        }
+        if padded > 0 {
+            self.journal
+                .tell(format!("wrote {} of padding until a snapshot replaced the start of the WAL", bytes(padded)));
+        }
+        Ok(())
+    }
+
+    async fn both_wiped(&mut self) -> Result<()> {
+        let fault = self.kill_both().await?;
+        self.world.wipe(0)?;
+        self.world.wipe(1)?;
+        self.journal.tell("killed both nodes and deleted both disks");
+        // With both nodes down, this is all that they can recover from.
+        let Stored { snapshot, wal_first } = self.stored().await?;
+        let acknowledged = self.ledger.index_max();
+        self.journal.tell(format!("ZooKeeper holds {}; the WAL starts at index {wal_first}", snapshot_text(snapshot)));
+        self.restart_both("f: both killed, both disks deleted", fault).await?;
+        if wal_first > self.initial_index && acknowledged > snapshot {
+            let tail_entries = acknowledged - snapshot;
+            self.journal
+                .tell(format!("rebirth from {} plus a WAL tail of {tail_entries} entries", snapshot_text(snapshot)));
+            self.journal.rebirths.push(Rebirth { snapshot, wal_first, tail_entries });
+        }
+        Ok(())
+    }
+
+    /// Inspects ZooKeeper, retrying until the timeout.
+    async fn stored(&self) -> Result<Stored> {
+        let started = Instant::now();
+        loop {
+            match self.world.stored().await {
+                Err(_) if started.elapsed() < self.patience => tokio::time::sleep(ZOOKEEPER_POLL).await,
+                result => return result.context("cannot inspect the group in ZooKeeper"),
+            }
+        }
+    }
+
+    /// Signals both nodes before waiting for either, and returns the time of the fault.
+    async fn kill_both(&mut self) -> Result<Moment> {
         let fault = self.ledger.clock().now();
-        // Both signals are sent before either death is waited for.
         self.world.kill(0)?;
         self.world.kill(1)?;
         self.world.bury(0).await?;
         self.world.bury(1).await?;
-        if wiped {
-            self.world.wipe(0)?;
-            self.world.wipe(1)?;
-        }
-        self.journal.tell(if wiped { "killed both nodes and deleted both disks" } else { "killed both nodes" });
+        Ok(fault)
+    }
+
+    async fn restart_both(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
         self.give_back(0)?;
         self.give_back(1)?;
-        let kind = if wiped { "f: both killed, both disks deleted" } else { "d: both killed" };
         self.succeeded(kind, fault).await?;
         self.leader_verified().await
     }
@@ -228,14 +324,14 @@ impl<W: World> Run<W> {
         let leader = self.leader().await?;
         let fault = self.ledger.clock().now();
         self.world.freeze(leader).await?;
-        self.journal.tell(format!("stopped node {}, the leader (SIGSTOP)", self.id(leader)));
+        self.journal.tell(format!("paused node {}, the leader (SIGSTOP)", self.id(leader)));
         self.succeeded("g: leader stopped", fault).await?;
         self.leader_verified().await?;
         let frozen = self.session_timeout * FREEZE_PERCENT / 100;
         tokio::time::sleep(frozen.saturating_sub(self.ledger.clock().now().since(fault))).await;
         let fault = self.ledger.clock().now();
         self.world.thaw(leader)?;
-        self.journal.tell(format!("continued node {} (SIGCONT)", self.id(leader)));
+        self.journal.tell(format!("resumed node {} (SIGCONT)", self.id(leader)));
         self.interrogated(leader).await;
         self.undisturbed("g: former leader continued", fault).await
     }
@@ -257,7 +353,7 @@ impl<W: World> Run<W> {
         self.journal.tell(format!("killed {which}"));
         self.linger(100, 700).await;
         self.world.restart_zookeeper().await?;
-        self.journal.tell("restarted it");
+        self.journal.tell("restarted ZooKeeper");
         self.succeeded("h: ZooKeeper killed and restarted", fault).await?;
         self.leader_verified().await
     }
@@ -305,8 +401,7 @@ impl<W: World> Run<W> {
         let (downtime, from, to) = self.ledger.longest_gap(fault, self.ledger.clock().now());
         let leader = self.leader().await?;
         let id = self.id(leader);
-        let mut told =
-            format!("served: {:.1} ms without an acknowledged write; node {id} leads", downtime.as_secs_f64() * 1e3);
+        let mut told = format!("serving after {:.1} ms of downtime; leader is node {id}", downtime.as_secs_f64() * 1e3);
         let succession = if succession { self.status(leader).await.map(|status| status.succession) } else { None };
         if let Some(Succession { entries, bytes: replayed, detect_us, seal_us, read_us, replay_us, stand_us }) =
             succession
@@ -315,7 +410,7 @@ impl<W: World> Run<W> {
             let [detect, seal, read, replay, stand] =
                 [detect_us, seal_us, read_us, replay_us, stand_us].map(|us| us as f64 / 1e3);
             told += &format!(
-                " (detect {detect:.1}, seal {seal:.1}, read {read:.1}, replay {replay:.1}, stand {stand:.1} ms)"
+                " (detect {detect:.1}, seal {seal:.1}, read {read:.1}, replay {replay:.1}, first commit {stand:.1} ms)"
             );
         }
         self.journal.tell(told);
@@ -334,7 +429,7 @@ impl<W: World> Run<W> {
         while self.ledger.acks_after(moment) < count {
             self.world.check()?;
             if started.elapsed() > patience {
-                bail!("not served within {patience:?}: {}", self.all_statuses().await);
+                bail!("no recovery within {patience:?}: {}", self.all_statuses().await);
             }
             tokio::time::sleep(POLL).await;
         }
@@ -356,7 +451,7 @@ impl<W: World> Run<W> {
             verified += self.verifier.own_state(&self.ledger, self.address(node)).await?;
             self.world.check()?;
         }
-        self.verified(verified, "on the leader and in both nodes' own state")
+        self.verified(verified, "on the leader and in both nodes' local state")
     }
 
     fn verified(&mut self, verified: u64, place: &str) -> Result<()> {
@@ -384,7 +479,7 @@ impl<W: World> Run<W> {
             }
             ensure!(
                 started.elapsed() < self.patience,
-                "nobody leads after {:?}: {}",
+                "no leader after {:?}: {}",
                 self.patience,
                 self.all_statuses().await
             );
@@ -401,11 +496,8 @@ impl<W: World> Run<W> {
         for node in 0..2 {
             let id = self.id(node);
             told.push(match self.kv.status(self.address(node).http).await {
-                Ok(Status { role, term, mode, reason, applied, busy, .. }) => format!(
-                    "node {id}: role={role} term={term} mode={mode} reason={reason:?} applied={applied} \
-                     busy={busy}"
-                ),
-                Err(failure) => format!("node {id}: {failure:?}"),
+                Ok(status) => format!("node {id}: {status}"),
+                Err(failure) => format!("node {id}: {failure}"),
             });
         }
         told.join("; ")
@@ -422,6 +514,13 @@ impl<W: World> Run<W> {
 
     fn id(&self, node: usize) -> u64 {
         self.address(node).id
+    }
+}
+
+fn snapshot_text(index: u64) -> String {
+    match index {
+        0 => "no snapshot".to_owned(),
+        _ => format!("a snapshot at index {index}"),
     }
 }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use super::journal::{Journal, StepRecord};
+use bequest_harness::stats::Spread;
+
+use super::journal::{Journal, Rebirth, StepRecord};
 use super::ledger::{Ledger, Totals, Violation};
 
 /// Downtimes of one kind of death.
@@ -35,6 +37,8 @@ pub(crate) struct Summary {
     pub(crate) downtime_p50_ms: f64,
     /// Worst of all downtimes, in milliseconds.
     pub(crate) downtime_max_ms: f64,
+    /// Rebirths from a snapshot plus a WAL tail.
+    pub(crate) rebirths: Vec<Rebirth>,
     /// Steps that were not served again, or could not be checked.
     pub(crate) failures: Vec<String>,
     /// What must never happen and did.
@@ -51,8 +55,8 @@ impl Summary {
         let rows = kinds.iter().map(|(kind, downtimes)| Row {
             kind: (*kind).to_owned(),
             count: downtimes.len(),
-            median_ms: median_ms(downtimes),
-            worst_ms: worst_ms(downtimes),
+            median_ms: spread(downtimes).median,
+            worst_ms: spread(downtimes).max,
         });
         let all: Vec<Duration> = kinds.values().flatten().copied().collect();
         Self {
@@ -60,9 +64,10 @@ impl Summary {
             seed,
             totals: ledger.totals(),
             rows: rows.collect(),
-            downtime_p50_ms: median_ms(&all),
-            downtime_max_ms: worst_ms(&all),
+            downtime_p50_ms: spread(&all).median,
+            downtime_max_ms: spread(&all).max,
             failures: journal.steps.iter().filter_map(|step| step.failure.clone()).collect(),
+            rebirths: journal.rebirths.clone(),
             violations: ledger.violations(),
         }
     }
@@ -81,10 +86,19 @@ impl Summary {
         )
     }
 
+    /// The number of rebirths, and what the last one recovered from.
+    pub(crate) fn rebirth_line(&self) -> String {
+        let last = self
+            .rebirths
+            .last()
+            .map(|last| format!(" (last: snapshot at index {} plus {} entries)", last.snapshot, last.tail_entries));
+        format!("rebirths from snapshot plus WAL tail: {}{}", self.rebirths.len(), last.unwrap_or_default())
+    }
+
     /// Downtimes per kind of death.
     pub(crate) fn table(&self) -> String {
-        let width = self.rows.iter().map(|row| row.kind.len()).max().unwrap_or(0).max("kind of death".len());
-        let mut table = format!("{:width$}  count  median ms   worst ms\n", "kind of death");
+        let width = self.rows.iter().map(|row| row.kind.len()).max().unwrap_or(0).max("fault".len());
+        let mut table = format!("{:width$}  count  median ms   worst ms\n", "fault");
         for Row { kind, count, median_ms, worst_ms } in &self.rows {
             // Writing to a string cannot fail.
             let _ = writeln!(table, "{kind:width$}  {count:>5}  {median_ms:>9.1}  {worst_ms:>9.1}");
@@ -114,6 +128,7 @@ impl Summary {
             "downtime_max_ms": self.downtime_max_ms,
             "table": self.rows,
             "snapshot": journal.snapshot,
+            "rebirths": self.rebirths,
             "failures": self.failures,
             "violations": self.violations,
             "steps": steps,
@@ -122,20 +137,9 @@ impl Summary {
     }
 }
 
-/// The middle one; the mean of the two in the middle where their number is even; 0 of none.
-pub(crate) fn median_ms(downtimes: &[Duration]) -> f64 {
-    let mut sorted: Vec<f64> = downtimes.iter().copied().map(ms).collect();
-    sorted.sort_by(f64::total_cmp);
-    let middle = sorted.len() / 2;
-    match sorted.len() {
-        0 => 0.0,
-        odd if odd % 2 == 1 => sorted[middle],
-        _ => f64::midpoint(sorted[middle - 1], sorted[middle]),
-    }
-}
-
-fn worst_ms(downtimes: &[Duration]) -> f64 {
-    downtimes.iter().max().copied().map_or(0.0, ms)
+/// In milliseconds; zero if there are no downtimes.
+fn spread(downtimes: &[Duration]) -> Spread {
+    Spread::of(downtimes.iter().copied().map(ms)).unwrap_or_default()
 }
 
 /// In milliseconds.

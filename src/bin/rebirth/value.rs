@@ -8,6 +8,8 @@ pub(crate) const REGISTERS: &str = "r/";
 pub(crate) const UNIQUES: &str = "u/";
 /// Keys that fill the state before the first fault and stay.
 pub(crate) const FILLERS: &str = "f/";
+/// A filler-sized key that is overwritten to grow the WAL without growing the state. It is not verified.
+pub(crate) const PADDING: &str = "padding";
 
 const VALUE_BYTES: usize = 64;
 /// Bytes of one filler's value.
@@ -46,7 +48,7 @@ pub(crate) fn register_number(value: &str) -> Option<Number> {
 
 /// The value of a key that is written once.
 pub(crate) fn lasting_value(key: &str) -> String {
-    let bytes = if key.starts_with(FILLERS) { FILLER_BYTES } else { VALUE_BYTES };
+    let bytes = if key.starts_with(FILLERS) || key == PADDING { FILLER_BYTES } else { VALUE_BYTES };
     padded(format!("{key} "), bytes)
 }
 

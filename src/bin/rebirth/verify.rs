@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, Result};
 
-use bequest_harness::kv::{Failure, Kv, Listing};
+use bequest_harness::client::{Client, Listing, RequestError};
 
 use super::ledger::{Ledger, Page, Source, PREFIXES};
 use super::value::FILLERS;
@@ -18,14 +18,14 @@ const POLL: Duration = Duration::from_millis(10);
 /// Asks nodes for everything they hold.
 #[derive(Debug)]
 pub(crate) struct Verifier {
-    kv: Kv,
+    kv: Client,
     patience: Duration,
 }
 
 impl Verifier {
     /// A verifier that gives up when something is refused for longer than `patience`.
     pub(crate) fn new(patience: Duration) -> Self {
-        Self { kv: Kv::new(Duration::from_secs(10)), patience }
+        Self { kv: Client::new(Duration::from_secs(10)), patience }
     }
 
     /// Checks every acknowledged write by linearizable listings, asked of `node` first and then of whoever leads;
@@ -52,7 +52,7 @@ impl Verifier {
                     status.mode,
                     status.reason
                 ),
-                Err(failure) => bail!("node {} did not catch up within {:?}: {failure:?}", node.id, self.patience),
+                Err(failure) => bail!("node {} did not catch up within {:?}: {failure}", node.id, self.patience),
             }
         }
         self.all(ledger, node, Source::Own { node: node.id, as_of }).await
@@ -91,9 +91,9 @@ impl Verifier {
             match self.kv.list(http, prefix, after, limit, source != Source::Leader).await {
                 Ok(listing) => return page(after, listing, start),
                 Err(failure) if started.elapsed() > self.patience => {
-                    bail!("node {} did not list its keys within {:?}: {failure:?}", node.id, self.patience)
+                    bail!("node {} did not list its keys within {:?}: {failure}", node.id, self.patience)
                 }
-                Err(Failure::Elsewhere(leader)) if source == Source::Leader => http = leader,
+                Err(RequestError::Redirect(leader)) if source == Source::Leader => http = leader,
                 Err(_) => {
                     http = node.http;
                     tokio::time::sleep(POLL).await;
@@ -106,7 +106,7 @@ impl Verifier {
 fn page(after: &str, listing: Listing, start: super::clock::Moment) -> Result<(Page, bool)> {
     let last = listing.entries.last().map(|item| item.key.clone());
     if listing.more && last.as_deref().is_none_or(|last| last <= after) {
-        bail!("a listing after {after:?} says there is more, and does not get on");
+        bail!("a listing after {after:?} reports more keys but makes no progress");
     }
     let to = if listing.more { last } else { None };
     let entries = listing.entries.into_iter().map(|item| (item.key, item.value.unwrap_or_default())).collect();

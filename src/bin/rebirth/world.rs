@@ -1,20 +1,15 @@
-//! What dies and is born again: a ZooKeeper and two node processes.
+//! The processes under test: ZooKeeper and two nodes.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::path::Path;
 
-use anyhow::{bail, ensure, Context, Result};
-use bequest_harness::{free_port, node_program, serve, Ensemble, Process, ZooKeeperServer};
+use anyhow::{bail, Context, Result};
+use bequest_harness::{node_program, Cluster, Ensemble, ZooKeeperServer};
+use bequest_recovery::address::Address as ZooKeeperAddress;
+use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
 
 use super::options::Options;
-
-/// The group's name.
-const GROUP: &str = "kv";
-/// How long a clean shutdown may take: the node's own bound, and some for a busy machine.
-const SHUTDOWN_LIMIT: Duration = Duration::from_secs(8);
-/// How long creating the group may take.
-const INIT_LIMIT: Duration = Duration::from_secs(30);
+use super::stored::Stored;
 
 /// Where a node is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +42,8 @@ pub(crate) trait World {
     async fn kill_zookeeper(&mut self) -> Result<String>;
     /// Starts it again and waits until it serves.
     async fn restart_zookeeper(&mut self) -> Result<()>;
+    /// Reads the snapshot index and the start of the WAL from ZooKeeper.
+    async fn stored(&self) -> Result<Stored>;
     /// Fails if a process that should live has ended, with the end of its log.
     fn check(&self) -> Result<()>;
 }
@@ -62,20 +59,9 @@ enum Keeper {
 /// Real processes.
 #[derive(Debug)]
 pub(crate) struct Processes {
+    cluster: Cluster,
     keeper: Keeper,
-    nodes: [NodeProcess; 2],
-}
-
-#[derive(Debug)]
-struct NodeProcess {
-    address: Address,
-    listen: SocketAddr,
-    program: PathBuf,
-    url: String,
-    data_dir: PathBuf,
-    log: PathBuf,
-    session_timeout: Duration,
-    process: Option<Process>,
+    address: ZooKeeperAddress,
 }
 
 impl Processes {
@@ -83,29 +69,36 @@ impl Processes {
     pub(crate) async fn prepare(options: &Options, dir: &Path, seed: u64) -> Result<Self> {
         let program = node_program(options.program.as_deref())?;
         let (keeper, url) = start_zookeeper(options, dir, seed).await?;
-        init(&program, &url, dir, options).await?;
-        let node = |id: u64| -> Result<NodeProcess> {
-            let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
-            let data_dir = dir.join(format!("node-{id}"));
-            Ok(NodeProcess {
-                address: Address { id, http: SocketAddr::new(ip, free_port(ip)?) },
-                listen: SocketAddr::new(ip, free_port(ip)?),
-                program: program.clone(),
-                url: url.clone(),
-                log: dir.join(format!("node-{id}.log")),
-                data_dir,
-                session_timeout: options.session_timeout(),
-                process: None,
-            })
-        };
-        Ok(Self { keeper, nodes: [node(1)?, node(2)?] })
+        let mut cluster = Cluster::new(&program, &url, dir)?;
+        let [wal_bytes, wal_segments, state_bytes] =
+            [options.wal_bytes(), options.wal_segments, state_limit(options.state_bytes)]
+                .map(|limit| limit.to_string());
+        cluster
+            .init(&["--wal-bytes", &wal_bytes, "--wal-segments", &wal_segments, "--state-bytes", &state_bytes])
+            .await?;
+        for node in &mut cluster.nodes {
+            node.options.push(format!("--session-timeout={}ms", options.session_timeout().as_millis()));
+        }
+        Ok(Self { cluster, keeper, address: url.parse()? })
     }
+}
+
+/// The URL, with credentials, of the znode `name` under `url`.
+fn child_url(url: &str, name: &str) -> Result<String> {
+    let mut address: ZooKeeperAddress = url.parse()?;
+    address.chroot = format!("{}/{name}", address.chroot.trim_end_matches('/'));
+    // `Display` masks the password, so the credentials are added separately.
+    let credentials = address.credentials.take().map_or_else(String::new, |credentials| {
+        let encode = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
+        format!("{}:{}@", encode(&credentials.user), encode(&credentials.password))
+    });
+    Ok(address.to_string().replacen("://", &format!("://{credentials}"), 1))
 }
 
 async fn start_zookeeper(options: &Options, dir: &Path, seed: u64) -> Result<(Keeper, String)> {
     if let Some(url) = &options.zk {
-        // A folder of its own: a group is created once and never deleted.
-        let url = format!("{}/rebirth-{seed}-{}", url.trim_end_matches('/'), std::process::id());
+        // Each run needs a new group, and groups are never deleted.
+        let url = child_url(url, &format!("rebirth-{seed}-{}", std::process::id())).context("invalid --zk")?;
         return Ok((Keeper::Existing, url));
     }
     let builder = ZooKeeperServer::builder().home(options.zookeeper.clone()).heap_mb(heap_mb(options.state_bytes));
@@ -129,87 +122,37 @@ fn state_limit(state_bytes: u64) -> u64 {
     (state_bytes + state_bytes / 4).max(bequest::default_limits().state_bytes)
 }
 
-async fn init(program: &Path, url: &str, dir: &Path, options: &Options) -> Result<()> {
-    let log = dir.join("init.log");
-    let arguments = ["init", "--zk", url, "--group", GROUP, "--voters", "1,2"];
-    let process = Process::builder(program)
-        .name("bequest init")
-        .args(arguments)
-        .args(["--wal-bytes", &options.wal_bytes.to_string(), "--wal-segments", &options.wal_segments.to_string()])
-        .args(["--state-bytes", &state_limit(options.state_bytes).to_string()])
-        .log(&log)
-        .spawn()?;
-    let status = tokio::time::timeout(INIT_LIMIT, process.wait()).await;
-    match status {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => bail!("bequest init failed ({status}):\n{}", process.log_tail()),
-        Err(_) => bail!("bequest init did not end within {INIT_LIMIT:?}:\n{}", process.log_tail()),
-    }
-}
-
-impl NodeProcess {
-    fn start(&mut self) -> Result<()> {
-        assert!(self.process.is_none(), "only the dead are started");
-        let Address { id, http } = self.address;
-        let process = serve(&self.program, id, &self.url, GROUP, self.listen, http)
-            .args(["--session-timeout", &format!("{}ms", self.session_timeout.as_millis())])
-            .arg("--data-dir")
-            .arg(&self.data_dir)
-            .log(&self.log)
-            .spawn()?;
-        self.process = Some(process);
-        Ok(())
-    }
-
-    fn running(&self) -> Result<&Process> {
-        self.process.as_ref().with_context(|| format!("node {} does not run", self.address.id))
-    }
-}
-
 impl World for Processes {
     fn addresses(&self) -> [Address; 2] {
-        [self.nodes[0].address, self.nodes[1].address]
+        self.cluster.nodes.each_ref().map(|node| Address { id: node.id, http: node.http })
     }
 
     fn start(&mut self, node: usize) -> Result<()> {
-        self.nodes[node].start()
+        Ok(self.cluster.nodes[node].start()?)
     }
 
     fn kill(&mut self, node: usize) -> Result<()> {
-        Ok(self.nodes[node].running()?.kill_now()?)
+        Ok(self.cluster.nodes[node].process()?.kill_now()?)
     }
 
     async fn bury(&mut self, node: usize) -> Result<()> {
-        if let Some(process) = self.nodes[node].process.take() {
-            process.kill().await?;
-        }
-        Ok(())
+        Ok(self.cluster.nodes[node].kill().await?)
     }
 
     fn wipe(&mut self, node: usize) -> Result<()> {
-        let NodeProcess { process, data_dir, .. } = &self.nodes[node];
-        assert!(process.is_none(), "only a dead node's disk is deleted");
-        std::fs::remove_dir_all(data_dir).with_context(|| format!("cannot delete {}", data_dir.display()))
+        Ok(self.cluster.nodes[node].wipe()?)
     }
 
     async fn freeze(&mut self, node: usize) -> Result<()> {
-        Ok(self.nodes[node].running()?.pause().await?)
+        Ok(self.cluster.nodes[node].process()?.pause().await?)
     }
 
     fn thaw(&mut self, node: usize) -> Result<()> {
-        Ok(self.nodes[node].running()?.resume()?)
+        Ok(self.cluster.nodes[node].process()?.resume()?)
     }
 
     async fn shut_down(&mut self, node: usize) -> Result<()> {
-        let process = self.nodes[node].running()?;
-        process.terminate()?;
-        let started = Instant::now();
-        let status = tokio::time::timeout(SHUTDOWN_LIMIT, process.wait())
-            .await
-            .map_err(|_| process.not_ready("its clean end", started.elapsed()))?;
-        ensure!(status.success(), "clean shutdown ended with {status}:\n{}", process.log_tail());
-        self.nodes[node].process = None;
-        Ok(())
+        Ok(self.cluster.nodes[node].shut_down().await?)
     }
 
     async fn kill_zookeeper(&mut self) -> Result<String> {
@@ -224,7 +167,7 @@ impl World for Processes {
                 *killed = Some(leader);
                 Ok(format!("ZooKeeper's leader, server {} of {}", leader + 1, servers.servers().len()))
             }
-            Keeper::Existing => bail!("an existing ZooKeeper is not harmed: leave out step h"),
+            Keeper::Existing => bail!("an existing ZooKeeper is never killed: omit step h"),
         }
     }
 
@@ -241,10 +184,28 @@ impl World for Processes {
         Ok(())
     }
 
+    async fn stored(&self) -> Result<Stored> {
+        Stored::read(&self.address).await
+    }
+
     fn check(&self) -> Result<()> {
-        for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
-            process.check_running()?;
+        Ok(self.cluster.check_running()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn run_path_is_appended_to_the_parsed_path() {
+        for (url, child) in [
+            ("zk://a:1", "zk://a:1/run"),
+            ("zk://a:1/prod/", "zk://a:1/prod/run"),
+            ("zk://a:1/prod,b:1/prod # main", "zk://a:1,b:1/prod/run"),
+            ("zk://user:p%2Fss@a:1/prod", "zk://user:p%2Fss@a:1/prod/run"),
+        ] {
+            assert_eq!(child_url(url, "run").expect(url), child);
         }
-        Ok(())
     }
 }

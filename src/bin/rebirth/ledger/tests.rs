@@ -80,7 +80,7 @@ fn an_acknowledged_unique_key_must_be_there_and_an_unacknowledged_one_may() {
     assert_eq!(ledger.totals().lost + ledger.totals().stale, 0);
     ledger.page_read(UNIQUES, &page(&ledger, &[]), Source::Own { node: 2, as_of: ledger.clock().now() });
     assert_eq!(ledger.totals().lost, 1);
-    assert!(ledger.violations()[0].what.contains("node 2's own state lacks an acknowledged key"));
+    assert!(ledger.violations()[0].what.contains("node 2's local state lacks an acknowledged key"));
     assert_eq!(ledger.index_max(), 7);
 }
 

@@ -20,6 +20,7 @@ use crate::journal::Journal;
 use crate::ledger::Ledger;
 use crate::load::{Manner, SLOTS};
 use crate::options::Options;
+use crate::stored::Stored;
 use crate::summary::Summary;
 use crate::world::{Address, World};
 
@@ -37,6 +38,10 @@ enum Lie {
     FollowerLacksKey,
     /// Never serves again after the leader died.
     StaysDown,
+    /// Takes snapshots but keeps the whole WAL, so that recovery needs none.
+    NeverTrims,
+    /// The snapshot always covers the whole log.
+    NoTail,
 }
 
 #[derive(Debug)]
@@ -157,6 +162,12 @@ impl World for FakeWorld {
 
     async fn restart_zookeeper(&mut self) -> Result<()> {
         Ok(())
+    }
+
+    async fn stored(&self) -> Result<Stored> {
+        let Shared { lie, index, .. } = *lock(&self.shared);
+        let snapshot = if lie == Lie::NoTail { index } else { index.saturating_sub(20) };
+        Ok(Stored { snapshot, wal_first: if lie == Lie::NeverTrims { 1 } else { snapshot + 1 } })
     }
 
     fn check(&self) -> Result<()> {
@@ -305,6 +316,7 @@ async fn an_honest_world_passes_every_step() {
     );
     let letters: String = summary.rows.iter().filter_map(|row| row.kind.chars().next()).collect();
     assert_eq!(letters, "abccdefgghi");
+    assert_eq!(summary.rebirths.len(), 1);
 }
 
 #[tokio::test]
@@ -332,13 +344,28 @@ async fn a_read_of_the_past_is_found() {
 async fn a_follower_that_lacks_a_key_is_found() {
     let summary = run(Lie::FollowerLacksKey, "b").await;
     assert!(summary.totals.lost > 0, "{:?}", summary.violations);
-    assert!(summary.violations.iter().all(|found| found.what.contains("own state")), "{:?}", summary.violations);
+    assert!(summary.violations.iter().all(|found| found.what.contains("local state")), "{:?}", summary.violations);
 }
 
 #[tokio::test]
 async fn a_world_that_stays_down_fails_the_step() {
     let summary = run(Lie::StaysDown, "a").await;
     assert!(!summary.succeeded());
-    assert!(summary.failures[0].contains("not served within 3s"), "{:?}", summary.failures);
+    assert!(summary.failures[0].contains("no recovery within 3s"), "{:?}", summary.failures);
     assert_eq!(summary.cycles, 0);
+}
+
+#[tokio::test]
+async fn run_fails_without_a_rebirth_from_both_snapshot_and_tail() {
+    for (lie, cause) in [(Lie::NeverTrims, "the WAL was not trimmed"), (Lie::NoTail, "the WAL had no tail")] {
+        let summary = run(lie, "f").await;
+        assert!(!summary.succeeded() && summary.rebirths.is_empty(), "{summary:?}");
+        assert!(summary.failures[0].contains(cause), "{:?}", summary.failures);
+    }
+}
+
+#[tokio::test]
+async fn run_without_step_f_needs_no_rebirth() {
+    let summary = run(Lie::NeverTrims, "d").await;
+    assert!(summary.succeeded(), "{summary:?}");
 }
