@@ -16,20 +16,19 @@ pub(crate) struct KeyValue {
 }
 
 impl KeyValue {
-    /// Opens the state of a group; a damaged one is removed together with the group's log: both come back
-    /// from ZooKeeper.
+    /// Opens a group's state. A corrupt state is removed and rebuilt; the log and the rollback record are kept.
     pub(crate) fn open(store: &Store, uuid: Uuid, genesis: &Genesis) -> Result<Self, GroupError> {
         let state_bytes_max = genesis.limits.as_ref().map_or(u64::MAX, |limits| limits.state_bytes);
         let options = KvOptions { state_bytes_max };
         let open = || {
             let machine = KvMachine::open(store, uuid.0, options)?;
-            // Reads the rows too, so that damage in them is met here.
+            // Reads the rows too, so that their corruption is found here.
             machine.recover().map(|_| machine)
         };
         let machine = match open() {
             Err(error @ StorageError::Damaged { .. }) => {
                 tracing::error!(group = %uuid, %error, "local key-value state is corrupt; rebuilding from zookeeper");
-                store.forget(uuid.0).and_then(|()| open())
+                store.forget_state(uuid.0).and_then(|()| open())
             }
             opened => opened,
         };
@@ -37,10 +36,10 @@ impl KeyValue {
         Ok(Self { machine, store: store.clone() })
     }
 
-    /// Damage found while running: the store is given up, and moved aside when the node is opened again.
-    fn lift(store: &Store, error: &StorageError) -> MachineError {
+    /// Converts a storage error. Corruption stops the store, and the next open moves the key-value state aside.
+    fn machine_error(store: &Store, error: &StorageError) -> MachineError {
         if matches!(error, StorageError::Damaged { .. }) {
-            store.condemn(&error.to_string());
+            store.condemn_state(&error.to_string());
         }
         MachineError::new(error.to_string())
     }
@@ -48,7 +47,7 @@ impl KeyValue {
 
 impl StateMachine for KeyValue {
     fn recover(&mut self) -> Result<Recovered, MachineError> {
-        let recovered = self.machine.recover().map_err(|error| Self::lift(&self.store, &error))?;
+        let recovered = self.machine.recover().map_err(|error| Self::machine_error(&self.store, &error))?;
         Ok(Recovered { applied: recovered.applied, rows: recovered.rows })
     }
 
@@ -57,12 +56,12 @@ impl StateMachine for KeyValue {
     }
 
     fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
-        self.machine.commit(applied, rows).map_err(|error| Self::lift(&self.store, &error))
+        self.machine.commit(applied, rows).map_err(|error| Self::machine_error(&self.store, &error))
     }
 
     fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
         self.machine.query(query).map_err(|error| match error {
-            KvError::Storage(error) => MachineError::unreadable(Self::lift(&self.store, &error).to_string()),
+            KvError::Storage(error) => MachineError::unreadable(Self::machine_error(&self.store, &error).to_string()),
             error => MachineError::new(error.to_string()),
         })
     }
@@ -72,13 +71,13 @@ impl StateMachine for KeyValue {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
-        let snapshot = self.machine.snapshot().map_err(|error| Self::lift(&self.store, &error))?;
+        let snapshot = self.machine.snapshot().map_err(|error| Self::machine_error(&self.store, &error))?;
         Ok(Box::new(KeyValueSnapshot { snapshot, store: self.store.clone() }))
     }
 
     fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
         let Self { machine, store } = self;
-        let restore = machine.restore().map_err(|error| Self::lift(store, &error))?;
+        let restore = machine.restore().map_err(|error| Self::machine_error(store, &error))?;
         Ok(Box::new(KeyValueRestore { restore, store }))
     }
 }
@@ -105,7 +104,7 @@ impl Snapshot for KeyValueSnapshot {
         let Self { snapshot, store } = *self;
         let written = snapshot.write_to(&mut |bytes| chunk(bytes).map_err(Ended::Sink));
         written.map_err(|ended| match ended {
-            Ended::Storage(error) => KeyValue::lift(&store, &error),
+            Ended::Storage(error) => KeyValue::machine_error(&store, &error),
             Ended::Sink(error) => error,
         })
     }
@@ -118,12 +117,12 @@ struct KeyValueRestore<'a> {
 
 impl Restore for KeyValueRestore<'_> {
     fn write(&mut self, chunk: Bytes) -> Result<(), MachineError> {
-        self.restore.write(&chunk).map_err(|error| KeyValue::lift(self.store, &error))
+        self.restore.write(&chunk).map_err(|error| KeyValue::machine_error(self.store, &error))
     }
 
     fn finish(self: Box<Self>, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
         let Self { restore, store } = *self;
-        restore.finish(applied, rows).map_err(|error| KeyValue::lift(store, &error))
+        restore.finish(applied, rows).map_err(|error| KeyValue::machine_error(store, &error))
     }
 }
 
