@@ -294,3 +294,20 @@ fn an_oversized_or_empty_chunk_of_the_machine_is_refused() {
         assert!(error.to_string().contains(&format!("bytes={size}")), "{error}");
     }
 }
+
+#[test]
+fn the_group_row_is_not_part_of_a_snapshot() {
+    let [unbound, bound] = [None, Some(Uuid([7; 16]))].map(|group| {
+        let (mut applier, _) = Applier::recover_bound(Box::<Journal>::default(), group).expect("an empty state");
+        let entry = Entry { index: 1, term: 1, kind: 0, data: Command::OpenSession.encode(), context: Bytes::new() };
+        applier.apply(vec![Apply { entry, token: None }]).expect("applies");
+        let mut chunks = Vec::new();
+        let mut collect = |chunk| {
+            chunks.push(chunk);
+            Ok(())
+        };
+        applier.snapshot().expect("a view").write_to(&mut collect).expect("writes");
+        chunks
+    });
+    assert_eq!(bound, unbound);
+}

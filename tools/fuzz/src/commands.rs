@@ -4,7 +4,7 @@ use bequest::apply::Applier;
 use bequest::command::{Command, SessionRequest};
 use bequest::replica::event::Apply;
 use bequest::sessions::{Admission, SessionTable};
-use bequest::{MachineError, Restore, Snapshot, StateMachine};
+use bequest::{MachineError, Recovered, Restore, Snapshot, StateMachine};
 use bequest_recovery::entry::Entry;
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -27,6 +27,11 @@ pub fn rows(data: &[u8]) -> bool {
     let applied = source.number();
     let count = source.pick(32);
     let rows: Vec<_> = (0..count).map(|_| (source.bytes(), source.bytes())).collect();
+    for (_, value) in &rows {
+        let stored = Recovered { applied, rows: vec![(Bytes::from_static(b"group"), value.clone())] };
+        let well_formed = value.len() == 41 && value[0] == 1;
+        assert_eq!(Applier::recover(Box::new(Stored(stored))).is_ok(), well_formed, "group row {value:?}");
+    }
     let Ok(mut table) = SessionTable::from_rows(&rows, applied) else { return false };
     let again = SessionTable::from_rows(&table.rows(), applied).expect("a table's own rows");
     assert_eq!(again, table);
@@ -52,6 +57,31 @@ pub fn rows(data: &[u8]) -> bool {
         }
     }
     true
+}
+
+/// A state machine that only recovers the given rows.
+struct Stored(Recovered);
+
+impl StateMachine for Stored {
+    fn recover(&mut self) -> Result<Recovered, MachineError> {
+        Ok(self.0.clone())
+    }
+
+    fn apply(&mut self, _index: u64, _command: &Bytes) -> Bytes {
+        Bytes::new()
+    }
+
+    fn query(&self, _query: &[u8]) -> Result<Bytes, MachineError> {
+        Err(MachineError::new("unsupported"))
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
+        Err(MachineError::new("unsupported"))
+    }
+
+    fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
+        Err(MachineError::new("unsupported"))
+    }
 }
 
 /// A machine that keeps the chunks it was restored from.
