@@ -15,7 +15,7 @@ use bequest_recovery::zookeeper::{self, ZooKeeper};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
-use crate::config::valid_node_id;
+use crate::api::config::valid_node_id;
 use crate::driver::requester::{Requester, Waiting};
 
 /// Voting nodes a group may have: with seven witnesses beside them, one node and ZooKeeper are a majority.

@@ -63,8 +63,6 @@ mod bootstrap;
 #[doc(hidden)]
 pub mod command;
 #[cfg(feature = "node-lite")]
-mod config;
-#[cfg(feature = "node-lite")]
 mod driver;
 mod error;
 // For fuzzers and the tests that replay their corpora: public, so that the fuzzers' own crate reaches it, and absent
@@ -92,6 +90,9 @@ pub use state_machine::{applier as apply, sessions};
 pub use bequest_recovery::record::{Addresses, Uuid};
 
 #[cfg(feature = "node-lite")]
+#[doc(hidden)]
+pub use api::config::endpoint;
+#[cfg(feature = "node-lite")]
 pub use bequest_recovery::{
     address::{Address, AddressError},
     record::Limits,
@@ -104,12 +105,13 @@ pub use bequest_recovery::{keeper::Reason, record::RecordError};
 pub use bequest_storage as storage;
 #[cfg(feature = "node-lite")]
 pub use {
+    api::config::{ConfigError, NodeConfig},
     api::error::{HandOverError, JoinError, OpenError},
     api::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
     api::node::{Node, NodeBuilder},
     api::status_watch::StatusWatch,
     bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
-    config::{ConfigError, DiskSync, NodeConfig},
+    driver::disk::DiskSync,
     driver::monitor::health::Health,
     driver::net::counters::PeerCounters,
     heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
@@ -118,7 +120,3 @@ pub use {
 
 /// The maximum size of a snapshot chunk, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 512 * 1024;
-
-#[cfg(feature = "node-lite")]
-#[doc(hidden)]
-pub use config::endpoint;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::ConfigError;
+use super::config::ConfigError;
 use crate::error::{GroupError, NodeError};
 
 /// An error from [`Node::open`](crate::Node::open). Nothing is left running.

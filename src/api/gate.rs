@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use crate::config::NodeConfig;
+use super::config::NodeConfig;
 use crate::driver::event_loop::call::Permits;
 
 // Bytes per semaphore permit.

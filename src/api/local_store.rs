@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use bequest_recovery::record::Uuid;
 use bequest_storage::{GroupMeta, GroupUuid, Opened, Options, StorageError, Store};
 
+use super::config::NodeConfig;
 use super::error::{JoinError, OpenError};
-use crate::config::NodeConfig;
 use crate::driver::disk::local_group;
 use crate::error::GroupError;
 use crate::replica::event::LocalGroup;

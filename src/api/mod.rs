@@ -1,6 +1,7 @@
 //! The public API: [`node`] opens a node and joins groups, and [`group`] proposes and reads.
 
 mod cluster;
+pub(crate) mod config;
 pub(crate) mod error;
 mod gate;
 pub(crate) mod group;

@@ -10,6 +10,7 @@ use bequest_recovery::record::{Genesis, Limits, Uuid};
 use bequest_storage::GroupUuid;
 use tokio::sync::watch;
 
+use super::config::NodeConfig;
 use super::error::{JoinError, OpenError};
 use super::gate::Gate;
 use super::group::{Group, Shared};
@@ -20,7 +21,6 @@ use super::status_watch::StatusWatch;
 use super::threads::Threads;
 use super::{cluster, history, local_store};
 use crate::bootstrap::{bootstrap, BootstrapError, Bootstrapped};
-use crate::config::NodeConfig;
 use crate::driver::apply::{Machine, Machines, Recovery, Started};
 use crate::driver::event_loop::call::{Call, Join};
 use crate::driver::event_loop::inputs::Calls;

@@ -12,10 +12,10 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::cluster::cluster_exists;
+use super::config::NodeConfig;
 use super::error::OpenError;
 use super::local_store::{check_identity, open_store};
 use super::threads::Threads;
-use crate::config::NodeConfig;
 use crate::driver::apply::Machines;
 use crate::driver::disk::Disk;
 use crate::driver::event_loop::inputs::{channels, Calls};
@@ -137,8 +137,8 @@ fn start_lifeline(listener: &TcpListener, nonce: u64) -> Option<Lifeline> {
 }
 
 async fn listen(config: &NodeConfig, runtime: &IoRuntime) -> Result<TcpListener, OpenError> {
-    let address = config.listen.clone();
-    let failed = |source| OpenError::Listen { address: config.listen.clone(), source };
+    let address = config.listen_address().to_owned();
+    let failed = |source| OpenError::Listen { address: config.listen_address().to_owned(), source };
     // On the runtime that will use it.
     let bound = runtime.handle().spawn(async move { TcpListener::bind(address).await }).await;
     bound.map_err(|error| failed(std::io::Error::other(error)))?.map_err(failed)

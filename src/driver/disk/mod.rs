@@ -15,7 +15,6 @@ use bequest_storage::{
     Base, GroupMeta, HardState, Identity, Known, LocalLog, LogBatch, LogEntry, LogSlot, StorageError, Store,
 };
 
-use crate::config::DiskSync;
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::monitor::log_relay;
 use crate::driver::queue::{queue, Receiver, Sender};
@@ -31,7 +30,17 @@ const SYNC_PAUSE: Duration = Duration::from_millis(100);
 // Between two looks whether the store still works, while nobody writes.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
-/// What the disk thread is asked for. Carried out in order.
+/// When the local log is synced to disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskSync {
+    /// Within about 100 ms of a write. No acknowledged write is lost, because ZooKeeper has every entry.
+    #[default]
+    Background,
+    /// Before a write counts as persisted. Costs a sync per batch, and only shortens the replay after a power loss.
+    BeforeAcknowledging,
+}
+
+/// A job for the disk thread. Jobs run in order.
 pub(crate) enum DiskJob {
     /// This group is in the store already, under this uuid.
     Attach(GroupNumber, Uuid),

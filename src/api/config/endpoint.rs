@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 pub use bequest_recovery::address::clean;
 
-use super::ConfigError;
+use super::error::ConfigError;
 
 /// Checks an address to listen on. Returns it without blanks, quotes and comment.
 ///

@@ -1,63 +1,55 @@
-//! How a node is set up: plain values, and the one check of them.
+//! A node's settings and their validation.
 
 pub mod endpoint;
+mod error;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bequest_recovery::address::{Address, AddressError};
+use bequest_recovery::address::Address;
 
+pub use self::error::ConfigError;
+use crate::driver::disk::DiskSync;
 use crate::replica::event::NodeId;
 
-/// When an entry counts as being in the local log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DiskSync {
-    /// When it is written; a sync follows within about 100 ms. What the death of a machine takes is in ZooKeeper, and is
-    /// replayed. Nothing acknowledged is ever lost by it.
-    #[default]
-    Background,
-    /// Only when it is synced. Costs a sync for every batch and gives nothing but a shorter replay.
-    BeforeAcknowledging,
-}
-
-/// How a node is set up. [`NodeConfig::new`] has the defaults; set fields as needed.
+/// The settings of a node. [`NodeConfig::new`] provides the defaults.
 #[derive(Clone)]
 pub struct NodeConfig {
-    /// This node's id: 1 or above, highest bit clear, its own for ever.
+    /// This node's permanent id, from 1 to 2^63 - 1.
     pub id: u64,
-    /// Where ZooKeeper is: `zk://[user:password@]host:port,host:port/path`.
+    /// The ZooKeeper address: `zk://[user:password@]host:port,host:port/path`.
     pub keeper: String,
-    /// Where the peer port listens: `host:port`.
+    /// The `host:port` on which to listen for peers.
     pub listen: String,
-    /// Where peers reach it, if not at `listen`: `host:port`.
+    /// The `host:port` that peers dial. Defaults to `listen`.
     pub advertise: Option<String>,
-    /// What status and errors tell clients of this node: free text, for instance the URL of a service.
+    /// The address that the status and `NotLeader` errors report for this node. Any text, such as a URL.
     pub client_address: String,
-    /// The directory for everything local. It is a cache: if it is lost, the node is rebuilt from ZooKeeper. It must not be deleted
-    /// after [`WentBackwards`](crate::GroupError::WentBackwards), as it alone shows then what ZooKeeper has lost.
+    /// The data directory. If it is lost, the node is rebuilt from ZooKeeper. Do not delete it after
+    /// [`WentBackwards`](crate::GroupError::WentBackwards): it is then the only record of what ZooKeeper lost.
     pub data_dir: PathBuf,
-    /// ZooKeeper session timeout to ask for. No takeover waits for it.
+    /// The requested ZooKeeper session timeout. A failover does not wait for it.
     pub session_timeout: Duration,
-    /// How often a link says that its node lives.
+    /// The heartbeat interval.
     pub beat: Duration,
-    /// Silence after which a leader is doubted. Grows by itself where ZooKeeper is slow, or the leader beats unevenly.
+    /// Time without a heartbeat before the leader is suspected. Increases with ZooKeeper latency and heartbeat jitter.
     pub election_timeout: Duration,
-    /// How often watches are doubled by a plain read. Where there are many groups, those are more rarely.
+    /// The interval of the reads that back up ZooKeeper watches. Increases with the number of groups.
     pub poll: Duration,
     /// Bytes of entries in a segment, unless one entry alone is larger.
     pub segment_bytes: usize,
-    /// Segments of a group on their way to ZooKeeper at once.
+    /// Maximum WAL segments in flight to ZooKeeper, per group.
     pub segments_in_flight: usize,
-    /// Proposals of a group that are accepted and not applied yet; more are busy.
+    /// Maximum accepted but unapplied proposals, per group. Further ones are rejected as busy.
     pub proposals_in_flight: usize,
     /// Bytes of such proposals.
     pub proposal_bytes_in_flight: usize,
-    /// Reads of a group that wait at once; more are busy.
+    /// Maximum pending reads, per group. Further ones are rejected as busy.
     pub reads_in_flight: usize,
-    /// Bytes of memory for applied entries that followers which lag may ask for, per group. Older ones are read from the disk.
+    /// Bytes of applied entries cached for lagging followers, per group. Older entries are read from disk.
     pub log_cache_bytes: u64,
-    /// When an entry counts as being in the local log.
+    /// When the local log is synced to disk.
     pub disk_sync: DiskSync,
 }
 
@@ -68,27 +60,8 @@ const SEGMENTS_IN_FLIGHT_MAX: usize = 64;
 const CALLS_MAX: usize = 1 << 20;
 const PROPOSAL_BYTES: std::ops::RangeInclusive<usize> = 1 << 20..=4 << 30;
 
-/// A value that makes no sense. Nothing was opened.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConfigError {
-    /// A field's value is out of its bounds.
-    #[error("bad configuration: {field}={value}; {what}")]
-    Field {
-        /// The field.
-        field: &'static str,
-        /// Its value.
-        value: String,
-        /// What it must be.
-        what: &'static str,
-    },
-    /// The ZooKeeper address is none.
-    #[error(transparent)]
-    Address(#[from] AddressError),
-}
-
 impl NodeConfig {
-    /// The defaults for a node: everything else has none.
+    /// Returns the default settings with the four required values.
     pub fn new(id: u64, keeper: impl Into<String>, listen: impl Into<String>, data_dir: impl Into<PathBuf>) -> Self {
         Self {
             id,
@@ -114,7 +87,7 @@ impl NodeConfig {
     /// Checks every value; returns ZooKeeper's address.
     ///
     /// # Errors
-    /// If a value makes no sense, with what it must be.
+    /// If a value is invalid. The error names the allowed range.
     pub fn check(&self) -> Result<Address, ConfigError> {
         let Self {
             id,
@@ -241,6 +214,8 @@ fn debug(duration: &Duration) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bequest_recovery::address::AddressError;
+
     use super::*;
 
     fn config() -> NodeConfig {
