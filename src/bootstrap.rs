@@ -1,24 +1,25 @@
-//! Creates a cluster and its groups in ZooKeeper: the one explicit act, done once. Nothing else ever creates them.
+//! Creates a cluster and its groups in ZooKeeper. Opening a node or joining a group never creates them.
 //!
-//! Every step is one transaction, so a group is there whole or not at all, and every step may be repeated: a crash or a
-//! lost answer in between is mended by calling again.
+//! Each step is one idempotent transaction, so a call can be repeated after a crash or a lost reply.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bequest_recovery::address::{Address, AddressError};
 use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
-use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
-use bequest_recovery::path::{valid_group_name, GroupPaths};
+use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reason, Refusal, Reply, Request};
+use bequest_recovery::path::{valid_group_name, GroupPaths, GROUPS};
 use bequest_recovery::record::{open, Cluster, Genesis, Limits, Record, RecordError, Uuid};
-use bequest_recovery::zookeeper::{self, ZooKeeper};
+use bequest_recovery::zookeeper::{self, acl, ZooKeeper};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
 use crate::api::config::valid_node_id;
 use crate::driver::requester::{Requester, Waiting};
 
-/// Voting nodes a group may have: with seven witnesses beside them, one node and ZooKeeper are a majority.
+/// The maximum number of nodes in a group.
+///
+/// With seven witnesses beside them, one node and ZooKeeper are a majority.
 pub const VOTERS_MAX: usize = 7;
 
 // With less there would be no room between one snapshot and the next.
@@ -31,8 +32,9 @@ const STATE_BYTES_MAX: u64 = 1 << 30;
 
 // How long the whole act may take while ZooKeeper does not answer.
 const BOOTSTRAP_LIMIT: Duration = Duration::from_secs(30);
+const ACL_CHECK_LIMIT: Duration = Duration::from_secs(10);
 
-/// What [`bootstrap`] found.
+/// Whether [`bootstrap`] created the group or found it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bootstrapped {
     /// The group was created.
@@ -41,7 +43,7 @@ pub enum Bootstrapped {
     AlreadyThere,
 }
 
-/// Why a group was not created. It is there whole or not at all; calling again is always safe.
+/// An error from [`bootstrap`]. Creation is atomic and safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BootstrapError {
@@ -103,7 +105,7 @@ pub enum BootstrapError {
         error: RecordError,
     },
     /// A part of a cluster is there without the cluster, or belongs to something else.
-    #[error("in the way of a new cluster: path={path}; choose another path, or delete it if nobody needs it")]
+    #[error("cannot create cluster: znode already exists: path={path}; use another path, or delete it if unused")]
     InTheWay {
         /// The znode.
         path: String,
@@ -124,12 +126,27 @@ pub enum BootstrapError {
         /// What was heard last.
         last: String,
     },
+    /// An earlier release read the address as a different path, and a cluster exists there.
+    #[error(
+        "ambiguous ZooKeeper address: an earlier release read it as another path, and a cluster exists there; \
+         use {existing} on every node to keep that cluster, or {intended} for a separate one"
+    )]
+    AmbiguousPath {
+        /// An unambiguous address of the existing cluster, without the password.
+        existing: String,
+        /// An unambiguous address of the path as it is read now, without the password.
+        intended: String,
+    },
 }
 
-/// Creates the cluster at the address' path, if it is not there, and in it the group `name` with these voters.
+/// Creates a group, and its cluster if that does not exist.
 ///
 /// Missing parents of the path are created too. Returns when the group is durable in ZooKeeper. Must be called within a
 /// tokio runtime. If the future is dropped the group may be there or not; calling again is safe.
+///
+/// With credentials in the address, the cluster's znodes are private to that user, including an empty root that an
+/// operator created with the default ACL. New parents get the ACL of the znode above them. The ACLs of an existing
+/// cluster are not changed; a warning is logged if they let anyone write.
 ///
 /// # Errors
 /// See [`BootstrapError`]; it never leaves a part of a group.
@@ -139,29 +156,50 @@ pub async fn bootstrap(
     voters: &[u64],
     limits: Limits,
 ) -> Result<Bootstrapped, BootstrapError> {
+    let legacy = Address::legacy(address);
     let address: Address = address.parse()?;
     if !valid_group_name(name) {
         return Err(BootstrapError::Name { name: name.to_owned() });
     }
     let voters = check_voters(voters)?;
     check_limits(&limits)?;
-    // The parents of the path are created too, so this session sees the whole tree.
-    let whole = Address { chroot: "/".to_owned(), ..address.clone() };
-    let waiting = Arc::<Waiting>::default();
-    let sifting = waiting.clone();
-    let config = zookeeper::Config::new(whole);
-    let keeper = Arc::new(ZooKeeper::start(config, move |event| drop(sifting.sift(event)), &Handle::current()));
-    let act = Act {
-        requester: Requester::new(&keeper, waiting),
-        root: if address.chroot == "/" { String::new() } else { address.chroot.clone() },
-        last: std::sync::Mutex::default(),
-    };
-    match tokio::time::timeout(BOOTSTRAP_LIMIT, act.run(name, &voters, limits)).await {
-        Ok(result) => result,
-        Err(_) => {
-            let last = act.last.lock().map_or_else(|_| String::new(), |last| last.clone());
-            Err(BootstrapError::NoAnswer { address: address.to_string(), last })
+    let setup = Setup::connect(address.clone());
+    let create = async {
+        if let Some(legacy) = &legacy {
+            setup.refuse_cluster_at(legacy).await?;
         }
+        setup.create_cluster().await?;
+        setup.create_group(name, &voters, limits).await
+    };
+    let done = tokio::time::timeout(BOOTSTRAP_LIMIT, create).await.map_err(|_| setup.no_answer())??;
+    warn_if_unprotected(address).await;
+    Ok(done)
+}
+
+/// Fails if an earlier release read `address` as another path and a cluster exists there.
+///
+/// Waits for ZooKeeper without a time limit, but only if the two paths differ.
+pub(crate) async fn check_legacy_path(address: &str) -> Result<(), BootstrapError> {
+    match Address::legacy(address) {
+        Some(legacy) => Setup::connect(address.parse()?).refuse_cluster_at(&legacy).await,
+        None => Ok(()),
+    }
+}
+
+/// Logs a warning if the address has credentials but anyone may modify the cluster's znodes.
+pub(crate) async fn warn_if_unprotected(address: Address) {
+    if address.credentials.is_none() {
+        return;
+    }
+    match tokio::time::timeout(ACL_CHECK_LIMIT, Box::pin(acl::find_unprotected(&address))).await {
+        Ok(None) => {}
+        Ok(Some(path)) => tracing::warn!(
+            path,
+            "znode is writable by anyone although the ZooKeeper address has credentials; give every node the \
+             credentials, then run `addauth digest USER:PASSWORD` and `setAcl -R PATH auth::cdrwa` in zkCli.sh \
+             (only on paths that no other application uses)"
+        ),
+        Err(_) => tracing::warn!(%address, "could not check the cluster's ACLs: ZooKeeper did not answer in time"),
     }
 }
 
@@ -193,22 +231,84 @@ fn check_limits(limits: &Limits) -> Result<(), BootstrapError> {
     Ok(())
 }
 
-struct Act {
+/// A session without a chroot, since the parents of the cluster's path are created too.
+struct Setup {
+    address: Address,
+    _keeper: Arc<ZooKeeper>,
     requester: Requester,
-    // What all paths begin with.
+    /// The prefix of all paths: the chroot, or empty for `/`.
     root: String,
-    // What made the last request unknown, for the error.
-    last: std::sync::Mutex<String>,
+    failures: Arc<Mutex<Failures>>,
 }
 
-impl Act {
-    async fn run(&self, name: &str, voters: &[u64], limits: Limits) -> Result<Bootstrapped, BootstrapError> {
-        self.create_parents().await?;
-        self.create_cluster().await?;
-        self.create_group(name, voters, limits).await
+/// The latest causes, for [`BootstrapError::NoAnswer`].
+#[derive(Default)]
+struct Failures {
+    connection: Option<String>,
+    request: Option<String>,
+}
+
+impl Setup {
+    fn connect(address: Address) -> Self {
+        let (waiting, failures) = (Arc::<Waiting>::default(), Arc::<Mutex<Failures>>::default());
+        let sink = {
+            let (waiting, failures) = (waiting.clone(), failures.clone());
+            move |event| {
+                let failure = match waiting.sift(event) {
+                    Some(KeeperEvent::Trouble(cause)) => Some(cause),
+                    Some(KeeperEvent::Connected { .. }) => None,
+                    _ => return,
+                };
+                failures.lock().unwrap_or_else(PoisonError::into_inner).connection = failure;
+            }
+        };
+        let config = zookeeper::Config::new(Address { chroot: "/".to_owned(), ..address.clone() });
+        let keeper = Arc::new(ZooKeeper::start(config, sink, &Handle::current()));
+        let root = address.chroot.trim_end_matches('/').to_owned();
+        Self { address, requester: Requester::new(&keeper, waiting), _keeper: keeper, root, failures }
+    }
+
+    fn no_answer(&self) -> BootstrapError {
+        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = failures.connection.as_deref().or(failures.request.as_deref()).unwrap_or("timed out").to_owned();
+        BootstrapError::NoAnswer { address: self.address.to_string(), last }
+    }
+
+    async fn refuse_cluster_at(&self, legacy: &Address) -> Result<(), BootstrapError> {
+        // A read may be stale, so only a transaction proves that no cluster exists. A denied znode exists.
+        let path = format!("{}{GROUPS}", legacy.chroot.trim_end_matches('/'));
+        match self.multi(vec![Op::Check { path, version: 0 }]).await {
+            Err(Refusal { reason: Reason::NoNode | Reason::BadArguments, .. }) => Ok(()),
+            _ => {
+                Err(BootstrapError::AmbiguousPath { existing: legacy.to_string(), intended: self.address.to_string() })
+            }
+        }
+    }
+
+    /// Warns about siblings such as `prod,b:2181` or `prod # main` next to a new cluster `prod`. They result from a
+    /// different spelling of the address, which [`Self::refuse_cluster_at`] cannot know.
+    async fn warn_about_similar_paths(&self) {
+        let Some((parent, name)) = self.root.rsplit_once('/') else { return };
+        let path = if parent.is_empty() { "/" } else { parent }.to_owned();
+        let listed = self.requester.request(Request::Children { path: path.clone(), watch: false }).await;
+        let Outcome::Ok(Reply::Children(Some(siblings))) = listed else { return };
+        let mut suffixes = siblings.iter().filter_map(|sibling| sibling.strip_prefix(name));
+        if suffixes.any(|suffix| suffix.starts_with([',', ' ', '"', '\''])) {
+            // The sibling's name is a fragment of an address and may contain a password.
+            tracing::warn!(
+                parent = path,
+                name,
+                "creating a new cluster next to a znode of almost the same name; if an earlier release created a \
+                 cluster there, use a zk+exact:// address to keep its data"
+            );
+        }
     }
 
     async fn create_parents(&self) -> Result<(), BootstrapError> {
+        if self.address.credentials.is_some() {
+            Box::pin(acl::prepare_root(&self.address)).await;
+        }
+        // After `prepare_root` these exist, unless ZooKeeper refuses them; the reason is then reported here.
         for (end, _) in self.root.match_indices('/').skip(1) {
             let path = &self.root[..end];
             match self.multi(vec![create(path.to_owned(), Bytes::new())]).await {
@@ -234,6 +334,10 @@ impl Act {
                 }
                 Some((data, _)) => return open_record::<Cluster>(path, &data, None).map(drop),
             };
+            if before.is_none() {
+                self.warn_about_similar_paths().await;
+                self.create_parents().await?;
+            }
             let ops: Vec<_> = std::iter::once(first).chain(self.below_root(cluster_parents())).collect();
             match self.multi(ops.clone()).await {
                 Ok(()) => return Ok(()),
@@ -316,9 +420,7 @@ impl Act {
     async fn wait(&self, cause: String) {
         const PAUSE: Duration = Duration::from_millis(100);
         tracing::debug!(cause, "zookeeper did not answer, trying again");
-        if let Ok(mut last) = self.last.lock() {
-            *last = cause;
-        }
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner).request = Some(cause);
         tokio::time::sleep(PAUSE).await;
     }
 }

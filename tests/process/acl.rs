@@ -1,6 +1,93 @@
-//! Access denied by ZooKeeper's ACLs: at start a refusal that names the path, at run time a pause that ends by itself.
+//! ZooKeeper's ACLs: those that `init` sets, the warning about an open tree, and denied access at start and at run time.
 
-use crate::world::World;
+use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error, Permission};
+
+use crate::world::{init_command, run, World, CHROOT};
+
+const OWNER: &str = "owner:s3cr3t";
+const WARNING: &str = "writable by anyone";
+
+async fn client(world: &World, credentials: &str) -> Client {
+    let connector = Client::connector().with_auth("digest", credentials.as_bytes());
+    connector.connect(&world.zookeeper.address().to_string()).await.expect("ZooKeeper serves")
+}
+
+async fn create(client: &Client, path: &str, acls: Acls<'_>) -> Result<(), Error> {
+    client.create(path, b"", &CreateMode::Persistent.with_acls(acls)).await.map(drop)
+}
+
+/// Runs `init` with credentials and returns its output.
+async fn init_as(world: &World, credentials: &str, path: &str) -> String {
+    let address = format!("zk://{credentials}@{}{path}", world.zookeeper.address());
+    let (code, output) = run(init_command(&address, "1,2")).await;
+    assert!(code == Some(0) && !output.contains("s3cr3t"), "{output}");
+    output
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_parents_are_as_accessible_as_the_znode_above_them() {
+    let world = World::prepare(&[]).await;
+    let (owner, other) = (client(&world, OWNER).await, client(&world, "other:x").await);
+    assert!(!init_as(&world, OWNER, "/apps/bequest/a").await.contains(WARNING));
+    init_as(&world, "other:x", "/apps/bequest/b").await;
+    assert_eq!(create(&other, "/apps/kafka", Acls::anyone_all()).await, Ok(()));
+    assert_eq!(other.get_data("/apps/bequest/a").await, Err(Error::NoAuth));
+    assert_eq!(other.delete("/apps/bequest/a", None).await, Err(Error::NotEmpty));
+
+    create(&owner, "/private", Acls::creator_all()).await.expect("the root is open");
+    init_as(&world, OWNER, "/private/bequest/a").await;
+    assert_eq!(create(&other, "/private/bequest/b", Acls::anyone_all()).await, Err(Error::NoAuth));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_precreated_root_is_protected_unless_others_use_it() {
+    let world = World::prepare(&[]).await;
+    let (operator, other) = (client(&world, "operator:x").await, client(&world, "other:x").await);
+    let acl = [Acl::new(Permission::ALL, AuthId::anyone()), Acl::new(Permission::READ, AuthId::authed())];
+    create(&operator, "/empty", Acls::new(&acl)).await.expect("the root is open");
+    assert!(!init_as(&world, OWNER, "/empty").await.contains(WARNING));
+    assert_eq!(other.set_data("/empty", b"", None).await, Err(Error::NoAuth));
+    assert_eq!(create(&other, "/empty/x", Acls::anyone_all()).await, Err(Error::NoAuth));
+    operator.get_data("/empty").await.expect("the operator's entry is kept");
+
+    for path in ["/shared", "/shared/kafka"] {
+        create(&other, path, Acls::anyone_all()).await.expect("the parent is open");
+    }
+    for root in ["/shared", ""] {
+        assert!(init_as(&world, OWNER, root).await.contains(WARNING));
+        assert_eq!(create(&other, &format!("{root}/hbase"), Acls::anyone_all()).await, Ok(()));
+    }
+
+    let no_admin = [Acl::new(Permission::READ | Permission::WRITE | Permission::CREATE, AuthId::anyone())];
+    create(&operator, "/fixed", Acls::new(&no_admin)).await.expect("the root is open");
+    assert!(init_as(&world, OWNER, "/fixed").await.contains(WARNING));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn credentials_added_later_cause_a_warning_until_the_whole_tree_is_protected() {
+    let mut world = World::prepare(&[]).await;
+    world.nodes[0].zk = format!("zk://{OWNER}@{}{CHROOT}", world.zookeeper.address());
+    world.nodes[0].start();
+    world.nodes[0].wrote(WARNING, 1).await;
+    assert!(!world.nodes[0].log().contains("s3cr3t"));
+    world.nodes[0].kill().await;
+
+    let owner = client(&world, OWNER).await;
+    let ballot = format!("{CHROOT}/groups/kv/ballot");
+    let mut paths = vec![CHROOT.to_owned()];
+    while let Some(path) = paths.pop() {
+        // The ephemeral `live` znode is private already and may expire at any moment.
+        if path != ballot && !path.ends_with("/live") {
+            owner.set_acl(&path, &Acls::creator_all(), None).await.expect("the owner has access");
+            let children = owner.list_children(&path).await.expect("the owner has access");
+            paths.extend(children.iter().map(|child| format!("{path}/{child}")));
+        }
+    }
+    let output = init_as(&world, OWNER, CHROOT).await;
+    assert!(output.contains(WARNING) && output.contains(&ballot), "{output}");
+    owner.set_acl(&ballot, &Acls::creator_all(), None).await.expect("the owner has access");
+    assert!(!init_as(&world, OWNER, CHROOT).await.contains(WARNING));
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_may_not_use_the_cluster_or_group_is_refused_at_start_with_the_path() {

@@ -11,6 +11,7 @@ mod ensemble;
 mod exchange;
 mod identity;
 mod large;
+mod legacy_path;
 mod missing;
 mod names;
 mod namespaces;

@@ -85,7 +85,7 @@ async fn what_is_in_the_way_of_a_new_cluster_is_named_and_left_alone() {
     operator.create("///shared/groups", b"of something else").await;
     let zk = format!("zk://{}/shared", world.zookeeper.address());
     let (code, written) = run(init_command(&zk, "1,2")).await;
-    assert!(code == Some(1) && written.contains("in the way of a new cluster: path=/shared/groups"), "{written}");
+    assert!(code == Some(1) && written.contains("znode already exists: path=/shared/groups"), "{written}");
     assert_eq!(operator.get("///shared/groups").await, b"of something else");
 }
 
