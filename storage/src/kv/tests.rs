@@ -10,6 +10,7 @@ use super::kv_response::{Conflict, Response, StateFull};
 use super::*;
 use crate::{Base, GroupMeta, LogBatch, LogEntry, Options};
 
+mod power_loss;
 mod snapshots;
 
 const GROUP: GroupUuid = [7; 16];
