@@ -58,8 +58,6 @@ extern crate self as bequest;
 
 #[cfg(feature = "node-lite")]
 mod api;
-#[cfg(feature = "node-lite")]
-mod bootstrap;
 #[doc(hidden)]
 pub mod command;
 #[cfg(feature = "node-lite")]
@@ -105,12 +103,12 @@ pub use bequest_recovery::{keeper::Reason, record::RecordError};
 pub use bequest_storage as storage;
 #[cfg(feature = "node-lite")]
 pub use {
+    api::bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
     api::config::{ConfigError, NodeConfig},
     api::error::{HandOverError, JoinError, OpenError},
     api::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
     api::node::{Node, NodeBuilder},
     api::status_watch::StatusWatch,
-    bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
     driver::disk::DiskSync,
     driver::monitor::health::Health,
     driver::net::counters::PeerCounters,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::bootstrap::BootstrapError;
 use super::config::ConfigError;
 use crate::error::{GroupError, NodeError};
 
@@ -38,6 +39,9 @@ pub enum OpenError {
     /// The system refused a thread.
     #[error("cannot start a thread: cause={0}")]
     Thread(std::io::Error),
+    /// An earlier release read the ZooKeeper address as a different path, and a cluster may exist there.
+    #[error(transparent)]
+    AmbiguousAddress(BootstrapError),
 }
 
 /// An error from [`Node::join`](crate::Node::join).

@@ -1,5 +1,6 @@
 //! The public API: [`node`] opens a node and joins groups, and [`group`] proposes and reads.
 
+pub(crate) mod bootstrap;
 mod cluster;
 pub(crate) mod config;
 pub(crate) mod error;

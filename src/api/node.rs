@@ -10,6 +10,7 @@ use bequest_recovery::record::{Genesis, Limits, Uuid};
 use bequest_storage::GroupUuid;
 use tokio::sync::watch;
 
+use super::bootstrap::{bootstrap, BootstrapError, Bootstrapped};
 use super::config::NodeConfig;
 use super::error::{JoinError, OpenError};
 use super::gate::Gate;
@@ -20,7 +21,6 @@ use super::open::{open, Components};
 use super::status_watch::StatusWatch;
 use super::threads::Threads;
 use super::{cluster, history, local_store};
-use crate::bootstrap::{bootstrap, BootstrapError, Bootstrapped};
 use crate::driver::apply::{Machine, Machines, Recovery, Started};
 use crate::driver::event_loop::call::{Call, Join};
 use crate::driver::event_loop::inputs::Calls;

@@ -11,6 +11,7 @@ use bequest_storage::{GroupUuid, Store};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use super::bootstrap::{check_legacy_path, warn_if_unprotected};
 use super::cluster::cluster_exists;
 use super::config::NodeConfig;
 use super::error::OpenError;
@@ -77,7 +78,11 @@ pub(super) async fn open(config: &NodeConfig) -> Result<Components, OpenError> {
     };
     // Local errors are returned immediately, even without ZooKeeper. ZooKeeper errors wait for the store to open, so
     // that no background task holds the directory when the caller retries.
-    let find_cluster = async { Ok(cluster_exists(&requester, &address).await) };
+    let find_cluster = async {
+        // This goes first because it logs while ZooKeeper is unreachable.
+        let exists = cluster_exists(&requester, &address).await;
+        Ok(check_legacy_path(&config.keeper).await.map_err(OpenError::AmbiguousAddress).and(exists))
+    };
     let ((store, local, cluster, listener), exists) = tokio::try_join!(open_local, find_cluster)?;
     let exists = exists?;
 
@@ -106,6 +111,7 @@ pub(super) async fn open(config: &NodeConfig) -> Result<Components, OpenError> {
     };
     let mut threads = Threads { pool: Some(pool), ..Threads::default() };
     if exists {
+        handle.spawn(warn_if_unprotected(address));
         threads.raft = Some(raft_thread.begin(driver).map_err(no_thread)?);
     } else {
         tracing::warn!(%address, "no cluster at this address yet");

@@ -14,7 +14,7 @@ use bequest_recovery::zookeeper::{self, acl, ZooKeeper};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
-use crate::api::config::valid_node_id;
+use super::config::valid_node_id;
 use crate::driver::requester::{Requester, Waiting};
 
 /// The maximum number of nodes in a group.
