@@ -2,7 +2,7 @@
 
 use bequest_recovery::record::{Addresses, Uuid};
 
-use crate::replica::event::NodeId;
+use crate::node_id::NodeId;
 
 /// The id and addresses of a group's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -63,6 +63,7 @@ pub mod command;
 #[cfg(feature = "node-lite")]
 mod driver;
 mod error;
+mod node_id;
 // For fuzzers and the tests that replay their corpora: public, so that the fuzzers' own crate reaches it, and absent
 // from every other build.
 #[cfg(any(test, fuzzing))]

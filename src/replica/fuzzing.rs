@@ -5,10 +5,11 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft::eraftpb::{Entry as RaftEntry, EntryType, Message, MessageType};
 
-use super::engine::{conf_state, Engine};
 use super::event::{Entries, NodeId};
-use super::log::Log;
-use super::message::{decode_raft, encode_raft, is_of_another_history, judge, Body, Envelope, Holder, Judgement};
+use super::message::{Body, Envelope};
+use super::raft::engine::{conf_state, Engine};
+use super::raft::log::Log;
+use super::raft::validate::{decode_raft, encode_raft, is_of_another_history, judge, Holder, Judgement};
 use crate::fuzzing::source::Source;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];

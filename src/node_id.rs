@@ -1,0 +1,5 @@
+//! The identifier of a node.
+
+/// The id of a node, unique in its cluster. It must be from 1 to 2^63 - 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NodeId(pub u64);

@@ -1,0 +1,140 @@
+//! Whose turn it is to append, where many groups want to at once.
+//!
+//! With more appends on their way ZooKeeper does not get through more: it takes several groups' in one transaction anyway.
+//! What a group is asked for while it waits here goes into one segment with what it was asked for before, and so into one
+//! message, one write to each disk and one batch of each state machine.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use crate::replica::event::{GroupNumber, Now};
+
+/// Groups that wait for their turn, in the order in which they came.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    /// Appends of all groups that have no outcome yet.
+    appends: usize,
+    line: VecDeque<GroupNumber>,
+    /// Those in the line.
+    waiting: BTreeSet<GroupNumber>,
+    /// Whose turn it is.
+    called: Option<GroupNumber>,
+}
+
+impl Turns {
+    /// A group asked ZooKeeper for an append.
+    pub(crate) fn asked(&mut self) {
+        self.appends += 1;
+    }
+
+    /// What became of one is known, or that it will never be.
+    pub(crate) fn answered(&mut self) {
+        self.appends -= 1;
+    }
+
+    /// Whether a group may begin to append, where all groups together should have `max` appends on their way.
+    pub(crate) fn allow(&self, group: GroupNumber, max: usize) -> bool {
+        self.is_called(group) || (self.appends < max && self.line.is_empty())
+    }
+
+    /// Whether it is this group's turn.
+    pub(crate) fn is_called(&self, group: GroupNumber) -> bool {
+        self.called == Some(group)
+    }
+
+    /// Whether any group waits for its turn.
+    pub(crate) fn somebody_waits(&self) -> bool {
+        !self.line.is_empty()
+    }
+
+    /// Whether the group waits for its turn.
+    pub(crate) fn is_waiting(&self, group: GroupNumber) -> bool {
+        self.waiting.contains(&group)
+    }
+
+    /// Puts a group at the end of the line; `false` if it is in there.
+    pub(crate) fn line_up(&mut self, group: GroupNumber) -> bool {
+        let is_new = self.waiting.insert(group);
+        if is_new {
+            self.line.push_back(group);
+        }
+        is_new
+    }
+
+    /// Whose turn it is now, until this is called again. Whoever has nothing to append by then gives it up.
+    pub(crate) fn call(&mut self, max: usize) -> Option<GroupNumber> {
+        self.called = if self.appends < max { self.line.pop_front() } else { None };
+        if let Some(group) = &self.called {
+            self.waiting.remove(group);
+        }
+        self.called
+    }
+}
+
+/// Groups whose snapshots are on their way at once. Groups that are written to alike have theirs due together, and their chunks would keep
+/// the appends of all others waiting.
+const UPLOADS_MAX: usize = 4;
+/// A snapshot of which nothing is heard for so long holds up no others. That of a leadership that ended is not heard of again.
+const UPLOAD_SILENCE: Duration = Duration::from_secs(5);
+
+/// Snapshots on their way, and when they last got on.
+#[derive(Debug, Default)]
+pub(crate) struct Uploads(BTreeMap<GroupNumber, Now>);
+
+impl Uploads {
+    /// Whether the group may begin with one.
+    pub(crate) fn allow(&mut self, group: GroupNumber, now: Now) -> bool {
+        self.0.retain(|_, moved| now.since(*moved) < UPLOAD_SILENCE);
+        self.0.len() < UPLOADS_MAX || self.0.contains_key(&group)
+    }
+
+    pub(crate) fn moved(&mut self, group: GroupNumber, now: Now) {
+        self.0.insert(group, now);
+    }
+
+    pub(crate) fn ended(&mut self, group: GroupNumber) {
+        self.0.remove(&group);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_groups_upload_at_once_and_one_that_is_not_heard_of_holds_up_nobody() {
+        let (mut uploads, at) = (Uploads::default(), |seconds| Now(Duration::from_secs(seconds)));
+        for group in 0..4 {
+            assert!(uploads.allow(GroupNumber(group), at(0)));
+            uploads.moved(GroupNumber(group), at(0));
+        }
+        assert!(!uploads.allow(GroupNumber(4), at(1)) && uploads.allow(GroupNumber(3), at(1)));
+        uploads.ended(GroupNumber(3));
+        assert!(uploads.allow(GroupNumber(4), at(1)));
+        uploads.moved(GroupNumber(4), at(4));
+        assert!(uploads.allow(GroupNumber(5), at(5)), "three of them are silent");
+    }
+
+    #[test]
+    fn whoever_waits_is_called_in_order_and_nobody_passes_them() {
+        const MAX: usize = 2;
+        let (mut turns, groups) = (Turns::default(), [1, 2, 3, 4].map(GroupNumber));
+        assert!(turns.allow(groups[0], MAX));
+        (0..MAX).for_each(|_| turns.asked());
+        assert!(!turns.allow(groups[1], MAX));
+        assert!(turns.line_up(groups[2]) && turns.line_up(groups[1]) && !turns.line_up(groups[2]));
+        assert_eq!(turns.call(MAX), None);
+        turns.answered();
+        // Not one that comes right when there is room.
+        assert!(!turns.allow(groups[3], MAX));
+        assert_eq!(turns.call(MAX), Some(groups[2]));
+        assert!(turns.allow(groups[2], MAX) && !turns.allow(groups[1], MAX) && turns.is_waiting(groups[1]));
+        // It had nothing to append: the next one has its turn at once.
+        assert_eq!(turns.call(MAX), Some(groups[1]));
+        turns.asked();
+        assert_eq!(turns.call(MAX), None);
+        assert!(!turns.allow(groups[1], MAX) && !turns.is_waiting(groups[1]));
+        turns.answered();
+        assert!(turns.allow(groups[3], MAX));
+    }
+}

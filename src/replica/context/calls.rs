@@ -1,0 +1,139 @@
+//! ZooKeeper requests in flight, each tagged with its owner and purpose.
+
+use std::collections::BTreeMap;
+
+use bequest_recovery::keeper::RequestId;
+
+use super::admission::{Turns, Uploads};
+use super::anchor::{Guard, Install};
+use crate::replica::event::{GroupNumber, NodeId, Now};
+
+/// The component that receives a request's outcome.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Owner {
+    Registry(RegistryCall),
+    Challenge(ChallengeCall),
+    Group(GroupNumber, GroupCall),
+}
+
+impl Owner {
+    pub(crate) fn is_append(self) -> bool {
+        matches!(self, Self::Group(_, GroupCall { purpose: Purpose::Role { call: RoleCall::Append(_), .. }, .. }))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RegistryCall {
+    /// Checks that the cluster exists. Only a transaction can prove that it does not.
+    Exists,
+    Cluster,
+    Read,
+    Register,
+    Watch,
+    Live,
+    LiveAgain,
+    Peer(NodeId),
+    PeerWatch(NodeId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChallengeCall {
+    /// Writes a challenge to a peer.
+    Write { peer: NodeId, nonce: u64, replace: bool },
+    /// Sets a watch on the peer's answer.
+    Watch(NodeId),
+    /// Reads the peer's answer after the watch has fired.
+    Read(NodeId),
+    /// Reads the peer's answer after the timeout.
+    LastLook { peer: NodeId, nonce: u64 },
+    /// A transaction without effect, which waits for ZooKeeper's disk as the answer does.
+    Probe,
+    /// Lists the challenges to this node.
+    List,
+    /// Reads one of them.
+    Question(NodeId),
+    /// Writes this node's answer.
+    Answer { peer: NodeId, replace: bool },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupCall {
+    pub(crate) purpose: Purpose,
+    /// The check of the group's anchor, if the request has one.
+    pub(crate) guard: Option<Guard>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose {
+    /// The outcome matters in every role.
+    Ballot(BallotCall),
+    /// The outcome is dropped if the replica has changed its role or restarted its read pass since `epoch`.
+    Role { epoch: u64, call: RoleCall },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BallotCall {
+    Read,
+    /// Checks whether the ballot is really missing.
+    ConfirmMissing,
+    /// Checks whether the ballot is really back at an older version.
+    ConfirmRollback {
+        version: i32,
+        term: u64,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RoleCall {
+    /// Checks that the group exists. Only a transaction can prove that it does not.
+    GroupExists,
+    Anchor(Install),
+    Metadata,
+    Pass(u64),
+    Pin {
+        replace: bool,
+    },
+    Chunk(usize),
+    Pointer,
+    NextSegment,
+    WatchSegment,
+    Seal,
+    Append(u64),
+    ReadFence(u64),
+    Archive(u64),
+    Vacate,
+}
+
+/// The requests in flight, and the node-wide limits on appends and snapshot uploads.
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    last_id: u64,
+    waiting: BTreeMap<RequestId, (Owner, Now)>,
+    pub(crate) turns: Turns,
+    pub(crate) uploads: Uploads,
+}
+
+impl Calls {
+    pub(crate) fn outstanding(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub(super) fn register(&mut self, owner: Owner, now: Now) -> RequestId {
+        self.last_id += 1;
+        let id = RequestId(self.last_id);
+        if owner.is_append() {
+            self.turns.asked();
+        }
+        self.waiting.insert(id, (owner, now));
+        id
+    }
+
+    /// Removes a request. Returns its owner and the time at which it was sent.
+    pub(crate) fn take(&mut self, id: RequestId) -> Option<(Owner, Now)> {
+        let (owner, sent) = self.waiting.remove(&id)?;
+        if owner.is_append() {
+            self.turns.answered();
+        }
+        Some((owner, sent))
+    }
+}

@@ -1,0 +1,212 @@
+//! What the node knows about its ZooKeeper connection and its peers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bequest_recovery::keeper::SessionNumber;
+
+use super::pace::Pace;
+use crate::replica::event::{Config, GroupNumber, Incarnation, NodeId, Now};
+
+/// Of the time between two looks at a group's ballot, for each group there is.
+const POLL_EACH: Duration = Duration::from_millis(20);
+/// But no longer than this, or twice that.
+const POLL_MAX: Duration = Duration::from_secs(20);
+
+/// What this node knows of a peer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Peer {
+    /// As registered in ZooKeeper.
+    pub(crate) registered: Option<Incarnation>,
+    /// The newest incarnation met, in ZooKeeper or by a handshake.
+    pub(crate) known: Option<Incarnation>,
+    /// Incarnation at the other end of the link, while there is one.
+    pub(crate) link: Option<Incarnation>,
+    /// When something arrived on a link last.
+    pub(crate) heard: Now,
+    /// How its beats arrive.
+    pub(crate) pace: Pace,
+    /// Whether a refused reconnect still counts: once per completed handshake.
+    pub(crate) armed: bool,
+}
+
+impl Peer {
+    /// Learns of an incarnation; whether it is newer than any met before.
+    pub(crate) fn meet(&mut self, incarnation: Incarnation) -> bool {
+        let newer = self.known.is_none_or(|known| incarnation > known);
+        if newer {
+            self.known = Some(incarnation);
+        }
+        newer
+    }
+}
+
+/// This process's registration in ZooKeeper.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Registered {
+    pub(crate) incarnation: Incarnation,
+    pub(crate) version: i32,
+}
+
+/// What holds for the whole node.
+#[derive(Debug, Default)]
+pub(crate) struct Facts {
+    /// The ZooKeeper session in use.
+    pub(crate) session: Option<SessionNumber>,
+    /// Whether it has a connection now.
+    pub(crate) connected: bool,
+    /// Why there is none, if more is known than that.
+    pub(crate) obstacle: Option<String>,
+    /// When the connection was lost, while there is none.
+    pub(crate) disconnected: Now,
+    /// When the local disk finished a write last, of any group.
+    pub(crate) written: Now,
+    /// How long there was none before the present one.
+    pub(crate) outage: Duration,
+    /// What the server granted.
+    pub(crate) session_timeout: Duration,
+    /// This node's incarnation and the version of its registration, once registered.
+    pub(crate) registered: Option<Registered>,
+    /// Peers of any group.
+    pub(crate) peers: BTreeMap<NodeId, Peer>,
+    /// Smoothed time a write to ZooKeeper takes.
+    write_latency: Duration,
+    /// The same of those that followed each other closely, of which the last was answered lately.
+    recent_latency: Duration,
+    /// When an append was answered last, of whatever group.
+    pub(crate) appended: Now,
+    /// The last write that was counted: when its answer came, and after how long.
+    last_write: Option<(Now, Duration)>,
+    /// That is too long ago to say how ZooKeeper is now: who only follows writes nothing.
+    outdated: bool,
+    /// The node is going away.
+    pub(crate) shutting_down: bool,
+    /// How many groups there are.
+    pub(crate) groups: u32,
+}
+
+/// After how long the last write says nothing of the next one any more.
+const OUTDATED: Duration = Duration::from_secs(10);
+
+impl Facts {
+    /// A write was answered: smoothed like a round-trip time (RFC 6298), one eighth of each sample.
+    ///
+    /// What was out on a dead connection is answered late all at once, and says nothing about ZooKeeper. So writes that
+    /// were out together count as one, and it takes two in a row to make ZooKeeper slow.
+    pub(crate) fn wrote(&mut self, now: Now, issued: Now) {
+        if self.last_write.is_some_and(|(answered, _)| issued < answered) {
+            return;
+        }
+        let took = now.since(issued);
+        let smoothed = |latency: Duration, before: Duration| (latency * 7 + took.min(before)) / 8;
+        (self.write_latency, self.recent_latency) = match self.last_write {
+            None => (took, took),
+            Some((answered, before)) if now.since(answered) >= OUTDATED => {
+                (smoothed(self.write_latency, before), took.min(before))
+            }
+            Some((_, before)) => (smoothed(self.write_latency, before), smoothed(self.recent_latency, before)),
+        };
+        self.last_write = Some((now, took));
+    }
+
+    /// Lets time pass.
+    pub(crate) fn time(&mut self, now: Now) {
+        self.outdated = self.last_write.is_some_and(|(answered, _)| now.since(answered) >= OUTDATED);
+    }
+
+    /// Silence that makes a leader doubted where nothing calls for more patience.
+    pub(crate) fn patience(&self, config: &Config) -> Duration {
+        let writes = if self.outdated { Duration::ZERO } else { self.recent_latency * 4 };
+        config.election_timeout.max(writes)
+    }
+
+    /// The same for a leader that waits for ZooKeeper itself, which may have been slow whenever it wrote.
+    pub(crate) fn own_patience(&self) -> Duration {
+        self.write_latency * 4
+    }
+
+    /// How often this group's watches are doubled by plain reads: more rarely where there are more than a hundred groups. They are
+    /// only for when a watch gets lost, and a thousand groups would keep ZooKeeper busy with them.
+    ///
+    /// It differs between groups, or those that began together would read together for ever.
+    pub(crate) fn poll(&self, usual: Duration, group: GroupNumber) -> Duration {
+        let many = (POLL_EACH * self.groups).min(POLL_MAX);
+        if many <= usual {
+            usual
+        } else {
+            many + many * (group.0 % 16) / 16
+        }
+    }
+
+    pub(crate) fn incarnation(&self) -> Option<Incarnation> {
+        self.registered.map(|own| own.incarnation)
+    }
+
+    /// Whether there is a link to the peer.
+    pub(crate) fn is_linked(&self, peer: NodeId) -> bool {
+        self.link(peer).is_some()
+    }
+
+    /// The incarnation at the other end of the link, if the link is up.
+    pub(crate) fn link(&self, peer: NodeId) -> Option<Incarnation> {
+        self.peers.get(&peer)?.link
+    }
+
+    /// Whether requests can be made on behalf of groups.
+    pub(crate) fn usable(&self) -> bool {
+        self.connected && self.registered.is_some()
+    }
+
+    /// There is a connection (again).
+    pub(crate) fn connect(&mut self, now: Now) {
+        self.outage = if self.connected { Duration::ZERO } else { now.since(self.disconnected) };
+        self.connected = true;
+        self.obstacle = None;
+        self.appended = self.without_outage(now, self.appended);
+    }
+
+    /// The later moment from which as much time has passed as ZooKeeper could answer in since `moment`.
+    pub(crate) fn without_outage(&self, now: Now, moment: Now) -> Now {
+        now.min(moment + self.outage)
+    }
+
+    /// Whether the session must have expired by this node's own clock.
+    pub(crate) fn cut_off(&self, now: Now) -> bool {
+        // The client notices silence after 2/5 of the timeout; the server may have heard from it until then.
+        !self.connected && now.since(self.disconnected) >= self.session_timeout * 3 / 5
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_groups_look_more_rarely_for_what_watches_should_have_told() {
+        let poll = |groups, number| {
+            let facts = Facts { groups, ..Facts::default() };
+            facts.poll(Duration::from_secs(1), GroupNumber(number)).as_millis()
+        };
+        assert_eq!([poll(1, 0), poll(50, 9)], [1_000; 2]);
+        assert_eq!([poll(500, 0), poll(500, 8), poll(1_000_000, 0)], [10_000, 15_000, 20_000]);
+    }
+    #[test]
+    fn how_slow_zookeeper_was_long_ago_says_nothing_of_a_leader_that_is_silent_now() {
+        let at = |millis| Now(Duration::from_millis(millis));
+        let config = crate::replica::event::test_config();
+        let mut facts = Facts::default();
+        let mut write = |issued, answered| {
+            facts.wrote(at(answered), at(issued));
+            facts.time(at(answered));
+            (facts.patience(&config), facts.own_patience())
+        };
+        for round in 0..20 {
+            write(round * 500, round * 500 + 500);
+        }
+        assert_eq!(write(10_000, 10_500), (Duration::from_secs(2), Duration::from_secs(2)));
+        // Who only follows writes nothing, but for the challenge that counts now.
+        let (patience, own) = write(40_000, 40_005);
+        assert_eq!(patience, config.election_timeout);
+        assert!(own > Duration::from_secs(1), "{own:?}: it may be slow again for who writes now and then");
+    }
+}

@@ -1,0 +1,80 @@
+//! What every handler can use during a step.
+
+mod admission;
+pub(crate) mod anchor;
+mod calls;
+mod facts;
+pub(crate) mod hint;
+mod pace;
+pub(crate) mod plan;
+mod random;
+
+use std::time::Duration;
+
+use bequest_recovery::keeper::{Request, Urgency};
+
+use super::event::{Config, Effect, NodeId, Now};
+use super::message::{Body, Envelope};
+use calls::Calls;
+pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, Owner, Purpose, RegistryCall, RoleCall};
+pub(crate) use facts::{Facts, Registered};
+use random::Random;
+
+/// The shortest delay before a retry.
+pub(crate) const RETRY: Duration = Duration::from_millis(20);
+
+/// The node-wide state that a [`Context`] borrows.
+#[derive(Debug)]
+pub(crate) struct Environment {
+    /// The time of the current step.
+    pub(crate) now: Now,
+    pub(crate) config: Config,
+    pub(crate) facts: Facts,
+    pub(crate) calls: Calls,
+    /// The effects of the current step so far.
+    pub(crate) effects: Vec<Effect>,
+    random: Random,
+}
+
+impl Environment {
+    pub(crate) fn new(config: Config) -> Self {
+        let random = Random::new(config.seed);
+        let (now, facts, calls, effects) = Default::default();
+        Self { now, config, facts, calls, effects, random }
+    }
+
+    pub(crate) fn context(&mut self) -> Context<'_> {
+        let Self { now, config, facts, calls, effects, random } = self;
+        Context { now: *now, config, random, facts, calls, effects }
+    }
+}
+
+/// A handler's view of the node: it can read the facts and emit effects.
+#[derive(Debug)]
+pub(crate) struct Context<'a> {
+    pub(crate) now: Now,
+    pub(crate) config: &'a Config,
+    pub(crate) random: &'a mut Random,
+    pub(crate) facts: &'a Facts,
+    pub(crate) calls: &'a mut Calls,
+    effects: &'a mut Vec<Effect>,
+}
+
+impl Context<'_> {
+    pub(crate) fn push(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    /// Sends a request to ZooKeeper. Its outcome is routed to `owner`.
+    pub(crate) fn call(&mut self, owner: Owner, urgency: Urgency, request: Request) {
+        let id = self.calls.register(owner, self.now);
+        self.push(Effect::Keeper { id, urgency, request });
+    }
+
+    /// Sends a message to a peer, or drops it if the link is down.
+    pub(crate) fn send(&mut self, peer: NodeId, body: Body) {
+        if let (Some(own), Some(theirs)) = (self.facts.incarnation(), self.facts.link(peer)) {
+            self.push(Effect::Send { peer, message: Envelope::new(own, theirs, body).encoded() });
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! How evenly a peer's beats arrive, and so what silence means nothing yet.
+//!
+//! A node whose processors have much else to do sends and takes its beats late. A fixed timeout would take it for dead while it works
+//! hardest, and its successor would do no better.
+
+use std::time::Duration;
+
+use crate::replica::event::Now;
+
+/// How many steps patience has for each election timeout: all groups plan anew when it changes.
+const STEPS: u32 = 2;
+/// A longer silence counts as so many election timeouts: one pause of the whole process must not be remembered for long.
+const SAMPLE_MAX: u32 = 2;
+
+/// Smoothed time between two beats and its deviation: what RFC 6298 does for round trips, and Bertier, Marin and Sens (2002) for failure
+/// detectors.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pace {
+    last: Now,
+    mean: Duration,
+    deviation: Duration,
+}
+
+impl Pace {
+    /// Beats are to be expected from now on; what was before the first is no silence.
+    pub(crate) fn begin(&mut self, now: Now) {
+        self.last = now;
+    }
+
+    /// A beat arrived.
+    pub(crate) fn beat(&mut self, now: Now, beat: Duration, election_timeout: Duration) {
+        let gap = now.since(self.last).min(election_timeout * SAMPLE_MAX);
+        // Late beats come together with those behind them.
+        if gap < beat / 2 {
+            return;
+        }
+        self.last = now;
+        self.deviation = (self.deviation * 3 + self.mean.abs_diff(gap)) / 4;
+        self.mean = (self.mean * 7 + gap) / 8;
+    }
+
+    /// How long such beats are to be waited for at least, in steps.
+    pub(crate) fn patience(&self, election_timeout: Duration) -> Duration {
+        let late = self.mean + self.deviation * 4;
+        let (step, most) = (election_timeout / STEPS, election_timeout * SAMPLE_MAX * 2);
+        (STEPS..=STEPS * SAMPLE_MAX * 2).map(|steps| step * steps).find(|patience| *patience >= late).unwrap_or(most)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_millis(150);
+
+    fn patience(gaps: impl IntoIterator<Item = u64>) -> u128 {
+        let (mut pace, mut now) = (Pace::default(), Now(Duration::from_secs(9)));
+        pace.begin(now);
+        for gap in gaps {
+            now = now + Duration::from_millis(gap);
+            pace.beat(now, Duration::from_millis(30), TIMEOUT);
+        }
+        pace.patience(TIMEOUT).as_millis()
+    }
+
+    #[test]
+    fn who_beats_late_all_the_time_is_waited_for_longer() {
+        assert!(patience([30, 40, 30, 60, 30, 35].repeat(9)) <= 150);
+        assert!(patience([140, 106, 96, 92, 84, 166, 109, 192]) >= 225);
+    }
+
+    #[test]
+    fn one_pause_is_forgotten_within_a_second() {
+        let paused = [vec![30; 50], vec![60_000]].concat();
+        assert!(patience(paused.clone()) <= 600);
+        assert!(patience([paused, vec![30; 30]].concat()) <= 150);
+    }
+
+    #[test]
+    fn beats_that_come_together_are_one() {
+        assert!(patience([150, 0, 0, 0, 0].repeat(9)) >= 300);
+    }
+}

@@ -1,0 +1,23 @@
+//! How a replica asks for its next tick.
+
+use std::time::Duration;
+
+use crate::replica::event::Now;
+
+/// A single timer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Again {
+    At(Now),
+    /// Fires when the core has not been stepped for this long.
+    Idle(Duration),
+}
+
+/// When to tick a replica. Once it is due, it is ticked in every step until it has a new plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Plan {
+    /// Due at `at`, or when the core has not been stepped for `idle`.
+    Tick { at: Now, idle: Option<Duration> },
+    /// The replica is blocked. From `from` on it is ticked in steps that deliver an event to it, and from `alone` on in
+    /// any step. `wakes` keeps the core waking up meanwhile.
+    Rest { from: Now, alone: Option<Now>, wakes: bool },
+}

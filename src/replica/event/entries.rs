@@ -1,0 +1,268 @@
+//! The entries of a log in memory: of all of them where they are, of the last ones also what they carry.
+
+use std::collections::VecDeque;
+
+use bequest_recovery::entry::{Entry, EntryHash, Position};
+
+/// What is always known of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Slot {
+    /// Where it is.
+    pub position: Position,
+    /// Bytes of data and context.
+    pub bytes: u64,
+}
+
+/// Bytes an entry takes in a segment beside data and context, at most.
+pub(crate) const ENTRY_OVERHEAD: u64 = 32;
+
+/// Bytes that a whole entry takes in memory beside what it carries: its own fields, and an allocation.
+const ENTRY_MEMORY: u64 = 128;
+
+/// Elements that there is always room for.
+const SPARE: usize = 1024;
+
+/// Entries that follow one another, ascending without gaps.
+///
+/// Everything is here of the last ones. Older ones may have been left on disk, but for their positions and sizes: those of a
+/// long log take a fraction of the memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entries {
+    base: Position,
+    slots: VecDeque<Slot>,
+    /// The last of them.
+    whole: VecDeque<Entry>,
+    total_bytes: u64,
+    whole_bytes: u64,
+}
+
+pub(crate) fn size(entry: &Entry) -> u64 {
+    (entry.data.len() + entry.context.len()) as u64
+}
+
+/// Gives memory back that is hardly used any more.
+fn release<T>(list: &mut VecDeque<T>) {
+    if list.len() + SPARE < list.capacity() / 4 {
+        list.shrink_to(list.len() * 2 + SPARE);
+    }
+}
+
+impl Entries {
+    /// None yet, behind `base`.
+    pub fn new(base: Position) -> Self {
+        Self::from_parts(base, Vec::new(), Vec::new())
+    }
+
+    /// All that lie behind `base`, and again the last of them, with what they carry.
+    ///
+    /// # Panics
+    /// If there is a gap, or they do not end alike.
+    pub fn from_parts(base: Position, slots: Vec<Slot>, whole: Vec<Entry>) -> Self {
+        let mut next = base.index;
+        for Slot { position, .. } in &slots {
+            next += 1;
+            assert!(position.index == next, "gap before {position:?}");
+        }
+        assert!(whole.len() <= slots.len(), "{} entries in {} slots", whole.len(), slots.len());
+        for (slot, entry) in slots[slots.len() - whole.len()..].iter().zip(&whole) {
+            assert!(entry.index == slot.position.index, "entry={} slot={:?}", entry.index, slot.position);
+        }
+        let total_bytes = slots.iter().map(|slot| slot.bytes).sum();
+        let whole_bytes = whole.iter().map(size).sum();
+        Self { base, slots: slots.into(), whole: whole.into(), total_bytes, whole_bytes }
+    }
+
+    /// The entry before the first.
+    pub fn base(&self) -> Position {
+        self.base
+    }
+
+    /// The last entry; the base if there is none.
+    pub fn last(&self) -> Position {
+        self.slots.back().map_or(self.base, |slot| slot.position)
+    }
+
+    /// What is known of all of them, ascending.
+    pub fn slots(&self) -> impl Iterator<Item = &Slot> {
+        self.slots.iter()
+    }
+
+    /// The position at this index, if they reach there. That of the base is known too.
+    pub fn position(&self, index: u64) -> Option<Position> {
+        if index == self.base.index {
+            return Some(self.base);
+        }
+        let at = index.checked_sub(self.base.index + 1)?;
+        self.slots.get(usize::try_from(at).ok()?).map(|slot| slot.position)
+    }
+
+    /// The index from which on everything is here.
+    pub fn whole_from(&self) -> u64 {
+        self.last().index + 1 - self.whole.len() as u64
+    }
+
+    /// Bytes of all of them in segments, at most.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.total_bytes + self.slots.len() as u64 * ENTRY_OVERHEAD
+    }
+
+    /// Bytes of those behind `index` in segments, at most.
+    pub(crate) fn bytes_behind(&self, index: u64) -> u64 {
+        self.bytes_between(index + 1, self.last().index)
+    }
+
+    /// Bytes of entries `low..=high` in segments, at most.
+    pub(crate) fn bytes_between(&self, low: u64, high: u64) -> u64 {
+        let skip = low.saturating_sub(self.base.index + 1) as usize;
+        let count = (high + 1).saturating_sub(low) as usize;
+        self.slots.iter().skip(skip).take(count).map(|slot| slot.bytes + ENTRY_OVERHEAD).sum()
+    }
+
+    /// The last index of those from `low` to `high` that have no more than `limit` bytes together in a segment, but at least `low`.
+    ///
+    /// # Panics
+    /// If one of them is not there.
+    pub(crate) fn reach(&self, low: u64, high: u64, limit: u64) -> u64 {
+        let (base, last) = (self.base.index, self.last().index);
+        assert!(base < low && low <= high && high <= last, "reach from {low} to {high}: base={base} last={last}");
+        let mut bytes = 0;
+        let slots = self.slots.iter().skip((low - base - 1) as usize).take((high - low + 1) as usize);
+        let fitting = slots.take_while(|slot| {
+            bytes += slot.bytes + ENTRY_OVERHEAD;
+            bytes <= limit
+        });
+        low + (fitting.count() as u64).saturating_sub(1)
+    }
+
+    /// Memory taken by those that are here as a whole.
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        self.whole_bytes + self.whole.len() as u64 * ENTRY_MEMORY
+    }
+
+    /// Adds the next one.
+    ///
+    /// # Panics
+    /// If it leaves a gap.
+    pub fn push(&mut self, entry: Entry, hash: EntryHash) {
+        let last = self.last().index;
+        assert!(entry.index == last + 1, "gap: last={last} entry={}", entry.index);
+        let bytes = size(&entry);
+        self.total_bytes += bytes;
+        self.whole_bytes += bytes;
+        self.slots.push_back(Slot { position: Position { index: entry.index, term: entry.term, hash }, bytes });
+        self.whole.push_back(entry);
+    }
+
+    /// Drops everything from `index` on.
+    ///
+    /// # Panics
+    /// If they begin only behind it.
+    pub fn truncate(&mut self, index: u64) {
+        assert!(index > self.base.index, "truncated before the log: base={} index={index}", self.base.index);
+        while self.last().index >= index {
+            let Some(slot) = self.slots.pop_back() else { break };
+            self.total_bytes -= slot.bytes;
+            if self.whole.pop_back().is_some() {
+                self.whole_bytes -= slot.bytes;
+            }
+        }
+    }
+
+    /// Drops everything at and below `index`, which they must reach. Returns the new base.
+    ///
+    /// # Panics
+    /// If they do not.
+    pub fn compact(&mut self, index: u64) -> Position {
+        while self.base.index < index {
+            if self.whole.len() == self.slots.len() {
+                self.drop_oldest();
+            }
+            let Some(slot) = self.slots.pop_front() else { break };
+            self.total_bytes -= slot.bytes;
+            self.base = slot.position;
+        }
+        assert!(self.base.index >= index, "compacted beyond the end: last={} index={index}", self.base.index);
+        release(&mut self.slots);
+        self.base
+    }
+
+    /// Leaves to the disk what entries carry, the oldest first, until those that are whole take no more than `budget` bytes of
+    /// memory, but none above `settled`.
+    pub fn shrink(&mut self, settled: u64, budget: u64) {
+        while self.resident_bytes() > budget && self.whole_from() <= settled {
+            self.drop_oldest();
+        }
+        // All of a long log is here while a node that starts applies it.
+        release(&mut self.whole);
+    }
+
+    fn drop_oldest(&mut self) {
+        if let Some(entry) = self.whole.pop_front() {
+            self.whole_bytes -= size(&entry);
+        }
+    }
+
+    /// Entries `low..=high`, with their positions.
+    ///
+    /// # Panics
+    /// If one is not here as a whole: nobody may ask for what is applied and persisted, and nothing else is left to the disk.
+    pub fn range(&self, low: u64, high: u64) -> impl Iterator<Item = (&Entry, Position)> {
+        let (from, last) = (self.whole_from(), self.last().index);
+        assert!(low >= from && high <= last, "entries {low}..={high} of {from}..={last}");
+        let count = (high + 1 - low) as usize;
+        let entries = self.whole.iter().skip((low - from) as usize).take(count);
+        entries.zip(self.slots.iter().skip((low - self.base.index - 1) as usize)).map(|(e, slot)| (e, slot.position))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn entry(index: u64, length: usize) -> Entry {
+        Entry { index, term: 1, data: Bytes::from(vec![7; length]), ..Entry::default() }
+    }
+
+    /// What is kept in step must be what counting says.
+    fn check(entries: &Entries) {
+        let slots: Vec<Slot> = entries.slots().copied().collect();
+        assert_eq!(entries.total_bytes, slots.iter().map(|slot| slot.bytes).sum::<u64>());
+        assert_eq!(entries.whole_bytes, entries.whole.iter().map(size).sum::<u64>());
+        assert_eq!(*entries, Entries::from_parts(entries.base, slots, entries.whole.iter().cloned().collect()));
+    }
+
+    #[test]
+    fn what_is_left_to_the_disk_is_the_oldest_and_settled_and_only_beyond_the_budget() {
+        let mut entries = Entries::new(Position::START);
+        (1..=100).for_each(|index| entries.push(entry(index, 100), EntryHash::default()));
+        let each = 100 + ENTRY_MEMORY;
+        entries.shrink(100, 100 * each);
+        assert_eq!(entries.whole_from(), 1);
+        entries.shrink(100, 40 * each);
+        assert_eq!((entries.whole_from(), entries.slots().count()), (61, 100));
+        entries.shrink(70, 0);
+        assert_eq!((entries.whole_from(), entries.range(71, 100).count()), (71, 30));
+        check(&entries);
+        // Positions and sizes of what was left to the disk are still known.
+        assert_eq!(entries.position(1).map(|position| position.index), Some(1));
+        assert_eq!(entries.bytes_between(1, 10), 10 * (100 + ENTRY_OVERHEAD));
+
+        // Cut in the middle of what is whole, of what is not, and down to nothing.
+        entries.compact(65);
+        assert_eq!((entries.base().index, entries.whole_from()), (65, 71));
+        check(&entries);
+        entries.compact(80);
+        assert_eq!((entries.base().index, entries.whole_from()), (80, 81));
+        entries.truncate(91);
+        assert_eq!((entries.last().index, entries.bytes()), (90, 10 * (100 + ENTRY_OVERHEAD)));
+        check(&entries);
+        entries.shrink(85, 0);
+        entries.truncate(83);
+        assert_eq!((entries.last().index, entries.whole_from(), entries.resident_bytes()), (82, 83, 0));
+        check(&entries);
+        entries.compact(82);
+        assert_eq!((entries.last(), entries.bytes()), (entries.base(), 0));
+    }
+}

@@ -1,0 +1,192 @@
+//! Streams a snapshot from ZooKeeper into the state machine.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bequest_recovery::keeper::{Op, Outcome, Reply, Request, Urgency};
+use bequest_recovery::reader::Tail;
+use bequest_recovery::record::{self, Manifest, Pin, SnapshotName, FORMAT};
+use bytes::Bytes;
+
+use crate::replica::context::{hint, Context, RoleCall, RETRY};
+use crate::replica::event::{Effect, Now};
+use crate::replica::group::shared::Shared;
+
+/// How many chunks may be requested but not yet consumed by the state machine.
+const CHUNKS_IN_FLIGHT: usize = 8;
+/// How many consumed chunks a cold start may throw away.
+const DISPOSABLE_CHUNKS: usize = 16;
+/// How often the pin is renewed. This is a fraction of its lifetime.
+const PIN_INTERVAL: Duration = Duration::from_secs(20);
+
+/// A chunk that is missing, corrupt or inaccessible.
+#[derive(Debug)]
+pub(super) struct BadChunk {
+    pub(super) path: String,
+    pub(super) problem: &'static str,
+}
+
+#[derive(Debug)]
+pub(super) struct Restore {
+    id: u64,
+    /// The snapshot's manifest and the entries after it.
+    tail: Box<Tail>,
+    // Counts of chunks: consumed <= delivered <= requested.
+    requested: usize,
+    delivered: usize,
+    consumed: usize,
+    /// Chunks that arrived before their predecessors.
+    buffered: BTreeMap<usize, Bytes>,
+    /// Chunks to request again at `retry_at`.
+    unanswered: Vec<usize>,
+    retry_at: Option<Now>,
+    /// The state machine has been told to install the snapshot.
+    finishing: bool,
+    pinned_at: Now,
+}
+
+impl Restore {
+    pub(super) fn start(shared: &mut Shared, cx: &mut Context<'_>, tail: Box<Tail>) -> Self {
+        let id = shared.snapshots.next_restore_id();
+        cx.push(Effect::RestoreBegin { group: shared.info.number(), restore: id });
+        let mut restore = Self {
+            id,
+            tail,
+            requested: 0,
+            delivered: 0,
+            consumed: 0,
+            buffered: BTreeMap::new(),
+            unanswered: Vec::new(),
+            retry_at: None,
+            finishing: false,
+            pinned_at: cx.now,
+        };
+        restore.pin(shared, cx, true);
+        restore.request_chunks(shared, cx);
+        restore.deliver(shared, cx);
+        restore
+    }
+
+    pub(super) fn request_chunks(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let mut wanted = Vec::new();
+        if self.retry_at.take_if(|at| *at <= cx.now).is_some() {
+            wanted.append(&mut self.unanswered);
+        }
+        let end = self.manifest().chunks.len().min(self.consumed + CHUNKS_IN_FLIGHT);
+        wanted.extend(std::mem::replace(&mut self.requested, end)..end);
+        for number in wanted {
+            let path = shared.info.paths().chunk(&self.manifest().chunks[number].hash);
+            shared.info.call(cx, Urgency::Normal, RoleCall::Chunk(number), Request::Get { path, watch: false });
+        }
+    }
+
+    /// I6: only a chunk that matches its hash reaches the state machine.
+    pub(super) fn chunk_outcome(
+        &mut self,
+        shared: &Shared,
+        cx: &mut Context<'_>,
+        number: usize,
+        outcome: Outcome,
+    ) -> Result<(), BadChunk> {
+        let hash = &self.manifest().chunks[number].hash;
+        let bad = |problem| Err(BadChunk { path: shared.info.paths().chunk(hash), problem });
+        match outcome {
+            Outcome::Ok(Reply::Data(Some((bytes, _)))) if blake3::hash(&bytes).as_bytes()[..] == hash[..] => {
+                self.buffered.insert(number, bytes);
+                self.deliver(shared, cx);
+            }
+            Outcome::Ok(Reply::Data(Some(_))) => return bad("chunk damaged"),
+            Outcome::Ok(Reply::Data(None)) => return bad("chunk missing"),
+            Outcome::Refused(_) => return bad("chunk refused"),
+            Outcome::Ok(_) | Outcome::Unknown(_) => {
+                self.unanswered.push(number);
+                self.retry_at.get_or_insert(cx.now + RETRY);
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes chunks to the state machine in order, and has it install the snapshot after the last one.
+    fn deliver(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let (group, restore) = (shared.info.number(), self.id);
+        while let Some(chunk) = self.buffered.remove(&self.delivered) {
+            self.delivered += 1;
+            cx.push(Effect::RestoreChunk { group, restore, chunk });
+        }
+        if self.consumed == self.manifest().chunks.len() && !self.finishing {
+            self.finishing = true;
+            cx.push(Effect::RestoreFinish { group, restore, applied: self.index() });
+        }
+    }
+
+    pub(super) fn chunk_consumed(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        self.consumed += 1;
+        if cx.now.since(self.pinned_at) >= PIN_INTERVAL {
+            self.pinned_at = cx.now;
+            self.pin(shared, cx, true);
+        }
+        self.request_chunks(shared, cx);
+        self.deliver(shared, cx);
+    }
+
+    /// The state machine has installed the snapshot. Returns the tail to replay.
+    pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
+        shared.apply.restored(self.index());
+        // If this request is lost, the pin expires or the next restore replaces it.
+        let unpin = Op::Delete { path: shared.info.paths().pin(cx.config.node.0), version: None };
+        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, Request::Multi(vec![unpin]));
+        self.tail
+    }
+
+    pub(super) fn cancel(self, shared: &Shared, cx: &mut Context<'_>) {
+        cx.push(Effect::RestoreAbandon { group: shared.info.number(), restore: self.id });
+    }
+
+    /// Asks the leader to keep the snapshot while it is read. Safety does not depend on that.
+    fn pin(&self, shared: &Shared, cx: &mut Context<'_>, replace: bool) {
+        let pin = Pin {
+            format: FORMAT,
+            uuid: shared.info.uuid().to_bytes(),
+            snapshot: Some(SnapshotName { index: self.index(), term: self.tail.base.term }),
+            incarnation: cx.facts.incarnation().map_or(0, |incarnation| incarnation.0),
+        };
+        let request = hint::put(shared.info.paths().pin(cx.config.node.0), record::seal(&pin), replace);
+        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace }, request);
+    }
+
+    pub(super) fn pin_outcome(&self, shared: &Shared, cx: &mut Context<'_>, replace: bool, outcome: &Outcome) {
+        // There was no pin to replace.
+        if replace && matches!(outcome, Outcome::Refused(refusal) if refusal.op == 0) {
+            self.pin(shared, cx, false);
+        }
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(super) fn index(&self) -> u64 {
+        self.tail.base.index
+    }
+
+    pub(super) fn is_finishing(&self) -> bool {
+        self.finishing
+    }
+
+    pub(super) fn has_just_started(&self) -> bool {
+        self.consumed < DISPOSABLE_CHUNKS
+    }
+
+    pub(super) fn retry_at(&self) -> Option<Now> {
+        self.retry_at
+    }
+
+    /// A counter that changes with progress. The offset keeps it apart from the counter of the read passes.
+    pub(super) fn progress(&self) -> u64 {
+        1_000_000_000 + (self.requested + self.consumed) as u64
+    }
+
+    fn manifest(&self) -> &Manifest {
+        self.tail.snapshot.as_ref().expect("a restore starts only for a tail with a snapshot")
+    }
+}

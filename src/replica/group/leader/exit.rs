@@ -1,0 +1,12 @@
+//! The ways in which a component of the leader can end the leadership.
+
+use crate::error::GroupError;
+use crate::replica::group::shared::Condition;
+
+#[derive(Debug)]
+pub(super) enum Exit {
+    /// Another node has taken the ballot.
+    Fenced,
+    Resign(Condition),
+    Fail(GroupError),
+}

@@ -1,0 +1,352 @@
+//! The leader, from its campaign until it is fenced or resigns.
+//!
+//! All state of a leadership is in [`Leader`], so none of it can leak into the next one.
+
+mod append;
+mod exit;
+mod proposals;
+mod reads;
+mod replication;
+mod snapshot;
+mod snapshot_schedule;
+mod transfer;
+
+use std::ops::ControlFlow::Break;
+use std::time::Duration;
+
+use bequest_recovery::keeper::{Outcome, SessionNumber};
+use bequest_recovery::planted;
+use bequest_recovery::reader::Tail;
+
+use super::failover::Failover;
+use super::peers::{self, Rejected};
+use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
+use super::shared::{Condition, RoleStatus, Shared, VersionedBallot, WAL_FULL};
+use crate::error::{ProposeError, ReadError};
+use crate::replica::context::{Context, RoleCall};
+use crate::replica::event::{Effect, MachineEvent, NodeId, Now, Token};
+use crate::replica::liveness::Claim;
+use crate::replica::message::RaftBytes;
+use crate::replica::status::Role;
+use append::Appender;
+use exit::Exit;
+use proposals::Proposals;
+use reads::Reads;
+use replication::Replication;
+use snapshot::Snapshotter;
+use transfer::Transfer;
+
+/// Link heartbeats per tick of raft-rs, whose own heartbeats only repeat what may have been lost.
+const HEARTBEATS_PER_TICK: u32 = 4;
+/// How long cold peers wait at most for this leader's state machine to catch up.
+const APPLYING_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct Leader {
+    failover: Failover,
+    elected_at: Now,
+    /// The index of this term's first entry.
+    first_index: u64,
+    /// That entry is committed.
+    serving: bool,
+    ticked_at: Now,
+    proposals: Proposals,
+    appender: Appender,
+    reads: Reads,
+    replication: Replication,
+    snapshotter: Snapshotter,
+    transfer: Option<Transfer>,
+}
+
+impl Leader {
+    pub(super) fn new(shared: &mut Shared, cx: &Context<'_>, failover: Failover, tail: &Tail) -> Self {
+        Self {
+            elected_at: cx.now,
+            first_index: shared.log.last_index(),
+            serving: false,
+            ticked_at: cx.now,
+            proposals: Proposals::new(shared),
+            appender: Appender::new(shared, cx, failover.ballot(), tail),
+            reads: Reads::default(),
+            replication: Replication::new(failover.ballot().version),
+            snapshotter: Snapshotter::new(shared, cx, failover.ballot(), tail),
+            transfer: None,
+            failover,
+        }
+    }
+
+    /// Sends this step's output. What callers wait for goes first.
+    fn send(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
+        self.appender.append(shared, cx);
+        let may_delay = self.serving && self.transfer.is_none();
+        self.replication.send(shared, cx, self.appender.writer(), may_delay);
+        if !self.serving && self.failover.first_commit(shared, cx) {
+            self.serving = true;
+            self.appender.start_taking_turns();
+        }
+        self.reads.serve(shared, cx, &mut self.appender);
+        self.snapshotter.count_segments(shared, &mut self.appender);
+        // I1: nothing is trimmed before the first append has proved that this leader read the whole WAL.
+        if self.serving && cx.facts.usable() {
+            self.snapshotter.advance(shared, cx)?;
+        }
+        match &mut self.transfer {
+            Some(transfer) if self.proposals.are_drained(shared) => {
+                transfer.advance(shared, cx, self.failover.ballot())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn exit_on(&mut self, result: Result<(), Exit>, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        match result {
+            Ok(()) => STAY,
+            Err(Exit::Fenced) => self.fenced(shared, cx),
+            Err(Exit::Resign(why)) => Break(Transition::Resign(why)),
+            Err(Exit::Fail(error)) => Break(Transition::Fail(error)),
+        }
+    }
+
+    /// I2: steps down before anything else can reach raft-rs.
+    fn fenced(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        // If the newer ballot has been seen, the detector has counted it already.
+        if self.serving && self.transfer.is_none() && !self.failover.is_superseded(shared) {
+            shared.detector.note_contested();
+        }
+        if planted!(DeposedAnswersDone) {
+            shared.log.engine_mut().acknowledge(self.appender.writer().end().index);
+            self.process_ready(shared, cx)?;
+        }
+        shared.log.step_down(shared.ballot.current().term);
+        shared.status.set_condition(Condition::Fenced);
+        shared.reread_ballot(cx);
+        Break(Transition::Deposed)
+    }
+
+    /// Whether a tick would find nothing to repeat or to time.
+    fn is_idle(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        let (engine, acknowledged) = (shared.log.engine(), self.appender.writer().acknowledged().index);
+        cx.facts.connected
+            && self.serving
+            && self.transfer.is_none()
+            && self.snapshotter.is_idle(cx)
+            && engine.is_quiet()
+            && engine.unwritten().is_none()
+            && shared.apply.applied() >= engine.handed()
+            && shared.info.linked_peers(cx).all(|peer| engine.is_up_to_date(peer, acknowledged))
+    }
+
+    fn reason_to_resign(&self, shared: &Shared, cx: &Context<'_>) -> Option<Condition> {
+        if self.transfer.is_some_and(|transfer| transfer.has_timed_out(cx)) {
+            Some(Condition::TransferTimedOut)
+        } else if cx.facts.cut_off(cx.now) {
+            // Safety does not need this, but callers should look for another leader.
+            Some(Condition::SessionExpired)
+        } else {
+            shared.reason_to_yield(cx).map(Condition::Stalled)
+        }
+    }
+}
+
+impl RoleState for Leader {
+    fn kind(&self) -> Role {
+        if self.serving {
+            Role::Leader
+        } else {
+            Role::Successor
+        }
+    }
+
+    fn status(&self, cx: &Context<'_>) -> RoleStatus<'_> {
+        let (wal_segments, snapshot_problem) = (self.snapshotter.wal_segments(), self.snapshotter.problem(cx));
+        RoleStatus { wal_segments, snapshot_problem, ..RoleStatus::new(self.kind()) }
+    }
+
+    fn held_ballot(&self) -> Option<&VersionedBallot> {
+        Some(self.failover.ballot())
+    }
+
+    fn claim(&self, shared: &Shared, cx: &Context<'_>) -> Option<Claim> {
+        if !cx.facts.connected || self.appender.is_stalled(shared, cx) {
+            None
+        } else if !self.serving {
+            Some(Claim::Candidate { progress: self.appender.writer().fences() })
+        } else if shared.apply.applied() < self.first_index && cx.now.since(self.elected_at) < APPLYING_MAX {
+            Some(Claim::Applying)
+        } else {
+            Some(Claim::Serving)
+        }
+    }
+
+    fn leads(&self) -> bool {
+        true
+    }
+
+    fn is_steady(&self) -> bool {
+        self.transfer.is_none()
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        peers::greet_all(shared, cx);
+        shared.compact(cx);
+    }
+
+    fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        self.proposals.abandon(shared, cx);
+        if self.serving {
+            cx.push(Effect::Leadership(shared.info.number(), false));
+        }
+        self.reads.reject(shared, cx);
+        shared.reject_batch(cx);
+        snapshot::cancel_upload(shared, cx);
+    }
+
+    fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
+        let next_tick = self.ticked_at + cx.config.beat * HEARTBEATS_PER_TICK;
+        let tick = if self.is_idle(shared, cx) { shared.status.due_at() } else { Some(next_tick) };
+        let timers = [tick, self.appender.retry_at(), self.replication.due_at(self.appender.writer())];
+        Timers::at(timers.into_iter().flatten().min())
+    }
+
+    fn is_blocked(&self, _: &Shared, _: &Context<'_>) -> bool {
+        false
+    }
+
+    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.appender.tick(cx);
+        let (interval, elapsed) = (cx.config.beat * HEARTBEATS_PER_TICK, cx.now.since(self.ticked_at));
+        if elapsed >= interval {
+            self.ticked_at = cx.now;
+            shared.log.engine_mut().tick();
+            // A pause of the whole process is no stall of the disk or the state machine.
+            shared.watchdog.advance(shared.log.engine(), &shared.apply, elapsed.min(interval * 2));
+        }
+        self.reason_to_resign(shared, cx).map_or(STAY, |why| Break(Transition::Resign(why)))
+    }
+
+    fn connected(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.appender.reconnected(cx);
+        shared.read_ballot(cx);
+        STAY
+    }
+
+    fn outcome(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        call: RoleCall,
+        session: SessionNumber,
+        outcome: Outcome,
+    ) -> Step {
+        if planted!(UnknownAppendIsFailed) && matches!((call, &outcome), (RoleCall::Append(_), Outcome::Unknown(_))) {
+            self.proposals.waiters().fail_all(cx, &ProposeError::Busy { reason: "zookeeper" });
+        }
+        let result = match call {
+            RoleCall::Append(tag) => self.appender.outcome(shared, cx, tag, outcome),
+            RoleCall::ReadFence(fence) => self.reads.fence_outcome(shared, cx, &mut self.appender, fence, outcome),
+            RoleCall::Archive(tag) => self.snapshotter.outcome(shared, cx, tag, session, outcome),
+            _ => Ok(()),
+        };
+        self.exit_on(result, shared, cx)
+    }
+
+    fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        if self.failover.is_superseded(shared) {
+            return self.fenced(shared, cx);
+        }
+        STAY
+    }
+
+    fn raft_message(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, bytes: &RaftBytes) -> Step {
+        match peers::validate(shared, cx, peer, bytes) {
+            Ok(message) => shared.log.engine_mut().step(message),
+            Err(Rejected::SenderAhead) => self.replication.ask_to_catch_up(shared, cx, peer),
+            Err(Rejected::Dropped) => {}
+        }
+        STAY
+    }
+
+    /// I4: what the peer acknowledged before must not decide what it commits now.
+    fn peer_reset(&mut self, shared: &mut Shared, peer: NodeId) {
+        if planted!(StaleProgress) {
+            return;
+        }
+        if !planted!(OldMessagesToANewLife) {
+            shared.log.drop_messages_to(peer);
+        }
+        shared.log.engine_mut().reset_progress(peer);
+    }
+
+    fn accepts_proposals(&self, _: &Shared, _: &Context<'_>) -> bool {
+        true
+    }
+
+    fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
+        if self.transfer.is_some() {
+            return Err(ProposeError::Busy { reason: "handing over" });
+        }
+        if self.serving && shared.append_failures.cause().is_some() {
+            return Err(ProposeError::Busy { reason: "appends failing" });
+        }
+        shared.batch.check_in_flight(cx, self.proposals.in_flight(), size)?;
+        let full = match shared.check_wal_room(size) {
+            Err(error) if error == WAL_FULL => error,
+            Ok(()) if self.snapshotter.wal_segments() >= shared.info.limits().wal_segments => {
+                ProposeError::Busy { reason: "wal segments" }
+            }
+            other => return other,
+        };
+        self.snapshotter.wal_overflowed();
+        Err(full)
+    }
+
+    fn read(&mut self, shared: &mut Shared, cx: &mut Context<'_>, token: Token) -> Result<(), ReadError> {
+        if planted!(ReadWithoutFence) && self.serving {
+            cx.push(Effect::Query(shared.info.number(), token));
+            return Ok(());
+        }
+        // I5: this term's first entry commits everything that earlier leaders acknowledged.
+        let index = shared.log.engine().commit().max(self.first_index);
+        self.reads.push(cx, &self.appender, token, index)
+    }
+
+    fn hand_over(&mut self, cx: &Context<'_>) -> Step {
+        self.transfer.get_or_insert(Transfer::new(cx));
+        STAY
+    }
+
+    fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
+        match event {
+            MachineEvent::Applied { index, .. } => self.proposals.applied(index),
+            // The watchdog notices a hang only if there is something to apply.
+            MachineEvent::Silent if shared.apply.applied() >= shared.log.last_index() => {
+                proposals::propose_no_op(shared);
+            }
+            event => {
+                let result = self.snapshotter.machine_event(shared, cx, event);
+                self.exit_on(result, shared, cx)?;
+            }
+        }
+        STAY
+    }
+
+    fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        self.appender.resend(shared, cx);
+        if !shared.batch.is_empty() && self.appender.has_room_for_batch(shared, cx) {
+            self.proposals.submit_batch(shared, cx);
+        }
+    }
+
+    fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        for peer in or_fail(shared.log.process_ready(cx, &shared.apply, self.proposals.waiters()))? {
+            self.replication.ask_to_catch_up(shared, cx, peer);
+        }
+        STAY
+    }
+
+    fn flush(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        shared.compact_if_caught_up(cx);
+        let result = self.send(shared, cx);
+        self.exit_on(result, shared, cx)
+    }
+}

@@ -1,0 +1,124 @@
+//! Turns batched proposals into entries, and tracks them until they are applied.
+
+use std::collections::VecDeque;
+
+use bequest_recovery::planted;
+use bytes::{Bytes, BytesMut};
+
+use crate::command::Command;
+use crate::error::ProposeError;
+use crate::replica::context::Context;
+use crate::replica::event::Effect;
+use crate::replica::group::shared::{InFlight, Shared, Waiters};
+use crate::replica::raft::engine::MESSAGE_BYTES;
+
+/// Copying a longer command costs more than reading it in place.
+const SHORT_BYTES_MAX: usize = 4 * 1024;
+
+#[derive(Clone, Copy, Debug)]
+struct Unapplied {
+    index: u64,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Proposals {
+    waiters: Waiters,
+    unapplied: VecDeque<Unapplied>,
+    unapplied_bytes: usize,
+}
+
+impl Proposals {
+    pub(super) fn new(shared: &mut Shared) -> Self {
+        let mut proposals = Self::default();
+        if planted!(TokensOutliveLeadership) {
+            proposals.waiters = std::mem::take(&mut shared.leaked_waiters);
+        }
+        proposals
+    }
+
+    pub(super) fn waiters(&mut self) -> &mut Waiters {
+        &mut self.waiters
+    }
+
+    pub(super) fn in_flight(&self) -> InFlight {
+        InFlight { count: self.unapplied.len(), bytes: self.unapplied_bytes }
+    }
+
+    /// Whether everything that was accepted is committed.
+    pub(super) fn are_drained(&self, shared: &Shared) -> bool {
+        self.waiters.is_empty() && shared.batch.is_empty() && shared.log.engine().commit() >= shared.log.last_index()
+    }
+
+    /// Gives the batch to raft-rs.
+    pub(super) fn submit_batch(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let engine = shared.log.engine_mut();
+        // Each run becomes one peer message, which waits until ZooKeeper has all of it. It should not span many segments.
+        for run in shared.batch.take_runs(MESSAGE_BYTES.min(cx.config.segment_bytes as u64)) {
+            let first = engine.last() + 1;
+            let (tokens, commands): (Vec<_>, Vec<_>) = run.into_iter().unzip();
+            let sizes: Vec<_> = commands.iter().map(Bytes::len).collect();
+            if !engine.propose(pack(commands)) {
+                for token in tokens {
+                    cx.push(Effect::RefuseProposal(token, ProposeError::Busy { reason: "raft" }));
+                }
+                continue;
+            }
+            for ((token, bytes), index) in tokens.into_iter().zip(sizes).zip(first..) {
+                self.waiters.push(index, engine.term(), token);
+                self.unapplied.push_back(Unapplied { index, bytes });
+                self.unapplied_bytes += bytes;
+            }
+        }
+    }
+
+    pub(super) fn applied(&mut self, index: u64) {
+        while let Some(first) = self.unapplied.front().filter(|first| first.index <= index) {
+            self.unapplied_bytes -= first.bytes;
+            self.unapplied.pop_front();
+        }
+    }
+
+    /// I7: the next leader may or may not adopt an uncommitted entry, so its outcome is unknown.
+    pub(super) fn abandon(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if planted!(TokensOutliveLeadership) {
+            shared.leaked_waiters = std::mem::take(&mut self.waiters);
+        }
+        self.waiters.fail_all(cx, &ProposeError::Unknown);
+    }
+}
+
+/// Appends an entry that only advances the log. No limit applies to it.
+pub(super) fn propose_no_op(shared: &mut Shared) {
+    shared.log.engine_mut().propose([Command::Internal.encode()]);
+}
+
+/// Copies short commands into one allocation. The hash, the segment, the peer message, the disk and the state machine
+/// all read them in sequence, and they are freed together.
+fn pack(commands: Vec<Bytes>) -> Vec<Bytes> {
+    let is_short = |command: &Bytes| command.len() <= SHORT_BYTES_MAX;
+    let bytes = commands.iter().filter(|command| is_short(command)).map(Bytes::len).sum();
+    let mut buffer = BytesMut::with_capacity(bytes);
+    commands.iter().filter(|command| is_short(command)).for_each(|command| buffer.extend_from_slice(command));
+    let mut buffer = buffer.freeze();
+    let place = |command: Bytes| if is_short(&command) { buffer.split_to(command.len()) } else { command };
+    commands.into_iter().map(place).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_commands_lie_behind_one_another_and_long_ones_stay_where_they_are() {
+        let command = |byte: u8, length: usize| Bytes::from(vec![byte; length]);
+        let given = vec![command(1, 5), command(2, SHORT_BYTES_MAX + 1), command(3, SHORT_BYTES_MAX), command(4, 1)];
+        let placed = pack(given.clone());
+        assert_eq!(placed, given);
+        assert_eq!(placed[1].as_ptr(), given[1].as_ptr());
+        let short = [&placed[0], &placed[2], &placed[3]];
+        for pair in short.windows(2) {
+            assert_eq!(pair[0].as_ptr_range().end, pair[1].as_ptr());
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Decides when the leader takes a snapshot.
+
+use std::time::Duration;
+
+use bequest_recovery::archive::Archive;
+
+use crate::replica::event::Now;
+use crate::replica::group::shared::Shared;
+
+/// A snapshot is due when the WAL has grown by its limit divided by this.
+const GROWTH_DIVISOR: u64 = 3;
+/// A snapshot is also due with this many WALs of earlier terms, because every new leader lists them all.
+const WALS_MAX: usize = 32;
+/// Staggers that threshold for groups that fail over together.
+const WALS_SPREAD: usize = 16;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DOUBLINGS_MAX: u32 = 4;
+/// A snapshot without progress for this long is reported in the status.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    // Growth of the WAL since the newest snapshot.
+    grown_bytes: u64,
+    grown_segments: u64,
+    /// Segments appended since the current snapshot started.
+    segments_since_start: u64,
+    /// Until this leader has published a snapshot, the segments of earlier terms count as growth.
+    has_published: bool,
+    /// A proposal did not fit. A large one can fail long before the WAL is nearly full.
+    overflowed: bool,
+    /// While a snapshot is being taken: when it last made progress.
+    progressed_at: Option<Now>,
+    last_error: Option<String>,
+    failures: u32,
+    not_before: Now,
+}
+
+impl Schedule {
+    pub(super) fn new(grown_bytes: u64) -> Self {
+        Self { grown_bytes, ..Self::default() }
+    }
+
+    /// Whether a snapshot is urgent.
+    pub(super) fn wal_is_full(&self, shared: &Shared, archive: &Archive) -> bool {
+        let limits = shared.info.limits();
+        self.overflowed
+            || shared.log.engine().log().bytes() * 10 >= limits.wal_bytes.saturating_mul(9)
+            || archive.segments() * 10 >= limits.wal_segments.saturating_mul(9)
+    }
+
+    /// Whether a routine snapshot is due.
+    pub(super) fn wal_has_grown(&self, shared: &Shared, archive: &Archive) -> bool {
+        let limits = shared.info.limits();
+        // The end-of-WAL marker from this leader's first append does not count.
+        let inherited = if self.has_published { 0 } else { archive.inherited().saturating_sub(1) };
+        let wals_max = WALS_MAX + shared.info.number().0 as usize % WALS_SPREAD;
+        (!self.has_published && archive.wals() > wals_max)
+            || self.grown_bytes >= limits.wal_bytes / GROWTH_DIVISOR
+            || self.grown_segments + inherited >= (limits.wal_segments / GROWTH_DIVISOR).max(1)
+    }
+
+    pub(super) fn is_taking(&self) -> bool {
+        self.progressed_at.is_some()
+    }
+
+    pub(super) fn may_start(&self, now: Now) -> bool {
+        !self.is_taking() && now >= self.not_before
+    }
+
+    /// What keeps the WAL from being trimmed, if anything.
+    pub(super) fn problem(&self, now: Now) -> Option<&str> {
+        let is_stalled = self.progressed_at.is_some_and(|at| now.since(at) >= STALL_TIMEOUT);
+        is_stalled.then_some("the snapshot under way does not get on").or(self.last_error.as_deref())
+    }
+
+    pub(super) fn segment_appended(&mut self, bytes: u64) {
+        self.grown_bytes += bytes;
+        self.grown_segments += 1;
+        self.segments_since_start += 1;
+    }
+
+    pub(super) fn wal_overflowed(&mut self) {
+        self.overflowed = true;
+    }
+
+    pub(super) fn started(&mut self, now: Now) {
+        self.progressed_at = Some(now);
+        self.segments_since_start = 0;
+    }
+
+    pub(super) fn progressed(&mut self, now: Now) {
+        self.progressed_at = self.progressed_at.and(Some(now));
+    }
+
+    /// `grown_bytes` is the size of the log after the new snapshot.
+    pub(super) fn published(&mut self, grown_bytes: u64) {
+        let Self { segments_since_start, not_before, .. } = *self;
+        let grown_segments = segments_since_start;
+        *self =
+            Self { grown_segments, segments_since_start, not_before, has_published: true, ..Self::new(grown_bytes) };
+    }
+
+    /// Only a failed snapshot lengthens the delay. A failed listing or deletion does not.
+    pub(super) fn failed(&mut self, now: Now, cause: &str) {
+        let mut delay = RETRY_DELAY;
+        if self.progressed_at.take().is_some() {
+            delay *= 1 << self.failures.min(RETRY_DOUBLINGS_MAX);
+            self.failures += 1;
+        }
+        self.not_before = self.not_before.max(now + delay);
+        self.last_error = Some(format!("snapshot failed: {cause}"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Now {
+        Now(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn a_snapshot_that_does_not_get_on_is_told() {
+        let mut schedule = Schedule::default();
+        schedule.started(at(10));
+        assert_eq!(schedule.problem(at(69)), None);
+        assert!(schedule.problem(at(70)).is_some());
+        schedule.progressed(at(69));
+        assert_eq!(schedule.problem(at(70)), None);
+    }
+
+    #[test]
+    fn snapshots_that_fail_are_tried_again_ever_more_rarely_and_other_failures_count_for_nothing() {
+        let (mut schedule, mut now) = (Schedule::default(), 0);
+        for delay in [1, 2, 4, 8, 16, 16] {
+            schedule.started(at(now));
+            for _ in 0..5 {
+                schedule.failed(at(now), "no space");
+                assert_eq!(schedule.not_before, at(now + delay));
+            }
+            now += delay;
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Leadership transfer: the leader commits what it has accepted, and then asks a follower to seal.
+
+use std::time::Duration;
+
+use super::exit::Exit;
+use crate::replica::context::Context;
+use crate::replica::event::Now;
+use crate::replica::group::shared::{Condition, Shared, VersionedBallot};
+use crate::replica::message::Body;
+
+/// After this long the leader resigns, whether or not it has asked a follower.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Extra time for each group, because one follower may have to seal them all.
+const SEAL_TIME: Duration = Duration::from_millis(2);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Transfer {
+    started_at: Now,
+    asked_at: Option<Now>,
+}
+
+impl Transfer {
+    pub(super) fn new(cx: &Context<'_>) -> Self {
+        Self { started_at: cx.now, asked_at: None }
+    }
+
+    /// Asks the follower with the longest log, once it has been sent everything. Without a follower, the leader resigns.
+    pub(super) fn advance(
+        &mut self,
+        shared: &Shared,
+        cx: &mut Context<'_>,
+        ballot: &VersionedBallot,
+    ) -> Result<(), Exit> {
+        let engine = shared.log.engine();
+        let (peer, sent) =
+            engine.most_caught_up(shared.info.linked_peers(cx)).ok_or(Exit::Resign(Condition::HandedOver))?;
+        // The request follows the entries on the same link, so it need not wait for their acknowledgement.
+        if sent == engine.last() && self.asked_at.is_none() {
+            self.asked_at = Some(cx.now);
+            cx.send(peer, Body::HandOver(shared.info.ballot_name(ballot.version)));
+        }
+        Ok(())
+    }
+
+    /// The follower may be shutting down too, or be unable to lead.
+    pub(super) fn has_timed_out(&self, cx: &Context<'_>) -> bool {
+        let seal_timeout = cx.config.election_timeout * 2 + SEAL_TIME * cx.facts.groups;
+        cx.now.since(self.started_at) >= TRANSFER_TIMEOUT
+            || self.asked_at.is_some_and(|at| cx.now.since(at) >= seal_timeout)
+    }
+}

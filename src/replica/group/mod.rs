@@ -1,0 +1,374 @@
+//! One group's replica on this node.
+//!
+//! A [`Replica`] is a role plus the state that outlives roles ([`shared`]). It records each event in the shared state
+//! and passes it to the role, which may return a transition. Roles never import each other; only [`transitions`] knows
+//! them all. [`failover`] and [`catch_up`] hold the procedures that span roles.
+
+mod candidate;
+mod catch_up;
+mod failover;
+mod follower;
+mod leader;
+mod peers;
+mod resigning;
+mod role;
+mod shared;
+mod starting;
+mod stopped;
+mod transitions;
+
+use std::ops::ControlFlow::Break;
+
+use bequest_recovery::entry::Entry;
+use bequest_recovery::keeper::{Outcome, Reason, SessionNumber};
+use bytes::Bytes;
+
+use super::context::plan::Plan;
+use super::context::{BallotCall, Context, GroupCall, Purpose};
+use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token};
+use super::liveness::{Claim, SuspicionChange, Verdict};
+use super::message::{Beat, RaftBytes};
+use super::status::{ReasonCode, Role};
+use crate::error::{GroupError, ProposeError};
+pub(crate) use role::HolderNews;
+use role::{or_fail, RoleState, Step, Transition, STAY};
+pub use shared::PROPOSAL_BYTES_MAX;
+use shared::{BallotNews, Condition, Fitness, Identity, Shared};
+use transitions::CurrentRole;
+
+#[derive(Debug)]
+pub(crate) struct Replica {
+    role: CurrentRole,
+    shared: Shared,
+}
+
+impl Replica {
+    /// Creates a replica from what the disk has. `applied` is the index that the state machine has recovered.
+    pub(crate) fn new(number: GroupNumber, name: String, local: Option<LocalGroup>, applied: u64) -> Self {
+        Self { role: CurrentRole::new(), shared: Shared::new(number, name, local, applied) }
+    }
+
+    /// Runs a handler of the role, and then the transition that it returns.
+    fn run(
+        &mut self,
+        cx: &mut Context<'_>,
+        handler: impl FnOnce(&mut (dyn RoleState + 'static), &mut Shared, &mut Context<'_>) -> Step,
+    ) {
+        let step = handler(&mut *self.role, &mut self.shared, cx);
+        self.role.advance(&mut self.shared, cx, step);
+    }
+
+    // Callers.
+
+    /// Adds a proposal to the batch or rejects it. Returns whether that leaves work for the end of the step.
+    pub(crate) fn propose(&mut self, cx: &mut Context<'_>, token: Token, data: Bytes) -> bool {
+        if let Err(error) = self.check_proposal(cx, data.len()) {
+            self.shared.status.count_rejection(&error);
+            cx.push(Effect::RefuseProposal(token, error));
+            return true;
+        }
+        let Shared { batch, status, .. } = &mut self.shared;
+        let joins_waiting_batch = !batch.is_empty() && status.due_at().is_some() && self.role.leads();
+        batch.push(token, data);
+        status.count_proposal();
+        // A full segment does not have to wait.
+        !joins_waiting_batch || batch.entry_bytes() >= cx.config.segment_bytes as u64 / 2
+    }
+
+    fn check_proposal(&mut self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
+        if size > PROPOSAL_BYTES_MAX {
+            return Err(ProposeError::ProposalTooLarge { size, limit: PROPOSAL_BYTES_MAX });
+        }
+        if let Some(error) = self.role.error() {
+            return Err(ProposeError::Stopped(error.clone()));
+        }
+        if cx.facts.shutting_down {
+            return Err(ProposeError::ShuttingDown);
+        }
+        if !self.role.accepts_proposals(&self.shared, cx) {
+            return Err(ProposeError::NotLeader { leader: self.shared.ballot.other_leader(cx) });
+        }
+        self.role.check_capacity(&self.shared, cx, size)
+    }
+
+    pub(crate) fn read(&mut self, cx: &mut Context<'_>, token: Token) {
+        if let Err(error) = self.role.read(&mut self.shared, cx, token) {
+            cx.push(Effect::RefuseRead(token, error));
+        }
+    }
+
+    pub(crate) fn hand_over(&mut self, cx: &mut Context<'_>) {
+        self.run(cx, |role, _, cx| role.hand_over(cx));
+    }
+
+    // ZooKeeper.
+
+    pub(crate) fn connected(&mut self, cx: &mut Context<'_>) {
+        self.shared.ballot.forget_pending_read();
+        self.run(cx, RoleState::connected);
+    }
+
+    pub(crate) fn znode_changed(&mut self, cx: &mut Context<'_>, path: &str) {
+        if path == self.shared.info.paths().ballot() {
+            self.shared.read_ballot(cx);
+        } else {
+            self.role.znode_changed(&mut self.shared, cx, path);
+        }
+    }
+
+    pub(crate) fn outcome(&mut self, cx: &mut Context<'_>, call: GroupCall, session: SessionNumber, outcome: Outcome) {
+        if let Some(error) = call.guard.and_then(|guard| guard.violation(self.shared.info.paths(), &outcome)) {
+            // A replica that is already resigning keeps its role, and still needs the outcome.
+            self.role.advance(&mut self.shared, cx, Break(Transition::Fail(error)));
+        }
+        match call.purpose {
+            Purpose::Ballot(call) => self.ballot_outcome(cx, call, outcome),
+            Purpose::Role { epoch, call } if self.shared.info.is_current(epoch) => {
+                if matches!(&outcome, Outcome::Refused(refusal) if refusal.reason == Reason::NoAuth) {
+                    self.shared.status.set_condition(Condition::BadCredentials);
+                }
+                self.run(cx, |role, shared, cx| role.outcome(shared, cx, call, session, outcome));
+            }
+            Purpose::Role { .. } => {}
+        }
+    }
+
+    fn ballot_outcome(&mut self, cx: &mut Context<'_>, call: BallotCall, outcome: Outcome) {
+        self.run(cx, |role, shared, cx| match or_fail(shared.ballot.outcome(cx, &shared.info, call, outcome))? {
+            BallotNews::None => STAY,
+            BallotNews::Unreadable { denied } => role.ballot_unreadable(shared, cx, denied),
+            BallotNews::Newer(ballot) => {
+                if role.leads() && role.is_steady() {
+                    shared.detector.note_contested();
+                }
+                shared.observe_ballot(cx, ballot);
+                role.ballot_changed(shared, cx)
+            }
+        });
+        if matches!(call, BallotCall::Read) {
+            self.role.ballot_read_ended(cx);
+        }
+    }
+
+    // The disk and the state machine.
+
+    pub(crate) fn persisted(&mut self, cx: &mut Context<'_>, number: u64) {
+        if self.shared.watchdog.write_completed(number) {
+            self.check_leader(cx);
+        }
+        self.shared.log.persisted(number);
+    }
+
+    pub(crate) fn fetched(&mut self, entries: Vec<Entry>) {
+        self.shared.log.fetched(entries);
+    }
+
+    pub(crate) fn machine_event(&mut self, cx: &mut Context<'_>, event: MachineEvent) {
+        if let MachineEvent::Applied { index, ready_to_lead } = event {
+            if self.shared.apply.update(index, ready_to_lead) {
+                self.run(cx, RoleState::became_eligible);
+            }
+            if self.shared.watchdog.apply_completed(index) {
+                self.check_leader(cx);
+            }
+        }
+        self.run(cx, |role, shared, cx| match event {
+            MachineEvent::Failed { message } => Break(Transition::Fail(GroupError::Failed { message })),
+            event => role.machine_event(shared, cx, event),
+        });
+    }
+
+    // Peers.
+
+    pub(crate) fn link_up(&mut self, cx: &mut Context<'_>, peer: NodeId, incarnation: Incarnation) {
+        self.role.peer_reset(&mut self.shared, peer);
+        if self.shared.log.is_running() || self.role.is_cold(&self.shared) {
+            peers::greet(&self.shared, cx, peer);
+        }
+        if self.shared.ballot.names_process(peer, incarnation) {
+            self.shared.detector.connection_accepted();
+        }
+        // The incarnation may be newer than the ballot's.
+        self.check_leader(cx);
+    }
+
+    pub(crate) fn drop_messages_to(&mut self, cx: &mut Context<'_>, peer: NodeId) {
+        self.run(cx, RoleState::process_ready);
+        self.shared.log.drop_messages_to(peer);
+    }
+
+    /// The peer's replica takes Raft messages. Its log may differ from the one that it had before.
+    pub(crate) fn peer_ready(&mut self, cx: &mut Context<'_>, peer: NodeId) {
+        self.run(cx, RoleState::process_ready);
+        self.shared.hints.peer_ready(peer);
+        self.role.peer_reset(&mut self.shared, peer);
+    }
+
+    /// The peer's replica has yet to read the WAL. Its local log ends at `last`.
+    pub(crate) fn peer_is_cold(&mut self, cx: &mut Context<'_>, peer: NodeId, incarnation: Incarnation, last: u64) {
+        // Our own greeting may have arrived before the peer knew the group.
+        if self.shared.hints.peer_is_cold(peer, incarnation, last) && self.role.is_cold(&self.shared) {
+            peers::greet(&self.shared, cx, peer);
+        }
+        self.check_leader(cx);
+    }
+
+    pub(crate) fn raft_message(&mut self, cx: &mut Context<'_>, peer: NodeId, bytes: &RaftBytes) {
+        self.run(cx, |role, shared, cx| role.raft_message(shared, cx, peer, bytes));
+    }
+
+    pub(crate) fn asked_to_lead(&mut self, cx: &mut Context<'_>, peer: NodeId, version: i32) {
+        if self.shared.ballot.names(peer, version) {
+            self.shared.detector.asked_to_lead(peer, version);
+            self.check_leader(cx);
+        }
+    }
+
+    pub(crate) fn asked_to_catch_up(&mut self, cx: &mut Context<'_>, peer: NodeId, version: i32) {
+        if self.shared.ballot.names(peer, version) {
+            self.run(cx, |role, _, _| role.asked_to_catch_up());
+        }
+    }
+
+    // Failure detection.
+
+    pub(crate) fn check_leader(&mut self, cx: &mut Context<'_>) {
+        self.run(cx, RoleState::check_leader);
+    }
+
+    /// The peer claims to hold this version of the ballot.
+    pub(crate) fn heartbeat(&mut self, cx: &mut Context<'_>, peer: NodeId, version: i32, news: HolderNews) {
+        let shared = &mut self.shared;
+        if shared.ballot.names(peer, version) {
+            shared.detector.heard(cx, &shared.info);
+            self.role.holder_news(shared, cx, news);
+        } else if shared.ballot.version().is_some_and(|seen| seen < version) {
+            shared.read_ballot(cx);
+        }
+    }
+
+    pub(crate) fn connection_refused(&mut self, cx: &mut Context<'_>, peer: NodeId, incarnation: Incarnation) {
+        if self.shared.ballot.names_process(peer, incarnation) {
+            self.shared.detector.connection_refused();
+            self.check_leader(cx);
+            self.role.holder_news(&mut self.shared, cx, HolderNews::Dead);
+        }
+    }
+
+    pub(crate) fn challenge_ended(&mut self, cx: &mut Context<'_>, version: i32, verdict: Verdict) {
+        if self.shared.ballot.version() == Some(version) {
+            self.shared.detector.challenge_ended(verdict);
+            self.run(cx, RoleState::challenge_ended);
+        }
+    }
+
+    /// This replica's answer to a challenge of this version of the ballot.
+    pub(crate) fn claim(&self, cx: &Context<'_>, version: i32) -> Option<Claim> {
+        self.role.held_ballot().filter(|held| held.version == version)?;
+        self.role.claim(&self.shared, cx)
+    }
+
+    /// Adds the held ballot to the node's heartbeat. A replica that makes no progress stays silent and is replaced (I8).
+    pub(crate) fn add_to_heartbeat(&mut self, cx: &Context<'_>, beat: &mut Beat) {
+        let (Some(held), Some(claim)) = (self.role.held_ballot(), self.role.claim(&self.shared, cx)) else { return };
+        let is_new = self.shared.detector.record_own_claim(held.version, claim);
+        let ballot = self.shared.info.ballot_name(held.version);
+        match claim {
+            Claim::Serving => beat.leading.push(ballot),
+            Claim::Candidate { .. } if !is_new => {}
+            Claim::Candidate { .. } | Claim::Applying => beat.succeeding.push(ballot),
+        }
+    }
+
+    pub(crate) fn has_suspicion_changes(&self) -> bool {
+        self.shared.detector.has_changes()
+    }
+
+    pub(crate) fn take_suspicion_changes(&mut self) -> Vec<SuspicionChange> {
+        self.shared.detector.take_changes()
+    }
+
+    // Time.
+
+    pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
+        let shared = &mut self.shared;
+        // A watch can be lost, so watched znodes are polled as well.
+        if shared.ballot.poll(cx, &shared.info) {
+            let pointer = shared.info.paths().pointer();
+            self.role.znode_changed(shared, cx, &pointer);
+        }
+        shared.detector.decay(cx);
+        self.run(cx, RoleState::tick);
+    }
+
+    /// Does the work that is batched over all events of a step.
+    pub(crate) fn finish_step(&mut self, cx: &mut Context<'_>) {
+        self.role.prepare(&mut self.shared, cx);
+        if !self.role.accepts_proposals(&self.shared, cx) {
+            self.shared.reject_batch(cx);
+        }
+        self.run(cx, RoleState::process_ready);
+        self.run(cx, RoleState::flush);
+        self.shared.publish_status(cx, self.role.status(cx));
+    }
+
+    /// Plans the next tick. `from` is the time at which the previous plan was due.
+    pub(crate) fn plan(&self, cx: &Context<'_>, from: Now) -> Plan {
+        let shared = &self.shared;
+        let poll = shared.ballot.next_poll(cx, &shared.info);
+        // A blocked replica still polls and publishes its counters.
+        let rest = |from: Now, wakes| {
+            let polls = cx.facts.usable() && shared.info.is_identified();
+            let alone = polls.then_some(poll).into_iter().chain(shared.status.due_at()).min();
+            Plan::Rest { from, alone: alone.map(|at| at.max(from)), wakes }
+        };
+        if self.role.error().is_some() {
+            return rest(from, false);
+        }
+        let timers = self.role.timers(shared, cx);
+        let at = timers.at.map_or(poll, |at| at.min(poll));
+        if at <= cx.now && self.role.is_blocked(shared, cx) && shared.log.is_quiet() {
+            rest(at, true)
+        } else {
+            Plan::Tick { at, idle: timers.idle }
+        }
+    }
+
+    // Queries of the node.
+
+    pub(crate) fn number(&self) -> GroupNumber {
+        self.shared.info.number()
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.shared.info.name()
+    }
+
+    /// Returns the group's identity once, when it has become known.
+    pub(crate) fn take_new_identity(&mut self) -> Option<&Identity> {
+        self.shared.info.take_new_identity()
+    }
+
+    pub(crate) fn reason_code(&self) -> Option<ReasonCode> {
+        self.shared.status.code()
+    }
+
+    pub(crate) fn fitness(&self) -> Fitness {
+        self.shared.watchdog.fitness(&self.shared.apply)
+    }
+
+    pub(crate) fn may_hold_ballot(&self) -> bool {
+        matches!(self.role.kind(), Role::Successor | Role::Leader | Role::Resigning)
+    }
+
+    /// Whether [`Self::finish_step`] would only update counters, whose publication is already scheduled.
+    pub(crate) fn is_settled(&self) -> bool {
+        let Shared { log, status, .. } = &self.shared;
+        self.role.is_steady() && !log.has_new_messages() && log.is_quiet() && status.due_at().is_some()
+    }
+
+    /// Whether this replica follows another node that is not yet known to have committed in its term.
+    pub(crate) fn awaits_new_leader(&self, cx: &Context<'_>) -> bool {
+        self.role.kind() == Role::Follower && self.shared.awaits_new_leader(cx)
+    }
+}

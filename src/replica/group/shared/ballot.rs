@@ -1,0 +1,184 @@
+//! This replica's view of the ballot: reads it, watches it, and detects a rollback.
+
+use std::cmp::Ordering;
+use std::ops::Deref;
+
+use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
+use bequest_recovery::path::WalName;
+use bequest_recovery::record::{self, Ballot};
+
+use super::info::{bad_record, check_czxid, GroupInfo};
+use crate::error::{GroupError, Leader};
+use crate::replica::context::{BallotCall, Context};
+use crate::replica::event::{Incarnation, NodeId, Now};
+
+/// A ballot with the version of its znode, which is the fence.
+#[derive(Clone, Debug)]
+pub(crate) struct VersionedBallot {
+    pub(crate) version: i32,
+    pub(crate) record: Ballot,
+}
+
+impl VersionedBallot {
+    /// The WAL that the holder writes.
+    pub(crate) fn wal(&self) -> WalName {
+        WalName { term: self.term, node: self.node }
+    }
+}
+
+impl Deref for VersionedBallot {
+    type Target = Ballot;
+
+    fn deref(&self) -> &Ballot {
+        &self.record
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum BallotNews {
+    None,
+    Unreadable { denied: bool },
+    Newer(VersionedBallot),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct BallotView {
+    newest: Option<VersionedBallot>,
+    read_pending: bool,
+    polled_at: Now,
+}
+
+impl BallotView {
+    pub(crate) fn get(&self) -> Option<&VersionedBallot> {
+        self.newest.as_ref()
+    }
+
+    /// # Panics
+    /// If no ballot has been seen. A starting replica waits for one before it reads or seals.
+    pub(crate) fn current(&self) -> &VersionedBallot {
+        self.get().expect("the ballot has been read")
+    }
+
+    pub(crate) fn version(&self) -> Option<i32> {
+        self.get().map(|ballot| ballot.version)
+    }
+
+    pub(crate) fn names(&self, node: NodeId, version: i32) -> bool {
+        self.get().is_some_and(|ballot| ballot.node == node.0 && ballot.version == version)
+    }
+
+    pub(crate) fn names_process(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.get().is_some_and(|ballot| ballot.node == node.0 && ballot.incarnation == incarnation.0)
+    }
+
+    /// The ballot, unless it is vacant.
+    pub(super) fn holder(&self) -> Option<&VersionedBallot> {
+        self.get().filter(|ballot| !ballot.vacant && ballot.node != 0)
+    }
+
+    pub(super) fn leader(&self) -> Option<Leader> {
+        let ballot = self.holder()?;
+        Some(Leader { node: NodeId(ballot.node), addresses: ballot.addresses.clone().unwrap_or_default() })
+    }
+
+    /// The node to redirect callers to.
+    pub(crate) fn other_leader(&self, cx: &Context<'_>) -> Option<Leader> {
+        self.leader().filter(|leader| leader.node != cx.config.node)
+    }
+
+    /// Keeps `ballot` if it is the newest so far, and returns whether it is.
+    pub(super) fn observe(&mut self, ballot: VersionedBallot) -> bool {
+        let is_newer = Some(ballot.version) > self.version();
+        if is_newer {
+            self.newest = Some(ballot);
+        }
+        is_newer
+    }
+
+    pub(super) fn read(&mut self, cx: &mut Context<'_>, info: &GroupInfo) {
+        if !self.read_pending && cx.facts.usable() && info.is_identified() {
+            self.read_pending = true;
+            info.call_ballot(cx, BallotCall::Read, Request::Get { path: info.paths().ballot(), watch: true });
+        }
+    }
+
+    pub(crate) fn forget_pending_read(&mut self) {
+        self.read_pending = false;
+    }
+
+    /// Reads the ballot if the poll interval has passed, and returns whether it has.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, info: &GroupInfo) -> bool {
+        let interval = cx.facts.poll(cx.config.poll, info.number());
+        let is_due = cx.facts.usable() && info.is_identified() && cx.now.since(self.polled_at) >= interval;
+        if is_due {
+            self.polled_at = cx.now;
+            self.forget_pending_read();
+            self.read(cx, info);
+        }
+        is_due
+    }
+
+    /// When to call [`Self::poll`]. A node with many groups polls less often, but still ticks them at the usual interval.
+    pub(crate) fn next_poll(&self, cx: &Context<'_>, info: &GroupInfo) -> Now {
+        (self.polled_at + cx.facts.poll(cx.config.poll, info.number())).min(cx.now + cx.config.poll)
+    }
+
+    /// I6: a server may lag, so a missing or older ballot is believed only after a transaction has confirmed it.
+    pub(crate) fn outcome(
+        &mut self,
+        cx: &mut Context<'_>,
+        info: &GroupInfo,
+        call: BallotCall,
+        outcome: Outcome,
+    ) -> Result<BallotNews, GroupError> {
+        match (call, outcome) {
+            (BallotCall::Read, outcome) => self.read_outcome(cx, info, outcome),
+            (BallotCall::ConfirmMissing, Outcome::Refused(Refusal { reason: Reason::NoNode, .. })) => {
+                Err(info.ballot_missing())
+            }
+            (BallotCall::ConfirmRollback { version, term }, Outcome::Ok(_)) => Err(self.rolled_back(version, term)),
+            _ => Ok(BallotNews::None),
+        }
+    }
+
+    fn read_outcome(
+        &mut self,
+        cx: &mut Context<'_>,
+        info: &GroupInfo,
+        outcome: Outcome,
+    ) -> Result<BallotNews, GroupError> {
+        self.read_pending = false;
+        let mut confirm = |call, version| {
+            info.call_ballot(cx, call, Request::Multi(vec![Op::Check { path: info.paths().ballot(), version }]));
+            Ok(BallotNews::None)
+        };
+        let (bytes, stat) = match outcome {
+            Outcome::Ok(Reply::Data(Some(data))) => data,
+            Outcome::Ok(Reply::Data(None)) => return confirm(BallotCall::ConfirmMissing, self.version().unwrap_or(0)),
+            Outcome::Refused(refusal) => {
+                return Ok(BallotNews::Unreadable { denied: refusal.reason == Reason::NoAuth })
+            }
+            Outcome::Ok(_) | Outcome::Unknown(_) => return Ok(BallotNews::Unreadable { denied: false }),
+        };
+        // One transaction creates both the group and its ballot.
+        check_czxid("ballot", info.czxid(), stat.czxid)?;
+        let record: Ballot =
+            record::open(&bytes, Some(info.uuid())).map_err(|error| bad_record(info.paths().ballot(), error))?;
+        let version = stat.version;
+        match Some(version).cmp(&self.version()) {
+            Ordering::Greater => Ok(BallotNews::Newer(VersionedBallot { version, record })),
+            Ordering::Equal if record.nonce == self.current().nonce => Ok(BallotNews::None),
+            Ordering::Equal => Err(self.rolled_back(version, record.term)),
+            Ordering::Less => confirm(BallotCall::ConfirmRollback { version, term: record.term }, version),
+        }
+    }
+
+    fn rolled_back(&self, version: i32, term: u64) -> GroupError {
+        let seen = self.current();
+        GroupError::WentBackwards {
+            what: "ballot",
+            seen: format!("version {} of term {}", seen.version, seen.term),
+            found: format!("version {version} of term {term}"),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Why a group is not being served, with the text for its status.
+
+use bequest_recovery::keeper::Reason;
+use thiserror::Error;
+
+use crate::error::GroupError;
+
+/// Why a node seals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub(crate) enum Cause {
+    #[error("the ballot names an earlier life of this node")]
+    FormerSelf,
+    #[error("nobody holds the ballot")]
+    Vacant,
+    #[error("the leader's process was replaced")]
+    HolderSuperseded,
+    #[error("the leader's process is gone")]
+    Refused,
+    #[error("the leader says it does not lead")]
+    Denied,
+    #[error("the leader is silent and did not answer a challenge")]
+    Silent,
+    #[error("the leader handed over")]
+    HandOver,
+}
+
+/// A local component that hangs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub(crate) enum Stall {
+    #[error("the local disk does not answer")]
+    Disk,
+    #[error("the state machine does not answer")]
+    StateMachine,
+}
+
+/// The latest event that explains why no leader serves.
+#[derive(Debug, Default, Error)]
+pub(crate) enum Condition {
+    #[default]
+    #[error("no leader serves yet")]
+    NoLeader,
+    #[error("{0}")]
+    AnchorBlocked(String),
+    #[error("access denied by zookeeper; check the ACL and the credentials")]
+    BadCredentials,
+    #[error("access denied by zookeeper{}", .path.as_ref().map(|path| format!(": path={path}")).unwrap_or_default())]
+    AccessDenied { path: Option<String> },
+    #[error("reading again: {0}")]
+    ReadRestarted(String),
+    #[error(transparent)]
+    TakingOver(Cause),
+    #[error("seal refused by zookeeper: path={path} reason={reason:?}")]
+    SealRefused { path: String, reason: Reason },
+    #[error("a seal of this incarnation landed late")]
+    LateSeal,
+    #[error("this node may not lead now")]
+    Ineligible,
+    #[error("the previous WAL is longer than it was read: path={path}")]
+    ReadShort { path: String },
+    #[error("append refused by zookeeper: path={path} reason={reason:?}")]
+    AppendRefused { path: String, reason: Reason },
+    #[error("fence refused by zookeeper: reason={0:?}")]
+    FenceRefused(Reason),
+    #[error("fenced: another node sealed")]
+    Fenced,
+    #[error("no zookeeper: the session must have expired")]
+    SessionExpired,
+    #[error(transparent)]
+    Stalled(Stall),
+    #[error("handed over")]
+    HandedOver,
+    #[error("handed over, and nobody took it")]
+    TransferTimedOut,
+    #[error("ballot cannot be given back: reason={0:?}")]
+    VacateRefused(Reason),
+    #[error(transparent)]
+    Failed(GroupError),
+}

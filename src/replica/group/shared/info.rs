@@ -1,0 +1,167 @@
+//! A group's name and identity, and the ZooKeeper requests made on its behalf.
+
+use bequest_recovery::keeper::{Request, Urgency};
+use bequest_recovery::path::GroupPaths;
+use bequest_recovery::record::{self, Genesis, Limits, RecordError, Uuid};
+use bytes::Bytes;
+
+use crate::error::GroupError;
+use crate::replica::context::anchor::Guard;
+use crate::replica::context::{BallotCall, Context, GroupCall, Owner, Purpose, RoleCall};
+use crate::replica::event::{default_limits, GroupNumber, LocalGroup, NodeId};
+use crate::replica::message::GroupVersion;
+use crate::replica::raft::engine::NODES_MAX;
+
+/// The group's metadata in ZooKeeper.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    pub(crate) uuid: Uuid,
+    pub(crate) voters: Vec<NodeId>,
+    czxid: i64,
+    limits: Limits,
+}
+
+/// The accessors of the metadata panic before it has been read. A replica reads it before anything else.
+#[derive(Debug)]
+pub(crate) struct GroupInfo {
+    number: GroupNumber,
+    name: String,
+    paths: GroupPaths,
+    identity: Option<Identity>,
+    /// The node has indexed the identity.
+    announced: bool,
+    epoch: u64,
+}
+
+impl GroupInfo {
+    pub(super) fn new(number: GroupNumber, name: String) -> Self {
+        Self { number, paths: GroupPaths::new(&name), name, identity: None, announced: false, epoch: 0 }
+    }
+
+    /// Decodes the metadata, and checks that it fits this node and its disk (I6).
+    pub(crate) fn identify(
+        &mut self,
+        cx: &Context<'_>,
+        bytes: &Bytes,
+        czxid: i64,
+        local: Option<&LocalGroup>,
+    ) -> Result<(), GroupError> {
+        let path = || self.paths.genesis().to_owned();
+        let genesis = record::open::<Genesis>(bytes, None).map_err(|error| bad_record(path(), error))?;
+        let voters: Vec<_> = genesis.voters.iter().copied().map(NodeId).collect();
+        let (Some(uuid), 1..=NODES_MAX) = (Uuid::from_slice(&genesis.uuid), voters.len()) else {
+            return Err(GroupError::Damaged { path: path(), index: 0, what: format!("voters={voters:?}") });
+        };
+        if let Some(local) = local {
+            if local.uuid != uuid {
+                return Err(GroupError::OtherGroup { name: self.name.clone(), local: local.uuid, found: uuid });
+            }
+            check_czxid("genesis", local.genesis_czxid, czxid)?;
+        }
+        if !voters.contains(&cx.config.node) {
+            return Err(GroupError::NotAVoter { node: cx.config.node.0, voters: genesis.voters });
+        }
+        self.identity = Some(Identity { uuid, voters, czxid, limits: genesis.limits.unwrap_or_else(default_limits) });
+        Ok(())
+    }
+
+    pub(crate) fn is_identified(&self) -> bool {
+        self.identity.is_some()
+    }
+
+    pub(crate) fn take_new_identity(&mut self) -> Option<&Identity> {
+        self.identity.as_ref().filter(|_| !std::mem::replace(&mut self.announced, true))
+    }
+
+    pub(crate) fn number(&self) -> GroupNumber {
+        self.number
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn paths(&self) -> &GroupPaths {
+        &self.paths
+    }
+
+    pub(crate) fn uuid(&self) -> Uuid {
+        self.identity().uuid
+    }
+
+    /// The ZooKeeper transaction that created the group.
+    pub(super) fn czxid(&self) -> i64 {
+        self.identity().czxid
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.identity().limits
+    }
+
+    pub(crate) fn voters(&self) -> &[NodeId] {
+        &self.identity().voters
+    }
+
+    pub(crate) fn peers(&self, own: NodeId) -> impl Iterator<Item = NodeId> + '_ {
+        self.voters().iter().copied().filter(move |voter| *voter != own)
+    }
+
+    pub(crate) fn linked_peers<'a>(&'a self, cx: &'a Context<'_>) -> impl Iterator<Item = NodeId> + 'a {
+        self.peers(cx.config.node).filter(|peer| cx.facts.is_linked(*peer))
+    }
+
+    /// Names a version of this group's ballot in a peer message.
+    pub(crate) fn ballot_name(&self, version: i32) -> GroupVersion {
+        GroupVersion { group: self.uuid().to_bytes(), version }
+    }
+
+    /// The error for a ballot that a transaction has proved missing. Without it, nothing can be fenced.
+    pub(crate) fn ballot_missing(&self) -> GroupError {
+        GroupError::Damaged { path: self.paths.ballot(), index: 0, what: "the ballot is missing".to_owned() }
+    }
+
+    /// Sends a request for the current role.
+    pub(crate) fn call(&self, cx: &mut Context<'_>, urgency: Urgency, call: RoleCall, request: Request) {
+        self.send(cx, urgency, Purpose::Role { epoch: self.epoch, call }, request);
+    }
+
+    pub(super) fn call_ballot(&self, cx: &mut Context<'_>, call: BallotCall, request: Request) {
+        self.send(cx, Urgency::Normal, Purpose::Ballot(call), request);
+    }
+
+    /// I2: every transaction checks the group's anchor, so it cannot reach another group at the same path.
+    fn send(&self, cx: &mut Context<'_>, urgency: Urgency, purpose: Purpose, mut request: Request) {
+        let sets_up_anchor = matches!(purpose, Purpose::Role { call: RoleCall::GroupExists | RoleCall::Anchor(_), .. });
+        let identity = self.identity.as_ref().filter(|_| !sets_up_anchor);
+        let guard = identity.and_then(|identity| Guard::add(&mut request, &self.paths, identity.uuid));
+        cx.call(Owner::Group(self.number, GroupCall { purpose, guard }), urgency, request);
+    }
+
+    /// Makes the replica drop the outcomes of all requests that [`Self::call`] has sent so far.
+    pub(crate) fn ignore_pending_calls(&mut self) {
+        self.epoch += 1;
+    }
+
+    pub(crate) fn is_current(&self, epoch: u64) -> bool {
+        epoch == self.epoch
+    }
+
+    fn identity(&self) -> &Identity {
+        self.identity.as_ref().expect("the group's metadata has been read")
+    }
+}
+
+pub(super) fn bad_record(path: String, error: RecordError) -> GroupError {
+    match error {
+        RecordError::UnsupportedFormat { found, max, .. } => GroupError::UnsupportedFormat { path, found, max },
+        error => GroupError::Damaged { path, index: 0, what: error.to_string() },
+    }
+}
+
+/// Detects a znode that was deleted and created again.
+pub(super) fn check_czxid(what: &'static str, expected: i64, found: i64) -> Result<(), GroupError> {
+    if expected == found {
+        return Ok(());
+    }
+    Err(GroupError::WentBackwards { what, seen: format!("czxid {expected:#x}"), found: format!("czxid {found:#x}") })
+}

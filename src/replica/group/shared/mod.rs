@@ -1,0 +1,172 @@
+//! The state that outlives roles. Each part guards its own fields; [`Shared`] adds the operations that span parts.
+
+mod append_failures;
+mod apply;
+mod ballot;
+mod batch;
+mod condition;
+mod detector;
+mod hints;
+mod info;
+mod local_log;
+mod reporter;
+mod snapshots;
+mod waiters;
+mod watchdog;
+
+use bequest_recovery::planted;
+
+use crate::error::{GroupError, ProposeError};
+use crate::replica::context::Context;
+use crate::replica::event::{GroupNumber, LocalGroup};
+use crate::replica::status::Role;
+use append_failures::AppendFailures;
+use apply::ApplyProgress;
+use ballot::BallotView;
+pub(super) use ballot::{BallotNews, VersionedBallot};
+use batch::ProposalBatch;
+pub use batch::PROPOSAL_BYTES_MAX;
+pub(super) use batch::{InFlight, WAL_FULL};
+pub(super) use condition::{Cause, Condition, Stall};
+pub(super) use detector::Decision;
+use detector::FailureDetector;
+use hints::RecoveryHints;
+use info::GroupInfo;
+pub(super) use info::Identity;
+use local_log::LocalLog;
+pub(super) use local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
+pub(super) use reporter::RoleStatus;
+use reporter::{Observed, StatusReporter};
+use snapshots::SnapshotState;
+pub(super) use waiters::Waiters;
+pub(super) use watchdog::Fitness;
+use watchdog::Watchdog;
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(super) info: GroupInfo,
+    pub(super) ballot: BallotView,
+    pub(super) log: LocalLog,
+    pub(super) apply: ApplyProgress,
+    pub(super) snapshots: SnapshotState,
+    pub(super) batch: ProposalBatch,
+    pub(super) detector: FailureDetector,
+    pub(super) watchdog: Watchdog,
+    pub(super) append_failures: AppendFailures,
+    pub(super) hints: RecoveryHints,
+    pub(super) status: StatusReporter,
+    /// Always empty, except under the planted bug `TokensOutliveLeadership`.
+    pub(super) leaked_waiters: Waiters,
+}
+
+impl Shared {
+    pub(super) fn new(number: GroupNumber, name: String, local: Option<LocalGroup>, applied: u64) -> Self {
+        Self {
+            info: GroupInfo::new(number, name),
+            ballot: BallotView::default(),
+            log: LocalLog::new(number, local),
+            apply: ApplyProgress::new(applied),
+            snapshots: SnapshotState::default(),
+            batch: ProposalBatch::default(),
+            detector: FailureDetector::default(),
+            watchdog: Watchdog::default(),
+            append_failures: AppendFailures::default(),
+            hints: RecoveryHints::default(),
+            status: StatusReporter::default(),
+            leaked_waiters: Waiters::default(),
+        }
+    }
+
+    /// Reads the ballot, unless a read is in flight.
+    pub(super) fn read_ballot(&mut self, cx: &mut Context<'_>) {
+        self.ballot.read(cx, &self.info);
+    }
+
+    /// Reads a ballot that is known to have changed. A read in flight may be too old to show that.
+    pub(super) fn reread_ballot(&mut self, cx: &mut Context<'_>) {
+        self.ballot.forget_pending_read();
+        self.read_ballot(cx);
+    }
+
+    /// Records a ballot, unless a version at least as new has been seen.
+    pub(super) fn observe_ballot(&mut self, cx: &Context<'_>, ballot: VersionedBallot) {
+        if self.ballot.observe(ballot) {
+            self.log.saw_term(self.ballot.current().term);
+            self.detector.ballot_changed(cx, &self.info);
+        }
+    }
+
+    pub(super) fn report_ballot_denied(&mut self) {
+        self.status.set_condition(Condition::AccessDenied { path: Some(self.info.paths().ballot()) });
+    }
+
+    /// Processes what raft-rs has ready, for a role in which no caller waits for entries.
+    pub(super) fn process_ready(&mut self, cx: &mut Context<'_>) -> Result<(), GroupError> {
+        self.log.process_ready(cx, &self.apply, &mut self.leaked_waiters).map(drop)
+    }
+
+    /// I1: a read pass starts at the commit index, so entries that raft-rs still buffers must reach the log first.
+    pub(super) fn drain_before_pass(&mut self, cx: &mut Context<'_>) -> Result<(), GroupError> {
+        if planted!(PassBehindWhatIsCommitted) {
+            return Ok(());
+        }
+        self.process_ready(cx)
+    }
+
+    /// Compacts the local log towards the previous snapshot, as far as it is applied and persisted.
+    pub(super) fn compact(&mut self, cx: &mut Context<'_>) {
+        self.log.compact(cx, self.snapshots.previous_index().min(self.log.settled(&self.apply)));
+    }
+
+    /// Completes a compaction that had to wait for the disk or the state machine, or that only the leader has announced.
+    pub(super) fn compact_if_caught_up(&mut self, cx: &mut Context<'_>) {
+        let index = self.snapshots.trimmed_index();
+        if self.log.settled(&self.apply) >= index {
+            self.log.compact(cx, index);
+        }
+    }
+
+    pub(super) fn check_wal_room(&self, size: usize) -> Result<(), ProposeError> {
+        self.batch.check_wal_room(self.log.engine().log().bytes(), self.info.limits().wal_bytes, size)
+    }
+
+    /// Rejects the batched proposals. They are in no log, so they certainly have no effect (I7).
+    pub(super) fn reject_batch(&mut self, cx: &mut Context<'_>) {
+        if !self.batch.is_empty() {
+            self.batch.reject(cx, &ProposeError::NotLeader { leader: self.ballot.other_leader(cx) });
+        }
+    }
+
+    pub(super) fn may_lead(&self, cx: &Context<'_>) -> bool {
+        self.apply.ready_to_lead() && !cx.facts.shutting_down
+    }
+
+    /// The stalled component because of which this node leaves the group to a linked peer, if any (I8).
+    pub(super) fn reason_to_yield(&self, cx: &Context<'_>) -> Option<Stall> {
+        self.watchdog.stall(cx).filter(|_| self.info.linked_peers(cx).next().is_some())
+    }
+
+    /// Whether another node holds the ballot, and is not yet known to have committed in its term.
+    pub(super) fn awaits_new_leader(&self, cx: &Context<'_>) -> bool {
+        let (ballot, engine) = (self.ballot.current(), self.log.engine());
+        let committed_term = engine.log().position(engine.commit()).map_or(0, |position| position.term);
+        !ballot.vacant && ballot.node != cx.config.node.0 && committed_term < ballot.term
+    }
+
+    pub(super) fn publish_status(&mut self, cx: &mut Context<'_>, role: RoleStatus<'_>) {
+        let follows_live_leader =
+            || role.kind == Role::Follower && self.ballot.holder().is_some() && self.detector.holder_serves(cx);
+        let observed = Observed {
+            role,
+            info: &self.info,
+            ballot: &self.ballot,
+            engine: self.log.running(),
+            is_served: role.kind == Role::Leader || follows_live_leader(),
+            stall: self.watchdog.stall(cx),
+            append_failure: self.append_failures.cause(),
+            applied: self.apply.applied(),
+            snapshot: self.snapshots.newest().index,
+        };
+        self.status.publish(cx, &observed);
+    }
+}

@@ -1,0 +1,207 @@
+//! Publishes a replica's status: changes of role or health at once, counters at a limited rate.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use super::ballot::BallotView;
+use super::condition::{Condition, Stall};
+use super::info::GroupInfo;
+use crate::error::{GroupError, Leader, ProposeError};
+use crate::replica::context::Context;
+use crate::replica::event::{Effect, Now};
+use crate::replica::raft::engine::Engine;
+use crate::replica::status::{GroupStatus, Mode, ReasonCode, Role, SuccessionReport};
+
+/// The shortest interval between two statuses that differ only in counters.
+const COUNTER_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The role's part of the status.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoleStatus<'a> {
+    pub(crate) kind: Role,
+    pub(crate) error: Option<&'a GroupError>,
+    pub(crate) wal_segments: u64,
+    pub(crate) snapshot_problem: Option<&'a str>,
+}
+
+impl RoleStatus<'_> {
+    pub(crate) fn new(kind: Role) -> Self {
+        Self { kind, error: None, wal_segments: 0, snapshot_problem: None }
+    }
+}
+
+/// Everything that the status is computed from.
+#[derive(Debug)]
+pub(super) struct Observed<'a> {
+    pub(super) role: RoleStatus<'a>,
+    pub(super) info: &'a GroupInfo,
+    pub(super) ballot: &'a BallotView,
+    pub(super) engine: Option<&'a Engine>,
+    pub(super) is_served: bool,
+    pub(super) stall: Option<Stall>,
+    pub(super) append_failure: Option<&'a str>,
+    pub(super) applied: u64,
+    pub(super) snapshot: u64,
+}
+
+struct Health<'a> {
+    mode: Mode,
+    code: ReasonCode,
+    reason: Cow<'a, str>,
+}
+
+#[derive(Debug)]
+pub(crate) struct StatusReporter {
+    condition: Condition,
+    /// The last published status, with its counters kept up to date.
+    status: GroupStatus,
+    code: Option<ReasonCode>,
+    published_at: Now,
+    counters_changed: bool,
+    due_at: Option<Now>,
+}
+
+impl Default for StatusReporter {
+    fn default() -> Self {
+        let (condition, code, published_at, counters_changed, due_at) = Default::default();
+        Self { condition, status: GroupStatus::unknown(), code, published_at, counters_changed, due_at }
+    }
+}
+
+impl StatusReporter {
+    /// The reason code of the last published status.
+    pub(crate) fn code(&self) -> Option<ReasonCode> {
+        self.code
+    }
+
+    /// When changed counters are to be published.
+    pub(crate) fn due_at(&self) -> Option<Now> {
+        self.due_at
+    }
+
+    pub(crate) fn set_condition(&mut self, condition: Condition) {
+        self.condition = condition;
+    }
+
+    pub(crate) fn clear_condition(&mut self) {
+        self.condition = Condition::NoLeader;
+    }
+
+    pub(crate) fn count_proposal(&mut self) {
+        self.status.proposals += 1;
+        self.counters_changed = true;
+    }
+
+    pub(crate) fn count_rejection(&mut self, error: &ProposeError) {
+        if matches!(error, ProposeError::Busy { .. }) {
+            self.status.busy += 1;
+            self.counters_changed = true;
+        }
+    }
+
+    pub(crate) fn failover_completed(&mut self, report: SuccessionReport) {
+        self.status.succession = report;
+        self.status.successions += 1;
+        self.counters_changed = true;
+        self.clear_condition();
+    }
+
+    /// This runs after every step, so it does not allocate for a healthy group whose status is unchanged.
+    pub(super) fn publish(&mut self, cx: &mut Context<'_>, observed: &Observed<'_>) {
+        self.update_counters(observed);
+        let Health { mode, code, reason } = self.health(cx, observed);
+        let (status, term) = (&mut self.status, observed.engine.map_or(0, Engine::term));
+        let is_unchanged = self.code == Some(code)
+            && (status.role, status.term, &status.mode) == (observed.role.kind, term, &mode)
+            && status.reason == reason
+            && names_holder(status.leader.as_ref(), observed.ballot);
+        self.due_at = self.counters_changed.then(|| self.published_at + COUNTER_INTERVAL);
+        if is_unchanged && self.due_at.is_none_or(|at| at > cx.now) {
+            return;
+        }
+        status.role = observed.role.kind;
+        status.term = term;
+        status.leader = observed.ballot.leader();
+        status.mode = mode;
+        status.reason = reason.into_owned();
+        status.stopped = observed.role.error.cloned();
+        cx.push(Effect::Status(observed.info.number(), Box::new(status.clone())));
+        self.code = Some(code);
+        self.published_at = cx.now;
+        self.counters_changed = false;
+        self.due_at = None;
+    }
+
+    fn update_counters(&mut self, observed: &Observed<'_>) {
+        let (status, engine) = (&mut self.status, observed.engine);
+        for (counter, value) in [
+            (&mut status.last, engine.map_or(0, Engine::last)),
+            (&mut status.commit, engine.map_or(0, Engine::commit)),
+            (&mut status.applied, observed.applied),
+            (&mut status.snapshot, observed.snapshot),
+            (&mut status.wal_bytes, engine.map_or(0, |engine| engine.log().bytes())),
+            (&mut status.wal_segments, observed.role.wal_segments),
+        ] {
+            self.counters_changed |= std::mem::replace(counter, value) != value;
+        }
+    }
+
+    /// Returns the most severe condition.
+    fn health<'a>(&self, cx: &Context<'_>, observed: &Observed<'a>) -> Health<'a> {
+        let (connected, obstacle) = (cx.facts.connected, cx.facts.obstacle.as_ref());
+        if let Some(error) = observed.role.error {
+            return Health { mode: Mode::Fenced, code: ReasonCode::Stopped, reason: error.to_string().into() };
+        }
+        let mode = if connected { Mode::Recovering } else { Mode::NoKeeper };
+        // A failing append may itself break the connection, so only a known cause of a disconnection takes precedence.
+        if let Some(cause) = observed.append_failure.filter(|_| connected || obstacle.is_none()) {
+            return Health { mode, code: ReasonCode::AppendsFailing, reason: cause.into() };
+        }
+        if !connected {
+            let reason = "no connection to zookeeper; writes wait until it is back";
+            let reason = obstacle.map_or(reason.into(), |obstacle| format!("{reason}: {obstacle}").into());
+            return Health { mode, code: ReasonCode::ZooKeeperUnavailable, reason };
+        }
+        if !observed.is_served {
+            let code = if observed.role.kind == Role::Birth { ReasonCode::Starting } else { ReasonCode::NoLeader };
+            return Health { mode, code, reason: self.condition.to_string().into() };
+        }
+        health_while_served(cx, observed)
+    }
+}
+
+fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static> {
+    let unlinked = observed.info.peers(cx.config.node).filter(|peer| !cx.facts.is_linked(*peer));
+    let unlinked: Vec<_> = unlinked.map(|peer| peer.0.to_string()).collect();
+    let mut health = if unlinked.is_empty() {
+        // Monitoring scripts match this text.
+        Health { mode: Mode::Full, code: ReasonCode::Ok, reason: "every node is linked".into() }
+    } else {
+        let reason = format!("no link to node {}", unlinked.join(", "));
+        Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
+    };
+    if let Some(stall) = observed.stall {
+        health.code = match stall {
+            Stall::Disk => ReasonCode::DiskStalled,
+            Stall::StateMachine => ReasonCode::StateMachineStalled,
+        };
+        health.reason = format!("{}; {stall}", health.reason).into();
+    }
+    if let Some(problem) = observed.role.snapshot_problem {
+        if health.code.can_serve() {
+            health.code = ReasonCode::SnapshotFailing;
+        }
+        health.reason = format!("{}; {problem}", health.reason).into();
+    }
+    health
+}
+
+fn names_holder(leader: Option<&Leader>, ballot: &BallotView) -> bool {
+    match (leader, ballot.holder()) {
+        (Some(leader), Some(holder)) => {
+            leader.node.0 == holder.node
+                && leader.addresses == *holder.addresses.as_ref().unwrap_or(&Default::default())
+        }
+        (leader, holder) => leader.is_none() && holder.is_none(),
+    }
+}

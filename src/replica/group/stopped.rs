@@ -1,0 +1,50 @@
+//! A stopped replica rejects every call until the node is restarted (I6).
+
+use super::role::{RoleState, Step, STAY};
+use super::shared::{RoleStatus, Shared};
+use crate::error::{GroupError, ReadError};
+use crate::replica::context::Context;
+use crate::replica::event::{Effect, Token};
+use crate::replica::status::Role;
+
+#[derive(Debug)]
+pub(super) struct Stopped {
+    error: GroupError,
+}
+
+impl Stopped {
+    pub(super) fn new(error: GroupError) -> Self {
+        Self { error }
+    }
+}
+
+impl RoleState for Stopped {
+    fn kind(&self) -> Role {
+        Role::Stopped
+    }
+
+    fn status(&self, _: &Context<'_>) -> RoleStatus<'_> {
+        RoleStatus { error: self.error(), ..RoleStatus::new(self.kind()) }
+    }
+
+    fn error(&self) -> Option<&GroupError> {
+        Some(&self.error)
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        shared.publish_status(cx, self.status(cx));
+        cx.push(Effect::StopGroup(shared.info.number(), self.error.clone()));
+    }
+
+    fn absorb_failure(&mut self, _: &GroupError) -> bool {
+        true
+    }
+
+    fn read(&mut self, _: &mut Shared, _: &mut Context<'_>, _: Token) -> Result<(), ReadError> {
+        Err(ReadError::Stopped(self.error.clone()))
+    }
+
+    fn process_ready(&mut self, _: &mut Shared, _: &mut Context<'_>) -> Step {
+        STAY
+    }
+}

@@ -1,0 +1,133 @@
+//! The only place where a replica changes its role.
+//!
+//! ```text
+//!            CaughtUp              Seal                Lead
+//! Starting ────────────► Follower ──────► Candidate ─────────► Leader
+//!          ◄────────────  ▲    ▲           │     │              │  │
+//!            CatchUp      │    └─ Deposed ─┴─────│──────────────┘  │
+//!                         │                      ▼ Resign, Fail    │
+//!                         └───── Follow ──── Resigning ◄───────────┘
+//!                                                │ Stop
+//!                                                ▼
+//!                                             Stopped
+//! ```
+//!
+//! In a cold start, `Starting` can seal directly. A role that holds no ballot stops without resigning.
+
+use std::ops::ControlFlow::Break;
+use std::ops::{Deref, DerefMut};
+
+use super::candidate::Candidate;
+use super::follower::Follower;
+use super::leader::Leader;
+use super::resigning::Resigning;
+use super::role::{or_fail, RoleState, Step, Transition, STAY};
+use super::shared::{Condition, Shared};
+use super::starting::Starting;
+use super::stopped::Stopped;
+use crate::error::GroupError;
+use crate::replica::context::Context;
+use crate::replica::status::Role;
+
+/// A replica's current role.
+#[derive(Debug)]
+pub(super) struct CurrentRole(Box<dyn RoleState>);
+
+impl CurrentRole {
+    pub(super) fn new() -> Self {
+        Self(Box::new(Starting::new()))
+    }
+
+    /// Carries out the transition that a handler has returned, and those that follow from it.
+    pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, mut step: Step) {
+        while let Break(transition) = step {
+            step = self.transition(shared, cx, transition);
+        }
+    }
+
+    fn transition(&mut self, shared: &mut Shared, cx: &mut Context<'_>, transition: Transition) -> Step {
+        match transition {
+            Transition::CatchUp => {
+                or_fail(shared.drain_before_pass(cx))?;
+                self.enter(Starting::catching_up(), shared, cx);
+            }
+            Transition::CaughtUp(place) => {
+                self.enter(Follower::new(Some(place)), shared, cx);
+                shared.read_ballot(cx);
+                // The ballot may be vacant, or name this node's previous incarnation.
+                self.check_leader(shared, cx)?;
+            }
+            Transition::Seal(cause) => {
+                or_fail(shared.drain_before_pass(cx))?;
+                self.leave(shared, cx);
+                self.enter(Candidate::new(shared, cx, cause), shared, cx);
+            }
+            Transition::Lead(failover, tail) => self.enter(Leader::new(shared, cx, *failover, &tail), shared, cx),
+            Transition::Deposed => {
+                shared.detector.back_off_after_loss(cx);
+                self.follow(shared, cx);
+                // The target of a leadership transfer does not back off.
+                if shared.detector.is_transfer_target(shared.ballot.current()) {
+                    self.check_leader(shared, cx)?;
+                }
+            }
+            Transition::FinishRestore(catch_up) => {
+                shared.detector.back_off_after_loss(cx);
+                // The restore continues as it is, with its requests in flight.
+                self.0 = Box::new(Starting::CatchingUp(catch_up));
+            }
+            Transition::Follow => self.follow(shared, cx),
+            Transition::Resign(why) => self.resign(shared, cx, why, None),
+            Transition::Fail(error) if self.absorb_failure(&error) => {}
+            Transition::Fail(error) if self.held_ballot().is_some() => {
+                self.resign(shared, cx, Condition::Failed(error.clone()), Some(error));
+            }
+            Transition::Fail(error) | Transition::Stop(error) => {
+                shared.reject_batch(cx);
+                self.enter(Stopped::new(error), shared, cx);
+            }
+        }
+        STAY
+    }
+
+    fn follow(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        self.leave(shared, cx);
+        shared.reject_batch(cx);
+        if shared.log.is_running() {
+            self.enter(Follower::new(None), shared, cx);
+        } else {
+            self.enter(Starting::catching_up(), shared, cx);
+        }
+    }
+
+    fn resign(&mut self, shared: &mut Shared, cx: &mut Context<'_>, why: Condition, then_stop: Option<GroupError>) {
+        // A follower resigns when it finds its own name in the ballot, after a seal that took effect late.
+        let ballot = self.held_ballot().unwrap_or(shared.ballot.current()).clone();
+        let served = self.kind() == Role::Leader;
+        shared.status.set_condition(why);
+        shared.log.step_down(ballot.term);
+        self.leave(shared, cx);
+        shared.reject_batch(cx);
+        self.enter(Resigning::new(shared, &ballot, served, then_stop), shared, cx);
+    }
+
+    fn enter(&mut self, role: impl RoleState + 'static, shared: &mut Shared, cx: &mut Context<'_>) {
+        shared.info.ignore_pending_calls();
+        self.0 = Box::new(role);
+        self.start(shared, cx);
+    }
+}
+
+impl Deref for CurrentRole {
+    type Target = dyn RoleState;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0
+    }
+}
+
+impl DerefMut for CurrentRole {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut *self.0
+    }
+}

@@ -1,0 +1,77 @@
+//! The vocabulary of liveness checks, shared by the groups and by the node that runs challenges for them.
+
+use std::time::Duration;
+
+use bequest_recovery::record::{Doubt, Testimony, Uuid};
+
+use super::event::NodeId;
+
+/// A ballot whose holder has been silent for too long.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Suspect {
+    pub(crate) group: Uuid,
+    pub(crate) version: i32,
+    /// The holder's incarnation.
+    pub(crate) incarnation: u64,
+    /// How long the holder may take to answer a challenge.
+    pub(crate) timeout: Duration,
+}
+
+/// A group's request to start or stop challenging a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SuspicionChange {
+    Suspect(NodeId, Suspect),
+    Trust(NodeId),
+}
+
+/// What the holder of a ballot says about itself, in heartbeats and in answers to challenges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// Its failover is under way. The counter changes while it makes progress.
+    Candidate { progress: u64 },
+    /// It leads, but its state machine is still applying entries of earlier terms.
+    Applying,
+    /// It leads and answers clients.
+    Serving,
+}
+
+/// The result of a challenge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Leading,
+    /// The holder's failover is under way. The counter changes while it makes progress.
+    Succeeding(u64),
+    /// The holder is alive, but neither leads nor is about to.
+    No,
+    /// No answer arrived in time.
+    Silent,
+}
+
+/// The values of [`Testimony::stand`] in record format 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+enum Stand {
+    No = 0,
+    Leading = 1,
+    Succeeding = 2,
+}
+
+/// Encodes the answer to a challenge of one ballot.
+pub(crate) fn testimony(doubt: &Doubt, claim: Option<Claim>) -> Testimony {
+    let (stand, progress) = match claim {
+        None => (Stand::No, 0),
+        Some(Claim::Applying | Claim::Serving) => (Stand::Leading, 0),
+        Some(Claim::Candidate { progress }) => (Stand::Succeeding, progress),
+    };
+    Testimony { group: doubt.group.clone(), version: doubt.version, stand: stand as u32, progress }
+}
+
+impl From<&Testimony> for Verdict {
+    fn from(testimony: &Testimony) -> Self {
+        match Stand::try_from(testimony.stand as i32) {
+            Ok(Stand::Leading) => Self::Leading,
+            Ok(Stand::Succeeding) => Self::Succeeding(testimony.progress),
+            Ok(Stand::No) | Err(_) => Self::No,
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Links to peers: tracks their state, and routes their messages to groups.
+
+use bequest_recovery::planted;
+use bequest_recovery::record::Addresses;
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::replicas::Replicas;
+use crate::replica::context::{Context, Environment};
+use crate::replica::event::{Effect, Incarnation, LinkEvent, NodeId};
+use crate::replica::group::{HolderNews, Replica};
+use crate::replica::message::{Body, Envelope};
+
+/// Dials a peer if its registration shows a new incarnation.
+pub(super) fn peer_registered(
+    env: &mut Environment,
+    replicas: &mut Replicas,
+    peer: NodeId,
+    incarnation: Incarnation,
+    addresses: Addresses,
+) {
+    let state = env.facts.peers.entry(peer).or_default();
+    if state.registered >= Some(incarnation) {
+        return;
+    }
+    env.effects.push(Effect::Dial { peer, incarnation, address: addresses.peer });
+    state.registered = Some(incarnation);
+    if state.meet(incarnation) {
+        // An existing link leads to the previous incarnation.
+        state.link = None;
+        replicas.each(env, Replica::check_leader);
+    }
+}
+
+pub(super) fn event(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, event: LinkEvent) {
+    let state = env.facts.peers.entry(peer).or_default();
+    match event {
+        LinkEvent::Up { incarnation } => link_up(env, replicas, peer, incarnation),
+        LinkEvent::Down => {
+            state.link = None;
+            replicas.touch_all();
+        }
+        LinkEvent::Refused => {
+            state.link = None;
+            // A refusal counts once per handshake, or a firewall would make two live nodes depose each other forever.
+            if let (true, Some(incarnation)) = (std::mem::take(&mut state.armed), state.known) {
+                replicas.each(env, |replica, cx| replica.connection_refused(cx, peer, incarnation));
+            }
+        }
+        LinkEvent::Message(bytes) => receive(env, replicas, peer, bytes),
+    }
+}
+
+pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas) {
+    let (beat, facts) = (replicas.heartbeat(cx), cx.facts);
+    for peer in facts.peers.keys().filter(|peer| facts.is_linked(**peer)) {
+        cx.send(*peer, Body::Beat(beat.clone()));
+    }
+}
+
+fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarnation: Incarnation) {
+    // I4: a queued heartbeat's commit index relies on what the previous incarnation acknowledged. It could make the new
+    // one commit different entries.
+    if !planted!(OldMessagesToANewLife) {
+        replicas.each(env, |replica, cx| replica.drop_messages_to(cx, peer));
+    }
+    let state = env.facts.peers.entry(peer).or_default();
+    state.meet(incarnation);
+    if state.known != Some(incarnation) {
+        return;
+    }
+    state.link = Some(incarnation);
+    state.heard = env.now;
+    state.pace.begin(env.now);
+    state.armed = true;
+    replicas.each(env, |replica, cx| replica.link_up(cx, peer, incarnation));
+}
+
+fn receive(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, bytes: Bytes) {
+    let (Ok(envelope), Some(own)) = (Envelope::decode(bytes), env.facts.incarnation()) else { return };
+    let Some(state) = env.facts.peers.get_mut(&peer) else { return };
+    // I4: a delayed message from or to an earlier incarnation must never reach raft-rs.
+    let sender = Incarnation(envelope.from);
+    let is_stale = envelope.to != own.0 || state.known != Some(sender);
+    if is_stale && !planted!(AnyIncarnationIsHeard) {
+        return;
+    }
+    state.heard = env.now;
+    match envelope.body {
+        None => {}
+        Some(Body::Beat(beat)) => {
+            state.pace.beat(env.now, env.config.beat, env.config.election_timeout);
+            for (ballots, news) in [(beat.leading, HolderNews::Serving), (beat.succeeding, HolderNews::Recovering)] {
+                for ballot in ballots {
+                    replicas
+                        .with_uuid(env, &ballot.group, |replica, cx| replica.heartbeat(cx, peer, ballot.version, news));
+                }
+            }
+        }
+        Some(Body::Raft(raft)) => {
+            if let Some(group) = replicas.roster().group(&raft.group) {
+                replicas.notify(env, group, |replica, cx| replica.raft_message(cx, peer, &raft));
+            }
+        }
+        Some(Body::Hello(hello)) => {
+            for log in hello.groups {
+                replicas.with_uuid(env, &log.group, |replica, cx| replica.peer_ready(cx, peer));
+            }
+            for log in hello.newborns {
+                replicas.with_uuid(env, &log.group, |replica, cx| replica.peer_is_cold(cx, peer, sender, log.last));
+            }
+        }
+        Some(Body::HandOver(ballot)) => {
+            replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_lead(cx, peer, ballot.version));
+        }
+        Some(Body::Fetch(ballot)) => {
+            replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_catch_up(cx, peer, ballot.version));
+        }
+    }
+}

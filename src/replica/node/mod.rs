@@ -1,0 +1,273 @@
+//! The node: everything that its groups have in common, and the routing of events to them.
+
+mod agenda;
+mod challenge;
+mod links;
+mod registry;
+mod replicas;
+mod roster;
+mod shutdown;
+
+use std::time::Duration;
+
+use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNumber};
+use bequest_recovery::planted;
+use bequest_recovery::record::Doubt;
+
+use super::context::{Environment, Owner, Registered};
+use super::event::{Config, Effect, Effects, Event, GroupNumber, MachineEvent, Now};
+use super::group::Replica;
+use super::liveness::{testimony, SuspicionChange};
+use super::status::ReasonCode;
+use challenge::{Challenges, Question};
+use registry::{News, Registry};
+use replicas::Replicas;
+use shutdown::Shutdown;
+
+/// The protocol state of one node, with a replica for every group that it hosts.
+#[derive(Debug)]
+pub struct Core {
+    env: Environment,
+    registry: Registry,
+    challenges: Challenges,
+    replicas: Replicas,
+    last_heartbeat: Now,
+    shutdown: Shutdown,
+    halted: bool,
+}
+
+impl Core {
+    /// Creates a core. It starts working when it receives a connected ZooKeeper session.
+    pub fn new(config: Config) -> Self {
+        Self {
+            env: Environment::new(config),
+            registry: Registry::new(),
+            challenges: Challenges::default(),
+            replicas: Replicas::default(),
+            last_heartbeat: Now::default(),
+            shutdown: Shutdown::default(),
+            halted: false,
+        }
+    }
+
+    /// Handles events in order, and returns the effects to carry out.
+    ///
+    /// Pass all available events at once: the proposals of one step are batched.
+    pub fn step(&mut self, now: Now, events: impl IntoIterator<Item = Event>) -> Effects {
+        if self.halted {
+            return Effects::default();
+        }
+        self.env.now = now;
+        self.env.facts.time(now);
+        if planted!(TimeBeforeEvents) {
+            self.run_timers();
+        }
+        let mut checked = 0;
+        for event in events {
+            self.event(event);
+            if let Some(last) = self.halt_if_stopped(checked) {
+                return last;
+            }
+            checked = self.env.effects.len();
+        }
+        self.run_timers();
+        let cx = &mut self.env.context();
+        self.replicas.finish_step(cx);
+        self.shutdown.advance(cx, &self.replicas);
+        if let Some(last) = self.halt_if_stopped(checked) {
+            return last;
+        }
+        self.replicas.plan(&self.env.context());
+        // Callers wait for ZooKeeper, so its requests go first. Effects of different kinds have no order to keep.
+        let mut list = std::mem::take(&mut self.env.effects);
+        list.sort_by_key(|effect| !matches!(effect, Effect::Keeper { .. }));
+        // An overdue timer is blocked on something else. Waking at once would spin.
+        let wake_at = self.wake_at().map(|at| if at > now { at } else { now + self.env.config.beat });
+        Effects { list, wake_at }
+    }
+
+    /// Returns the reason code of the group's latest [`Effect::Status`], or `None` if there was none yet.
+    ///
+    /// Every change of the code is accompanied by such an effect.
+    pub fn reason_code(&self, group: GroupNumber) -> Option<ReasonCode> {
+        self.replicas.get(group)?.reason_code()
+    }
+
+    /// If an effect at `from` or later stops the node, returns the effects up to that one.
+    fn halt_if_stopped(&mut self, from: usize) -> Option<Effects> {
+        let at = self.env.effects[from..].iter().position(|effect| matches!(effect, Effect::StopNode(_)))?;
+        self.halted = true;
+        self.env.effects.truncate(from + at + 1);
+        Some(Effects { list: std::mem::take(&mut self.env.effects), wake_at: None })
+    }
+
+    fn event(&mut self, event: Event) {
+        let Self { env, replicas, .. } = self;
+        match event {
+            Event::Tick => {}
+            Event::Keeper(event) => self.zookeeper_event(event),
+            Event::Link(peer, event) => links::event(env, replicas, peer, event),
+            Event::Probed { nonce } => {
+                let news = self.registry.probed(&mut env.context(), nonce);
+                self.registry_news(news);
+            }
+            Event::Join { group, name, local, applied } => {
+                replicas.insert(Replica::new(group, name, local.map(|local| *local), applied));
+                env.facts.groups += 1;
+            }
+            Event::Persisted { group, number } => {
+                env.facts.written = env.now;
+                replicas.notify(env, group, |replica, cx| replica.persisted(cx, number));
+            }
+            Event::LogFetched { group, entries } => replicas.with(env, group, |replica, _| replica.fetched(entries)),
+            Event::Machine(group, event @ MachineEvent::Applied { .. }) => {
+                replicas.notify(env, group, |replica, cx| replica.machine_event(cx, event));
+            }
+            Event::Machine(group, event) => replicas.with(env, group, |replica, cx| replica.machine_event(cx, event)),
+            Event::Propose { group, token, data } => replicas.propose(env, group, token, data),
+            Event::Read { group, token } => replicas.read(env, group, token),
+            Event::HandOver { group } => replicas.with(env, group, Replica::hand_over),
+            Event::ShutDown => {
+                env.facts.shutting_down = true;
+                replicas.each(env, Replica::hand_over);
+            }
+        }
+    }
+
+    fn zookeeper_event(&mut self, event: KeeperEvent) {
+        let (now, facts) = (self.env.now, &mut self.env.facts);
+        match event {
+            // An older session's event may arrive late.
+            KeeperEvent::Connected { session, .. } if facts.session > Some(session) => {}
+            KeeperEvent::Connected { session, timeout_ms } => {
+                facts.session = Some(session);
+                facts.connect(now);
+                facts.session_timeout = Duration::from_millis(timeout_ms);
+                self.registry.connected(&mut self.env.context());
+                if self.env.facts.registered.is_some() {
+                    self.resume();
+                } else {
+                    // Their status has changed.
+                    self.replicas.touch_blocked(now);
+                }
+            }
+            KeeperEvent::Disconnected { session } | KeeperEvent::Expired { session } => {
+                if facts.session == Some(session) && facts.connected {
+                    facts.connected = false;
+                    facts.disconnected = now;
+                    self.replicas.touch_all();
+                }
+            }
+            KeeperEvent::Trouble(cause) => {
+                facts.obstacle = Some(cause);
+                self.replicas.touch_all();
+            }
+            KeeperEvent::Outcome { id, session, outcome } => self.outcome(id, session, outcome),
+            KeeperEvent::Changed { path } => {
+                self.registry.changed(&mut self.env.context(), &path);
+                self.challenges.changed(&mut self.env.context(), &path);
+                if let Some(group) = self.replicas.roster().at_path(&path) {
+                    self.replicas.with(&mut self.env, group, |replica, cx| replica.znode_changed(cx, &path));
+                }
+            }
+        }
+    }
+
+    /// The node is registered and has a connection.
+    fn resume(&mut self) {
+        self.challenges.connected(&mut self.env.context());
+        self.replicas.each(&mut self.env, Replica::connected);
+    }
+
+    fn outcome(&mut self, id: RequestId, session: SessionNumber, outcome: Outcome) {
+        let env = &mut self.env;
+        let Some((owner, sent)) = env.calls.take(id) else { return };
+        if matches!(outcome, Outcome::Ok(Reply::Done)) {
+            env.facts.wrote(env.now, sent);
+        }
+        if owner.is_append() && matches!(outcome, Outcome::Ok(_)) {
+            env.facts.appended = env.now;
+        }
+        match owner {
+            Owner::Registry(call) => {
+                let news = self.registry.outcome(&mut env.context(), call, session, outcome);
+                self.registry_news(news);
+            }
+            Owner::Challenge(call) => {
+                let (verdicts, question) = self.challenges.outcome(&mut env.context(), call, outcome);
+                for (group, version, verdict) in verdicts {
+                    self.replicas.with(env, group, |replica, cx| replica.challenge_ended(cx, version, verdict));
+                }
+                if let Some(question) = question {
+                    self.answer_challenge(&question);
+                }
+            }
+            Owner::Group(group, call) => {
+                self.replicas.with(env, group, |replica, cx| replica.outcome(cx, call, session, outcome));
+            }
+        }
+        self.update_challenges();
+    }
+
+    fn registry_news(&mut self, news: Option<News>) {
+        match news {
+            None => {}
+            Some(News::Stop(error)) => self.env.effects.push(Effect::StopNode(error)),
+            Some(News::Registered { cluster, incarnation, version }) => {
+                self.env.facts.registered = Some(Registered { incarnation, version });
+                self.env.effects.push(Effect::Registered { cluster, incarnation });
+                self.resume();
+            }
+            Some(News::Peer { peer, incarnation, addresses }) => {
+                links::peer_registered(&mut self.env, &mut self.replicas, peer, incarnation, addresses);
+            }
+        }
+    }
+
+    fn answer_challenge(&mut self, question: &Question) {
+        let cx = &mut self.env.context();
+        let is_for_us = question.incarnation == cx.facts.incarnation().map_or(0, |own| own.0);
+        let claim = |doubt: &Doubt| {
+            let group = self.replicas.roster().group(&doubt.group).filter(|_| is_for_us)?;
+            self.replicas.get(group)?.claim(cx, doubt.version)
+        };
+        let testimonies = question.doubts.iter().map(|doubt| testimony(doubt, claim(doubt))).collect();
+        self.challenges.answer(cx, question, testimonies);
+    }
+
+    fn update_challenges(&mut self) {
+        self.replicas.drain_suspicions(|group, change| match change {
+            SuspicionChange::Suspect(peer, suspect) => self.challenges.doubt(peer, group, suspect),
+            SuspicionChange::Trust(peer) => self.challenges.trust(peer, group),
+        });
+    }
+
+    fn run_timers(&mut self) {
+        self.registry.tick(&mut self.env.context());
+        self.replicas.tick(&mut self.env);
+        self.update_challenges();
+        let cx = &mut self.env.context();
+        for peer in self.replicas.take_new_voters() {
+            if peer != cx.config.node {
+                self.registry.watch_peer(cx, peer);
+            }
+        }
+        self.challenges.tick(cx);
+        if cx.now.since(self.last_heartbeat) >= cx.config.beat {
+            self.last_heartbeat = cx.now;
+            links::send_heartbeats(cx, &mut self.replicas);
+        }
+    }
+
+    fn wake_at(&self) -> Option<Now> {
+        let config = &self.env.config;
+        let timers = [
+            self.registry.wake_at(config.poll),
+            self.challenges.wake_at(config.poll),
+            Some(self.last_heartbeat + config.beat),
+            self.shutdown.wake_at(),
+            self.replicas.wake_at(),
+        ];
+        timers.into_iter().flatten().min()
+    }
+}

@@ -1,0 +1,199 @@
+//! A node's replicas. Tracks which of them a step affects, so that idle groups cost nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::agenda::Agenda;
+use super::roster::Roster;
+use crate::error::{ProposeError, ReadError};
+use crate::replica::context::plan::Plan;
+use crate::replica::context::{Context, Environment};
+use crate::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
+use crate::replica::group::Replica;
+use crate::replica::liveness::SuspicionChange;
+use crate::replica::message::Beat;
+
+#[derive(Debug, Default)]
+pub(super) struct Replicas {
+    all: BTreeMap<GroupNumber, Replica>,
+    roster: Roster,
+    agenda: Agenda,
+    /// The sum of the adaptive timeouts that the agenda is based on.
+    timeouts: Duration,
+    /// Replicas that have work to finish at the end of this step.
+    touched: BTreeSet<GroupNumber>,
+    /// Replicas that only need a new plan.
+    notified: BTreeSet<GroupNumber>,
+}
+
+impl Replicas {
+    pub(super) fn insert(&mut self, replica: Replica) {
+        let group = replica.number();
+        self.roster.insert(&replica);
+        self.agenda.set(group, Plan::Tick { at: Now::default(), idle: None });
+        let before = self.all.insert(group, replica);
+        assert!(before.is_none(), "group number used twice: {group:?}");
+        self.touched.insert(group);
+    }
+
+    pub(super) fn get(&self, group: GroupNumber) -> Option<&Replica> {
+        self.all.get(&group)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Replica> {
+        self.all.values()
+    }
+
+    pub(super) fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    /// Delivers an event to one replica, if this node hosts it.
+    pub(super) fn with(
+        &mut self,
+        env: &mut Environment,
+        group: GroupNumber,
+        handle: impl FnOnce(&mut Replica, &mut Context<'_>),
+    ) {
+        if let Some(replica) = self.all.get_mut(&group) {
+            self.touched.insert(group);
+            handle(replica, &mut env.context());
+            self.roster.update(replica);
+        }
+    }
+
+    /// Like [`Self::with`], for a group that a peer has named by its uuid.
+    pub(super) fn with_uuid(
+        &mut self,
+        env: &mut Environment,
+        uuid: &[u8],
+        handle: impl FnOnce(&mut Replica, &mut Context<'_>),
+    ) {
+        if let Some(group) = self.roster.group(uuid) {
+            self.with(env, group, handle);
+        }
+    }
+
+    /// Like [`Self::with`], but skips the end-of-step work if only counters changed. That is the usual result of the
+    /// acknowledgements that the disk, the state machine and the peers send for every write.
+    pub(super) fn notify(
+        &mut self,
+        env: &mut Environment,
+        group: GroupNumber,
+        handle: impl FnOnce(&mut Replica, &mut Context<'_>),
+    ) {
+        let Some(replica) = self.all.get_mut(&group) else { return };
+        let before = replica.fitness();
+        handle(replica, &mut env.context());
+        if replica.is_settled() && replica.fitness() == before {
+            self.notified.insert(group);
+        } else {
+            self.touched.insert(group);
+            self.roster.update(replica);
+        }
+    }
+
+    /// Delivers an event to every replica.
+    pub(super) fn each(&mut self, env: &mut Environment, mut handle: impl FnMut(&mut Replica, &mut Context<'_>)) {
+        for (group, replica) in &mut self.all {
+            self.touched.insert(*group);
+            handle(replica, &mut env.context());
+            self.roster.update(replica);
+        }
+    }
+
+    pub(super) fn propose(&mut self, env: &mut Environment, group: GroupNumber, token: Token, data: Bytes) {
+        let Some(replica) = self.all.get_mut(&group) else {
+            return env.effects.push(Effect::RefuseProposal(token, ProposeError::NotLeader { leader: None }));
+        };
+        let has_work = replica.propose(&mut env.context(), token, data);
+        if has_work {
+            self.touched.insert(group);
+            self.roster.update(replica);
+        }
+    }
+
+    pub(super) fn read(&mut self, env: &mut Environment, group: GroupNumber, token: Token) {
+        if self.all.contains_key(&group) {
+            self.with(env, group, |replica, cx| replica.read(cx, token));
+        } else {
+            env.effects.push(Effect::RefuseRead(token, ReadError::NotLeader { leader: None }));
+        }
+    }
+
+    pub(super) fn touch_all(&mut self) {
+        self.touched.extend(self.all.keys());
+    }
+
+    pub(super) fn touch_blocked(&mut self, now: Now) {
+        self.touched.extend(self.agenda.resting(now));
+    }
+
+    pub(super) fn tick(&mut self, env: &mut Environment) {
+        for group in self.agenda.due(env.now, &self.touched) {
+            self.with(env, group, Replica::tick);
+        }
+    }
+
+    pub(super) fn take_new_voters(&mut self) -> BTreeSet<NodeId> {
+        self.roster.take_new_voters()
+    }
+
+    pub(super) fn drain_suspicions(&mut self, mut take: impl FnMut(GroupNumber, SuspicionChange)) {
+        for group in self.roster.take_suspecting() {
+            let changes = self.all.get_mut(&group).map(Replica::take_suspicion_changes);
+            changes.into_iter().flatten().for_each(|change| take(group, change));
+        }
+    }
+
+    /// Builds one heartbeat for all groups.
+    pub(super) fn heartbeat(&mut self, cx: &Context<'_>) -> Beat {
+        let mut beat = Beat::default();
+        for group in self.roster.active() {
+            if let Some(replica) = self.all.get_mut(group) {
+                replica.add_to_heartbeat(cx, &mut beat);
+            }
+        }
+        beat
+    }
+
+    /// Finishes the step for the touched replicas, and then for those whose turn to append has come.
+    pub(super) fn finish_step(&mut self, cx: &mut Context<'_>) {
+        let mut finish = |cx: &mut Context<'_>, group| {
+            if let Some(replica) = self.all.get_mut(&group) {
+                replica.finish_step(cx);
+                self.roster.update(replica);
+            }
+        };
+        for group in &self.touched {
+            finish(cx, *group);
+        }
+        while let Some(group) = cx.calls.turns.call(cx.config.appends_in_flight) {
+            finish(cx, group);
+            self.touched.insert(group);
+        }
+    }
+
+    /// Schedules the next tick of every replica that this step affected.
+    pub(super) fn plan(&mut self, cx: &Context<'_>) {
+        // If two changes cancel out in the sum, one leader is suspected slightly late.
+        let paces = cx.facts.peers.values().map(|peer| peer.pace.patience(cx.config.election_timeout));
+        let timeouts = cx.facts.patience(cx.config) + paces.sum::<Duration>();
+        if timeouts != std::mem::replace(&mut self.timeouts, timeouts) {
+            self.touch_all();
+        }
+        self.touched.append(&mut self.notified);
+        for group in std::mem::take(&mut self.touched) {
+            if let Some(replica) = self.all.get(&group) {
+                self.agenda.set(group, replica.plan(cx, self.agenda.from(group)));
+            }
+        }
+        self.agenda.set_stepped(cx.now);
+    }
+
+    pub(super) fn wake_at(&self) -> Option<Now> {
+        self.agenda.wake_at()
+    }
+}

@@ -1,0 +1,67 @@
+//! Indexes over a node's replicas, so that a step never has to scan all of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bequest_recovery::path::GROUPS;
+
+use crate::replica::event::{GroupNumber, NodeId};
+use crate::replica::group::Replica;
+
+#[derive(Debug, Default)]
+pub(super) struct Roster {
+    names: BTreeMap<String, GroupNumber>,
+    uuids: BTreeMap<[u8; 16], GroupNumber>,
+    active: BTreeSet<GroupNumber>,
+    /// Groups with changes of suspicion that the node has not collected yet.
+    suspecting: BTreeSet<GroupNumber>,
+    /// Voters whose registrations the node may not be watching yet.
+    new_voters: BTreeSet<NodeId>,
+}
+
+impl Roster {
+    pub(super) fn insert(&mut self, replica: &Replica) {
+        self.names.insert(replica.name().to_owned(), replica.number());
+    }
+
+    /// Must be called whenever the replica may have changed.
+    pub(super) fn update(&mut self, replica: &mut Replica) {
+        let group = replica.number();
+        if let Some(identity) = replica.take_new_identity() {
+            // Two groups share a uuid only if znodes were copied by hand. The one joined first gets the messages.
+            self.uuids.entry(identity.uuid.0).and_modify(|first| *first = group.min(*first)).or_insert(group);
+            self.new_voters.extend(&identity.voters);
+        }
+        if replica.has_suspicion_changes() {
+            self.suspecting.insert(group);
+        }
+        if replica.may_hold_ballot() {
+            self.active.insert(group);
+        } else {
+            self.active.remove(&group);
+        }
+    }
+
+    /// Returns the group that a znode belongs to.
+    pub(super) fn at_path(&self, path: &str) -> Option<GroupNumber> {
+        let name = path.strip_prefix(GROUPS)?.strip_prefix('/')?.split('/').next()?;
+        self.names.get(name).copied()
+    }
+
+    /// Returns the group with this uuid, once its metadata has been read.
+    pub(super) fn group(&self, uuid: &[u8]) -> Option<GroupNumber> {
+        self.uuids.get(uuid).copied()
+    }
+
+    /// The groups that hold a ballot, or are taking or vacating one.
+    pub(super) fn active(&self) -> &BTreeSet<GroupNumber> {
+        &self.active
+    }
+
+    pub(super) fn take_suspecting(&mut self) -> BTreeSet<GroupNumber> {
+        std::mem::take(&mut self.suspecting)
+    }
+
+    pub(super) fn take_new_voters(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.new_voters)
+    }
+}

@@ -1,0 +1,177 @@
+//! What raft-rs has to say to peers, until they are told.
+//!
+//! A follower's copy of an entry commits nothing, and whoever succeeds a leader reads in ZooKeeper what lies beyond its
+//! own log. So a leader tells its followers of entries when ZooKeeper has them, in the message that also says that they
+//! are committed: one message and one answer instead of two, and none of it while a caller waits for ZooKeeper. Few entries wait
+//! a moment for more (`leader/replication.rs`).
+
+use bequest_recovery::planted;
+use raft::eraftpb::{Message, MessageType};
+
+use super::engine::is_witness;
+use super::merge::merged;
+use crate::replica::event::NodeId;
+
+/// Messages of one replica's raft-rs, in order.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    /// Of this step.
+    list: Vec<Message>,
+    /// Of a leader's steps before it: appends that are not to be told yet, and those behind them.
+    kept: Vec<Message>,
+}
+
+impl Outbox {
+    pub(crate) fn put(&mut self, messages: Vec<Message>) {
+        // Votes are ZooKeeper's, and the witnesses are told nothing: what they acknowledge is known otherwise.
+        let told = |message: &Message| !is_witness(message.to) && message.get_msg_type() != MessageType::MsgRequestVote;
+        self.list.extend(messages.into_iter().filter(told));
+    }
+
+    /// Whether nothing was put in since it was looked through last.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.list.is_empty()
+    }
+
+    /// Drops what is for this peer.
+    pub(crate) fn forget(&mut self, peer: NodeId) {
+        self.list.retain(|message| message.to != peer.0);
+        self.kept.retain(|message| message.to != peer.0);
+    }
+
+    /// Takes what is to be told now. For a leader that is no entry beyond `acknowledged`, nor what follows such a message;
+    /// what is told says that everything up to `commit` is committed.
+    pub(crate) fn take(&mut self, leads: Option<Leads>) -> Vec<Message> {
+        let (list, kept) = (std::mem::take(&mut self.list), std::mem::take(&mut self.kept));
+        let mut told = Vec::with_capacity(kept.len() + list.len());
+        for mut message in kept.into_iter().chain(list) {
+            if message.get_msg_type() == MessageType::MsgAppend {
+                // What a leader had to say ends with its leadership, also where it is said late, behind a write to the disk.
+                let Some(Leads { acknowledged, commit, .. }) = leads.filter(|leads| leads.term == message.term) else {
+                    continue;
+                };
+                let last = message.entries.last().map_or(message.index, |entry| entry.index);
+                let early = last > acknowledged && !planted!(ToldBeforeZooKeeper);
+                if early || self.kept.iter().any(|before| before.to == message.to) {
+                    // raft-rs says it again and again to a peer that does not answer, as it cannot before it is told. What was said first is due
+                    // first: with the entries that came since it would be put off for ever.
+                    let is_first = |before: &Message| before.to == message.to && before.index == message.index;
+                    let first = self.kept.iter().position(|before| is_first(before) && !before.entries.is_empty());
+                    if first.is_some_and(|first| self.kept[first].entries.len() >= message.entries.len()) {
+                        continue;
+                    }
+                    let mut place = 0..;
+                    self.kept.retain(|before| {
+                        place.next() == first || before.to != message.to || before.index < message.index
+                    });
+                    self.kept.push(message);
+                    continue;
+                }
+                // As if it were built now. Whoever receives it believes this of what the message reaches.
+                message.commit = message.commit.max(commit);
+            }
+            told.push(message);
+        }
+        merged(told)
+    }
+}
+
+/// How far a leader has come.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Leads {
+    pub(crate) term: u64,
+    /// The last index that followers may be told: ZooKeeper has it.
+    pub(crate) acknowledged: u64,
+    pub(crate) commit: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::eraftpb::Entry;
+
+    use super::*;
+
+    fn append(to: u64, index: u64, entries: u64) -> Message {
+        let mut message = Message { to, from: 1, term: 3, index, log_term: 3, ..Message::default() };
+        message.set_msg_type(MessageType::MsgAppend);
+        message.set_entries(
+            (index + 1..=index + entries).map(|index| Entry { index, term: 3, ..Entry::default() }).collect(),
+        );
+        message
+    }
+
+    /// Receiver, index before, entries and commit of each.
+    fn told(outbox: &mut Outbox, acknowledged: u64) -> Vec<(u64, u64, usize, u64)> {
+        let told = outbox.take(Some(Leads { term: 3, acknowledged, commit: acknowledged }));
+        told.into_iter().map(|message| (message.to, message.index, message.entries.len(), message.commit)).collect()
+    }
+
+    #[test]
+    fn followers_are_told_of_entries_when_zookeeper_has_them_and_that_they_are_committed() {
+        let mut outbox = Outbox::default();
+        outbox.put(vec![append(2, 5, 2), append(3, 5, 2), append(2, 7, 1)]);
+        assert_eq!(told(&mut outbox, 6), []);
+        assert_eq!(told(&mut outbox, 7), [(2, 5, 2, 7), (3, 5, 2, 7)]);
+        // That it is committed is said by a message without entries, which is for after the ones kept.
+        outbox.put(vec![append(2, 8, 0), append(3, 7, 0)]);
+        assert_eq!(told(&mut outbox, 7), [(3, 7, 0, 7)]);
+        assert_eq!(told(&mut outbox, 8), [(2, 7, 1, 8)]);
+    }
+
+    #[test]
+    fn heartbeats_pass_what_is_kept_and_a_peer_s_new_life_is_told_none_of_it() {
+        let mut outbox = Outbox::default();
+        let mut beat = append(2, 0, 0);
+        beat.set_msg_type(MessageType::MsgHeartbeat);
+        outbox.put(vec![append(2, 5, 1), append(3, 5, 1), beat]);
+        assert_eq!(told(&mut outbox, 5), [(2, 0, 0, 0)]);
+        outbox.forget(NodeId(2));
+        assert_eq!(told(&mut outbox, 6), [(3, 5, 1, 6)]);
+    }
+
+    #[test]
+    fn what_a_leader_had_to_say_ends_with_its_leadership() {
+        let mut outbox = Outbox::default();
+        outbox.put(vec![append(2, 5, 1)]);
+        assert_eq!(told(&mut outbox, 5), []);
+        let mut answer = append(3, 9, 0);
+        answer.set_msg_type(MessageType::MsgAppendResponse);
+        outbox.put(vec![append(3, 9, 1), answer]);
+        let kinds: Vec<_> = outbox.take(None).iter().map(Message::get_msg_type).collect();
+        assert_eq!(kinds, [MessageType::MsgAppendResponse]);
+        // Nor is it said in a later one, which knows more to be committed.
+        let mut late = append(2, 5, 1);
+        late.term = 2;
+        outbox.put(vec![late]);
+        assert_eq!(told(&mut outbox, 9), []);
+    }
+
+    #[test]
+    fn what_is_said_again_is_kept_once() {
+        let mut outbox = Outbox::default();
+        for _ in 0..100 {
+            outbox.put(vec![append(2, 5, 3), append(3, 5, 3)]);
+            assert_eq!(told(&mut outbox, 5), []);
+        }
+        assert_eq!(outbox.kept.len(), 2);
+        assert_eq!(told(&mut outbox, 8), [(2, 5, 3, 8), (3, 5, 3, 8)]);
+    }
+
+    #[test]
+    fn what_is_said_again_with_more_entries_is_not_put_off_by_them() {
+        let mut outbox = Outbox::default();
+        for more in 1..100 {
+            outbox.put(vec![append(2, 5, more)]);
+            assert_eq!(told(&mut outbox, 5), []);
+        }
+        assert_eq!(told(&mut outbox, 6), [(2, 5, 1, 6)]);
+        assert_eq!(told(&mut outbox, 104), [(2, 5, 99, 104)]);
+    }
+
+    #[test]
+    fn nothing_is_for_witnesses() {
+        let mut outbox = Outbox::default();
+        outbox.put(vec![append(1 << 63 | 1, 5, 1)]);
+        assert!(outbox.is_empty());
+    }
+}

@@ -1,0 +1,122 @@
+//! Checks Raft messages against the local log and the ballot.
+//!
+//! raft-rs panics on messages that no correct peer sends. Dropping a message costs its sender only a retry.
+
+use bequest_recovery::entry::EntryHash;
+use bequest_recovery::planted;
+use bequest_recovery::segment::ENTRY_BYTES_MAX;
+use bytes::Bytes;
+use protobuf::Message as _;
+use raft::eraftpb::{EntryType, Message, MessageType};
+
+use super::engine::Engine;
+use super::log::from_raft;
+use crate::replica::event::NodeId;
+
+/// Decodes raft-rs' message, whose payloads stay where they are; `None` if it is none.
+pub(crate) fn decode_raft(bytes: &Bytes) -> Option<Message> {
+    Message::parse_from_carllerche_bytes(bytes).ok()
+}
+
+/// Encodes raft-rs' message; `None` if it cannot be (it always can).
+pub(crate) fn encode_raft(message: &Message) -> Option<Bytes> {
+    message.write_to_bytes().ok().map(Bytes::from)
+}
+
+/// What a follower or leader knows of the ballot, as far as messages are concerned.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holder {
+    pub(crate) term: u64,
+    pub(crate) node: u64,
+}
+
+/// What is to be done with a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Judgement {
+    /// Step it.
+    Step,
+    /// Drop it.
+    Drop,
+    /// Drop it, and tell the sender how far this log reaches: it believes that it reaches further.
+    Short,
+    /// Drop it, and have the sender read the WAL: it has committed more than this leader's log holds.
+    Long,
+    /// Drop it, and look at the ballot: it speaks of a term this node has not seen there.
+    Ahead,
+}
+
+/// Whether a message from `peer` may be stepped into this engine.
+pub(crate) fn judge(message: &Message, peer: NodeId, own: NodeId, engine: &Engine, holder: Holder) -> Judgement {
+    if message.from != peer.0 || message.to != own.0 || !message.context.is_empty() || message.request_snapshot != 0 {
+        return Judgement::Drop;
+    }
+    // Terms come from the ballot alone. A term it does not show yet is never believed from a peer.
+    if message.term > holder.term && !planted!(TermsFromPeers) {
+        return Judgement::Ahead;
+    }
+    let last = engine.last();
+    let fits = match message.get_msg_type() {
+        MessageType::MsgAppend => from_leader(message, holder) && entries_fit(message),
+        // Beyond the log's end raft-rs panics; the leader has not heard yet that this incarnation has less.
+        MessageType::MsgHeartbeat if message.commit > last && from_leader(message, holder) => return Judgement::Short,
+        MessageType::MsgHeartbeat => from_leader(message, holder),
+        // A leader begins with all that was ever committed, unless ZooKeeper was put back.
+        MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
+            if message.term == engine.term()
+                && (message.commit > last || (message.index > last && !message.reject)) =>
+        {
+            return Judgement::Long;
+        }
+        // A hint beyond the rejected index is none that raft-rs gives, and it counts on from there.
+        MessageType::MsgAppendResponse => message.index <= last && message.reject_hint <= message.index,
+        MessageType::MsgHeartbeatResponse => message.commit <= last,
+        // Votes are ZooKeeper's, snapshots the archive's, reads and transfers go other ways.
+        _ => false,
+    };
+    if fits {
+        Judgement::Step
+    } else {
+        Judgement::Drop
+    }
+}
+
+/// Whether an append that fits comes from another history than this log, which holds some of the same entries. `before` is the hash of
+/// the sender's log at the message's index.
+///
+/// raft-rs compares index and term alone. After ZooKeeper was put back to an older state, a term may have been taken once more, with other
+/// entries: raft-rs would keep those it has, and add behind them what follows the others.
+pub(crate) fn is_of_another_history(append: &Message, before: EntryHash, engine: &Engine) -> bool {
+    // Not what is committed: raft-rs may know of entries in the place of others that this log still has.
+    let (log, handed) = (engine.log(), engine.handed());
+    let differs = |index, term, hash| {
+        // Of another term, an entry that is not committed may be replaced.
+        let held = log.position(index).filter(|held| held.term == term || index <= handed);
+        held.is_some_and(|held| held.hash != hash)
+    };
+    let mut hash = before;
+    differs(append.index, append.log_term, before)
+        || append.entries.iter().take_while(|entry| entry.index <= log.last().index).any(|entry| {
+            hash = hash.next(&from_raft(entry.clone()));
+            differs(entry.index, entry.term, hash)
+        })
+}
+
+fn from_leader(message: &Message, holder: Holder) -> bool {
+    message.term > 0 && (message.term < holder.term || message.from == holder.node)
+}
+
+fn entries_fit(message: &Message) -> bool {
+    let Some(end) = message.index.checked_add(message.entries.len() as u64) else { return false };
+    if end == u64::MAX || message.log_term > message.term || (message.index == 0) != (message.log_term == 0) {
+        return false;
+    }
+    let mut term = message.log_term;
+    message.entries.iter().enumerate().all(|(at, entry)| {
+        let ascends = entry.term >= term && entry.term <= message.term && entry.term > 0;
+        term = entry.term;
+        ascends
+            && entry.index == message.index + 1 + at as u64
+            && entry.get_entry_type() == EntryType::EntryNormal
+            && entry.data.len() + entry.context.len() <= ENTRY_BYTES_MAX
+    })
+}

@@ -1,0 +1,75 @@
+//! Stable, machine-readable reasons for a group's status.
+
+/// The condition of a group on this node, for monitoring and health checks.
+///
+/// [`GroupStatus::reason`](super::GroupStatus::reason) has the details as text. If several conditions hold, the
+/// most severe one is reported. Later releases may add codes; they do not change the names of existing ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ReasonCode {
+    /// A leader is serving, and this node is connected to all its peers.
+    Ok,
+    /// A leader is serving, but this node has no connection to at least one peer.
+    PeerUnreachable,
+    /// Snapshots fail or make no progress. Writes are served until the WAL is full.
+    SnapshotFailing,
+    /// The state is close to its size limit, at which writes that grow it are rejected.
+    StateNearlyFull,
+    /// This replica is starting, or is catching up from ZooKeeper.
+    Starting,
+    /// No leader is serving. This is normal during a failover.
+    NoLeader,
+    /// This node has no connection to ZooKeeper.
+    ZooKeeperUnavailable,
+    /// ZooKeeper is reachable, but this node's writes to the WAL keep failing.
+    AppendsFailing,
+    /// A write to the local disk has not completed in time.
+    DiskStalled,
+    /// The state machine has not returned from a call in time.
+    StateMachineStalled,
+    /// The thread that runs Raft is not responding. The rest of the status is stale.
+    CoreStalled,
+    /// The group has stopped on this node, or the node has exited.
+    Stopped,
+}
+
+impl ReasonCode {
+    /// Returns the stable name of the code, in snake case.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::PeerUnreachable => "peer_unreachable",
+            Self::SnapshotFailing => "snapshot_failing",
+            Self::StateNearlyFull => "state_nearly_full",
+            Self::Starting => "starting",
+            Self::NoLeader => "no_leader",
+            Self::ZooKeeperUnavailable => "zookeeper_unavailable",
+            Self::AppendsFailing => "appends_failing",
+            Self::DiskStalled => "disk_stalled",
+            Self::StateMachineStalled => "state_machine_stalled",
+            Self::CoreStalled => "core_stalled",
+            Self::Stopped => "stopped",
+        }
+    }
+
+    /// Returns whether this node can serve: it is a working leader, or a working follower of one.
+    pub fn can_serve(self) -> bool {
+        match self {
+            Self::Ok | Self::PeerUnreachable | Self::SnapshotFailing | Self::StateNearlyFull => true,
+            Self::Starting
+            | Self::NoLeader
+            | Self::ZooKeeperUnavailable
+            | Self::AppendsFailing
+            | Self::DiskStalled
+            | Self::StateMachineStalled
+            | Self::CoreStalled
+            | Self::Stopped => false,
+        }
+    }
+}
+
+impl std::fmt::Display for ReasonCode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(self.as_str())
+    }
+}
