@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::keeper::{Op, Reason, Refusal, Request};
-use crate::path::{self, GroupPaths, WalName};
+use crate::format::path::{self, GroupPaths, WalName};
+use crate::format::record::{self, Ballot, WalHeader, FORMAT};
 use crate::planted;
-use crate::record::{self, Ballot, WalHeader, FORMAT};
+use crate::zk::keeper::{Op, Reason, Refusal, Request};
 
 /// What a refused seal means. An earlier attempt of the same seal may have been applied all the same.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::keeper::{Op, Request};
-use crate::path::{self, GroupPaths, WalName};
-use crate::record::{self, Ballot, Genesis, Limits, Pointer, Uuid, WalHeader, FORMAT};
+use crate::format::path::{self, GroupPaths, WalName};
+use crate::format::record::{self, Ballot, Genesis, Limits, Pointer, Uuid, WalHeader, FORMAT};
+use crate::zk::keeper::{Op, Request};
 
 fn create(path: impl Into<String>, data: Bytes) -> Op {
     Op::Create { path: path.into(), data, ephemeral: false }

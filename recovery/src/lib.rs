@@ -1,21 +1,51 @@
-//! What a leader leaves in ZooKeeper, and how an heir takes it.
-pub mod address;
-pub mod archive;
+//! The part of `bequest` that lives in ZooKeeper: fencing, the write-ahead log (WAL) and snapshots.
+//!
+//! A leader stores every entry in ZooKeeper before it commits. Any node can therefore take over, or rebuild a group
+//! after all local disks are lost. Applications use the `bequest` crate, which drives this one.
+//!
+//! # A group in ZooKeeper
+//!
+//! 1. [`genesis`] creates the group in one transaction.
+//! 2. A candidate takes the [`ballot`] by compare-and-set. Every append checks the ballot's version, so this fences
+//!    the previous leader and seals its WAL.
+//! 3. The [`reader`] fetches the entries that the candidate lacks and verifies their hash chain. If they have been
+//!    trimmed, it selects a snapshot to start from.
+//! 4. The new leader's [`writer`] appends segments to its own WAL. Each append also checks the previous segment, so
+//!    the stored log has no gaps.
+//! 5. The [`archive`] publishes snapshots and deletes the segments that they cover.
+//!
+//! None of these performs I/O or reads a clock. They return [requests](keeper::Request) and receive
+//! [outcomes](keeper::Outcome), so the same code runs against a real ensemble and in the simulator. An outcome is done,
+//! refused or unknown. A write with an unknown outcome may still be applied later.
+//!
+//! # Source layout
+//!
+//! Each layer depends only on those below it. All public modules are exported at the crate root.
+//!
+//! | Layer | Modules | Purpose |
+//! |---|---|---|
+//! | `snapshot/` | [`archive`] | Snapshot upload and WAL trimming |
+//! | `wal/` | [`writer`], [`reader`] | Appending and recovery |
+//! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
+//! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
+//! | `format/` | [`path`], [`record`], [`segment`], [`entry`] | Znode names and contents |
+//!
+//! # Features
+//!
+//! `zookeeper` enables the module of that name, the client for a real ensemble.
+
 pub mod ballot;
-pub mod bundle;
-mod chain;
-pub mod entry;
+mod format;
 pub mod genesis;
-pub mod keeper;
-pub mod model;
-pub mod path;
 #[doc(hidden)]
 pub mod planted;
-pub mod queue;
-pub mod reader;
-pub mod record;
-pub mod segment;
-mod sweep;
-pub mod writer;
+mod snapshot;
+mod wal;
+mod zk;
+
+pub use format::{entry, path, record, segment};
+pub use snapshot::archive;
+pub use wal::{reader, writer};
 #[cfg(feature = "zookeeper")]
-pub mod zookeeper;
+pub use zk::client as zookeeper;
+pub use zk::{address, bundle, keeper, model, queue};

@@ -1,0 +1,6 @@
+//! The stored format: znode names and contents. Every later release must be able to read it.
+
+pub mod entry;
+pub mod path;
+pub mod record;
+pub mod segment;

@@ -1,0 +1,159 @@
+//! Verifies that segments form one log: no gap, no overlap, matching hashes and end-of-WAL markers.
+
+use crate::format::entry::{Entry, EntryHash, Position};
+use crate::format::path::WalName;
+use crate::format::segment::{Body, Decoded};
+use crate::wal::place::Place;
+
+/// A segment or mark of the plan.
+#[derive(Clone, Debug)]
+pub(crate) struct Item {
+    pub(crate) wal: WalName,
+    pub(crate) first: u64,
+    pub(crate) bucket: u64,
+    /// Whether it is the last one of its WAL.
+    pub(crate) last: bool,
+    /// What it holds, from when it was read until it is taken into the log.
+    pub(crate) decoded: Option<Decoded>,
+}
+
+/// The log behind `base`, put together from the items of a plan in order of WAL and first index.
+///
+/// The plan holds everything behind the base, and the last item of each WAL that it is of.
+#[derive(Debug)]
+pub(crate) struct Chain {
+    base: Position,
+    entries: Vec<(Entry, EntryHash)>,
+    end: Option<Position>,
+    last: Place,
+    /// Whether it is certain that the log goes on from the base.
+    anchored: bool,
+    /// The WAL of the last item.
+    wal: Option<WalName>,
+    /// Of the mark just read: the leadership that goes on.
+    successor: Option<u64>,
+}
+
+/// A verified log behind its base.
+#[derive(Debug)]
+pub(crate) struct Verified {
+    pub(crate) entries: Vec<(Entry, EntryHash)>,
+    pub(crate) end: Position,
+    pub(crate) last: Place,
+}
+
+/// Why segments do not fit together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Break {
+    Behind { found: Position },
+    Diverged { index: u64 },
+    At { wal: WalName, bucket: u64, first: u64, index: u64, what: String },
+}
+
+impl Chain {
+    /// Nothing yet.
+    pub(crate) fn new(base: Position) -> Self {
+        Self {
+            base,
+            entries: Vec::new(),
+            end: None,
+            last: Place { wal: WalName::ROOT, ordinal: 0, index: 1 },
+            anchored: base == Position::START,
+            wal: None,
+            successor: None,
+        }
+    }
+
+    /// What fits together by now and goes on from the base. It stays a part of the log, whatever follows.
+    pub(crate) fn entries(&self) -> &[(Entry, EntryHash)] {
+        if self.anchored {
+            &self.entries
+        } else {
+            &[]
+        }
+    }
+
+    /// Takes the next item of the plan. Nothing may follow one that does not fit.
+    pub(crate) fn push(&mut self, item: &mut Item) -> Result<(), Break> {
+        let at = |index, what: &str| Break::At {
+            wal: item.wal,
+            bucket: item.bucket,
+            first: item.first,
+            index,
+            what: what.to_owned(),
+        };
+        let Some(decoded) = item.decoded.take() else {
+            return Err(at(item.first, "not read"));
+        };
+        let prev = decoded.prev;
+        let closed_by = self.successor.take();
+        match (self.wal, closed_by) {
+            (Some(wal), Some(_)) if wal == item.wal => return Err(at(item.first, "segment behind a mark")),
+            (Some(wal), None) if wal != item.wal => return Err(at(item.first, "the WAL before it has no mark")),
+            (Some(_), Some(by)) if by != item.wal.term => {
+                return Err(at(item.first, "the WAL before it was closed by another leadership"));
+            }
+            _ => {}
+        }
+        if let Some(end) = self.end {
+            if prev.index < end.index {
+                return Err(at(item.first, "overlaps what comes before it"));
+            }
+            if prev.index == end.index && (prev.hash, prev.term) != (end.hash, end.term) {
+                return Err(at(item.first, "hash does not continue what comes before it"));
+            }
+            // What was skipped lies at or below the base; anything else is a hole.
+            if prev.index > end.index && prev.index > self.base.index {
+                return Err(at(end.index + 1, "gap"));
+            }
+        } else if prev.index > self.base.index {
+            return Err(at(self.base.index + 1, "gap"));
+        }
+        if prev.index == self.base.index {
+            self.anchor(prev.hash)?;
+        }
+        let end = decoded.end();
+        match decoded.body {
+            Body::Entries(body) => {
+                for (entry, hash) in body {
+                    if entry.index == self.base.index {
+                        self.anchor(hash)?;
+                    }
+                    if entry.index > self.base.index {
+                        self.entries.push((entry, hash));
+                    }
+                }
+            }
+            Body::Closed { .. } if !item.last => return Err(at(item.first, "mark before the end of its WAL")),
+            Body::Closed { by } => self.successor = Some(by),
+        }
+        self.wal = Some(item.wal);
+        self.last = Place { wal: item.wal, ordinal: decoded.ordinal + 1, index: end.index + 1 };
+        self.end = Some(end);
+        Ok(())
+    }
+
+    fn anchor(&mut self, hash: EntryHash) -> Result<(), Break> {
+        if hash != self.base.hash {
+            return Err(Break::Diverged { index: self.base.index });
+        }
+        self.anchored = true;
+        Ok(())
+    }
+
+    /// The log, once the whole plan was taken.
+    pub(crate) fn finish(self) -> Result<Verified, Break> {
+        if let (Some(by), Some(wal)) = (self.successor, self.wal) {
+            // The mark and the first segment of the leadership that goes on were created together.
+            let what = format!("closed by term {by}, whose WAL is missing");
+            return Err(Break::At { wal, bucket: 0, first: self.last.index, index: self.last.index, what });
+        }
+        let end = self.end.unwrap_or(Position::START);
+        if !self.anchored {
+            // Everything lies before the base: whoever knew the base saw more than there is now. A snapshot's index is
+            // covered by the WAL it was taken from, whose last segment is never trimmed, so it cannot lie beyond either.
+            return Err(Break::Behind { found: end });
+        }
+        Ok(Verified { entries: self.entries, end, last: self.last })
+    }
+}

@@ -1,0 +1,82 @@
+//! Whether what was read fits together, and what the pass then says.
+
+use super::{End, Listing, Query, Reader, Tail};
+use crate::format::path;
+use crate::wal::chain::{Break, Chain, Verified};
+
+impl Reader {
+    /// Takes into the log what has been read without a gap.
+    pub(super) fn join(&mut self) {
+        while let (None, Some(item)) = (&self.broken, self.plan.get_mut(self.joined)) {
+            if item.decoded.is_none() {
+                break;
+            }
+            self.broken = self.chain.push(item).err();
+            self.joined += 1;
+        }
+    }
+
+    /// Everything chosen is read: does it fit together?
+    pub(super) fn finish(&mut self) {
+        let mut chain = std::mem::replace(&mut self.chain, Chain::new(self.base));
+        let rest = std::mem::take(&mut self.plan).into_iter().skip(self.joined);
+        let pushed = self.broken.take().map_or(Ok(()), Err);
+        let pushed = pushed.and_then(|()| rest.into_iter().try_for_each(|mut item| chain.push(&mut item)));
+        let must_close = self.must_close();
+        let verdict = match pushed.and_then(|()| chain.finish()) {
+            Ok(chain) if !must_close => {
+                self.found = Some(Box::new(self.tail(chain)));
+                return;
+            }
+            Ok(chain) => End::Done(Box::new(self.tail(chain))),
+            Err(Break::Behind { found }) => End::Behind { found },
+            Err(Break::Diverged { index }) if self.snapshot.is_none() => End::Diverged { index },
+            Err(Break::Diverged { index }) => End::Damaged {
+                path: self.pass.paths.manifest(self.base.index, self.base.term),
+                index,
+                what: "snapshot and WAL differ".into(),
+                snapshot: true,
+            },
+            Err(Break::At { wal, bucket, first, index, what }) => End::Damaged {
+                path: self.pass.paths.segment(wal, bucket * path::BUCKET_SEGMENTS, first),
+                index,
+                what,
+                snapshot: false,
+            },
+        };
+        self.close(verdict);
+    }
+
+    fn tail(&mut self, chain: Verified) -> Tail {
+        let (wals, empty) = self.listing.take().map(Listing::inventories).unwrap_or_default();
+        Tail {
+            base: self.base,
+            snapshot: self.snapshot.take(),
+            entries: chain.entries,
+            end: chain.end,
+            wals,
+            empty,
+            last: chain.last,
+            pointer: self.pointer.take().unwrap_or_default(),
+            newest_is_damaged: self.pass.previous,
+            bytes: self.bytes,
+        }
+    }
+
+    pub(super) fn damaged(&mut self, path: String, index: u64, what: impl ToString, snapshot: bool) {
+        self.close(End::Damaged { path, index, what: what.to_string(), snapshot });
+    }
+
+    /// Nothing of this is believed before the ballot was checked once more: whoever sealed meanwhile may trim, and a WAL
+    /// that is gone altogether is not even missed.
+    fn close(&mut self, verdict: End) {
+        if self.verdict.is_none() {
+            self.verdict = Some(verdict);
+            self.queue.clear();
+            // One that was sent was sent behind everything that has been answered.
+            if !self.waiting.values().any(|query| matches!(query, Query::Close)) {
+                self.queue.push_back(Query::Close);
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Sets and inspects the ACLs around a cluster.
+//!
+//! ZooKeeper does not inherit ACLs. With credentials, every znode created through the `Keeper` is private to its
+//! creator. This module handles the others: shared parents, a root that an operator created, and znodes written before
+//! credentials were added.
+//!
+//! Each public function opens its own session and retries until ZooKeeper answers. The caller sets the time limit.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::time::Duration;
+
+use tracing::{debug, warn};
+use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error, Permission};
+
+use super::config::Config;
+use super::connect::connect;
+use super::diagnostics::Diagnostics;
+use super::names::Names;
+use crate::format::path::{GROUPS, NODES};
+use crate::zk::address::Address;
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Bounds the load that [`find_unprotected`] puts on ZooKeeper each time a node starts.
+const INSPECTED_MAX: usize = 256;
+
+/// Prepares the path of a new cluster whose address has credentials.
+///
+/// Missing parents get the ACL of the znode above them, so whoever could use that znode can use them too. An existing
+/// root without data or children is closed to anonymous writers. A step that ZooKeeper denies is skipped: creating the
+/// cluster then fails, or [`find_unprotected`] reports the root.
+pub async fn prepare_root(address: &Address) {
+    let root = address.chroot.as_str();
+    with_session(address, |client| async move {
+        let mut above = "/";
+        for (end, _) in root.match_indices('/').skip(1) {
+            unless_refused(create_parent(&client, above, &root[..end]).await)?;
+            above = &root[..end];
+        }
+        unless_refused(protect_root(&client, root).await).map(drop)
+    })
+    .await;
+}
+
+/// Returns a znode of the cluster that anyone may modify. Searches a bounded number of znodes, breadth first.
+pub async fn find_unprotected(address: &Address) -> Option<String> {
+    let root = address.chroot.as_str();
+    with_session(address, |client| async move {
+        // Other children of the root are not part of the cluster.
+        let prefix = root.trim_end_matches('/');
+        let mut queue = VecDeque::from([root.to_owned(), format!("{prefix}{GROUPS}"), format!("{prefix}{NODES}")]);
+        let mut budget = INSPECTED_MAX - queue.len();
+        while let Some(path) = queue.pop_front() {
+            let Some((acl, stat)) = unless_refused(client.get_acl(&path).await)? else { continue };
+            if acl.iter().any(lets_anyone_write) {
+                return Ok(Some(path));
+            }
+            if path != root && stat.num_children > 0 && budget > 0 {
+                let mut children = unless_refused(client.list_children(&path).await)?.unwrap_or_default();
+                children.truncate(budget);
+                budget -= children.len();
+                queue.extend(children.iter().map(|child| format!("{path}/{child}")));
+            }
+        }
+        Ok(None)
+    })
+    .await
+}
+
+async fn create_parent(client: &Client, above: &str, path: &str) -> Result<(), Error> {
+    let mut acl = unless_refused(client.get_acl(above).await)?.map(|(acl, _)| acl).unwrap_or_default();
+    let incomplete = acl.is_empty() || acl.iter().any(is_masked);
+    acl.retain(|entry| !is_masked(entry));
+    // An entry for the creator would show the password's digest to everyone with the admin permission.
+    if !acl.contains(&Acl::new(Permission::ALL, AuthId::anyone())) {
+        acl.push(creator());
+    }
+    client.create(path, &[], &CreateMode::Persistent.with_acls(Acls::new(&acl))).await?;
+    if incomplete {
+        warn!(path, from = above, "could not copy the whole ACL to a new parent znode; set it if the znode is shared");
+    }
+    Ok(())
+}
+
+async fn protect_root(client: &Client, root: &str) -> Result<(), Error> {
+    let (mut acl, stat) = client.get_acl(root).await?;
+    // A znode with data or children may be in use by another application.
+    if stat.data_length == 0 && stat.num_children == 0 && acl.iter().any(lets_anyone_write) {
+        acl.retain(|entry| !lets_anyone_write(entry));
+        acl.push(creator());
+        client.set_acl(root, &acl, Some(stat.aversion)).await?;
+    }
+    Ok(())
+}
+
+fn creator() -> Acl {
+    Acl::new(Permission::ALL, AuthId::authed())
+}
+
+fn lets_anyone_write(entry: &Acl) -> bool {
+    *entry.auth_id() == AuthId::anyone() && !Permission::READ.has(entry.permission())
+}
+
+/// ZooKeeper hides password digests from readers without the admin permission.
+fn is_masked(entry: &Acl) -> bool {
+    entry.scheme() == "digest" && entry.id().ends_with(":x")
+}
+
+/// Turns a refusal that a retry would not change into `None`.
+fn unless_refused<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(Error::NoNode | Error::NodeExists | Error::NoAuth | Error::InvalidAcl | Error::QuotaExceeded) => Ok(None),
+        Err(Error::NoChildrenForEphemerals | Error::BadArguments(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Repeats idempotent `work`, each time on a new session without a chroot, until it succeeds.
+async fn with_session<T, F>(address: &Address, work: impl Fn(Client) -> F) -> T
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let config = Config::new(Address { chroot: "/".to_owned(), ..address.clone() });
+    let mut names = Names::new(address.servers.clone());
+    loop {
+        match connect(config.clone(), names.servers(), Diagnostics::new(config.session_timeout)).await {
+            Ok(client) => match work(client).await {
+                Ok(output) => return output,
+                Err(error) => debug!(%error, "ACL request failed, retrying"),
+            },
+            Err(error) => debug!(%error, "cannot connect to ZooKeeper, retrying"),
+        }
+        names.failed().await;
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}

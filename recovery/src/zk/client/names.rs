@@ -1,0 +1,194 @@
+//! The addresses behind the servers' names.
+//!
+//! The client library looks names up within the time that it has for a connection. Where the first of two name servers is down that takes
+//! longer, each time anew: every attempt would end before it began. So after a failure names are looked up here, without haste, and where
+//! that is slow or fails the next attempt is made by the addresses known. So it is where a name has several: the library has one time for all of
+//! them, and the first that swallows what it is sent would take it all.
+
+use std::future::Future;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::{timeout, Instant};
+
+use crate::zk::address::Server;
+
+/// For as long an attempt waits for addresses where none is known: it could not be made without.
+const LOOK_UP_MAX: Duration = Duration::from_secs(15);
+
+/// A look-up that takes longer is slow: an attempt by name would have little time left.
+const SLOW: Duration = Duration::from_secs(1);
+
+/// So long after an attempt that succeeded, addresses may belong to somebody else.
+const FRESH: Duration = Duration::from_secs(60);
+
+/// What was found of each server, and how long that took.
+type Found = (Vec<io::Result<Vec<SocketAddr>>>, Duration);
+
+/// How to reach the servers.
+pub(super) struct Names {
+    servers: Vec<Server>,
+    /// Of each server, those found last.
+    known: Vec<Vec<SocketAddr>>,
+    looking: Option<JoinHandle<Found>>,
+    /// Why a name was not found by the last look-up.
+    trouble: Option<String>,
+    by_address: bool,
+    /// When a server was reached last.
+    served: Option<Instant>,
+}
+
+impl Names {
+    pub(super) fn new(servers: Vec<Server>) -> Self {
+        let address = |Server { host, port }: &Server| host.parse().map(|ip: IpAddr| SocketAddr::new(ip, *port));
+        let known = servers.iter().map(|server| address(server).into_iter().collect()).collect();
+        Self { servers, known, looking: None, trouble: None, by_address: false, served: None }
+    }
+
+    /// The servers for the next attempt, as the client library takes them.
+    pub(super) fn servers(&self) -> String {
+        let each = self.servers.iter().zip(&self.known).flat_map(|(server, known)| match self.by_address {
+            true if !known.is_empty() => known.iter().map(ToString::to_string).collect(),
+            _ => vec![server.to_string()],
+        });
+        each.collect::<Vec<_>>().join(",")
+    }
+
+    /// Whether the next attempt would be made by addresses that must be looked up again before.
+    pub(super) fn are_old(&self) -> bool {
+        self.by_address && self.served.is_some_and(|served| served.elapsed() >= FRESH)
+    }
+
+    /// An attempt succeeded.
+    pub(super) fn served(&mut self) {
+        // What it finds is not for an attempt that may be made days later.
+        self.looking = None;
+        self.served = Some(Instant::now());
+    }
+
+    /// An attempt failed, or would be made by old addresses: decides how to make the next one. Returns the first name that nobody knows, with the system's answer.
+    pub(super) async fn failed(&mut self) -> Option<String> {
+        self.failed_with(|Server { host, port }| async move {
+            tokio::net::lookup_host((host, port)).await.map(Iterator::collect)
+        })
+        .await
+    }
+
+    async fn failed_with<F>(&mut self, look_up: impl Fn(Server) -> F) -> Option<String>
+    where
+        F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
+    {
+        if self.servers.iter().all(|server| server.host.parse::<IpAddr>().is_ok()) {
+            return None;
+        }
+        self.served = None;
+        let looking = self.looking.get_or_insert_with(|| {
+            let began = Instant::now();
+            let each: Vec<_> = self.servers.iter().cloned().map(|server| tokio::spawn(look_up(server))).collect();
+            tokio::spawn(async move {
+                let mut found = Vec::new();
+                for one in each {
+                    found.push(one.await.unwrap_or_else(|error| Err(io::Error::other(error))));
+                }
+                (found, began.elapsed())
+            })
+        });
+        let patience = if self.known.iter().all(Vec::is_empty) { LOOK_UP_MAX } else { SLOW };
+        self.by_address = match timeout(patience, looking).await {
+            Ok(found) => {
+                self.looking = None;
+                let (found, took) = found.unwrap_or_default();
+                self.take(found);
+                took > SLOW || self.trouble.is_some() || self.known.iter().any(|known| known.len() > 1)
+            }
+            Err(_) => true,
+        };
+        self.trouble.clone()
+    }
+
+    /// What is not found now may be where it was.
+    fn take(&mut self, found: Vec<io::Result<Vec<SocketAddr>>>) {
+        self.trouble = None;
+        for ((server, known), found) in self.servers.iter().zip(&mut self.known).zip(found) {
+            match found {
+                Ok(addresses) => *known = addresses,
+                Err(error) => {
+                    self.trouble.get_or_insert_with(|| format!("host={} cause={error}", server.host));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(hosts: &[&str]) -> Names {
+        Names::new(hosts.iter().map(|host| Server { host: (*host).to_owned(), port: 2181 }).collect())
+    }
+
+    fn addresses(last: u8) -> Vec<SocketAddr> {
+        vec![SocketAddr::from(([10, 0, 0, last], 2181))]
+    }
+
+    #[tokio::test]
+    async fn what_takes_longer_to_look_up_than_an_attempt_has_is_reached_by_its_address() {
+        let mut names = names(&["one", "two"]);
+        assert_eq!(names.servers(), "one:2181,two:2181");
+        let slowly = |last: u8| {
+            move |_| async move {
+                tokio::time::sleep(SLOW * 11 / 10).await;
+                Ok(addresses(last))
+            }
+        };
+        assert_eq!(names.failed_with(slowly(1)).await, None);
+        assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.1:2181");
+        // What is known is used while it is looked up again.
+        assert_eq!(names.failed_with(slowly(2)).await, None);
+        assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.1:2181");
+        assert_eq!(names.failed_with(slowly(3)).await, None);
+        assert_eq!(names.servers(), "10.0.0.2:2181,10.0.0.2:2181");
+    }
+
+    #[tokio::test]
+    async fn a_name_is_used_where_it_is_known_at_once_and_the_last_address_where_it_is_not_known_any_more() {
+        let mut names = names(&["one"]);
+        assert_eq!(names.failed_with(|_| async { Ok(addresses(1)) }).await, None);
+        assert_eq!(names.servers(), "one:2181", "it may mean something else the next time");
+        let unknown = names.failed_with(|_| async { Err(io::Error::other("nobody knows")) }).await;
+        assert_eq!(unknown.as_deref(), Some("host=one cause=nobody knows"));
+        assert_eq!(names.servers(), "10.0.0.1:2181");
+        assert_eq!(names.failed_with(|_| async { Ok(addresses(2)) }).await, None);
+        assert_eq!(names.servers(), "one:2181");
+    }
+
+    #[tokio::test]
+    async fn each_address_of_a_name_is_tried_by_itself() {
+        let mut names = names(&["one"]);
+        assert_eq!(names.failed_with(|_| async { Ok([addresses(1), addresses(2)].concat()) }).await, None);
+        assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.2:2181");
+    }
+
+    #[tokio::test]
+    async fn addresses_found_long_ago_are_looked_up_again_before_they_are_used() {
+        let mut names = names(&["one"]);
+        names.failed_with(|_| async { Ok([addresses(1), addresses(2)].concat()) }).await;
+        names.served();
+        assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.2:2181", "for a session that ends soon");
+        assert!(!names.are_old());
+        names.served = Instant::now().checked_sub(FRESH);
+        assert!(names.are_old());
+        names.failed_with(|_| async { Ok([addresses(3), addresses(4)].concat()) }).await;
+        assert_eq!((names.are_old(), names.servers()), (false, "10.0.0.3:2181,10.0.0.4:2181".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn addresses_are_not_looked_up() {
+        let mut names = names(&["::1"]);
+        assert_eq!(names.failed_with(|_| async { panic!("asked for an address") }).await, None);
+        assert_eq!(names.servers(), "[::1]:2181");
+    }
+}

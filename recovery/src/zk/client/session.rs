@@ -1,0 +1,272 @@
+//! One session: what is outstanding on it, and what it is told.
+
+use super::diagnostics::Diagnostics;
+use super::request::{carry, chroot_bytes, frame_bytes, poll_guarded, read_together, Answer};
+use super::siblings::Siblings;
+use super::ticket::Ticket;
+use super::watches::Watches;
+use crate::zk::bundle::Bundle;
+use crate::zk::keeper::{Op, Outcome, Reply, Request};
+use crate::zk::queue::Parcel;
+use std::collections::VecDeque;
+use std::future::{poll_fn, Future};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::time::Instant;
+use zookeeper_client::{Acls, Client};
+
+/// A request that was handed to the client, or several in one.
+struct Flight {
+    // Each gone once its outcome was reported, at its deadline at the latest. The flight keeps its place in the window
+    // until the client has answered: the request may still lie in the client's queue, which has no bound of its own.
+    tickets: Vec<Option<Ticket>>,
+    bundle: Option<Bundle>,
+    /// Size of the request, if it is a transaction.
+    transaction_bytes: Option<usize>,
+    // Of the znodes read, if they are to be noted.
+    parent: Option<String>,
+    state: State,
+}
+
+type Answering = dyn Future<Output = Answer> + Send;
+
+enum State {
+    Pending(Pin<Box<Answering>>),
+    Ready(Answer),
+}
+
+impl Flight {
+    fn new(owners: Vec<Ticket>, answer: Pin<Box<Answering>>) -> Self {
+        let tickets = owners.into_iter().map(Some).collect();
+        Self { tickets, bundle: None, transaction_bytes: None, parent: None, state: State::Pending(answer) }
+    }
+
+    /// What it takes of the window: a bundle is one transaction, reads are as many as they are.
+    fn weight(&self) -> usize {
+        if self.bundle.is_some() {
+            1
+        } else {
+            self.tickets.len()
+        }
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let State::Pending(future) = &mut self.state {
+            match poll_guarded(future, context) {
+                Poll::Ready(answer) => self.state = State::Ready(answer),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+        Poll::Ready(())
+    }
+}
+
+/// What [`Outstanding::next`] waited for.
+pub(super) enum Happening {
+    /// A request was answered, and its outcome reported. Nothing was done of these, which were sent together with one
+    /// that was refused.
+    Answered(Vec<(Ticket, Vec<Op>)>),
+    /// The same, but the client library is at fault and of no further use.
+    Broken,
+    /// The watch on this path fired.
+    Fired(String),
+}
+
+async fn oldest_answered(flights: &mut VecDeque<Flight>) {
+    match flights.front_mut() {
+        Some(oldest) => poll_fn(|context| oldest.poll(context)).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// What is outstanding on one session.
+pub(super) struct Outstanding {
+    client: Arc<Client>,
+    acls: Acls<'static>,
+    diagnostics: Diagnostics,
+    flights: VecDeque<Flight>,
+    /// Flights with a bundle.
+    shared: usize,
+    /// What they take of the window.
+    weight: usize,
+    siblings: Siblings,
+    watches: Watches,
+}
+
+impl Outstanding {
+    pub(super) fn new(client: Arc<Client>, acls: Acls<'static>, diagnostics: Diagnostics) -> Self {
+        let (siblings, watches) = (Siblings::default(), Watches::default());
+        Self { client, acls, diagnostics, flights: VecDeque::new(), shared: 0, weight: 0, siblings, watches }
+    }
+
+    /// How much of the window is taken.
+    pub(super) fn len(&self) -> usize {
+        self.weight
+    }
+
+    /// How many of them may be of several requests.
+    pub(super) fn shared(&self) -> usize {
+        self.shared
+    }
+
+    /// Whether a transaction was sent last: what is read now has to wait for it, since servers serve a session in order.
+    pub(super) fn ends_with_transaction(&self) -> bool {
+        self.flights.back().is_some_and(|flight| flight.transaction_bytes.is_some())
+    }
+
+    /// How many children of `parent` are to be read by one request; as many as there is room for in the window at most.
+    pub(super) fn together(&self, parent: &str, window: usize) -> usize {
+        self.siblings.together(parent).min(window.saturating_sub(self.len()))
+    }
+
+    /// Hands a request to the client before this returns: the order of calls is the order of sending.
+    pub(super) async fn launch(&mut self, parcel: Parcel<Ticket>) {
+        let Parcel { owners, request, bundle } = parcel;
+        let transaction_bytes = match &request {
+            Request::Multi(ops) => Some(frame_bytes(chroot_bytes(self.client.path()), ops)),
+            _ => None,
+        };
+        self.shared += usize::from(bundle.is_some());
+        let answer = carry(Arc::clone(&self.client), self.acls, request);
+        self.fly(Flight { bundle, transaction_bytes, ..Flight::new(owners, Box::pin(answer)) }).await;
+    }
+
+    /// The same for reads that leave no watches; of children of `parent`, if what they are like is to be noted.
+    pub(super) async fn launch_reads(&mut self, parent: Option<String>, reads: Vec<(Ticket, Request)>) {
+        let (owners, requests) = reads.into_iter().unzip();
+        // Even a single read is a multiRead: servers cache their last 400 getData responses, also of deleted znodes.
+        let answer = Box::pin(read_together(Arc::clone(&self.client), requests));
+        self.fly(Flight { parent, ..Flight::new(owners, answer) }).await;
+    }
+
+    // The client takes a request when its method is called, which is when the future is polled first.
+    async fn fly(&mut self, mut flight: Flight) {
+        poll_fn(|context| {
+            // An answer that is there at once waits for its turn like any other.
+            let _ = flight.poll(context);
+            Poll::Ready(())
+        })
+        .await;
+        self.weight += flight.weight();
+        self.flights.push_back(flight);
+    }
+
+    /// Waits for the answer to the oldest request and reports it, or for a watch to fire.
+    ///
+    /// Servers answer a connection in order, so waiting for the oldest delays no other, and outcomes are in order
+    /// even where the client gives up all its requests at once.
+    pub(super) async fn next(&mut self) -> Happening {
+        let Self { flights, watches, .. } = self;
+        tokio::select! {
+            biased;
+            () = oldest_answered(flights) => {}
+            path = watches.fired() => return Happening::Fired(path),
+        }
+        let Some(flight) = self.pop_oldest() else { return Happening::Answered(Vec::new()) };
+        self.weight -= flight.weight();
+        let Flight { tickets, bundle, parent, state: State::Ready(answer), .. } = flight else {
+            return Happening::Answered(Vec::new());
+        };
+        self.shared -= usize::from(bundle.is_some());
+        if let Some(parent) = parent {
+            for outcome in answer.each.iter().chain([&answer.outcome]) {
+                if let Outcome::Ok(Reply::Data(Some((data, _)))) = outcome {
+                    self.siblings.note(&parent, data.len());
+                }
+            }
+        }
+        let broken = answer.broken;
+        let again = self.settle(tickets, bundle, answer);
+        if broken {
+            Happening::Broken
+        } else {
+            Happening::Answered(again)
+        }
+    }
+
+    /// Removes the oldest request. If it was lost with its connection, replaces the library's error with the cause.
+    fn pop_oldest(&mut self) -> Option<Flight> {
+        let mut oldest = self.flights.pop_front()?;
+        if let State::Ready(Answer { connection_lost: true, outcome: Outcome::Unknown(cause), .. }) = &mut oldest.state
+        {
+            let largest =
+                self.flights.iter().map(|flight| flight.transaction_bytes).fold(oldest.transaction_bytes, Ord::max);
+            *cause = self.diagnostics.request_failure(cause, largest.unwrap_or(0));
+        }
+        Some(oldest)
+    }
+
+    /// Reports an outcome, and only then lets the watch left with it be heard of. Returns what is to be sent again.
+    fn settle(
+        &mut self,
+        tickets: Vec<Option<Ticket>>,
+        bundle: Option<Bundle>,
+        answer: Answer,
+    ) -> Vec<(Ticket, Vec<Op>)> {
+        let Answer { outcome, watcher, ops, each, .. } = answer;
+        let mut again = Vec::new();
+        match bundle {
+            Some(bundle) => {
+                let parts = bundle.part(ops);
+                for ((ticket, own), ops) in tickets.into_iter().zip(bundle.outcomes(&outcome)).zip(parts) {
+                    match (ticket, own) {
+                        (Some(ticket), Some(own)) => ticket.report(own),
+                        (Some(ticket), None) => again.push((ticket, ops)),
+                        // Given up at its deadline.
+                        (None, _) => {}
+                    }
+                }
+            }
+            None if each.is_empty() => report(tickets, &outcome),
+            None => {
+                for (ticket, outcome) in tickets.into_iter().zip(each) {
+                    if let Some(ticket) = ticket {
+                        ticket.report(outcome);
+                    }
+                }
+            }
+        }
+        if let Some((watched, watcher)) = watcher {
+            self.watches.add(watched, watcher);
+        }
+        again
+    }
+
+    /// Reports what has passed its deadline as unknown; returns the next deadline.
+    pub(super) fn expire(&mut self, now: Instant) -> Option<Instant> {
+        let mut next: Option<Instant> = None;
+        for place in self.flights.iter_mut().flat_map(|flight| &mut flight.tickets) {
+            if let Some(ticket) = place.take_if(|ticket| ticket.deadline <= now) {
+                ticket.unknown("no answer until the deadline");
+            }
+            next = next.into_iter().chain(place.as_ref().map(|ticket| ticket.deadline)).min();
+        }
+        next
+    }
+
+    /// Ends with the session: answers that are there are reported, all others are unknown. Returns the paths of the
+    /// watches that are gone.
+    pub(super) async fn end(mut self, cause: &str) -> Vec<String> {
+        for mut flight in std::mem::take(&mut self.flights) {
+            poll_fn(|context| {
+                let _ = flight.poll(context);
+                Poll::Ready(())
+            })
+            .await;
+            let Flight { tickets, bundle, state, .. } = flight;
+            match state {
+                State::Ready(answer) => {
+                    let again = self.settle(tickets, bundle, answer);
+                    again.into_iter().for_each(|(ticket, _)| ticket.unknown(cause));
+                }
+                State::Pending(_) => report(tickets, &Outcome::Unknown(cause.to_owned())),
+            }
+        }
+        self.watches.give_up()
+    }
+}
+
+fn report(tickets: Vec<Option<Ticket>>, outcome: &Outcome) {
+    tickets.into_iter().flatten().for_each(|ticket| ticket.report(outcome.clone()));
+}

@@ -1,0 +1,85 @@
+//! How many znodes are read by one request.
+
+use crate::format::path::number;
+
+// Half of a session's usual window: the server works on one request while the answer to the other is taken apart.
+const TOGETHER_MAX: usize = 64;
+// Bytes of an answer, as far as they are foreseen: what waits behind a larger one would wait longer than it does for the reads
+// one by one.
+const TOGETHER_BYTES: usize = 64 * 1024;
+
+/// What the znodes that were read last are like: who reads one of them reads others, and they are of a kind.
+#[derive(Debug)]
+pub(super) struct Siblings {
+    parent: String,
+    /// Bytes that the next one is expected to have.
+    bytes: usize,
+}
+
+impl Default for Siblings {
+    fn default() -> Self {
+        Self { parent: String::new(), bytes: TOGETHER_BYTES }
+    }
+}
+
+/// The path of the znode above. Buckets do not count: all segments of a WAL are siblings.
+pub(super) fn parent(path: &str) -> &str {
+    let above = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+    match above.rsplit_once('/') {
+        Some((wal, bucket)) if number(bucket, 10).is_some() => wal,
+        _ => above,
+    }
+}
+
+impl Siblings {
+    /// How many children of `parent` are read by one request: one, until several of them were small.
+    pub(super) fn together(&self, parent: &str) -> usize {
+        if parent == self.parent {
+            (TOGETHER_BYTES / self.bytes.max(1)).clamp(1, TOGETHER_MAX)
+        } else {
+            1
+        }
+    }
+
+    /// Notes that a child of `parent` had so many bytes.
+    pub(super) fn note(&mut self, parent: &str, bytes: usize) {
+        if parent != self.parent {
+            *self = Self { parent: parent.to_owned(), bytes: TOGETHER_BYTES };
+        }
+        self.bytes = bytes.max(self.bytes - self.bytes / 4);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::path::{GroupPaths, WalName, BUCKET_SEGMENTS};
+
+    #[test]
+    fn children_are_read_together_once_several_were_small_and_no_more_when_one_is_large() {
+        let mut siblings = Siblings::default();
+        assert_eq!(["", "/a"].map(|parent| siblings.together(parent)), [1, 1]);
+        let mut counts = Vec::new();
+        for _ in 0..16 {
+            siblings.note("/a", 100);
+            counts.push(siblings.together("/a"));
+        }
+        assert!(counts.is_sorted() && counts[0] == 1 && counts[15] == TOGETHER_MAX, "{counts:?}");
+        assert_eq!(siblings.together("/b"), 1, "others may be different");
+        siblings.note("/a", 100_000);
+        assert_eq!(siblings.together("/a"), 1);
+    }
+
+    #[test]
+    fn segments_of_one_wal_are_siblings_in_whichever_bucket() {
+        let (paths, wal) = (GroupPaths::new("g"), WalName { term: 3, node: 1 });
+        for ordinal in [0, BUCKET_SEGMENTS] {
+            assert_eq!(parent(&paths.segment(wal, ordinal, 7)), paths.wal(wal));
+        }
+    }
+
+    #[test]
+    fn a_parent_is_what_lies_above() {
+        assert_eq!(["/a/b/c", "/a", "/", "a"].map(parent), ["/a/b", "", "", ""]);
+    }
+}
