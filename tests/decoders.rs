@@ -11,6 +11,8 @@ mod http;
 #[cfg(feature = "programs")]
 #[path = "../tools/fuzz/src/kv.rs"]
 mod kv;
+#[path = "../tools/fuzz/src/multis.rs"]
+mod multis;
 #[path = "../tools/fuzz/src/reading.rs"]
 mod reading;
 #[path = "../tools/fuzz/src/records.rs"]
@@ -60,4 +62,9 @@ fn commands_questions_and_chunks_of_values_are_judged_without_a_panic() {
 #[test]
 fn requests_over_http_are_judged_without_a_panic() {
     replay("requests", http::requests, &http::request_seeds());
+}
+
+#[test]
+fn rewriting_a_multi_changes_only_create_opcodes() {
+    replay("multis", multis::multis, &multis::multi_seeds());
 }

@@ -8,6 +8,7 @@ pub mod commands;
 pub mod http;
 #[cfg(feature = "node")]
 pub mod kv;
+pub mod multis;
 pub mod reading;
 pub mod records;
 pub mod source;
