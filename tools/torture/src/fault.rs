@@ -15,43 +15,43 @@ pub(crate) enum Kind {
     WipeBoth,
     /// Delete a node's disk while it runs.
     DiskGone,
-    /// Stop a node's threads, and let them go on.
+    /// Pause a node (SIGSTOP), then resume it.
     Pause,
-    /// Stop both nodes' threads at once.
+    /// Pause both nodes.
     PauseBoth,
-    /// End a node by SIGTERM.
+    /// Shut a node down gracefully (SIGTERM).
     Stop,
-    /// End both nodes by SIGTERM.
+    /// Shut both nodes down gracefully.
     StopBoth,
     /// Fill a node's disk.
     DiskFull,
-    /// Let a sync of a node's disk fail.
+    /// Fail an fsync of a node.
     SyncError,
-    /// Take memory away by a control group: the kernel kills the node.
+    /// Limit a node's memory with a cgroup, so that the kernel kills it.
     MemoryGroup,
-    /// Take memory away by a limit of the process: its allocations fail.
+    /// Limit a node's memory with an rlimit, so that allocations fail.
     MemoryLimit,
-    /// Close a node's connections to ZooKeeper by FIN, again and again.
+    /// Close a node's connections to ZooKeeper by FIN, repeatedly.
     KeeperFin,
     /// Close them by RST.
     KeeperReset,
-    /// Close a node's side alone; ZooKeeper sees nothing of it.
+    /// Close only the node's side, leaving ZooKeeper's connection half-open.
     KeeperHalfOpen,
-    /// Carry nothing between a node and ZooKeeper; what was sent arrives later.
+    /// Delay all traffic between a node and ZooKeeper.
     KeeperSilence,
-    /// Carry a node's requests, and throw away ZooKeeper's replies.
+    /// Forward a node's requests and drop ZooKeeper's replies.
     KeeperSwallow,
-    /// Let a few of a node's requests through, and throw away the rest.
+    /// Forward a few of a node's requests and drop the rest.
     KeeperRequests,
     /// Refuse a node's connections to ZooKeeper.
     KeeperRefuse,
-    /// Close the connections to a node by FIN, again and again.
+    /// Close the connections to a node by FIN, repeatedly.
     PeerFin,
     /// Close them by RST.
     PeerReset,
-    /// Carry nothing on the connections to a node; those from it go on.
+    /// Delay traffic on a node's inbound peer connections.
     PeerSilence,
-    /// Carry what is sent to a node, and throw away what it answers.
+    /// Forward peer traffic to a node and drop its replies.
     PeerSwallow,
     /// Refuse connections to a node.
     PeerRefuse,
@@ -63,22 +63,24 @@ pub(crate) enum Kind {
     LinkClients,
     /// Cut all links of a node.
     Unplug,
-    /// Cut and join the link between a node and ZooKeeper again and again.
+    /// Cut and restore the link between a node and ZooKeeper repeatedly.
     FlapKeeper,
-    /// Cut and join the link between the nodes again and again.
+    /// Cut and restore the link between the nodes repeatedly.
     FlapPeers,
-    /// Cut and join all links of a node again and again.
+    /// Cut and restore all links of a node repeatedly.
     FlapAll,
     /// Cut a ZooKeeper server's link.
     LinkMember,
     /// Kill -9 a ZooKeeper server.
     MemberKill,
-    /// Kill -9 the ZooKeeper server that leads.
+    /// Kill -9 the ZooKeeper leader.
     MemberLeaderKill,
-    /// Stop a ZooKeeper server's threads, and let them go on.
+    /// Pause a ZooKeeper server, then resume it.
     MemberPause,
     /// Kill -9 all ZooKeeper servers at once.
     KeeperDown,
+    /// Upgrade one ZooKeeper server, in random order; roll back when all are upgraded. Needs two releases.
+    MemberUpgrade,
 }
 
 /// What a machine must permit.
@@ -94,6 +96,8 @@ pub(crate) enum Need {
     Trace,
     /// A control group for memory.
     Group,
+    /// Two different ZooKeeper releases.
+    Releases,
 }
 
 /// What one fault at a time may be about: a set of them, by bits.
@@ -145,6 +149,7 @@ impl Kind {
         Kind::MemberLeaderKill,
         Kind::MemberPause,
         Kind::KeeperDown,
+        Kind::MemberUpgrade,
     ];
 
     /// What it is called on the command line and in reports.
@@ -187,6 +192,7 @@ impl Kind {
             Kind::MemberLeaderKill => "member-leader-kill",
             Kind::MemberPause => "member-pause",
             Kind::KeeperDown => "keeper-down",
+            Kind::MemberUpgrade => "member-upgrade",
         }
     }
 
@@ -196,6 +202,7 @@ impl Kind {
             Kind::DiskFull => Need::Disk,
             Kind::SyncError => Need::Trace,
             Kind::MemoryGroup => Need::Group,
+            Kind::MemberUpgrade => Need::Releases,
             Kind::LinkKeeper
             | Kind::LinkPeers
             | Kind::LinkClients
@@ -240,16 +247,19 @@ impl Kind {
             | Kind::FlapPeers => PEERS,
             Kind::LinkClients => of(CLIENTS),
             Kind::Unplug | Kind::FlapAll => of(KEEPERS) | PEERS | of(CLIENTS),
-            Kind::LinkMember | Kind::MemberKill | Kind::MemberLeaderKill | Kind::MemberPause | Kind::KeeperDown => {
-                MEMBERS
-            }
+            Kind::LinkMember
+            | Kind::MemberKill
+            | Kind::MemberLeaderKill
+            | Kind::MemberPause
+            | Kind::KeeperDown
+            | Kind::MemberUpgrade => MEMBERS,
         }
     }
 
     /// How long it lasts, in milliseconds: from, to. Sessions are two seconds.
     pub(crate) fn length_ms(self) -> (u64, u64) {
         match self {
-            Kind::Kill | Kind::KillBoth | Kind::Wipe | Kind::WipeBoth => (50, 3000),
+            Kind::Kill | Kind::KillBoth | Kind::Wipe | Kind::WipeBoth | Kind::MemberUpgrade => (50, 3000),
             Kind::Pause | Kind::PauseBoth | Kind::MemberPause => (200, 7000),
             // Long enough for a clean end, which is bounded.
             Kind::Stop | Kind::StopBoth => (8000, 9000),

@@ -80,9 +80,8 @@ pub(crate) async fn trace_no_more(tracer: Process, log: &Path) -> Result<bool> {
 pub(crate) fn limit_memory(pid: u32, more: u64) -> Result<()> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the process is gone")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmData:"));
-    let kilobytes: u64 = line
-        .and_then(|line| line.split_whitespace().next()?.parse().ok())
-        .context("the kernel does not tell a process' size")?;
+    let kilobytes: u64 =
+        line.and_then(|line| line.split_whitespace().next()?.parse().ok()).context("cannot read the process size")?;
     let limit = Some(kilobytes * 1024 + more);
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("no process id")?;
     // Of what it can write to: address space alone is reserved in advance by far.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bequest_harness::client::{self, RequestError, Router};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -12,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::chain;
 use super::history::{Clock, Outcome, Record, Request, Value};
-use super::http::{Failure, Http};
+use super::http;
 
 /// Keys that are read, written, swapped and deleted.
 pub(crate) const REGISTERS: &str = "r/";
@@ -39,7 +40,6 @@ const SET_KEYS_MAX: u64 = 24;
 /// How long a client goes on trying what was refused, before it counts as refused.
 const REFUSED_LIMIT: Duration = Duration::from_secs(2);
 const REFUSED_PAUSE_MS: u64 = 40;
-const REDIRECTS_MAX: u32 = 3;
 
 /// How clients behave.
 #[derive(Clone, Debug)]
@@ -160,9 +160,8 @@ impl Load {
 #[derive(Debug)]
 pub(crate) struct Client {
     process: u64,
-    http: Http,
-    nodes: Vec<SocketAddr>,
-    current: usize,
+    http: client::Client,
+    router: Router,
     random: StdRng,
     pause: Duration,
     shared: Arc<Shared>,
@@ -174,9 +173,8 @@ impl Client {
     pub(crate) fn new(manner: &Manner, shared: &Arc<Shared>, seed: u64) -> Self {
         Self {
             process: shared.process(),
-            http: Http::new(manner.timeout),
-            nodes: manner.nodes.clone(),
-            current: 0,
+            http: client::Client::new(manner.timeout),
+            router: Router::new(&manner.nodes, 0),
             random: StdRng::seed_from_u64(seed),
             pause: manner.pause,
             shared: Arc::clone(shared),
@@ -285,7 +283,7 @@ impl Client {
     }
 
     fn wrong(&self, key: &str, value: &Value) {
-        lock(&self.shared.wrong).push(format!("{key} holds what nobody wrote: {value:?}"));
+        lock(&self.shared.wrong).push(format!("{key} holds a value that was never written: {value:?}"));
     }
 
     /// Asks until there is an answer, or the outcome is unknown, and notes it. Only what was refused is asked again:
@@ -294,17 +292,22 @@ impl Client {
         let start = self.shared.clock.now();
         let changes = matches!(request, Request::Write(_) | Request::Swap { .. });
         let began = std::time::Instant::now();
-        let mut redirects = 0;
+        self.router.begin_request();
         let outcome = loop {
-            let failure = match self.http.ask(self.nodes[self.current], key, request).await {
+            let failure = match http::execute(&self.http, self.router.node(), key, request).await {
                 Ok(outcome) => break outcome,
                 Err(failure) => failure,
             };
-            self.turn(&failure, &mut redirects).await;
-            if let Failure::Wrong(text) = &failure {
-                lock(&self.shared.wrong).push(text.clone());
+            if self.router.reroute(&failure) {
+                let pause = self.random.random_range(1..=REFUSED_PAUSE_MS);
+                tokio::time::sleep(Duration::from_millis(pause)).await;
             }
-            if changes && matches!(failure, Failure::Unknown | Failure::Wrong(_)) {
+            // The workload sends only valid requests within the limits, so a rejection is a defect too.
+            let invalid = matches!(failure, RequestError::Rejected(_) | RequestError::Unexpected(_));
+            if invalid {
+                lock(&self.shared.wrong).push(format!("{request:?} of {key}: {failure}"));
+            }
+            if changes && (invalid || failure.is_indeterminate()) {
                 break Outcome::Unknown;
             }
             if began.elapsed() > REFUSED_LIMIT {
@@ -328,21 +331,6 @@ impl Client {
             self.process = self.shared.process();
         }
         outcome
-    }
-
-    /// Chooses where the next attempt goes, and when.
-    async fn turn(&mut self, failure: &Failure, redirects: &mut u32) {
-        let named = match failure {
-            Failure::Elsewhere(leader) => self.nodes.iter().position(|node| node == leader),
-            Failure::Refused | Failure::Unknown | Failure::Wrong(_) => None,
-        };
-        self.current = named.unwrap_or((self.current + 1) % self.nodes.len());
-        *redirects += 1;
-        if named.is_none() || *redirects > REDIRECTS_MAX {
-            *redirects = 0;
-            let pause = self.random.random_range(1..=REFUSED_PAUSE_MS);
-            tokio::time::sleep(Duration::from_millis(pause)).await;
-        }
     }
 
     /// Asks for each of `keys`, and of prefixes, which end with `/`, for all keys below; however long that takes, up to

@@ -17,6 +17,7 @@ mod network;
 mod options;
 mod plan;
 mod report;
+mod upgrade;
 mod verdict;
 mod world;
 
@@ -36,6 +37,7 @@ use nemesis::Nemesis;
 use options::Options;
 use plan::Plan;
 use report::Report;
+use upgrade::Releases;
 use world::{Permitted, World};
 
 /// How long a node's own state may lag behind.
@@ -63,7 +65,7 @@ async fn run(options: Options, inside: &Result<(), String>) -> Result<ExitCode> 
     // Whatever ends this block, an interruption too, drops the processes, which kills and waits for them.
     let outcome = tokio::select! {
         outcome = torment(&options, inside, &dir, seed) => outcome,
-        () = interruption() => Err(anyhow::anyhow!("interrupted; all processes are ended")),
+        () = interruption() => Err(anyhow::anyhow!("interrupted; all processes were stopped")),
     };
     let succeeded = matches!(&outcome, Ok(code) if *code == ExitCode::SUCCESS);
     if temporary && !options.keep && succeeded {
@@ -87,54 +89,64 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
     let links = inside.clone().and_then(|()| network::make());
     let disks = nemesis::disks_permitted(inside.is_ok(), dir);
     let wanted = if options.faults.is_empty() { Kind::ALL } else { &options.faults };
-    let (kinds, left_out) = nemesis::available(wanted, &links, &disks);
+    let releases = Releases::find(options.zookeeper.as_deref()).await;
+    let upgrades = releases.as_ref().map(|_| ()).map_err(|error| format!("{error:#}"));
+    let (kinds, left_out) = nemesis::available(wanted, &links, &disks, &upgrades);
+    let releases = releases.ok().filter(|_| kinds.contains(&Kind::MemberUpgrade));
     for (kind, why) in &left_out {
-        println!("left out here: {} ({why})", kind.name());
+        println!("skipped: {} ({why})", kind.name());
     }
-    anyhow::ensure!(!kinds.is_empty(), "no fault is left to bring about");
+    anyhow::ensure!(!kinds.is_empty(), "none of the selected faults is available on this host");
 
     let clock = Clock::start();
     // Disks that can be filled are small, and there only where they are to be filled.
     let permitted = Permitted { links: links.is_ok(), disks: kinds.contains(&Kind::DiskFull) };
-    let mut world = World::start(options, &permitted, dir, clock).await?;
-    let zookeeper = world.ensemble.servers()[0].info().await.map_or_else(|_| String::new(), |info| info.version);
+    let mut world = World::start(options, &permitted, releases, dir, clock).await?;
+    let zookeeper = match &world.releases {
+        Some(releases) => releases.describe(),
+        None => world.ensemble.servers()[0].info().await.map_or_else(|_| String::new(), |info| info.version),
+    };
     let shared = Shared::new(clock);
     let manner = Manner {
-        nodes: world.nodes.iter().map(|node| node.http).collect(),
+        nodes: world.addresses().to_vec(),
         clients: options.clients,
-        pause: Duration::from_millis(options.pause_ms),
-        timeout: Duration::from_millis(options.timeout_ms),
+        pause: options.pause,
+        timeout: options.timeout,
         seed,
     };
     let load = Load::start(&manner, &shared);
     let mut nemesis = Nemesis::new(clock);
-    nemesis.wait_until_served(&mut world, &shared, options.patience()).await?;
+    nemesis.wait_until_served(&mut world, &shared, options.patience).await?;
     anyhow::ensure!(nemesis.served, "the group does not serve even without faults: {:?}", world.failures);
     nemesis.rounds.clear();
     world.note(format!("serving, with ZooKeeper {zookeeper}"));
 
-    let mut plan = Plan::new(seed, &kinds, options.length());
+    let mut plan = Plan::new(seed, &kinds, options.length);
     let began = Instant::now();
-    while began.elapsed() < options.length() && nemesis.served {
-        nemesis.torment(&mut world, &plan.round()).await?;
-        nemesis.wait_until_served(&mut world, &shared, options.patience()).await?;
+    while began.elapsed() < options.length && nemesis.served {
+        let faults = plan.round();
+        nemesis.torment(&mut world, &faults).await?;
+        nemesis.wait_until_served(&mut world, &shared, options.patience).await?;
+        if faults.iter().any(|fault| fault.kind == Kind::MemberUpgrade) {
+            nemesis::wait_for_upgrade(&mut world, options.patience).await?;
+        }
         if let Some(round) = nemesis.rounds.last() {
             let after = round.served.seconds_since(round.over);
-            world.note(format!("round {} is over, served after {after:.1} s", nemesis.rounds.len()));
+            world.note(format!("round {} ended, recovered after {after:.1} s", nemesis.rounds.len()));
         }
     }
     let minutes = began.elapsed().as_secs_f64() / 60.0;
     let mut records = load.stop().await;
-    world.note("clients have ended; reading everything");
-    let (last, read) = last_reads(&mut world, &manner, &shared, &records, options.patience()).await;
+    world.note("stopped the clients; reading all keys");
+    let (last, read) = last_reads(&mut world, &manner, &shared, &records, options.patience).await;
     records.extend(read);
     compare(&mut world, &last).await;
 
     for wrong in shared.wrong() {
-        world.fail(format!("an answer no node must give: {wrong}"));
+        world.fail(format!("invalid response: {wrong}"));
     }
     for defect in world.defects() {
-        world.fail(format!("a defect is logged: {defect}"));
+        world.fail(format!("defect in a node's log: {defect}"));
     }
     let verdict = verdict::judge(&records, &last);
     let served = nemesis.served;
@@ -177,7 +189,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         println!("FAILED: {text}");
     }
     tell_kinds(&kinds, &nemesis);
-    println!("report: {}   the same faults again: torture --seed {seed}", options.report.display());
+    println!("report: {}   to repeat: torture --seed {seed}", options.report.display());
     println!("{last_line}");
     Ok(if clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -189,7 +201,7 @@ fn tell_kinds(kinds: &[Kind], nemesis: &Nemesis) {
     println!("faults: {}", counts.join(" "));
     let never: Vec<&str> = kinds.iter().filter(|kind| count(kind) == 0).map(|kind| kind.name()).collect();
     if !never.is_empty() {
-        println!("not met in so short a time: {}", never.join(" "));
+        println!("not injected (run too short): {}", never.join(" "));
     }
 }
 
@@ -219,7 +231,7 @@ async fn last_reads(
                 last.extend(below.map(|key| ((*key).to_owned(), None)));
                 last.extend(pairs.into_iter().map(|(key, value)| (key, Some(value))));
             }
-            _ => world.fail(format!("{place} could not be read in the end")),
+            _ => world.fail(format!("final read of {place} failed")),
         }
     }
     (last, read)

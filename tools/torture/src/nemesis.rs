@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use bequest_harness::{confine, Close, Process};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -100,7 +100,7 @@ impl Nemesis {
                 Step::Again(count) => again(world, fault, count)?,
                 Step::End => {
                     self.end(world, fault).await?;
-                    world.note(format!("{} is over", fault.describe()));
+                    world.note(format!("{} ended", fault.describe()));
                     self.spans.push(Span { fault: *fault, from: from[at], to: self.clock.now() });
                 }
             }
@@ -130,11 +130,11 @@ impl Nemesis {
             match settled {
                 Ok(()) if served => break self.served = true,
                 Ok(()) if began.elapsed() > patience => {
-                    world.fail(format!("nothing was acknowledged for {patience:?} though both nodes are settled"));
+                    world.fail(format!("no write was acknowledged for {patience:?} although both nodes are healthy"));
                     break;
                 }
                 Err(found) if began.elapsed() > patience => {
-                    world.fail(format!("not settled {patience:?} after the last fault (served={served}): {found}"));
+                    world.fail(format!("not recovered {patience:?} after the last fault (served={served}): {found}"));
                     break;
                 }
                 _ => tokio::time::sleep(SUPERVISE).await,
@@ -182,7 +182,7 @@ impl Nemesis {
                 if random.random_bool(0.5) {
                     world.nodes[target].kill().await?;
                     world.nodes[target].start()?;
-                    world.note(format!("node {} is started anew on its full disk", target + 1));
+                    world.note(format!("restarted node {} on its full disk", target + 1));
                 }
             }
             Kind::SyncError => {
@@ -214,6 +214,7 @@ impl Nemesis {
             Kind::FlapPeers => cut(&[Cable::Peers(target)])?,
             Kind::LinkMember => cut(&[Cable::Member(fault.target)])?,
             Kind::MemberKill => kill_member(world, fault.target).await?,
+            Kind::MemberUpgrade => upgrade_member(world, fault.target).await?,
             Kind::MemberLeaderKill => {
                 // Where none leads, any will do.
                 let leader = world.ensemble.leader().await.unwrap_or(fault.target);
@@ -263,7 +264,7 @@ impl Nemesis {
             Kind::Unplug | Kind::FlapAll => join(&network::cables(target))?,
             Kind::LinkMember => join(&[Cable::Member(fault.target)])?,
             Kind::MemberPause => drop(world.ensemble.servers()[fault.target].resume()),
-            Kind::MemberKill | Kind::MemberLeaderKill | Kind::KeeperDown => {
+            Kind::MemberKill | Kind::MemberLeaderKill | Kind::KeeperDown | Kind::MemberUpgrade => {
                 world.down = [false; 3];
                 world.supervise()?;
             }
@@ -284,17 +285,17 @@ impl Nemesis {
         let Some((tracer, life)) = self.tracers[target].take() else { return Ok(()) };
         let log = trace_log(world, target);
         if !limits::trace_no_more(tracer, &log).await? {
-            world.note(format!("node {} did not sync meanwhile", target + 1));
+            world.note(format!("node {} made no fsync during the fault", target + 1));
             return Ok(());
         }
         let began = Instant::now();
         while world.nodes[target].life == life && world.nodes[target].process().is_some() {
-            let stopped = world.status(target).await.is_some_and(|status| status.stopped.is_some());
+            let stopped = world.stop_reason(target).await.is_some();
             if stopped {
                 break;
             }
             if began.elapsed() > SYNC_ERROR_LIMIT {
-                world.fail(format!("node {} goes on though a sync of its disk failed", target + 1));
+                world.fail(format!("node {} keeps running after a failed fsync", target + 1));
                 break;
             }
             world.supervise()?;
@@ -407,7 +408,7 @@ fn resume(world: &World, node: usize) {
 /// Whoever was asked to end has ended by now, and well.
 async fn stopped(world: &mut World, node: usize) -> Result<()> {
     if let Err(found) = world.nodes[node].has_ended_cleanly().await {
-        world.fail(format!("node {} did not end as asked: {found}", node + 1));
+        world.fail(format!("node {} did not shut down gracefully: {found}", node + 1));
     }
     world.nodes[node].kill().await?;
     world.nodes[node].start()
@@ -416,6 +417,30 @@ async fn stopped(world: &mut World, node: usize) -> Result<()> {
 async fn kill_member(world: &mut World, member: usize) -> Result<()> {
     world.down[member] = true;
     Ok(world.ensemble.servers_mut()[member].kill().await?)
+}
+
+/// Stops a member gracefully. The end of the fault restarts it with the other release.
+async fn upgrade_member(world: &mut World, member: usize) -> Result<()> {
+    world.down[member] = true;
+    let server = &mut world.ensemble.servers_mut()[member];
+    server.stop().await?;
+    let change = world.releases.as_ref().context("no second ZooKeeper release")?.switch(server);
+    world.note(format!("server {}: {change}", member + 1));
+    Ok(())
+}
+
+/// Waits until all members serve with their intended releases. Records a failure after `timeout`.
+pub(crate) async fn wait_for_upgrade(world: &mut World, timeout: Duration) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        world.supervise()?;
+        match world.releases.as_ref().context("no second ZooKeeper release")?.check(&world.ensemble).await {
+            Ok(versions) => break world.note(format!("ensemble versions: {versions}")),
+            Err(error) if began.elapsed() > timeout => break world.fail(format!("upgrade did not complete: {error}")),
+            Err(_) => tokio::time::sleep(SUPERVISE).await,
+        }
+    }
+    Ok(())
 }
 
 fn trace_log(world: &World, target: usize) -> std::path::PathBuf {
@@ -435,6 +460,7 @@ pub(crate) fn available(
     kinds: &[Kind],
     links: &Result<(), String>,
     disks: &Result<(), String>,
+    releases: &Result<(), String>,
 ) -> (Vec<Kind>, Vec<(Kind, String)>) {
     use super::fault::Need;
     let trace = limits::can_trace();
@@ -448,6 +474,7 @@ pub(crate) fn available(
             Need::Disk => disks,
             Need::Trace => &trace,
             Need::Group => &group,
+            Need::Releases => releases,
         };
         match permitted {
             Ok(()) => here.push(*kind),
@@ -460,7 +487,7 @@ pub(crate) fn available(
 /// Whether a disk can be made for each node.
 pub(crate) fn disks_permitted(inside: bool, dir: &std::path::Path) -> Result<(), String> {
     if !inside {
-        return Err("mounts of this program's own cannot be made".to_owned());
+        return Err("cannot create a mount namespace".to_owned());
     }
     let probe = dir.join("probe");
     std::fs::create_dir(&probe).map_err(|error| error.to_string())?;

@@ -3,23 +3,23 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bequest_harness::parse_duration_in;
 use clap::Parser;
 
 use super::fault::Kind;
 
-/// Two nodes, an ensemble of three ZooKeeper servers, clients, and a nemesis.
+/// Injects faults into two nodes and a three-server ZooKeeper ensemble, then checks the clients' history.
 ///
-/// Everything runs in network namespaces of its own, which vanish with it. Faults are drawn by a seed, several at a
-/// time, in rounds; after each, the group must serve again. What clients were told is checked in the end: every key
-/// for linearizability, counters for having counted exactly once, accounts for their sums. Exits with 0 only if all is
-/// well. The last line is the verdict.
+/// Everything runs in private network namespaces. Faults are seeded and injected in rounds, several at a time. The
+/// group must recover after each round. At the end, every key is checked for linearizability, counters for exactly-once
+/// increments, and accounts for their sums. Exits with 0 only if all checks pass. The last line is the verdict.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "torture", version)]
 pub(crate) struct Options {
-    /// How long faults go on.
-    #[arg(long, value_name = "MINUTES", default_value_t = 3.0, value_parser = minutes)]
-    pub(crate) minutes: f64,
-    /// Seeds the faults and the clients' choices; drawn if not given, and printed.
+    /// How long to inject faults: minutes, or a time with a unit such as 90s.
+    #[arg(long = "minutes", value_name = "MINUTES", default_value = "3", value_parser = minutes)]
+    pub(crate) length: Duration,
+    /// Seed for the faults and the workload. Random by default.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
     /// Only these faults, separated by commas.
@@ -28,50 +28,48 @@ pub(crate) struct Options {
     /// How many clients write and read.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u64).range(1..=24))]
     pub(crate) clients: u64,
-    /// Milliseconds a client pauses after a request.
-    #[arg(long, value_name = "MS", default_value_t = 8)]
-    pub(crate) pause_ms: u64,
-    /// Milliseconds a client waits for an answer before the outcome counts as unknown.
-    #[arg(long, value_name = "MS", default_value_t = 500)]
-    pub(crate) timeout_ms: u64,
-    /// Seconds the group may take to serve again when a round of faults is over.
-    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
-    pub(crate) patience: u64,
-    /// Writes the history to this file, as Jepsen does.
+    /// Client pause between requests: milliseconds, or a time with a unit.
+    #[arg(long = "pause-ms", value_name = "MS", default_value = "8", value_parser = milliseconds)]
+    pub(crate) pause: Duration,
+    /// Request timeout, after which the outcome counts as unknown: milliseconds, or a time with a unit.
+    #[arg(long = "timeout-ms", value_name = "MS", default_value = "500", value_parser = milliseconds)]
+    pub(crate) timeout: Duration,
+    /// Recovery timeout after each round of faults: seconds, or a time with a unit.
+    #[arg(long, value_name = "SECONDS", default_value = "120", value_parser = seconds)]
+    pub(crate) patience: Duration,
+    /// Writes the history to this file in Jepsen's EDN format.
     #[arg(long, value_name = "FILE")]
     pub(crate) edn: Option<PathBuf>,
     /// Writes a self-contained HTML report to this file.
     #[arg(long, value_name = "FILE", default_value = "torture.html")]
     pub(crate) report: PathBuf,
-    /// The folder with ZooKeeper's jars; by default what ZOOKEEPER_HOME names, else Debian's package.
+    /// Directory with ZooKeeper's jars. Defaults to ZOOKEEPER_HOME, then to Debian's package. The fault member-upgrade
+    /// switches servers between this release and Debian's, starting on the older one.
     #[arg(long, value_name = "DIR")]
     pub(crate) zookeeper: Option<PathBuf>,
-    /// Where data and logs go; by default a temporary folder.
+    /// Directory for data and logs. Temporary by default.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Keeps the temporary folder with data and logs. It is always kept after a failure.
+    /// Keeps the temporary directory. It is always kept after a failure.
     #[arg(long)]
     pub(crate) keep: bool,
-    /// The node program; by default the `bequest` beside this one.
+    /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
     #[arg(long, value_name = "FILE")]
     pub(crate) program: Option<PathBuf>,
 }
 
-impl Options {
-    /// How long faults go on.
-    pub(crate) fn length(&self) -> Duration {
-        Duration::from_secs_f64(self.minutes * 60.0)
-    }
-
-    /// How long the group may take to serve again.
-    pub(crate) fn patience(&self) -> Duration {
-        Duration::from_secs(self.patience)
-    }
+fn milliseconds(text: &str) -> Result<Duration, String> {
+    parse_duration_in(Duration::from_millis(1), text)
 }
 
-fn minutes(text: &str) -> Result<f64, String> {
-    let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0 && *minutes <= 100_000.0);
-    minutes.ok_or_else(|| "expected minutes, like 15 or 0.5".to_owned())
+fn seconds(text: &str) -> Result<Duration, String> {
+    parse_duration_in(Duration::from_secs(1), text)
+}
+
+fn minutes(text: &str) -> Result<Duration, String> {
+    const MINUTE: Duration = Duration::from_secs(60);
+    let length = parse_duration_in(MINUTE, text).ok().filter(|length| !length.is_zero() && *length <= MINUTE * 100_000);
+    length.ok_or_else(|| "expected more than 0 and at most 100000 minutes, like 15, 0.5 or 90s".to_owned())
 }
 
 #[cfg(test)]
@@ -91,6 +89,18 @@ mod tests {
             assert_eq!(options.faults, [*kind]);
         }
         assert!(Options::try_parse_from(["torture", "--faults", "earthquake"]).is_err());
+    }
+
+    #[test]
+    fn times_are_accepted_with_and_without_units() {
+        for [length, pause, timeout] in [["1.5", "7", "120"], ["90s", "7ms", "2m"]] {
+            let arguments = ["torture", "--minutes", length, "--pause-ms", pause, "--patience", timeout];
+            let options = Options::try_parse_from(arguments).expect("valid times");
+            assert_eq!(
+                [options.length, options.pause, options.patience],
+                [90_000, 7, 120_000].map(Duration::from_millis)
+            );
+        }
     }
 
     #[test]

@@ -16,13 +16,17 @@ const BEGIN_MS: u64 = 4000;
 const BETWEEN: Duration = Duration::from_millis(300);
 /// How long ZooKeeper is down, in seconds, where there is time for it: for minutes.
 const LONG_DOWN: (u64, u64) = (70, 150);
+/// The size of the ensemble, and so the number of faults in one rolling upgrade.
+const MEMBERS: usize = 3;
 
-/// Draws rounds of faults. Every kind comes once before any comes again.
+/// Draws rounds of faults from a shuffled deck that holds every kind once, and one complete rolling upgrade.
 #[derive(Debug)]
 pub(crate) struct Plan {
     random: StdRng,
     kinds: Vec<Kind>,
     deck: Vec<Kind>,
+    /// The members that the current rolling upgrade or rollback has not reached.
+    upgrade_order: Vec<usize>,
     /// Long absences of ZooKeeper still to come.
     long: bool,
     /// By how much everything is shorter.
@@ -35,7 +39,14 @@ impl Plan {
         // Where there is little time, faults are short, so that many kinds are met.
         let scale = if length < Duration::from_secs(120) { 0.4 } else { 1.0 };
         let long = length >= Duration::from_secs(600);
-        Self { random: StdRng::seed_from_u64(seed), kinds: kinds.to_vec(), deck: Vec::new(), long, scale }
+        Self {
+            random: StdRng::seed_from_u64(seed),
+            kinds: kinds.to_vec(),
+            deck: Vec::new(),
+            upgrade_order: Vec::new(),
+            long,
+            scale,
+        }
     }
 
     /// The next round, in the order of beginning.
@@ -43,7 +54,8 @@ impl Plan {
         let count = if self.scale < 1.0 { FAULTS_MAX } else { self.random.random_range(1..=FAULTS_MAX) };
         let mut round: Vec<Fault> = Vec::new();
         for _ in 0..count {
-            let mut fault = self.draw();
+            let Some(kind) = self.next_kind(&round) else { break };
+            let mut fault = self.draw(kind);
             // It waits for those about the same part that are there already.
             while let Some(other) = round.iter().find(|other| collide(&fault, other)) {
                 fault.begin = other.end() + BETWEEN;
@@ -54,12 +66,29 @@ impl Plan {
         round
     }
 
-    fn draw(&mut self) -> Fault {
+    /// A round upgrades at most one member, which must rejoin before the next one is stopped.
+    fn next_kind(&mut self, round: &[Fault]) -> Option<Kind> {
         if self.deck.is_empty() {
-            self.deck = self.kinds.clone();
+            self.deck = self.kinds.iter().flat_map(|kind| std::iter::repeat_n(*kind, copies(*kind))).collect();
             self.deck.shuffle(&mut self.random);
         }
-        let kind = self.deck.pop().expect("there is a kind");
+        let upgrading = round.iter().any(|fault| fault.kind == Kind::MemberUpgrade);
+        let position = self.deck.iter().rposition(|kind| !upgrading || *kind != Kind::MemberUpgrade)?;
+        Some(self.deck.remove(position))
+    }
+
+    fn target(&mut self, kind: Kind) -> usize {
+        if kind != Kind::MemberUpgrade {
+            return self.random.random_range(0..MEMBERS);
+        }
+        if self.upgrade_order.is_empty() {
+            self.upgrade_order.extend(0..MEMBERS);
+            self.upgrade_order.shuffle(&mut self.random);
+        }
+        self.upgrade_order.remove(0)
+    }
+
+    fn draw(&mut self, kind: Kind) -> Fault {
         let (from, to) = kind.length_ms();
         let scaled = |ms: u64| Duration::from_millis((ms as f64 * self.scale) as u64);
         let mut length = scaled(self.random.random_range(from..=to));
@@ -71,7 +100,16 @@ impl Plan {
             length = Duration::from_secs(self.random.random_range(LONG_DOWN.0..=LONG_DOWN.1));
         }
         let begin = scaled(self.random.random_range(0..BEGIN_MS));
-        Fault { kind, target: self.random.random_range(0..3), begin, length, draw: self.random.random() }
+        Fault { kind, target: self.target(kind), begin, length, draw: self.random.random() }
+    }
+}
+
+/// How often a kind occurs in one deck.
+fn copies(kind: Kind) -> usize {
+    if kind == Kind::MemberUpgrade {
+        MEMBERS
+    } else {
+        1
     }
 }
 
@@ -112,11 +150,25 @@ mod tests {
         kinds.sort_unstable();
         kinds.dedup();
         assert_eq!(kinds.len(), Kind::ALL.len());
-        let counts = Kind::ALL.iter().map(|kind| first.iter().filter(|other| *other == kind).count());
+        let counts = Kind::ALL.iter().map(|kind| first.iter().filter(|other| *other == kind).count() / copies(*kind));
         let (fewest, most) = (counts.clone().min().unwrap_or(0), counts.max().unwrap_or(0));
         assert!(most - fewest <= 1, "fewest={fewest} most={most}");
         let overlaps = |round: &Vec<Fault>| round.windows(2).any(|pair| pair[1].begin < pair[0].end());
         assert!(rounds.iter().filter(|round| overlaps(round)).count() > 30);
+    }
+
+    #[test]
+    fn rolling_upgrades_take_one_member_per_round_in_every_order() {
+        let mut members = Vec::new();
+        for round in rounds(1, 2000) {
+            let upgrades = round.iter().filter(|fault| fault.kind == Kind::MemberUpgrade);
+            assert!(upgrades.clone().count() <= 1, "{round:?}");
+            members.extend(upgrades.map(|fault| fault.target));
+        }
+        let mut orders: Vec<&[usize]> = members.chunks_exact(MEMBERS).collect();
+        orders.sort_unstable();
+        orders.dedup();
+        assert_eq!(orders, [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]]);
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub(crate) fn judge(records: &[Record], last: &BTreeMap<String, Value>) -> Verdi
         if let (Request::Swap { from, .. }, Outcome::Conflict(current)) = (&record.request, &record.outcome) {
             if from == current {
                 verdict.refuted += 1;
-                verdict.told(format!("a swap was refused though the key had what it expects: {record:?}"));
+                verdict.told(format!("compare-and-swap failed although the key had the expected value: {record:?}"));
             }
         }
         sums(record, &mut verdict);
@@ -96,7 +96,7 @@ fn by_key<'a>(records: &'a [Record], verdict: &mut Verdict) -> BTreeMap<&'a str,
         }
         if !found.is_empty() {
             verdict.refuted += 1;
-            verdict.told(format!("a scan of {} found what nobody ever wrote: {found:?}", record.key));
+            verdict.told(format!("a scan of {} returned an entry that was never written: {found:?}", record.key));
         }
     }
     keys
@@ -118,13 +118,13 @@ fn linearizable(key: &str, views: &[View<'_>], verdict: &mut Verdict) {
     }
     let text = match linear::check(&operations) {
         Ok(()) => return,
-        Err(Refutation::Undecided) => format!("{key}: not decided, too many requests were open at once"),
+        Err(Refutation::Undecided) => format!("{key}: undecided: too many concurrent requests"),
         Err(Refutation::Contradiction { operation, instead }) => {
             // What is wrong in the end, when nobody writes any more, is wrong for good. Chains count what they lost.
             verdict.lost += u64::from(of[operation].process == LAST_PROCESS && !is_chain(key));
             let instead: Vec<String> = instead.into_iter().map(|number| numbers.text(number)).collect();
             format!(
-                "{key}: no order explains {:?}; it could have found {instead:?}. Around it:\n{}",
+                "{key}: not linearizable at {:?}; possible values: {instead:?}. Nearby operations:\n{}",
                 of[operation],
                 around(&of, of[operation])
             )
@@ -185,17 +185,17 @@ fn chain(key: &str, views: &[View<'_>], last: &BTreeMap<String, Value>, verdict:
     verdict.lost += found.lost.len() as u64;
     verdict.twice += found.twice.len() as u64;
     if !found.lost.is_empty() {
-        verdict.told(format!("{key}: acknowledged and lost: {:?}; it ends as {value:?}", found.lost));
+        verdict.told(format!("{key}: acknowledged and lost: {:?}; final value: {value:?}", found.lost));
     }
     if !found.twice.is_empty() {
         verdict.told(format!("{key}: replaced more than once: {:?}", found.twice));
     }
     if let Some(foreign) = found.foreign {
         verdict.refuted += 1;
-        verdict.told(format!("{key}: nobody can have set {foreign:?}"));
+        verdict.told(format!("{key}: no request can have written {foreign:?}"));
     } else if key.starts_with(COUNTERS) && chain::count(value.as_deref()) != Some(found.length) {
         verdict.twice += 1;
-        verdict.told(format!("{key}: it counts {value:?}, and was changed {} times", found.length));
+        verdict.told(format!("{key}: counter is {value:?} after {} increments", found.length));
     }
 }
 
@@ -217,7 +217,7 @@ pub(crate) fn differences(node: u64, own: &BTreeMap<String, String>, last: &BTre
     let differing = keys.into_iter().filter(|key| own.get(*key) != last.get(*key).and_then(Option::as_ref));
     let lines = differing.map(|key| {
         let (own, read) = (own.get(key), last.get(key).and_then(Option::as_ref));
-        format!("node {node}'s own state has {key}={own:?}, and the leader read {read:?}")
+        format!("node {node}'s local state has {key}={own:?}, and the leader read {read:?}")
     });
     lines.take(TOLD_MAX).collect()
 }

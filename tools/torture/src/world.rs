@@ -1,31 +1,29 @@
-//! What is tormented: two nodes, three ZooKeeper servers, and everything between them.
+//! The system under test: two supervised nodes, three ZooKeeper servers, and the proxies between them.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, Context, Result};
+use anyhow::{Context, Result};
+use bequest_harness::client::Client;
 use bequest_harness::{
-    confine, free_port, node_program, serve, Ensemble, Error, Framing, Process, Proxy, ZooKeeperServer,
+    confine, free_address, node_program, Cluster, Ensemble, Error, Framing, Process, Proxy, ZooKeeperServer,
 };
 
 use super::fault::Kind;
 use super::history::{Clock, Moment};
-use super::http::{Http, Status};
+use super::http;
 use super::limits;
 use super::network::{self, Cable};
 use super::options::Options;
+use super::upgrade::Releases;
 
-/// The group's name.
-const GROUP: &str = "kv";
 /// Limits at which a few thousand writes make a snapshot.
 const WAL_BYTES: u32 = 4 << 20;
 const WAL_SEGMENTS: u32 = 3000;
 /// A node's disk, where it is one of its own.
 const DISK_MEGABYTES: u32 = 48;
-/// How long creating the group may take.
-const INIT_LIMIT: Duration = Duration::from_secs(60);
 /// What a supervisor waits before it starts again what has ended.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 const SIGTERM: i32 = 15;
@@ -54,15 +52,12 @@ pub(crate) struct Event {
 /// One node.
 #[derive(Debug)]
 pub(crate) struct Node {
-    id: usize,
-    pub(crate) http: SocketAddr,
-    command: bequest_harness::ProcessBuilder,
+    inner: bequest_harness::Node,
     /// The disk's root; the node's files are in a folder of it.
     pub(crate) disk: PathBuf,
     logs: PathBuf,
     /// How often it was started.
     pub(crate) life: u32,
-    process: Option<Process>,
     /// Whether a supervisor would start it.
     wanted: bool,
     ended: Option<Instant>,
@@ -83,7 +78,9 @@ pub(crate) struct World {
     pub(crate) keepers: [Vec<Proxy>; 2],
     /// Towards each node, from the other.
     pub(crate) peers: [Proxy; 2],
-    http: Http,
+    http: Client,
+    /// Present if rolling upgrades are among the faults.
+    pub(crate) releases: Option<Releases>,
     clock: Clock,
     pub(crate) events: Vec<Event>,
     /// What must not happen and did.
@@ -92,18 +89,28 @@ pub(crate) struct World {
 
 impl World {
     /// Starts everything and creates the group. Data and logs go to `dir`.
-    pub(crate) async fn start(options: &Options, permitted: &Permitted, dir: &Path, clock: Clock) -> Result<Self> {
+    pub(crate) async fn start(
+        options: &Options,
+        permitted: &Permitted,
+        releases: Option<Releases>,
+        dir: &Path,
+        clock: Clock,
+    ) -> Result<Self> {
         let program = node_program(options.program.as_deref())?;
         let hosts = (0..3).filter(|_| permitted.links);
         let hosts = hosts.map(|member| (Cable::Member(member).far(), network::on_member(member)));
-        let server = ZooKeeperServer::builder().home(options.zookeeper.clone()).heap_mb(384);
+        let mut server = ZooKeeperServer::builder().home(options.zookeeper.clone()).heap_mb(384);
+        if let Some(releases) = &releases {
+            server = server.installation(releases.old.installation.clone());
+        }
         let ensemble = Ensemble::builder(3).server(server).hosts(hosts).dir(dir.join("zookeeper")).start().await?;
-        init(&program, &format!("zk://{}/torture", ensemble.addresses()), dir).await?;
+        let cluster = Cluster::new(&program, &format!("zk://{}/torture", ensemble.addresses()), dir)?;
+        cluster.init(&["--wal-bytes", &WAL_BYTES.to_string(), "--wal-segments", &WAL_SEGMENTS.to_string()]).await?;
 
         let mut keepers = [Vec::new(), Vec::new()];
         let mut peers = Vec::new();
         let mut nodes = Vec::new();
-        for (id, keepers) in keepers.iter_mut().enumerate() {
+        for (id, (mut inner, keepers)) in cluster.nodes.into_iter().zip(&mut keepers).enumerate() {
             let place = Place::of(id, permitted.links)?;
             for (member, server) in ensemble.servers().iter().enumerate() {
                 let address = place.keepers[member];
@@ -115,14 +122,18 @@ impl World {
             if permitted.disks {
                 limits::mount(&disk, DISK_MEGABYTES).map_err(anyhow::Error::msg)?;
             }
-            nodes.push(node(id, &program, &place, keepers, disk, dir, permitted.links));
+            if permitted.links {
+                inner.prefix = network::on_node(id);
+            }
+            nodes.push(Node::new(inner, &place, disk, dir.join("logs")));
         }
         let (Ok(nodes), Ok(peers)) = (nodes.try_into(), peers.try_into()) else {
             unreachable!("two of each were made")
         };
         let (events, failures) = (Vec::new(), Vec::new());
-        let http = Http::new(STATUS_LIMIT);
-        let mut world = Self { nodes, ensemble, down: [false; 3], keepers, peers, http, clock, events, failures };
+        let http = Client::new(STATUS_LIMIT);
+        let mut world =
+            Self { nodes, ensemble, down: [false; 3], keepers, peers, http, releases, clock, events, failures };
         for node in &mut world.nodes {
             node.start()?;
         }
@@ -147,15 +158,15 @@ impl World {
     pub(crate) fn supervise(&mut self) -> Result<()> {
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
-            if !node.wanted || node.process.as_ref().is_some_and(Process::is_running) {
+            if !node.wanted || node.inner.process.as_ref().is_some_and(Process::is_running) {
                 continue;
             }
             let Some(ended) = node.ended else {
                 node.ended = Some(Instant::now());
                 let (how, excuse) = (node.how_it_ended(), node.excused);
                 match excuse {
-                    Some(kind) => self.note(format!("node {} ended because of {}: {how}", at + 1, kind.name())),
-                    None => self.fail(format!("node {} ended by itself: {how}", at + 1)),
+                    Some(kind) => self.note(format!("node {} exited because of {}: {how}", at + 1, kind.name())),
+                    None => self.fail(format!("node {} exited unexpectedly: {how}", at + 1)),
                 }
                 continue;
             };
@@ -172,18 +183,23 @@ impl World {
         Ok(())
     }
 
-    /// What a node says of itself, if it says anything.
-    pub(crate) async fn status(&self, node: usize) -> Option<Status> {
-        self.http.status(self.nodes[node].http).await.ok()
+    /// The nodes' HTTP addresses.
+    pub(crate) fn addresses(&self) -> [SocketAddr; 2] {
+        self.nodes.each_ref().map(|node| node.inner.http)
+    }
+
+    /// The error with which a node stopped its group; `None` if it did not, or does not respond.
+    pub(crate) async fn stop_reason(&self, node: usize) -> Option<String> {
+        self.http.stop_reason(self.addresses()[node]).await.ok().flatten()
     }
 
     /// A node that refuses its group for good is started anew. That it does is a failure, unless a fault excuses it.
     pub(crate) async fn start_what_stopped(&mut self) -> Result<()> {
         for at in 0..self.nodes.len() {
-            let Some(reason) = self.status(at).await.and_then(|status| status.stopped) else { continue };
+            let Some(reason) = self.stop_reason(at).await else { continue };
             match self.nodes[at].excused {
                 Some(kind) => self.note(format!("node {} stopped because of {}: {reason}", at + 1, kind.name())),
-                None => self.fail(format!("node {} stopped by itself: {reason}", at + 1)),
+                None => self.fail(format!("node {} stopped its group unexpectedly: {reason}", at + 1)),
             }
             self.nodes[at].kill().await?;
             self.nodes[at].start()?;
@@ -193,18 +209,7 @@ impl World {
 
     /// Whether one node leads and the other follows it, both with everything they need.
     pub(crate) async fn is_settled(&self) -> Result<(), String> {
-        let (first, second) = (self.status(0).await, self.status(1).await);
-        let (Some(first), Some(second)) = (&first, &second) else {
-            return Err(format!("not both nodes answer: {first:?} {second:?}"));
-        };
-        let mut roles = [first.role.as_str(), second.role.as_str()];
-        roles.sort_unstable();
-        let settled = roles == ["follower", "leader"] && first.mode == "full" && second.mode == "full";
-        if settled && first.term == second.term {
-            Ok(())
-        } else {
-            Err(format!("{first:?} {second:?}"))
-        }
+        self.http.settled_leader(self.addresses()).await.map(drop)
     }
 
     /// What logs tell of defects, but for lives that had no memory.
@@ -226,31 +231,42 @@ impl World {
 
     /// Everything in a node's own state.
     pub(crate) async fn own_state(&self, node: usize) -> Result<Vec<(String, String)>, String> {
-        self.http.own_state(self.nodes[node].http).await.map_err(|failure| format!("{failure:?}"))
+        http::local_state(&self.http, self.addresses()[node]).await.map_err(|error| error.to_string())
     }
 }
 
 impl Node {
+    /// Routes the node's traffic through the proxies at `place`.
+    fn new(mut inner: bequest_harness::Node, place: &Place, disk: PathBuf, logs: PathBuf) -> Self {
+        inner.zk = format!("zk://{}/torture", place.keepers.map(|proxy| proxy.to_string()).join(","));
+        inner.listen = place.listen;
+        inner.set_http(place.http);
+        inner.data_dir = disk.join("data");
+        inner.options = vec![format!("--advertise={}", place.advertise), "--session-timeout=2s".to_owned()];
+        inner.environment.push(("RUST_BACKTRACE".to_owned(), "1".to_owned()));
+        Self { inner, disk, logs, life: 0, wanted: false, ended: None, excuse: None, excused: None }
+    }
+
     fn log(&self, life: u32) -> PathBuf {
-        self.logs.join(format!("node-{}-{life:04}.log", self.id + 1))
+        self.logs.join(format!("node-{}-{life:04}.log", self.inner.id))
     }
 
     /// Starts it, if it does not run.
     pub(crate) fn start(&mut self) -> Result<()> {
         self.wanted = true;
         self.ended = None;
-        if self.process.as_ref().is_some_and(Process::is_running) {
+        if self.inner.process.as_ref().is_some_and(Process::is_running) {
             return Ok(());
         }
         self.life += 1;
         self.excused = self.excuse;
-        self.process = Some(self.command.clone().log(self.log(self.life)).spawn()?);
-        Ok(())
+        self.inner.log_file = Some(self.log(self.life));
+        Ok(self.inner.start()?)
     }
 
     /// Its process, if it runs.
     pub(crate) fn process(&self) -> Option<&Process> {
-        self.process.as_ref().filter(|process| process.is_running())
+        self.inner.process.as_ref().filter(|process| process.is_running())
     }
 
     /// From now on it may end by itself.
@@ -266,7 +282,7 @@ impl Node {
     /// Kills it without waiting for its end; no supervisor starts it.
     pub(crate) fn kill_now(&mut self) -> Result<()> {
         self.wanted = false;
-        if let Some(process) = &self.process {
+        if let Some(process) = &self.inner.process {
             process.kill_now()?;
         }
         Ok(())
@@ -274,17 +290,14 @@ impl Node {
 
     /// Kills it and waits for its end.
     pub(crate) async fn kill(&mut self) -> Result<()> {
-        self.kill_now()?;
-        if let Some(process) = self.process.take() {
-            process.kill().await?;
-        }
-        Ok(())
+        self.wanted = false;
+        Ok(self.inner.kill().await?)
     }
 
     /// Asks it to end; no supervisor starts it.
     pub(crate) fn terminate(&mut self) {
         self.wanted = false;
-        if let Some(process) = &self.process {
+        if let Some(process) = &self.inner.process {
             // It may have ended by itself a moment ago, and that is told elsewhere.
             let _ = process.terminate();
         }
@@ -292,9 +305,9 @@ impl Node {
 
     /// Whether it has ended as it was asked to.
     pub(crate) async fn has_ended_cleanly(&self) -> Result<(), String> {
-        let Some(process) = &self.process else { return Ok(()) };
+        let Some(process) = &self.inner.process else { return Ok(()) };
         let Ok(status) = tokio::time::timeout(Duration::ZERO, process.wait()).await else {
-            return Err("it goes on".to_owned());
+            return Err("still running".to_owned());
         };
         // Told before it could listen for that, it ends as any program does; it has done nothing yet, and said nothing.
         let unborn = status.signal() == Some(SIGTERM) && process.log_tail() == "(empty)";
@@ -307,22 +320,14 @@ impl Node {
 
     /// Deletes its files.
     pub(crate) fn wipe(&self) -> Result<()> {
-        match std::fs::remove_dir_all(self.data_dir()) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("cannot delete the disk of node {}", self.id + 1))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn data_dir(&self) -> PathBuf {
-        self.disk.join("data")
+        Ok(self.inner.wipe()?)
     }
 
     /// Its status, and the last it wrote.
     fn how_it_ended(&self) -> String {
-        let Some(Err(Error::Ended { status, log_tail, .. })) = self.process.as_ref().map(Process::check_running) else {
-            return "nobody saw it".to_owned();
+        let Some(Err(Error::Ended { status, log_tail, .. })) = self.inner.process.as_ref().map(Process::check_running)
+        else {
+            return "exit status unknown".to_owned();
         };
         format!("{status}; {}", log_tail.lines().last().unwrap_or_default())
     }
@@ -369,38 +374,7 @@ impl Place {
                 keepers: [at(keeper, 2181), at(keeper, 2182), at(keeper, 2183)],
             });
         }
-        let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let free = || Ok::<_, anyhow::Error>(SocketAddr::new(ip, free_port(ip)?));
+        let free = free_address;
         Ok(Self { listen: free()?, advertise: free()?, http: free()?, keepers: [free()?, free()?, free()?] })
-    }
-}
-
-fn node(id: usize, program: &Path, place: &Place, keepers: &[Proxy], disk: PathBuf, dir: &Path, links: bool) -> Node {
-    let servers: Vec<String> = keepers.iter().map(|proxy| proxy.address().to_string()).collect();
-    let prefix = if links { network::on_node(id) } else { Vec::new() };
-    let zk = format!("zk://{}/torture", servers.join(","));
-    let command = serve(program, id as u64 + 1, &zk, GROUP, place.listen, place.http)
-        .prefix(prefix)
-        .args(["--advertise", &place.advertise.to_string()])
-        .args(["--session-timeout", "2s"])
-        .arg("--data-dir")
-        .arg(disk.join("data"))
-        .env("RUST_BACKTRACE", "1");
-    let logs = dir.join("logs");
-    let (life, process, wanted, ended, excuse, excused) = (0, None, false, None, None, None);
-    Node { id, http: place.http, command, disk, logs, life, process, wanted, ended, excuse, excused }
-}
-
-async fn init(program: &Path, url: &str, dir: &Path) -> Result<()> {
-    let process = Process::builder(program)
-        .name("bequest init")
-        .args(["init", "--zk", url, "--group", GROUP, "--voters", "1,2"])
-        .args(["--wal-bytes", &WAL_BYTES.to_string(), "--wal-segments", &WAL_SEGMENTS.to_string()])
-        .log(dir.join("logs").join("init.log"))
-        .spawn()?;
-    match tokio::time::timeout(INIT_LIMIT, process.wait()).await {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => bail!("bequest init failed ({status}):\n{}", process.log_tail()),
-        Err(_) => bail!("bequest init did not end within {INIT_LIMIT:?}:\n{}", process.log_tail()),
     }
 }

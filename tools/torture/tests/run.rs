@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bequest_harness::Process;
+use bequest_harness::{Installation, Process, ProcessBuilder};
 
 /// Faults go on for 40 s; what else may take long is a busy machine.
 const PATIENCE: Duration = Duration::from_secs(500);
@@ -37,7 +37,7 @@ async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
     let ran = process.run(PATIENCE).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success(), "{status}:\n{output}");
-    for line in output.lines().filter(|line| line.starts_with("left out here:")) {
+    for line in output.lines().filter(|line| line.starts_with("skipped:")) {
         println!("{line}");
     }
 
@@ -57,4 +57,37 @@ async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
     assert_eq!(count("invoke"), number("ops"), "{last}");
     assert_eq!(count("ok") + count("fail") + count("info"), number("ops"), "{last}");
     assert_eq!(count("info"), number("unknown"), "{last}");
+}
+
+fn torture(dir: &Path, faults: &str) -> ProcessBuilder {
+    Process::builder(env!("CARGO_BIN_EXE_torture"))
+        .args(["--faults", faults, "--report"])
+        .arg(dir.join("report.html"))
+        .arg("--dir")
+        .arg(dir.join("data"))
+}
+
+#[tokio::test]
+async fn rolling_upgrade_is_skipped_with_the_cause_when_only_one_release_is_available() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let ran = torture(dir.path(), "member-upgrade").env("ZOOKEEPER_HOME", "").run(PATIENCE).await;
+    let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(status.code(), Some(2), "{output}");
+    assert!(output.contains("skipped: member-upgrade (only ZooKeeper 3."), "{output}");
+}
+
+#[tokio::test]
+#[ignore = "three minutes of rolling ZooKeeper upgrades"]
+async fn rolling_zookeeper_upgrades_lose_nothing() {
+    if Installation::every().expect("ZooKeeper is installed").len() < 2 {
+        println!("skipped: set ZOOKEEPER_HOME to a second ZooKeeper release");
+        return;
+    }
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let ran = torture(dir.path(), "member-upgrade,member-leader-kill,wipe-both").run(PATIENCE).await;
+    let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+    assert!(status.success(), "{status}:\n{output}");
+    for member in 1..=3 {
+        assert!(output.contains(&format!("server {member}: upgrade to ZooKeeper")), "{output}");
+    }
 }
