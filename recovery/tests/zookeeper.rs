@@ -91,8 +91,7 @@ async fn a_server_that_refuses_who_we_are_is_told_as_trouble_and_tried_again() {
         let rig = Rig::at(server.address());
         let outcome = rig.ask(get("/")).await;
         assert!(is_unknown(&outcome), "{outcome:?}");
-        let trouble =
-            |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(text) if text.contains("enforce.auth requires credentials"));
+        let trouble = |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(text) if text.contains("enforce.auth requires credentials"));
         rig.wait_count(1, "trouble", trouble).await;
         let outcome = rig.ask(get("/")).await;
         assert!(is_unknown(&outcome), "{outcome:?}");

@@ -6,7 +6,8 @@ use std::path::Path;
 use anyhow::Result;
 use clap::Parser;
 
-use crate::options::{Everything, Name, Options};
+use crate::cli::{Name, Options};
+use crate::options::Everything;
 use crate::outcome::{told_of, Outcome};
 use crate::plan::Kind;
 use crate::{failover, groups, measure, rebirth};

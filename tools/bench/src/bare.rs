@@ -2,39 +2,19 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use zookeeper_client::{Acls, Client, CreateMode, CreateOptions};
+use zookeeper_client::Client;
 
 use crate::load::{self, Measured, Target, Timing};
 use crate::plan::Case;
 use crate::threads::Threads;
+use crate::transaction::{connect, transact, BALLOT, OPTIONS};
 use crate::values::Values;
 
-const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
-/// What a leader's transactions check.
-const BALLOT: &str = "/bare-ballot";
-const OPTIONS: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::anyone_all());
 /// Deletions in one transaction, and such transactions in flight.
 const DELETES: usize = 500;
 const DELETERS: usize = 4;
-
-/// Opens a session.
-pub(crate) async fn connect(server: &str) -> Result<Client> {
-    let connector = Client::connector().with_session_timeout(SESSION_TIMEOUT);
-    connector.connect(server).await.context("no session with ZooKeeper")
-}
-
-/// What a leader's append comes to, or, where nothing is created, the check before a read.
-pub(crate) async fn transact(client: &Client, create: Option<(&str, &[u8])>) -> Result<(), String> {
-    let mut writer = client.new_multi_writer();
-    writer.add_check_version(BALLOT, 0).map_err(|error| error.to_string())?;
-    if let Some((path, value)) = create {
-        writer.add_create(path, value, &OPTIONS).map_err(|error| error.to_string())?;
-    }
-    writer.commit().await.map(drop).map_err(|error| error.to_string())
-}
 
 /// Bare clients of one server.
 ///

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use bequest_harness::stats::Latencies;
 use serde::{Deserialize, Serialize};
 use thread_local::ThreadLocal;
 use tokio::task::JoinHandle;
@@ -15,7 +16,6 @@ use tokio::time::timeout_at;
 
 use crate::cost::Cost;
 use crate::plan::{Case, Kind};
-use crate::stats::percentile;
 
 /// How long what is in flight in the end may take.
 const DRAIN_LIMIT: Duration = Duration::from_secs(120);
@@ -130,13 +130,11 @@ impl Tally {
     }
 }
 
-/// What was answered within a time took so long, ascending.
-fn within(answers: &[Answer], from: Duration, to: Duration) -> Vec<u32> {
+/// The latencies of the requests that completed between `from` and `to`.
+fn within(answers: &[Answer], from: Duration, to: Duration) -> Latencies {
     let window = from.as_micros() as u64..to.as_micros() as u64;
-    let mut took: Vec<u32> =
-        answers.iter().filter(|answer| window.contains(&answer.at)).map(|answer| answer.took).collect();
-    took.sort_unstable();
-    took
+
+    answers.iter().filter(|answer| window.contains(&answer.at)).map(|answer| answer.took).collect()
 }
 
 /// Makes the load of `case` and tells what came of it. Returns when everything in flight is answered.
@@ -174,13 +172,13 @@ pub(crate) async fn measure<T: Target>(
     shift.over.store(true, Relaxed);
     let limit = Instant::now() + DRAIN_LIMIT;
     let ((answers, mut errors), (beside, beside_errors)) = (gather(asked, limit).await?, gather(beside, limit).await?);
-    let (latencies, written_beside) = (within(&answers, from, to), within(&beside, from, to).len() as u64);
-    let at = |share: &f64| percentile(&latencies, *share).map(|micros| (*share, micros));
+    let (latencies, written_beside) = (within(&answers, from, to), within(&beside, from, to).count());
+    let at = |share: &f64| latencies.micros(*share).map(|micros| (*share, micros));
     let latency = SHARES.iter().filter_map(at).collect();
     errors.extend(beside_errors.into_iter().map(|(error, times)| (format!("writes beside: {error}"), times)));
     Ok(Measured {
         seconds: (to - from).as_secs_f64(),
-        answered: latencies.len() as u64,
+        answered: latencies.count(),
         answered_ever: answers.len() as u64,
         written_beside,
         errors,
@@ -195,9 +193,9 @@ async fn gather(
     limit: Instant,
 ) -> Result<(Vec<Answer>, BTreeMap<String, u64>)> {
     for worker in workers {
-        timeout_at(limit.into(), worker).await.context("requests are not answered for minutes")??;
+        timeout_at(limit.into(), worker).await.context("timed out waiting for requests in flight")??;
     }
-    let Tally { answers, errors } = Arc::into_inner(tally).context("somebody still counts")?;
+    let Tally { answers, errors } = Arc::into_inner(tally).context("a worker is still running")?;
     let answers = answers.into_iter().flat_map(RefCell::into_inner).collect();
     Ok((answers, errors.into_inner().unwrap_or_else(PoisonError::into_inner)))
 }

@@ -7,9 +7,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use bequest_harness::stats::Latencies;
 use serde::Serialize;
-
-use crate::stats::percentile;
 
 /// What Linux tells user space of processors' time is in hundredths on every machine.
 pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
@@ -51,8 +50,8 @@ impl Machine {
             cores: std::thread::available_parallelism().map_or(0, usize::from),
             memory_mib: kib / 1024,
             kernel: read("/proc/sys/kernel/osrelease")?.trim().to_owned(),
-            sync_p50_us: percentile(&syncs, 0.5).unwrap_or(0),
-            sync_p99_us: percentile(&syncs, 0.99).unwrap_or(0),
+            sync_p50_us: syncs.micros(0.5).unwrap_or(0),
+            sync_p99_us: syncs.micros(0.99).unwrap_or(0),
             calculation_p50_us: calculation(),
             load_before: load.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0.0),
         })
@@ -63,8 +62,8 @@ impl Machine {
         let Self { cores, memory_mib, kernel, sync_p50_us, sync_p99_us, calculation_p50_us, load_before } = self;
         format!(
             "machine: {cores} cores, {memory_mib} MiB, Linux {kernel}; a sync of {SYNC_BYTES} B takes {sync_p50_us} us \
-             (p50), {sync_p99_us} us (p99); always the same calculation {calculation_p50_us} us (p50); load \
-             of the minute before: {load_before}"
+             (p50), {sync_p99_us} us (p99); CPU calibration loop {calculation_p50_us} us (p50); load \
+             average before the run: {load_before}"
         )
     }
 }
@@ -109,24 +108,21 @@ fn calculation() -> u32 {
         black_box(sum);
         u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX)
     });
-    let mut times: Vec<u32> = times.collect();
-    times.sort_unstable();
-    percentile(&times, 0.5).unwrap_or(0)
+    times.collect::<Latencies>().micros(0.5).unwrap_or(0)
 }
 
-/// Microseconds of syncs, ascending.
-fn syncs(dir: &Path) -> std::io::Result<Vec<u32>> {
+/// Measures fsync latency in `dir`.
+fn syncs(dir: &Path) -> std::io::Result<Latencies> {
     let path = dir.join("syncs");
     let mut file = File::create(&path)?;
-    let mut times = Vec::new();
+    let mut times = Latencies::default();
     for _ in 0..SYNCS {
         file.write_all(&[0x5a; SYNC_BYTES])?;
         let began = Instant::now();
         file.sync_data()?;
-        times.push(u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX));
+        times.record(u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX));
     }
     std::fs::remove_file(path)?;
-    times.sort_unstable();
     Ok(times)
 }
 

@@ -2,11 +2,12 @@
 //!
 //! This process starts everything, takes the turns and does the sums; it also makes the load on bare ZooKeeper and
 //! etcd, and on nodes that die. Where nodes live on, the load on our own side is made in the leader's process, through
-//! the library. See `bench --help` and docs/benchmarks.md.
+//! the library. See `bench --help` and docs/performance.md.
 #![forbid(unsafe_code)]
 
 mod all;
 mod bare;
+mod cli;
 mod cost;
 mod failover;
 mod groups;
@@ -21,15 +22,14 @@ mod outcome;
 mod pair;
 mod peer;
 mod plan;
-mod plot;
 mod rebirth;
 mod report;
 mod results;
 mod served;
 mod services;
-mod stats;
 mod steady;
 mod threads;
+mod transaction;
 mod values;
 mod warm;
 mod world;
@@ -41,7 +41,7 @@ use anyhow::{Context, Result};
 use bequest_harness::confine;
 use clap::Parser;
 
-use options::{Name, Options};
+use cli::{Name, Options};
 use outcome::told_of;
 use plan::Kind;
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use bequest_harness::stats::Spread;
 
 use crate::load;
 use crate::node;
@@ -13,17 +14,16 @@ use crate::peer::settings;
 use crate::plan::{entries, turns, Contender, Kind, Part};
 use crate::report::Report;
 use crate::results::{self, who, Results, Row};
-use crate::stats::Spread;
 use crate::world::{Versions, World};
 
 /// Measures everything that was asked for.
 pub(crate) async fn measure(kind: Kind, options: &Measure, dir: &Path, seed: u64) -> Result<Outcome> {
     let contenders = options.contenders(kind);
-    anyhow::ensure!(!contenders.is_empty(), "nobody is left to be measured: check --only");
+    anyhow::ensure!(!contenders.is_empty(), "no system is selected: check --only");
     let mut results = Results::default();
     let mut versions = Versions::default();
     let parts = parts(kind, options, &contenders);
-    anyhow::ensure!(!parts.is_empty(), "nobody has anything to do: check --only and --in-flight");
+    anyhow::ensure!(!parts.is_empty(), "no measurement is selected: check --only and --in-flight");
     let all = async {
         for (at, part) in parts.iter().enumerate() {
             let dir = dir.join(format!("part-{at}"));
@@ -74,7 +74,7 @@ async fn rounds(part: &Part, options: &Measure, world: &mut World, seed: u64, re
     let timing = options.timing();
     let count = sides.iter().flatten().count() as f64 * f64::from(options.repeat());
     let minutes = count * (timing.warm_up + timing.seconds) / 60.0;
-    println!("ZooKeeper servers: {servers}; values of up to {largest} B; {count} measurements, {minutes:.1} minutes and what lies between them");
+    println!("ZooKeeper servers: {servers}; values of up to {largest} B; {count} measurements, {minutes:.1} minutes plus setup");
     for contender in contenders {
         // The threads have no part in what is asked for many times at once.
         let Some(entry) = sides.iter().flatten().find(|entry| entry.contender == *contender) else { continue };
@@ -103,18 +103,18 @@ fn about(kind: Kind, options: &Measure, versions: &Versions) -> Vec<String> {
     let version = |version: &Option<String>| version.clone().unwrap_or_else(|| "not measured".to_owned());
     let mut about = vec![
         format!("{} repetitions of {} s after {} s of warm-up", options.repeat(), timing.seconds, timing.warm_up),
-        "load: each request in flight is followed by the next when it is answered".to_owned(),
+        "load: closed loop, with a fixed number of requests in flight".to_owned(),
         format!("ZooKeeper {}; etcd {}", version(&versions.zookeeper), version(&versions.etcd)),
         "etcd: three members, default timers; gRPC over HTTP/2 (crate h2) to its leader, put and linearizable range"
             .to_owned(),
         format!(
-            "bequest: nodes accept {} MiB of proposals at once, the log may have {} MiB; all else as by default",
+            "bequest: nodes accept {} MiB of proposals at once, the WAL limit is {} MiB; otherwise defaults",
             node::PROPOSAL_BYTES_IN_FLIGHT >> 20,
             pair::WAL_BYTES >> 20
         ),
     ];
     for bytes in options.bytes(kind) {
-        about.push(format!("etcd's settings for {bytes} B: {}; all else as by default", settings(bytes).join(" ")));
+        about.push(format!("etcd's settings for {bytes} B: {}; otherwise defaults", settings(bytes).join(" ")));
     }
     about.push("cpu, idle, disk: of the whole machine, with servers, nodes and clients".to_owned());
     if kind == Kind::Append {
@@ -124,7 +124,7 @@ fn about(kind: Kind, options: &Measure, versions: &Versions) -> Vec<String> {
     } else {
         about.push("zookeeper: multi[check] for each read; it returns no value".to_owned());
     }
-    about.push("threads: the same by way of two more threads, one with the session and one after it".to_owned());
+    about.push("threads: the same through two more threads, for the session and the state machine".to_owned());
     about
 }
 

@@ -58,7 +58,7 @@ pub(crate) async fn open(id: u64, place: &Place) -> Result<(Node, Group)> {
 /// The leader's process: does what it is told over the connection it makes, and ends with it.
 pub(crate) async fn lead(place: &Place) -> Result<()> {
     let (node, group) = open(1, place).await?;
-    wait_for(&group, |group| group.status().role == Role::Leader).await.context("it does not lead")?;
+    wait_for(&group, |group| group.status().role == Role::Leader).await.context("the node did not become leader")?;
     let (orders, mut answers) = TcpStream::connect(place.control).await?.into_split();
     let mut orders = BufReader::new(orders).lines();
     let target = Arc::new(Library { group, values: Values::new(place.seed) });
@@ -76,7 +76,7 @@ pub(crate) async fn lead(place: &Place) -> Result<()> {
 async fn obey(target: &Arc<Library>, numbers: &Arc<AtomicU64>, order: Order) -> Result<Measured> {
     // Also after a leadership that the other node gives back.
     let full = |group: &Group| group.status().role == Role::Leader && group.status().mode == Mode::Full;
-    wait_for(&target.group, full).await.context("the nodes are not linked")?;
+    wait_for(&target.group, full).await.context("the nodes did not connect")?;
     match order {
         Order::Pair => {}
         Order::Fill => load::fill(target, numbers, keys(READ_BYTES), READ_BYTES).await?,
@@ -89,7 +89,7 @@ async fn wait_for(group: &Group, holds: impl Fn(&Group) -> bool) -> Result<()> {
     let mut watch = group.watch_status();
     let held = async {
         while !holds(group) {
-            watch.changed().await.context("the node has ended")?;
+            watch.changed().await.context("the node has shut down")?;
         }
         Ok(())
     };

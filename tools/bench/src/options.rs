@@ -1,61 +1,23 @@
-//! What can be asked for on the command line.
+//! Options and value parsers that several benchmarks share.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use bequest_harness::parse_duration_in;
+use clap::Args;
 
 use crate::load::Timing;
 use crate::plan::{Contender, Kind, IN_FLIGHT_MAX, VALUE_BYTES_MAX};
 use crate::values::READ_BYTES;
 
-/// bequest beside what would be used instead of it: bare ZooKeeper and etcd, in one run on one machine.
-///
-/// Servers, nodes and clients are processes of their own on the loopback address, with private data. Contenders take
-/// turns, measurement by measurement; the table shows medians over all repetitions, with the smallest and the
-/// largest.
-#[derive(Clone, Debug, Parser)]
-#[command(name = "bench", version)]
-pub(crate) struct Options {
-    /// What to measure.
-    #[command(subcommand)]
-    pub(crate) name: Name,
-}
-
-/// What to measure.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum Name {
-    /// Writes: `propose` beside one create per write, whole segments, and etcd's puts.
-    Append(Measure),
-    /// Linearizable reads, alone and with writes, beside checks by ZooKeeper and etcd's reads.
-    Read(Measure),
-    /// Deaths of leaders, hosts and ZooKeeper's leader: how long nobody is served, beside etcd and a bare client.
-    Failover(crate::failover::Options),
-    /// Both nodes and both disks lost: time to the first write, beside a bare reader; and writes that never pause.
-    Rebirth(crate::rebirth::Options),
-    /// Many groups on one pair of nodes: idle cost, memory, throughput, and a node's death.
-    Groups(crate::groups::Options),
-    /// All of them, one after the other, on one page.
-    All(Everything),
-    /// A node that makes the load it is told to make. Started by this program.
-    #[command(hide = true)]
-    Lead(Place),
-    /// The other node of the pair. Started by this program.
-    #[command(hide = true)]
-    Follow(Place),
-    /// A node with many groups. Started by this program.
-    #[command(hide = true)]
-    Host(crate::groups::host::Place),
-}
-
 /// What every measurement can be told.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Common {
-    /// A short look: little of everything, whether it works and not how fast it is. Other options overrule it.
+    /// Smoke test with small sizes and short times. Other options override it.
     #[arg(long)]
     pub(crate) quick: bool,
-    /// Seeds the values and the order of turns; drawn if not given, and printed.
+    /// Seed for the values and the order of measurements. Random by default.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
     /// Writes the results as JSON to this file; bench-NAME.json by default.
@@ -64,10 +26,10 @@ pub(crate) struct Common {
     /// Writes a self-contained HTML report to this file; bench-NAME.html by default.
     #[arg(long, value_name = "FILE")]
     pub(crate) report: Option<PathBuf>,
-    /// The folder with ZooKeeper's jars; by default what ZOOKEEPER_HOME names, else Debian's package.
+    /// Directory with ZooKeeper's jars. Defaults to ZOOKEEPER_HOME, then to Debian's package.
     #[arg(long, value_name = "DIR")]
     pub(crate) zookeeper: Option<PathBuf>,
-    /// Where data and logs go; by default a temporary folder. Its disk is what is measured.
+    /// Directory for data and logs, on the disk to measure. Temporary by default.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// Keeps all data and logs, which takes tens of gigabytes. Those of a part that failed are always kept.
@@ -96,19 +58,19 @@ pub(crate) struct Measure {
     /// How long each measurement takes, without its warm-up; 2 by default.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<f64>,
-    /// Load before each measurement that does not count; 0.5 by default. Ten times that when a contender begins.
+    /// Warm-up before each measurement; 0.5 by default. A system's first warm-up is ten times as long.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     warm_up: Option<f64>,
-    /// How often everything is measured; 5 by default.
+    /// Number of repetitions; 5 by default.
     #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..=1000))]
     repeat: Option<u32>,
-    /// Only these contenders, separated by commas.
+    /// Only these systems, separated by commas.
     #[arg(long, value_name = "CONTENDERS", value_delimiter = ',')]
     only: Vec<Contender>,
-    /// How many ZooKeeper servers: each number is measured by itself; 1,3 by default.
+    /// ZooKeeper ensemble sizes to measure; 1,3 by default.
     #[arg(long, value_name = "SERVERS", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=7))]
     servers: Vec<u32>,
-    /// Sizes of values that are written; 100,1024,65536 by default. What is read has 100 bytes.
+    /// Sizes of values that are written; 100,1024,65536 by default. Reads use 100 bytes.
     #[arg(long, value_name = "BYTES", value_delimiter = ',', value_parser = within(VALUE_BYTES_MAX))]
     bytes: Vec<usize>,
     /// Requests in flight; 1,16,256,4096 by default, and 1,256,4096 for reads.
@@ -213,7 +175,7 @@ pub(crate) fn chosen<T: Copy + Ord>(given: &[T], usual: &[T]) -> Vec<T> {
 
 /// Seconds within reason.
 pub(crate) fn seconds(text: &str) -> Result<f64, String> {
-    let seconds = text.parse::<f64>().ok().filter(|seconds| Duration::try_from_secs_f64(*seconds).is_ok());
+    let seconds = parse_duration_in(Duration::from_secs(1), text).ok().map(|time| time.as_secs_f64());
     seconds
         .filter(|seconds| (0.01..=3600.0).contains(seconds))
         .ok_or_else(|| "expected 0.01 to 3600 seconds".to_owned())
@@ -241,41 +203,4 @@ pub(crate) fn size(text: &str) -> Result<u64, String> {
         _ => return Err(expected()),
     };
     number.checked_shl(shift).filter(|bytes| bytes >> shift == number).ok_or_else(expected)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn measure(words: &[&str]) -> Measure {
-        let words = ["bench", "append"].iter().chain(words);
-        match Options::try_parse_from(words).map(|options| options.name) {
-            Ok(Name::Append(measure)) => measure,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn sizes_and_clients_are_those_of_the_documentation() {
-        let measure = measure(&[]);
-        assert_eq!(measure.bytes(Kind::Append), [100, 1024, 65536]);
-        assert_eq!(measure.in_flight(Kind::Append), [1, 16, 256, 4096]);
-        assert_eq!(measure.in_flight(Kind::Read), [1, 256, 4096]);
-        assert_eq!((measure.servers(), measure.repeat()), (vec![1, 3], 5));
-    }
-
-    #[test]
-    fn quick_is_overruled_by_what_is_said() {
-        let measure = measure(&["--quick", "--repeat", "3", "--in-flight", "16,1", "--only", "etcd"]);
-        assert_eq!((measure.repeat(), measure.in_flight(Kind::Append)), (3, vec![1, 16]));
-        assert_eq!(measure.contenders(Kind::Append), [Contender::Etcd]);
-        assert_eq!(measure.timing(), Timing { warm_up: 0.1, seconds: 0.3 });
-    }
-
-    #[test]
-    fn nonsense_is_refused() {
-        for words in [["--seconds", "0"], ["--bytes", "0"], ["--only", "mysql"], ["--repeat", "0"]] {
-            assert!(Options::try_parse_from(["bench", "append"].iter().chain(&words)).is_err(), "{words:?}");
-        }
-    }
 }

@@ -4,19 +4,13 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use bequest_harness::{data_folder, html_escaped, interruption};
+use bequest_harness::report::Html;
+use bequest_harness::{data_folder, interruption};
 use serde_json::{json, Value};
 
 use crate::machine::Machine;
 use crate::options::Common;
 use crate::results::{told, Ratio};
-
-const STYLE: &str = "body{font:15px system-ui,sans-serif;max-width:1150px;margin:2em auto;padding:0 1em;color:#222}\
- pre{font:13px ui-monospace,monospace;white-space:pre-wrap}table{border-collapse:collapse;margin:.6em 0}\
- td,th{padding:.2em .7em;text-align:right;border-bottom:1px solid #ddd}td:first-child,th:first-child{text-align:left}\
- .plots{display:flex;flex-wrap:wrap;gap:1em}figure{margin:0;width:540px}figcaption{font-weight:600}\
- svg{width:100%;height:auto}svg text{font:11px system-ui,sans-serif;fill:#555}.grid{stroke:#e5e5e5}\
- .line{fill:none;stroke-width:1.8}.met{color:#070}.missed{color:#b00}";
 
 /// What one measurement came to.
 #[derive(Debug)]
@@ -28,7 +22,7 @@ pub(crate) struct Outcome {
     /// Tables, to be printed.
     pub(crate) text: String,
     /// Tables and plots of the page.
-    pub(crate) html: String,
+    pub(crate) html: Html,
     /// What is held against what.
     pub(crate) ratios: Vec<Ratio>,
     /// Every figure.
@@ -45,7 +39,7 @@ impl Outcome {
     fn printed(&self) -> String {
         let mut text: String = self.failure().iter().chain(&self.about).map(|line| format!("{line}\n")).collect();
         text += &self.text;
-        text.push_str("\nratios and goals: median (least..most)\n");
+        text.push_str("\nratios and goals: median (min..max)\n");
         for ratio in &self.ratios {
             // Writing to a string cannot fail.
             let _ = writeln!(text, "{:<88}{:>24}  {}", ratio.name, told(Some(ratio.spread), 2), ratio.verdict());
@@ -53,22 +47,17 @@ impl Outcome {
         text
     }
 
-    fn section(&self) -> String {
-        let about: String =
-            self.failure().iter().chain(&self.about).map(|line| format!("<li>{}</li>", html_escaped(line))).collect();
-        let mut ratios = "<table><tr><th>ratio or goal</th><th>median (least..most)</th><th></th></tr>\n".to_owned();
-        for ratio in &self.ratios {
-            let verdict = ratio.verdict();
-            let class = verdict.split(':').next().unwrap_or_default();
-            let _ = writeln!(
-                ratios,
-                "<tr><td>{}</td><td>{}</td><td class=\"{class}\">{verdict}</td></tr>",
-                html_escaped(&ratio.name),
-                told(Some(ratio.spread), 2),
-            );
-        }
-        let name = html_escaped(self.name);
-        format!("<h1>bench {name}</h1>\n<ul>{about}</ul>\n<h2>Ratios</h2>\n{ratios}</table>\n{}", self.html)
+    fn section(&self) -> Html {
+        let ratios = self.ratios.iter().map(|ratio| {
+            let met = ratio.bound.is_none_or(|bound| bound.holds(ratio.spread.median));
+            [Html::from(&ratio.name), told(Some(ratio.spread), 2).into(), Html::verdict(met, &ratio.verdict())]
+        });
+        Html::default()
+            .title(format!("bench {}", self.name))
+            .list(self.failure().iter().chain(&self.about))
+            .heading("Ratios")
+            .table(&["ratio or goal", "median (min..max)", ""], ratios)
+            .append(self.html.clone())
     }
 }
 
@@ -86,13 +75,8 @@ pub(crate) fn worth_telling(ended: Result<()>, has_measured: bool) -> Result<Res
 
 /// A page with everything in it.
 fn page(title: &str, head: &[String], outcomes: &[Outcome]) -> String {
-    let head: String = head.iter().map(|line| format!("<li>{}</li>", html_escaped(line))).collect();
-    let sections: String = outcomes.iter().map(Outcome::section).collect();
-    format!(
-        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>bench {0}</title>\n\
-         <style>{STYLE}</style>\n<ul>{head}</ul>\n{sections}</html>\n",
-        html_escaped(title)
-    )
+    let sections: Html = outcomes.iter().map(Outcome::section).collect();
+    Html::default().list(head).append(sections).page(&format!("bench {title}"))
 }
 
 /// Gives `run` a folder and a seed, and tells what came of it. `run` hands over each outcome as soon as it is known.
@@ -110,7 +94,7 @@ pub(crate) async fn told_of(
     // Whatever ends this block, an interruption too, drops the processes, which kills and waits for them.
     let ended = tokio::select! {
         ended = run(&dir, seed, &mut outcomes) => ended,
-        () = interruption() => Err(anyhow::anyhow!("interrupted; all processes are ended")),
+        () = interruption() => Err(anyhow::anyhow!("interrupted; all processes were stopped")),
     };
     // A rival may not have come to its best: no goal is met or missed by a part of the run.
     for outcome in outcomes.iter_mut().filter(|outcome| outcome.ended.is_err()) {
@@ -162,7 +146,7 @@ fn write(path: &Path, text: &str, option: &str) -> Result<()> {
 mod tests {
     use super::*;
     use crate::results::Bound;
-    use crate::stats::Spread;
+    use bequest_harness::stats::Spread;
 
     #[tokio::test]
     async fn what_was_measured_before_a_failure_is_told_as_incomplete_and_the_run_fails() {
@@ -179,7 +163,7 @@ mod tests {
             commit: String::new(),
         };
         let run = async |_: &Path, _, outcomes: &mut Vec<Outcome>| {
-            let (html, json) = ("until then".to_owned(), json!({ "measurements": "until then" }));
+            let (html, json) = ("until then".into(), json!({ "measurements": "until then" }));
             let ended = worth_telling(Err(anyhow::anyhow!("no session")), true)?;
             outcomes.push(Outcome {
                 name: "append",
@@ -202,9 +186,9 @@ mod tests {
 
     #[test]
     fn the_page_needs_nothing_from_elsewhere_and_tells_everything() {
-        let spread = Spread { median: 18.0, min: 17.0, max: 19.0 };
+        let spread = Spread::of([17.0, 18.0, 19.0]).expect("a sample");
         let ratios = vec![Ratio { name: "ours < theirs".to_owned(), spread, bound: Some(Bound::AtLeast(10.0)) }];
-        let (about, html) = (vec!["seed <7>".to_owned()], "<p>plots</p>".to_owned());
+        let (about, html) = (vec!["seed <7>".to_owned()], Html::default().paragraph("plots"));
         let outcome =
             Outcome { name: "append", about, text: String::new(), html, ratios, json: Value::Null, ended: Ok(()) };
         let page = page("all", &["a machine".to_owned()], &[outcome]);

@@ -43,7 +43,7 @@ impl Pair {
         let connection = tokio::select! {
             connection = tokio::time::timeout(START_LIMIT, listener.accept()) => connection,
             status = leader.wait() => {
-                anyhow::bail!("the leader's process ended, {status}; the end of its log:\n{}", leader.log_tail())
+                anyhow::bail!("the leader's process exited, {status}; the end of its log:\n{}", leader.log_tail())
             }
         };
         let (connection, _) = connection.map_err(|_| leader.not_ready("it to lead", START_LIMIT))??;

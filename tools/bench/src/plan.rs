@@ -45,7 +45,7 @@ pub(crate) enum Contender {
     ZooKeeper,
     /// The same transactions by way of two more threads, as in any replicated log: one request at a time.
     Threads,
-    /// Whole segments, by the same: as many bytes as go through ZooKeeper.
+    /// Whole segments through the same client: ZooKeeper's bandwidth limit.
     Segments,
     /// Three members of etcd.
     Etcd,

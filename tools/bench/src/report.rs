@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bequest_harness::html_escaped;
+use bequest_harness::report::{nines, plot, Html, Line};
 
 use crate::load::Measured;
 use crate::plan::{Contender, Entry};
-use crate::plot::{nines, plot, table, Line};
 use crate::results::{title, told, who, Results, Row, COSTS};
 
 /// The last share that a latency plot reaches.
@@ -20,19 +19,19 @@ pub(crate) struct Report<'a> {
 
 impl Report<'_> {
     /// All of them.
-    pub(crate) fn html(&self) -> String {
-        format!(
-            "<h2>Throughput</h2>\n<div class=\"plots\">{}</div>\n<h2>Latency</h2>\n\
-             <p>How long a share of the requests took at most; medians over the repetitions.</p>\n\
-             <div class=\"plots\">{}</div>\n<h2>All figures</h2>\n{}{}",
-            self.throughput(),
-            self.latency(),
-            self.figures(),
-            self.errors(),
-        )
+    pub(crate) fn html(&self) -> Html {
+        Html::default()
+            .heading("Throughput")
+            .plots(self.throughput())
+            .heading("Latency")
+            .paragraph("Latency by percentile; medians over the repetitions.")
+            .plots(self.latency())
+            .heading("All figures")
+            .append(self.figures())
+            .append(self.errors())
     }
 
-    fn throughput(&self) -> String {
+    fn throughput(&self) -> Vec<Html> {
         let mut plots: BTreeMap<String, Vec<&Row>> = BTreeMap::new();
         let rows = self.results.rows.iter().filter(|row| row.entry.contender != Contender::Segments);
         rows.for_each(|row| plots.entry(title(&row.entry)).or_default().push(row));
@@ -49,7 +48,7 @@ impl Report<'_> {
         plots.collect()
     }
 
-    fn latency(&self) -> String {
+    fn latency(&self) -> Vec<Html> {
         let mut plots: BTreeMap<(String, usize), Vec<&Row>> = BTreeMap::new();
         for row in &self.results.rows {
             plots.entry((title(&row.entry), row.entry.case.in_flight)).or_default().push(row);
@@ -68,12 +67,12 @@ impl Report<'_> {
                 };
                 shares.into_iter().filter_map(at).collect()
             });
-            plot(&format!("{title}, {in_flight} in flight"), "milliseconds over share of requests", &marks, &lines)
+            plot(&format!("{title}, {in_flight} in flight"), "milliseconds by percentile", &marks, &lines)
         });
         plots.collect()
     }
 
-    fn figures(&self) -> String {
+    fn figures(&self) -> Html {
         let head = [
             "load",
             "contender",
@@ -82,7 +81,7 @@ impl Report<'_> {
             "MB/s",
             "p50 ms",
             "p99 ms",
-            "writes beside, per second",
+            "concurrent writes/s",
             "errors",
         ];
         let rows = self.results.rows.iter().map(|row| {
@@ -99,17 +98,17 @@ impl Report<'_> {
                 told(beside, 0),
                 row.runs.iter().map(Measured::failed).sum::<u64>().to_string(),
             ];
-            cells.into_iter().chain(row.costs()).collect()
+            cells.into_iter().chain(row.costs())
         });
-        table(&[&head[..], &COSTS].concat(), rows)
+        Html::default().table(&[&head[..], &COSTS].concat(), rows)
     }
 
-    fn errors(&self) -> String {
+    fn errors(&self) -> Html {
         let errors = self.results.errors();
         if errors.is_empty() {
-            return "<p>Nothing was refused and nothing failed.</p>\n".to_owned();
+            return Html::default().paragraph("No errors.");
         }
-        format!("<h2>Errors</h2>\n<pre>{}</pre>\n", html_escaped(&errors.join("\n")))
+        Html::default().heading("Errors").lines(errors)
     }
 }
 
@@ -140,7 +139,7 @@ mod tests {
             run.errors.insert("a <bad> thing".to_owned(), 2);
             results.add(entry, run);
         }
-        let html = Report { results: &results }.html();
+        let html = Report { results: &results }.html().to_string();
         for told in ["a &lt;bad&gt; thing", "etcd (1 conn.)", "3 ZooKeeper servers", "90000"] {
             assert!(html.contains(told), "{told}: {html}");
         }

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
+use bequest_harness::stats::Spread;
 use serde::Serialize;
 
 use crate::load::Measured;
 use crate::plan::{Contender, Entry, Kind};
-use crate::stats::Spread;
 
 /// What a load costs the whole machine.
 pub(crate) const COSTS: [&str; 3] = ["cpu us each", "idle %", "disk MB/s"];
@@ -55,7 +55,7 @@ pub(crate) enum Bound {
 }
 
 impl Bound {
-    fn holds(self, number: f64) -> bool {
+    pub(crate) fn holds(self, number: f64) -> bool {
         match self {
             Self::AtMost(bound) => number <= bound,
             Self::AtLeast(bound) => number >= bound,
@@ -192,7 +192,7 @@ impl Results {
                     "{:<22}{:>9}  {:>28}  {:>8}  {:>26}  {:>26}  {:>6}{}",
                     "",
                     "in flight",
-                    "per second (least..most)",
+                    "per second (min..max)",
                     "MB/s",
                     "p50 ms",
                     "p99 ms",
@@ -215,7 +215,7 @@ impl Results {
             );
             if case.writers > 0 {
                 let beside = row.spread(|run| run.written_beside as f64 / run.seconds);
-                let _ = writeln!(text, "{:<22}{:>9}  {:>28}", "  writes beside", case.writers, told(beside, 0));
+                let _ = writeln!(text, "{:<22}{:>9}  {:>28}", "  concurrent writes", case.writers, told(beside, 0));
             }
         }
         for line in self.errors() {
@@ -243,8 +243,7 @@ impl Results {
 
 impl Ratio {
     fn scaled(self, by: f64) -> Self {
-        let Spread { median, min, max } = self.spread;
-        Self { spread: Spread { median: median * by, min: min * by, max: max * by }, ..self }
+        Self { spread: self.spread.scaled(by), ..self }
     }
 }
 
@@ -288,7 +287,7 @@ pub(crate) fn who(contender: Contender, connections: usize) -> String {
 
 /// A spread in words.
 pub(crate) fn told(spread: Option<Spread>, digits: usize) -> String {
-    let text = |Spread { median, min, max }| format!("{median:.digits$} ({min:.digits$}..{max:.digits$})");
+    let text = |Spread { median, min, max, .. }| format!("{median:.digits$} ({min:.digits$}..{max:.digits$})");
     spread.map_or_else(|| "-".to_owned(), text)
 }
 
@@ -320,8 +319,8 @@ mod tests {
         ]);
         let ratios = results.ratios();
         let medians: Vec<Spread> = ratios.iter().map(|ratio| ratio.spread).collect();
-        assert_eq!(medians[0], Spread { median: 1.0, min: 1.0, max: 1.0 });
-        assert_eq!(medians[1], Spread { median: 2.0, min: 2.0, max: 2.0 });
+        assert_eq!(medians[0], Spread::single(1.0));
+        assert_eq!(medians[1], Spread::single(2.0));
         assert!(ratios.iter().all(|ratio| ratio.verdict().starts_with("met: at most")), "{ratios:?}");
     }
 

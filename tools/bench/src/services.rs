@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest_harness::kv::Kv;
+use bequest_harness::client;
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions, Error};
 
 use crate::grpc::{Call, Connection, Done, PutRequest};
@@ -26,7 +26,7 @@ const OPTIONS: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::a
 /// Our nodes, over HTTP. Redirects are refusals: a writer asks every server by itself.
 #[derive(Debug)]
 pub(crate) struct Nodes {
-    kv: Kv,
+    kv: client::Client,
     servers: [SocketAddr; 2],
     values: Values,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// At these addresses.
     pub(crate) fn new(servers: [SocketAddr; 2], values: Values) -> Self {
-        Self { kv: Kv::new(ANSWER_LIMIT), servers, values }
+        Self { kv: client::Client::new(ANSWER_LIMIT), servers, values }
     }
 }
 
@@ -46,7 +46,7 @@ impl Service for Nodes {
     async fn write(&self, server: usize, number: u64) -> Result<(), String> {
         let key = format!("{:04}", number % 4096);
         let written = self.kv.put(self.servers[server], &key, self.values.text(number, BYTES)).await;
-        written.map(drop).map_err(|failure| format!("{failure:?}"))
+        written.map(drop).map_err(|failure| failure.to_string())
     }
 }
 

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest::{bootstrap, default_limits, Group, Mode, ProposeError, Role};
+use bequest_harness::report::{nines, plot, Html, Line};
+use bequest_harness::stats::{percentile, Latencies};
 use bequest_harness::{four_letter_word, Process, ZooKeeperServer};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Manifest, Pointer};
@@ -24,7 +26,6 @@ use crate::machine::resident_mib;
 use crate::memory::Memory;
 use crate::node::{self, arguments, GROUP};
 use crate::options::{Common, Place};
-use crate::plot::{nines, plot, Line};
 use crate::warm::start_warm;
 use crate::world::forget;
 use crate::writers::held;
@@ -42,28 +43,6 @@ const SAMPLE: Duration = Duration::from_secs(1);
 const START_LIMIT: Duration = Duration::from_secs(60);
 
 // ---- proposers ----------------------------------------------------------------------------------------------------
-
-/// How many writes took how many microseconds, to a hundredth: of one size however many there are, since memory is measured too.
-#[derive(Debug, Default)]
-struct Latencies(BTreeMap<u32, u64>);
-
-impl Latencies {
-    fn add(&mut self, micros: u32) {
-        let rest = (1 << (u32::BITS - micros.leading_zeros()).saturating_sub(8)) - 1;
-        *self.0.entry(micros | rest).or_default() += 1;
-    }
-
-    /// Milliseconds that this share of them took at most.
-    fn millis(&self, share: f64) -> f64 {
-        let rank = (share * self.0.values().sum::<u64>() as f64).ceil() as u64;
-        let mut seen = 0;
-        let found = self.0.iter().find(|(_, count)| {
-            seen += **count;
-            seen >= rank.max(1)
-        });
-        found.map_or(0.0, |(micros, _)| f64::from(*micros) / 1000.0)
-    }
-}
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -136,7 +115,7 @@ async fn write(group: Group, counts: Arc<Counts>, began: Instant, keys: u64, val
         match group.propose(command).await {
             Ok(_) => {
                 if counts.acknowledged.fetch_add(1, Relaxed).is_multiple_of(16) {
-                    held(&counts.latencies).add(u32::try_from(asked.elapsed().as_micros()).unwrap_or(u32::MAX));
+                    held(&counts.latencies).record(u32::try_from(asked.elapsed().as_micros()).unwrap_or(u32::MAX));
                 }
             }
             Err(error) => {
@@ -173,7 +152,7 @@ impl Uploads {
             anyhow::Ok(())
         };
         if let Err(error) = looked.await {
-            eprintln!("cannot look at the archive: {error}");
+            eprintln!("cannot read the snapshot store: {error}");
         }
     }
 
@@ -271,9 +250,7 @@ impl Steady {
     /// In words, a line each.
     pub(crate) fn lines(&self) -> Vec<(&'static str, String)> {
         let Self { seconds, written, rates, latency, .. } = self;
-        let mut ascending = rates.clone();
-        ascending.sort_unstable();
-        let rate = |share: f64| ascending.get((rates.len() as f64 * share) as usize).copied().unwrap_or(0);
+        let rate = |share| percentile(rates.iter().map(|rate| *rate as f64), share).unwrap_or(0.0) as u64;
         let slowest = rates.iter().position(|writes| *writes == rate(0.0)).unwrap_or(0);
         let [p50, p99, worst] = latency;
         let resident = |at: usize| self.resident[at].told();
@@ -282,25 +259,25 @@ impl Steady {
             ("measured", format!("{seconds:.0} s")),
             ("acknowledged", format!("{written}, {:.0} per second", *written as f64 / seconds)),
             ("per second: worst, 5 %, median", format!("{} {} {}", rate(0.0), rate(0.05), rate(0.5))),
-            ("the worst began after", format!("{slowest} s")),
+            ("slowest second at", format!("{slowest} s")),
             ("latency ms: median, 99 %, worst", format!("{p50:.1} {p99:.1} {worst:.1}")),
-            ("busy: share of attempts", format!("{:.4} % ({} refusals)", self.busy_attempts, self.busy)),
+            ("busy: share of attempts", format!("{:.4} % ({} rejections)", self.busy_attempts, self.busy)),
             ("busy: share of time", format!("{:.3} %", self.busy_time)),
-            ("other refusals", self.failed.to_string()),
-            ("successions", self.successions.to_string()),
+            ("other rejections", self.failed.to_string()),
+            ("failovers", self.successions.to_string()),
             ("snapshots", self.snapshots.to_string()),
             ("chunk bytes uploaded per byte written", format!("{:.2}", self.uploaded)),
             ("all bytes to ZooKeeper per byte written", format!("{:.2}", self.received)),
-            ("wal: most bytes, segments", format!("{} MiB, {}", self.wal_bytes_max >> 20, self.wal_segments_max)),
-            ("ZooKeeper: most znodes, bytes", format!("{}, {} MiB", self.znodes_max, self.keeper_bytes_max >> 20)),
-            ("rss MiB leader+proposers: start, most of each half", resident(0)),
-            ("rss MiB follower: start, most of each half", resident(1)),
-            ("rss MiB ZooKeeper: start, most of each half", resident(2)),
+            ("wal: peak bytes, segments", format!("{} MiB, {}", self.wal_bytes_max >> 20, self.wal_segments_max)),
+            ("ZooKeeper: peak znodes, bytes", format!("{}, {} MiB", self.znodes_max, self.keeper_bytes_max >> 20)),
+            ("rss MiB leader+proposers: start, peak of each half", resident(0)),
+            ("rss MiB follower: start, peak of each half", resident(1)),
+            ("rss MiB ZooKeeper: start, peak of each half", resident(2)),
         ]
     }
 
     /// Of all of them: writes and memory of each second, and how long shares of the writes took.
-    pub(crate) fn plots(steadies: &[Self]) -> String {
+    pub(crate) fn plots(steadies: &[Self]) -> [Html; 4] {
         let lines = |points: &dyn Fn(&Self) -> Vec<(f64, f64)>| -> Vec<Line> {
             steadies.iter().map(|steady| (format!("{} MiB", steady.state >> 20), points(steady))).collect()
         };
@@ -315,11 +292,10 @@ impl Steady {
             [0.5, 0.9, 0.99, 0.999, 0.9999].map(|share| (nines(share), format!("{} %", share * 100.0))).to_vec();
         [
             plot("throughput", "writes in each second", &marks, &rates),
-            plot("latency", "milliseconds over share of writes", &shares, &latencies),
+            plot("latency", "milliseconds by percentile", &shares, &latencies),
             plot("memory of leader and proposers", "MiB in each second", &marks, &memory(0)),
             plot("memory of the follower", "MiB in each second", &marks, &memory(1)),
         ]
-        .concat()
     }
 
     /// What was refused, and how often.
@@ -343,12 +319,12 @@ pub(crate) async fn measure(state: u64, length: Duration, options: &Common, dir:
     };
     let (node, group) = node::open(1, &place("leader")).await?;
     let leads = async { drop(group.watch_status().wait_for(|status| status.role == Role::Leader).await) };
-    tokio::time::timeout(START_LIMIT, leads).await.context("it does not lead")?;
+    tokio::time::timeout(START_LIMIT, leads).await.context("the node did not become leader")?;
     let program = std::env::current_exe().context("cannot find this program")?;
     let follower = Process::builder(program).name("follow").args(arguments("follow", &place("follower")));
     let follower = follower.log(dir.join("follow.log")).spawn()?;
     let full = async { drop(group.watch_status().wait_for(|status| status.mode == Mode::Full).await) };
-    tokio::time::timeout(START_LIMIT, full).await.context("the nodes are not linked")?;
+    tokio::time::timeout(START_LIMIT, full).await.context("the nodes did not connect")?;
 
     let keys = (state / (KEY_BYTES + VALUE_BYTES)).max(1);
     fill(&group, keys).await?;
@@ -419,7 +395,7 @@ fn sum(
     // The last sample follows the end of the writers: not a whole second.
     let rates: Vec<u64> =
         samples[..samples.len() - 1].windows(2).map(|pair| pair[1].acknowledged - pair[0].acknowledged).collect();
-    let millis = |share: f64| held(&counts.latencies).millis(share);
+    let millis = |share: f64| held(&counts.latencies).micros(share).map_or(0.0, f64::from) / 1000.0;
     Steady {
         state,
         keys,
@@ -442,21 +418,5 @@ fn sum(
         znodes_max: most(|sample| sample.znodes),
         keeper_bytes_max: most(|sample| sample.keeper_bytes),
         resident: std::array::from_fn(|at| Memory(samples.iter().map(|sample| sample.resident[at]).collect())),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn latencies_are_told_to_a_hundredth_and_take_no_more_memory_the_more_there_are() {
-        let mut latencies = Latencies::default();
-        (1..=1_000_000).for_each(|micros| latencies.add(micros));
-        for share in [0.01, 0.5, 0.99, 1.0] {
-            let (told, exact) = (latencies.millis(share), share * 1000.0);
-            assert!((exact..=exact * 1.01).contains(&told), "{share}: {told}");
-        }
-        assert!(latencies.0.len() < 2000, "{}", latencies.0.len());
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 use zookeeper_client::Client;
 
-use crate::bare::{connect, transact};
+use crate::transaction::{connect, transact};
 
 /// What is to be created, if anything, and who waits for it.
 type Request = (Option<(String, Bytes)>, oneshot::Sender<Result<(), String>>);

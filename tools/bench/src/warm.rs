@@ -3,19 +3,23 @@
 //! On the day it starts, its compilers take more of two cores than everything that is measured, for a minute or more.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest_harness::ZooKeeperServer;
+use bequest_harness::{ZooKeeperServer, ZooKeeperServerBuilder};
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions, Error};
 
 use crate::machine::busy_threads;
 use crate::options::Common;
-use crate::world::keeper;
 
+/// ZooKeeper's heap: log, snapshots and everybody's znodes, without its collector being what is measured.
+const HEAP_MB: u32 = 4096;
+/// What servers run with in production, in place of what makes them start fast for tests.
+const JVM_OPTIONS: [&str; 3] = ["-XX:-UseSerialGC", "-XX:+UseG1GC", "-XX:TieredStopAtLevel=4"];
+const TICK_MS: u64 = 2000;
 const FOLDER: &str = "/warm-up";
 const OPTIONS: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::anyone_all());
 const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -34,6 +38,11 @@ const BUSY_SHARE: f64 = 0.1;
 const LIMIT: Duration = Duration::from_secs(120);
 /// What Linux calls the threads of Java's compilers.
 const COMPILERS: [&str; 2] = ["C1 CompilerThre", "C2 CompilerThre"];
+
+/// A ZooKeeper server as in production.
+pub(crate) fn keeper(home: Option<PathBuf>) -> ZooKeeperServerBuilder {
+    ZooKeeperServer::builder().home(home).heap_mb(HEAP_MB).jvm_opts(JVM_OPTIONS).tick_ms(TICK_MS)
+}
 
 /// Starts one server as in production, with its data below `dir`, and warms it up.
 pub(crate) async fn start_warm(options: &Common, dir: &Path) -> Result<ZooKeeperServer> {
@@ -64,7 +73,7 @@ pub(crate) async fn warm_up(servers: &[ZooKeeperServer], options: &Common) -> Re
     }
     done.store(true, Relaxed);
     for worker in workers {
-        worker.await?.context("ZooKeeper refuses what is to warm it up")?;
+        worker.await?.context("ZooKeeper rejected a warm-up request")?;
     }
     client.delete(FOLDER, None).await?;
     println!("ZooKeeper has warmed up for {}", compiling.told());
@@ -110,7 +119,7 @@ impl Compiling {
     /// How long it took, in words.
     pub(crate) fn told(&self) -> String {
         let took = self.began.elapsed();
-        format!("{took:.0?}{}", if took < LIMIT { "" } else { ", and still compiles" })
+        format!("{took:.0?}{}", if took < LIMIT { "" } else { ", JIT compilation still active" })
     }
 }
 

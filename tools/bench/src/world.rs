@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest_harness::{four_letter_word, Ensemble, ZooKeeperServer, ZooKeeperServerBuilder};
+use bequest_harness::{four_letter_word, Ensemble, ZooKeeperServer};
 
 use crate::bare::Bare;
 use crate::load::{Measured, Timing};
@@ -16,13 +16,8 @@ use crate::pair::Pair;
 use crate::peer::Peer;
 use crate::plan::{Case, Contender, Entry, Kind, Part};
 use crate::values::Values;
-use crate::warm::{warm_up, Compiling};
+use crate::warm::{keeper, warm_up, Compiling};
 
-/// ZooKeeper's heap: log, snapshots and everybody's znodes, without its collector being what is measured.
-const HEAP_MB: u32 = 4096;
-/// What servers run with in production, in place of what makes them start fast for tests.
-const JVM_OPTIONS: [&str; 3] = ["-XX:-UseSerialGC", "-XX:+UseG1GC", "-XX:TieredStopAtLevel=4"];
-const TICK_MS: u64 = 2000;
 /// Load before a contender's first measurement, in warm-ups: servers compile what they run often.
 const FIRST_WARM_UPS: f64 = 10.0;
 const FIRST_IN_FLIGHT: usize = 64;
@@ -30,11 +25,6 @@ const FIRST_IN_FLIGHT: usize = 64;
 const QUIET_REQUESTS: u64 = 20;
 const QUIET_TIME: Duration = Duration::from_millis(100);
 const QUIET_LIMIT: u32 = 100;
-
-/// A ZooKeeper server as in production.
-pub(crate) fn keeper(home: Option<PathBuf>) -> ZooKeeperServerBuilder {
-    ZooKeeperServer::builder().home(home).heap_mb(HEAP_MB).jvm_opts(JVM_OPTIONS).tick_ms(TICK_MS)
-}
 
 /// Starts so many ZooKeeper servers; returns them, and the one that all sessions are on, ours and the bare ones: the
 /// leader. Which one a session draws would otherwise decide what it measures.
@@ -171,7 +161,7 @@ impl World {
 async fn received(server: SocketAddr) -> Result<u64> {
     let answer = four_letter_word(server, "srvr").await?;
     let line = answer.lines().find_map(|line| line.strip_prefix("Received: "));
-    line.and_then(|number| number.trim().parse().ok()).with_context(|| format!("not understood: {answer}"))
+    line.and_then(|number| number.trim().parse().ok()).with_context(|| format!("unexpected response: {answer}"))
 }
 
 /// Deletes what ZooKeeper would need only to start again, and purges once an hour: logs and snapshots but the newest.

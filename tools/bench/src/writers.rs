@@ -90,7 +90,7 @@ impl Writers {
             match found {
                 Some(ack) => return Ok(ack),
                 None if began.elapsed() > limit => {
-                    return Err(format!("no write for {limit:?}; the last refusal: {}", held(&self.notes.refusal)));
+                    return Err(format!("no write for {limit:?}; last error: {}", held(&self.notes.refusal)));
                 }
                 None => tokio::time::sleep(POLL).await,
             }

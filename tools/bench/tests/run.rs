@@ -13,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(400);
 fn contenders(all: &[&'static str]) -> Vec<&'static str> {
     let installed = Etcd::is_installed();
     if !installed {
-        println!("left out here: etcd is not installed (`scripts/install bench` installs it)");
+        println!("skipped: etcd is not installed (`scripts/install bench` installs it)");
     }
     all.iter().copied().filter(|name| installed || !name.starts_with("etcd")).collect()
 }
@@ -118,7 +118,7 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
     }
     // Where the system permits no networks, that is said.
     let links = rows.iter().any(|[death, _]| death == "link");
-    assert_ne!(links, output.contains("left out here: the leader's host loses its network"), "{output}");
+    assert_ne!(links, output.contains("skipped: the leader's host loses its network"), "{output}");
     for row in json["measurements"].as_array().expect("measurements") {
         assert_eq!(row["deaths"], 1, "{row}");
         assert!(row["median_ms"].as_f64().is_some_and(|millis| millis > 0.0), "{row}");
@@ -169,7 +169,7 @@ async fn bad_arguments_are_refused_with_the_value_and_what_is_expected() {
         (&["rebirth", "--snapshots", "9GiB"], "expected 1B to 400 MiB"),
         (&["groups", "--groups", "100000"], "expected 1 to 4096"),
         (&["all", "--only", "mysql"], "mysql"),
-        (&["failover", "--kinds", "keeper", "--servers", "1"], "nobody is left to die: check --kinds"),
+        (&["failover", "--kinds", "keeper", "--servers", "1"], "no fault is selected: check --kinds"),
     ] {
         let run = Process::builder(env!("CARGO_BIN_EXE_bench")).args(words).run(PATIENCE).await;
         let (status, said) = run.unwrap_or_else(|error| panic!("{error}"));

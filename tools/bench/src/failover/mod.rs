@@ -29,31 +29,31 @@ const PRACTICE: usize = 5;
 pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// Deaths of each kind, of each contender; 100 by default.
+    /// Faults per kind and system; 100 by default.
     #[arg(long, value_name = "DEATHS", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     deaths: Option<u32>,
-    /// Only these kinds of death, separated by commas.
+    /// Only these kinds of fault, separated by commas.
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     kinds: Vec<Death>,
-    /// Only these contenders, separated by commas.
+    /// Only these systems, separated by commas.
     #[arg(long, value_name = "CONTENDERS", value_delimiter = ',')]
     only: Vec<Contender>,
-    /// How many ZooKeeper servers; the death of their leader needs three.
+    /// How many ZooKeeper servers; killing their leader needs three.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     servers: u32,
     /// How many writers there are; each pauses a millisecond between its writes.
     #[arg(long, default_value_t = 8, value_parser = within(256))]
     writers: usize,
-    /// Seconds of load before each death; 2 by default. A shorter life makes a node doubt its next leader later.
+    /// Seconds of load before each fault; 2 by default. Shorter intervals trigger the nodes' election back-off.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     rest: Option<f64>,
-    /// Seconds without a write after which a death has failed.
+    /// Recovery timeout: the run fails after this many seconds without a write.
     #[arg(long, value_name = "SECONDS", default_value_t = 60.0, value_parser = seconds)]
     patience: f64,
-    /// Election timeout of etcd-fast, which beats every 10 ms. By default it waits for ten beats, as etcd does; it takes five at least.
+    /// Election timeout of etcd-fast, whose heartbeat interval is 10 ms. etcd requires at least five intervals.
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(50..=1000))]
     etcd_timeout: u32,
-    /// The node program; by default the `bequest` beside this one.
+    /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }
@@ -117,7 +117,7 @@ async fn practise(scene: &mut Scene, entries: &[(Death, Contender)]) -> Result<(
             deaths += 1;
         }
     }
-    println!("ZooKeeper has seen {deaths} deaths for practice, which do not count, for {}", compiling.told());
+    println!("warm-up: {deaths} failovers in {}", compiling.told());
     Ok(())
 }
 
@@ -125,19 +125,19 @@ async fn practise(scene: &mut Scene, entries: &[(Death, Contender)]) -> Result<(
 pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: &Path, seed: u64) -> Result<Outcome> {
     let mut left_out = Vec::new();
     if let (Err(reason), true) = (links, options.wants_links()) {
-        left_out.push(format!("left out here: {}: {reason}", Death::Link.title()));
+        left_out.push(format!("skipped: {}: {reason}", Death::Link.title()));
     }
     if options.servers < SERVERS_MIN {
         let what = Death::Keeper.title();
-        left_out.push(format!("left out here: {what}: {} servers do not survive it, --servers 3 do", options.servers));
+        left_out.push(format!("skipped: {what}: {} servers do not survive it, --servers 3 do", options.servers));
     }
     left_out.iter().for_each(|line| println!("{line}"));
     let entries = options.entries(links.is_ok());
-    anyhow::ensure!(!entries.is_empty(), "nobody is left to die: check --kinds, --only and --servers");
+    anyhow::ensure!(!entries.is_empty(), "no fault is selected: check --kinds, --only and --servers");
     let mut scene = Scene::start(options, links.is_ok(), &dir.join("failover"), seed).await?;
     let mut rows: Vec<Row> = entries.iter().map(|(death, contender)| Row::new(*death, *contender)).collect();
     let deaths = options.deaths();
-    println!("{deaths} rounds of {} deaths each, of which none takes less than {:?}", entries.len(), options.rest());
+    println!("{deaths} rounds of {} faults, each taking at least {:?}", entries.len(), options.rest());
     if !options.common.quick {
         practise(&mut scene, &entries).await?;
     }
@@ -163,15 +163,15 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
     let ended = worth_telling(ended, !rows.is_empty())?;
     let version = |at: usize| scene.versions[at].clone().unwrap_or_else(|| "not measured".to_owned());
     let mut about = vec![
-        format!("{deaths} deaths of each kind, each after {:?} of load", options.rest()),
+        format!("{deaths} faults of each kind, each after {:?} of load", options.rest()),
         format!("load: {} writers of 100 bytes, each with a millisecond between its writes", options.writers),
         format!("ZooKeeper {} with {} servers; etcd {} with three members", version(0), options.servers, version(1)),
         "bequest: two nodes, `bequest serve` with its defaults, over HTTP; etcd: gRPC, every member is asked"
             .to_owned(),
         format!("etcd-fast: {}", options.fast_timers().join(" ")),
         "zookeeper: multi[check, setData] by a bare client with the nodes' session timeout".to_owned(),
-        "downtime: the longest time between two acknowledged writes around a death, over all writers".to_owned(),
-        "before: the same in the 0.3 s before a death, when nothing happens".to_owned(),
+        "downtime: the longest time between two acknowledged writes around a fault, over all writers".to_owned(),
+        "before: the same in the 0.3 s before a fault, as a baseline".to_owned(),
     ];
     about.extend(left_out);
     Ok(Outcome {

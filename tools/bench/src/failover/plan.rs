@@ -8,11 +8,11 @@ use serde::Serialize;
 pub(crate) enum Death {
     /// The leader's process is killed: its connections are reset.
     Kill,
-    /// The leader's host loses its network: nobody is told.
+    /// The leader's host loses its network: packets are dropped silently.
     Link,
-    /// The leader's process is stopped: its connections stay, in silence.
+    /// The leader's process is paused: its connections stay open.
     Stop,
-    /// The leader's process is asked to end, and hands over.
+    /// The leader's process shuts down gracefully and transfers leadership.
     HandOver,
     /// The leader of the ZooKeeper ensemble is killed.
     Keeper,
@@ -44,7 +44,7 @@ impl Death {
             Self::Kill => "kill -9 of the leader",
             Self::Link => "the leader's host loses its network",
             Self::Stop => "SIGSTOP of the leader",
-            Self::HandOver => "clean end of the leader",
+            Self::HandOver => "graceful shutdown of the leader",
             Self::Keeper => "kill -9 of ZooKeeper's leader",
         }
     }

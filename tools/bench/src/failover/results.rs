@@ -3,18 +3,19 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use bequest_harness::kv::Succession;
+use bequest_harness::client::Succession;
+use bequest_harness::report::{nines, plot, Html, Line};
+use bequest_harness::stats::{percentile, Spread};
 use serde::Serialize;
 use serde_json::{json, Value};
 
 use super::plan::{Contender, Death};
 use super::scene::Felt;
-use crate::plot::{nines, plot, table, Line};
 use crate::results::{Bound, Ratio};
-use crate::stats::{percentile, Spread};
 
-/// The parts of a succession, as a node tells them, and what is left of the downtime. To stand takes no time of its own: the witnesses
-/// vote within the same step, and the rest of that part is the wait for the first commit.
+/// The phases of a failover, and the remaining downtime. The campaign takes no time: witnesses vote in the same step.
+const PHASES: [&str; 6] = ["detect", "seal", "read", "replay", "first commit", "rest"];
+/// The names of [`PHASES`] in the JSON results.
 const PARTS: [&str; 6] = ["detect", "seal", "read", "replay", "stand, commit", "rest"];
 
 /// All deaths of one kind of one contender.
@@ -56,16 +57,12 @@ impl Row {
     }
 
     fn part(&self, part: usize) -> Vec<f64> {
-        let mut part: Vec<f64> = self.successions.iter().flatten().map(|parts| parts[part]).collect();
-        part.sort_by(f64::total_cmp);
-        part
+        self.successions.iter().flatten().map(|parts| parts[part]).collect()
     }
 }
 
 fn at(millis: &[f64], share: f64) -> f64 {
-    let mut micros: Vec<u32> = millis.iter().map(|millis| (millis * 1000.0) as u32).collect();
-    micros.sort_unstable();
-    percentile(&micros, share).map_or(f64::NAN, |micros| f64::from(micros) / 1000.0)
+    percentile(millis.iter().copied(), share).unwrap_or(f64::NAN)
 }
 
 fn millis(duration: Duration) -> f64 {
@@ -93,12 +90,14 @@ pub(crate) fn ratios(rows: &[Row]) -> Vec<Ratio> {
             Death::HandOver => Some(10.0),
             Death::Keeper => None,
         };
-        let name = |what: &str| format!("{}: {what}", ours.death.title());
+        // Programs identify ratios by name, so names do not follow the titles.
+        let fault = if ours.death == Death::HandOver { "clean end of the leader" } else { ours.death.title() };
+        let name = |what: &str| format!("{fault}: {what}");
         let bound = goal.map(Bound::AtMost);
         ratios.extend(ours.spread().map(|spread| Ratio { name: name("bequest, ms"), spread, bound }));
         if ours.death == Death::Kill {
             let p99 = ours.at(0.99);
-            let spread = Spread { median: p99, min: p99, max: p99 };
+            let spread = Spread::single(p99);
             ratios.push(Ratio { name: name("bequest, p99 in ms"), spread, bound: Some(Bound::AtMost(60.0)) });
         }
         for (rival, bound) in [
@@ -120,7 +119,7 @@ pub(crate) fn ratios(rows: &[Row]) -> Vec<Ratio> {
     ratios
 }
 
-const HEAD: [&str; 7] = ["death", "who", "deaths", "median ms", "p99 ms", "max ms", "before: p99, max"];
+const HEAD: [&str; 7] = ["fault", "system", "count", "median ms", "p99 ms", "max ms", "before: p99, max"];
 
 fn cells(rows: &[Row]) -> Vec<Vec<String>> {
     let cells = rows.iter().map(|row| {
@@ -138,9 +137,8 @@ fn part_cells(rows: &[Row]) -> Vec<Vec<String>> {
     let told = rows.iter().filter(|row| row.successions.iter().any(Option::is_some));
     told.map(|row| {
         let parts = (0..PARTS.len()).map(|part| {
-            let sorted = row.part(part);
-            let at = |share: f64| sorted[((sorted.len() as f64 * share).ceil() as usize).clamp(1, sorted.len()) - 1];
-            format!("{:.2} / {:.2}", at(0.5), at(0.99))
+            let millis = row.part(part);
+            format!("{:.2} / {:.2}", at(&millis, 0.5), at(&millis, 0.99))
         });
         [row.death.title().to_owned()].into_iter().chain(parts).collect()
     })
@@ -160,7 +158,7 @@ pub(crate) fn text(rows: &[Row]) -> String {
     cells(rows).iter().for_each(|cells| line(&mut text, cells));
     let parts = part_cells(rows);
     if !parts.is_empty() {
-        text.push_str("\nsuccessions of bequest, by the heir's own account: median / p99 in ms\n");
+        text.push_str("\nfailover phases of bequest, as reported by the new leader: median / p99 in ms\n");
         line(&mut text, &part_head());
         parts.iter().for_each(|cells| line(&mut text, cells));
     }
@@ -168,17 +166,17 @@ pub(crate) fn text(rows: &[Row]) -> String {
 }
 
 fn part_head() -> Vec<String> {
-    ["death"].iter().chain(&PARTS).map(|word| (*word).to_owned()).collect()
+    ["fault"].iter().chain(&PHASES).map(|word| (*word).to_owned()).collect()
 }
 
 /// Tables and plots of the page.
-pub(crate) fn html(rows: &[Row]) -> String {
+pub(crate) fn html(rows: &[Row]) -> Html {
     let head = part_head();
     let head: Vec<&str> = head.iter().map(String::as_str).collect();
     let marks: Vec<(f64, String)> =
         [0.5, 0.9, 0.99].iter().map(|share| (nines(*share), format!("{} %", share * 100.0))).collect();
-    let axes = "milliseconds over share of deaths";
-    let mut plots = String::new();
+    let axes = "milliseconds by percentile";
+    let mut plots = Vec::new();
     for death in Death::ALL {
         let rows: Vec<&Row> = rows.iter().filter(|row| row.death == death).collect();
         if rows.is_empty() {
@@ -186,22 +184,22 @@ pub(crate) fn html(rows: &[Row]) -> String {
         }
         let lines: Vec<Line> =
             rows.iter().map(|row| (row.contender.name().to_owned(), distribution(&row.downtimes))).collect();
-        plots += &plot(death.title(), axes, &marks, &lines);
+        plots.push(plot(death.title(), axes, &marks, &lines));
         if let Some(ours) = rows.iter().find(|row| row.successions.iter().any(Option::is_some)) {
-            let parts = PARTS.iter().enumerate().map(|(at, part)| ((*part).to_owned(), distribution(&ours.part(at))));
-            plots += &plot(&format!("{}: parts", death.title()), axes, &marks, &parts.collect::<Vec<_>>());
+            let parts = PHASES.iter().enumerate().map(|(at, part)| ((*part).to_owned(), distribution(&ours.part(at))));
+            plots.push(plot(&format!("{}: phases", death.title()), axes, &marks, &parts.collect::<Vec<_>>()));
         }
     }
-    format!(
-        "<h2>Downtime</h2>\n<p>The longest time between two acknowledged writes around a death; in the last column, in \
-         the 0.3 s before it.</p>\n{}\
-         <div class=\"plots\">{plots}</div>\n<h2>Parts of a succession</h2>\n\
-         <p>By the heir's own account, median / p99 in milliseconds: from the old leader's last sign to the decision, \
-         until the seal was won, until all was read, until it was in the local log, until the first entry of the term \
-         was committed; and what the downtime is longer than all of that.</p>\n{}",
-        table(&HEAD, cells(rows)),
-        table(&head, part_cells(rows)),
-    )
+    Html::default()
+        .heading("Downtime")
+        .paragraph(
+            "The longest gap between two acknowledged writes around a fault. Last column: in the 0.3 s before it.",
+        )
+        .table(&HEAD, cells(rows))
+        .plots(plots)
+        .heading("Failover phases")
+        .paragraph("Median / p99 in milliseconds, as reported by the new leader. The rest is the remaining downtime.")
+        .table(&head, part_cells(rows))
 }
 
 /// Each figure over the share of figures that do not exceed it; the largest stands where the next one would have been.
@@ -258,7 +256,7 @@ mod tests {
         let mut row = Row::new(Death::Kill, Contender::Bequest);
         row.add(&felt);
         assert_eq!(row.successions, [Some([1.0, 2.0, 0.5, 0.0, 0.0, 5.5])]);
-        let html = html(&[row]);
+        let html = html(&[row]).to_string();
         assert!(html.contains("5.50") && html.contains("<svg") && !html.contains("NaN"), "{html}");
     }
 

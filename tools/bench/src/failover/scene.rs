@@ -1,6 +1,6 @@
 //! Everybody who dies and comes back: all alive at once, of whom one at a time has work.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
@@ -8,17 +8,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest::default_limits;
-use bequest_harness::kv::Succession;
-use bequest_harness::{longest_gap, network, node_program, Ensemble, Etcd, ZooKeeperServer};
+use bequest_harness::client::Succession;
+use bequest_harness::{longest_gap, network, node_program, Cluster, Ensemble, Etcd, ZooKeeperServer};
 
 use super::plan::{Contender, Death};
 use super::Options;
 use crate::grpc::{Call, CompactionRequest, Connection, Done, StatusRequest, StatusResponse};
-use crate::served::{Served, Site};
+use crate::served::{launch, status, SETTLE_TIMEOUT};
 use crate::services::{Bare, Members, Nodes};
 use crate::values::Values;
-use crate::warm::warm_up;
-use crate::world::keeper;
+use crate::warm::{keeper, warm_up};
 use crate::writers::{Ack, Service, Writers};
 
 /// After the first write that follows a death, so that a second outage of the same death counts too; and as long before it, when
@@ -61,13 +60,13 @@ fn host_of(who: Contender, member: usize) -> String {
 
 /// A cluster of etcd.
 #[derive(Debug)]
-struct Cluster {
+struct EtcdCluster {
     who: Contender,
     etcd: Etcd,
     members: Arc<Members>,
 }
 
-impl Cluster {
+impl EtcdCluster {
     /// With `hosts`, each member is on one of its own, and this is the end of the first one's address.
     async fn start(
         who: Contender,
@@ -94,7 +93,7 @@ impl Cluster {
             Death::Link => network::cut(&host_of(self.who, member)).map_err(anyhow::Error::msg)?,
             Death::HandOver => {
                 process.terminate()?;
-                tokio::time::timeout(patience, process.wait()).await.context("etcd's clean end takes too long")?;
+                tokio::time::timeout(patience, process.wait()).await.context("etcd's graceful shutdown timed out")?;
             }
             Death::Keeper => unreachable!("not asked of etcd"),
         }
@@ -167,8 +166,8 @@ impl Cluster {
 #[derive(Debug)]
 pub(crate) struct Scene {
     // Dropped in this order: servers last.
-    nodes: Option<(Served, Arc<Nodes>)>,
-    clusters: Vec<Cluster>,
+    nodes: Option<(Cluster, Arc<Nodes>)>,
+    clusters: Vec<EtcdCluster>,
     bare: Option<Arc<Bare>>,
     ensemble: Ensemble,
     /// ZooKeeper's release, and etcd's.
@@ -201,7 +200,8 @@ impl Scene {
             [(Contender::Etcd, 31, &[][..]), (Contender::EtcdFast, 41, &options.fast_timers())]
         {
             if takes_part(contender) {
-                let cluster = Cluster::start(contender, links.then_some(first), dir, arguments, values.clone()).await?;
+                let cluster =
+                    EtcdCluster::start(contender, links.then_some(first), dir, arguments, values.clone()).await?;
                 versions[1] = Some(cluster.etcd.version().await?);
                 cluster.pause().await?;
                 clusters.push(cluster);
@@ -249,16 +249,16 @@ impl Scene {
 
     async fn bequest(&mut self, death: Death) -> Result<Felt> {
         let (served, service) = self.nodes.as_ref().context("our nodes were not started")?;
-        let victim = served.settled().await?;
+        let victim = served.wait_until_settled(SETTLE_TIMEOUT).await?;
         let load = self.load(service);
         load.rest(self.rest).await?;
         let (served, _) = self.nodes.as_mut().context("our nodes were not started")?;
         let from = Instant::now();
         match death {
-            Death::Kill => served.bury(victim).await?,
-            Death::Stop => served.process(victim)?.pause().await?,
+            Death::Kill => served.nodes[victim].kill().await?,
+            Death::Stop => served.nodes[victim].process()?.pause().await?,
             Death::Link => network::cut(HOSTS[victim]).map_err(anyhow::Error::msg)?,
-            Death::HandOver => served.process(victim)?.terminate()?,
+            Death::HandOver => served.nodes[victim].process()?.terminate()?,
             Death::Keeper => unreachable!("ZooKeeper's death is not a node's"),
         }
         let struck = Instant::now();
@@ -268,32 +268,32 @@ impl Scene {
             _ => ack.began >= struck,
         };
         let felt = load.until(from, by_heir).await?;
-        let heir = served.status(1 - victim).await.filter(|status| status.role == "leader");
+        let heir = status(&served.nodes[1 - victim]).await.filter(|status| status.role == "leader");
         load.writers.stop().await;
         match death {
-            Death::Stop => served.process(victim)?.resume()?,
+            Death::Stop => served.nodes[victim].process()?.resume()?,
             Death::Link => network::join(HOSTS[victim]).map_err(anyhow::Error::msg)?,
             Death::Kill | Death::HandOver | Death::Keeper => {
                 if death == Death::HandOver {
-                    let ended = tokio::time::timeout(self.patience, served.process(victim)?.wait()).await;
-                    let status = ended.context("a clean end takes too long")?;
-                    anyhow::ensure!(status.success(), "a clean end came to {status}");
+                    let ended = tokio::time::timeout(self.patience, served.nodes[victim].process()?.wait()).await;
+                    let status = ended.context("graceful shutdown timed out")?;
+                    anyhow::ensure!(status.success(), "graceful shutdown failed with {status}");
                 }
-                served.bury(victim).await?;
-                served.start(victim)?;
+                served.nodes[victim].kill().await?;
+                served.nodes[victim].start()?;
             }
         }
-        served.settled().await?;
+        served.wait_until_settled(SETTLE_TIMEOUT).await?;
         Ok(Felt { succession: heir.map(|status| status.succession), ..felt })
     }
 
     async fn bequest_without_keeper(&mut self) -> Result<Felt> {
         let (served, service) = self.nodes.as_ref().context("our nodes were not started")?;
-        served.settled().await?;
+        served.wait_until_settled(SETTLE_TIMEOUT).await?;
         let load = self.load(service);
         let felt = self.keeper_dies(load).await?;
         let (served, _) = self.nodes.as_ref().context("our nodes were not started")?;
-        served.settled().await?;
+        served.wait_until_settled(SETTLE_TIMEOUT).await?;
         Ok(felt)
     }
 
@@ -343,19 +343,18 @@ async fn start_nodes(
     ensemble: &Ensemble,
     dir: &Path,
     values: Values,
-) -> Result<(Served, Arc<Nodes>)> {
+) -> Result<(Cluster, Arc<Nodes>)> {
     let program = node_program(options.program.as_deref())?;
-    let sites = if links {
-        let [first, second] = [add_host(HOSTS[0], 11)?, add_host(HOSTS[1], 12)?];
-        [Site::host(first.0, first.1), Site::host(second.0, second.1)]
-    } else {
-        [Site::loopback()?, Site::loopback()?]
-    };
     let zk = format!("zk://{}/bequest", ensemble.addresses());
-    let mut served = Served::create(&program, &zk, default_limits(), sites, &dir.join("bequest")).await?;
-    served.start(0)?;
-    served.start(1)?;
-    served.settled().await?;
+    let mut served = Cluster::new(&program, &zk, &dir.join("bequest"))?;
+    if links {
+        for (node, (ip, prefix)) in served.nodes.iter_mut().zip([add_host(HOSTS[0], 11)?, add_host(HOSTS[1], 12)?]) {
+            node.listen = SocketAddr::new(ip, 7070);
+            node.set_http(SocketAddr::new(ip, 8080));
+            node.prefix = prefix;
+        }
+    }
+    launch(&mut served, default_limits()).await?;
     let service = Arc::new(Nodes::new(served.addresses(), values));
     Ok((served, service))
 }

@@ -199,14 +199,14 @@ impl All {
             for group in &self.groups {
                 let mut watch = group.watch_status();
                 while !holds(group) {
-                    watch.changed().await.context("the node has ended")?;
+                    watch.changed().await.context("the node has shut down")?;
                 }
             }
             anyhow::Ok(())
         };
         let waited = tokio::time::timeout(START_LIMIT, held).await;
         let missing = || self.groups.iter().filter(|group| !holds(group)).count();
-        waited.with_context(|| format!("{} of {} groups are not there", missing(), self.groups.len()))?
+        waited.with_context(|| format!("{} of {} groups are not ready", missing(), self.groups.len()))?
     }
 
     /// Writes to every group until it has acknowledged; milliseconds, ascending.
@@ -252,6 +252,6 @@ impl Target for All {
     }
 
     async fn read(&self, _worker: usize, _number: u64) -> Result<(), String> {
-        Err("nobody reads here".to_owned())
+        Err("reads are not supported".to_owned())
     }
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest::{bootstrap, default_limits};
+use bequest_harness::stats::Spread;
 use bequest_harness::{four_letter_word, Process, ZooKeeperServer};
 use clap::Args;
 use serde::Serialize;
@@ -23,7 +24,6 @@ use crate::machine::{busy_seconds, resident_mib};
 use crate::options::{chosen, seconds, within, Common};
 use crate::outcome::{worth_telling, Outcome};
 use crate::plan::{turns, Case, Kind};
-use crate::stats::Spread;
 use crate::warm::start_warm;
 use host::{name, Answer, Order, Place, Report};
 
@@ -48,19 +48,19 @@ pub(crate) struct Options {
     /// Numbers of groups; 1,10,100,1000 by default.
     #[arg(long, value_name = "GROUPS", value_delimiter = ',', value_parser = within(GROUPS_MAX))]
     groups: Vec<usize>,
-    /// Seconds in which nothing is asked; 10 by default.
+    /// Seconds of idle time to measure; 10 by default.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     idle: Option<f64>,
     /// Seconds of load; 5 by default.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<f64>,
-    /// Load before that does not count; 2 by default.
+    /// Seconds of warm-up; 2 by default.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     warm_up: Option<f64>,
     /// Writes in flight, over all groups together; 1024,4096,64000 by default.
     #[arg(long, value_name = "WRITES", value_delimiter = ',', value_parser = within(IN_FLIGHT_MAX))]
     in_flight: Vec<usize>,
-    /// How often everything is measured; 3 by default.
+    /// Number of repetitions; 3 by default.
     #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..=1000))]
     repeat: Option<u32>,
 }
@@ -153,7 +153,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
                 let run = run(count, options, &dir, seed).await;
                 let run = run.with_context(|| format!("{count} groups, repetition {}", repetition + 1))?;
                 println!(
-                "{count:>5} groups: there after {:.1} s; idle {:.2} writes/s; {:.0?} writes/s; all serve after {:.0} ms",
+                "{count:>5} groups: ready after {:.1} s; idle {:.2} writes/s; {:.0?} writes/s; all serve after {:.0} ms",
                 run.start,
                 run.idle_writes,
                 run.loads.iter().map(|load| load.measured.per_second()).collect::<Vec<_>>(),
@@ -173,7 +173,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
         format!("{} repetitions; each begins with a new ZooKeeper and new nodes", options.repeat()),
         format!("idle: {:?} without a request; ZooKeeper's transactions are counted by its zxid", options.idle()),
         format!("load: {BYTES} bytes, {:?} in flight over all groups, {} s", options.in_flight(), timing.seconds),
-        "death: kill -9 of the node that leads all groups; each is written to until it acknowledges".to_owned(),
+        "fault: kill -9 of the node that leads all groups; each is written to until it acknowledges".to_owned(),
         "both nodes are processes with the library; the load is made in the leader's".to_owned(),
     ];
     Ok(Outcome {
@@ -204,7 +204,7 @@ impl Host {
         // It connects when it has joined all groups.
         let connection = tokio::select! {
             connection = tokio::time::timeout(START_LIMIT, listener.accept()) => connection,
-            status = process.wait() => anyhow::bail!("node {id} ended, {status}; its log:\n{}", process.log_tail()),
+            status = process.wait() => anyhow::bail!("node {id} exited, {status}; its log:\n{}", process.log_tail()),
         };
         let (connection, _) = connection.map_err(|_| process.not_ready("it to join its groups", START_LIMIT))??;
         connection.set_nodelay(true)?;
@@ -313,7 +313,7 @@ async fn zxid(server: &ZooKeeperServer) -> Result<u64> {
     let answer = four_letter_word(server.address(), "srvr").await?;
     let line = answer.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));
     let zxid = line.and_then(|zxid| u64::from_str_radix(zxid.trim(), 16).ok());
-    zxid.with_context(|| format!("not understood: {answer}"))
+    zxid.with_context(|| format!("unexpected response: {answer}"))
 }
 
 /// What processes use from a moment on.

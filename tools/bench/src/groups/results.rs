@@ -1,9 +1,10 @@
 //! What `groups` tells.
 
+use bequest_harness::report::{plot, Html, Line};
+use bequest_harness::stats::{percentile, Spread};
+
 use super::{Row, Run};
-use crate::plot::{plot, table, Line};
 use crate::results::{told, Bound, Ratio};
-use crate::stats::Spread;
 
 pub(super) fn ratios(rows: &[Row]) -> Vec<Ratio> {
     let mut ratios = Vec::new();
@@ -89,7 +90,7 @@ pub(super) fn text(rows: &[Row]) -> String {
     text
 }
 
-pub(super) fn html(rows: &[Row]) -> String {
+pub(super) fn html(rows: &[Row]) -> Html {
     let marks: Vec<(f64, String)> =
         rows.iter().map(|row| ((row.groups as f64).log2(), row.groups.to_string())).collect();
     let of = |figure: &dyn Fn(&Run) -> f64| -> Vec<(f64, f64)> {
@@ -114,12 +115,12 @@ pub(super) fn html(rows: &[Row]) -> String {
                 .collect::<Vec<_>>(),
         ),
         plot(
-            "a node's death",
+            "failover",
             "milliseconds over groups",
             &marks,
             &[
                 line("first serves", &|run| run.served.first().copied().unwrap_or(f64::NAN)),
-                line("half serve", &|run| run.served.get(run.served.len() / 2).copied().unwrap_or(f64::NAN)),
+                line("half serve", &|run| percentile(run.served.iter().copied(), 0.5).unwrap_or(f64::NAN)),
                 line("all serve", &|run| run.all_serve),
             ],
         ),
@@ -134,12 +135,11 @@ pub(super) fn html(rows: &[Row]) -> String {
             ],
         ),
     ];
-    format!(
-        "<h2>Groups</h2>\n{}<div class=\"plots\">{}</div>\n{}",
-        table(&HEAD, rows.iter().flat_map(cells)),
-        plots.concat(),
-        table(&["refused under load"], refusals(rows).into_iter().map(|line| vec![line])),
-    )
+    Html::default()
+        .heading("Groups")
+        .table(&HEAD, rows.iter().flat_map(cells))
+        .plots(plots)
+        .table(&["rejected under load"], refusals(rows).into_iter().map(|line| [line]))
 }
 
 #[cfg(test)]
@@ -174,6 +174,6 @@ mod tests {
         assert_eq!(told("10 groups: writes"), "met: at least 0.8");
         assert_eq!(told("10 groups: ms until"), "missed: at most 2000");
         assert_eq!(told("1 groups: idle"), "met: at most 1");
-        assert!(html(&rows).contains("<svg") && text(&rows).contains("2500"));
+        assert!(html(&rows).to_string().contains("<svg") && text(&rows).contains("2500"));
     }
 }

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest::{default_limits, Limits};
-use bequest_harness::kv::{Kv, Succession};
-use bequest_harness::node_program;
+use bequest_harness::client::{Client, Succession};
+use bequest_harness::{node_program, parse_duration_in, Cluster};
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
@@ -21,7 +21,7 @@ use serde_json::json;
 use crate::cost::Cost;
 use crate::options::{chosen, size, Common};
 use crate::outcome::{worth_telling, Outcome};
-use crate::served::{Served, Site};
+use crate::served::{launch, status, SETTLE_TIMEOUT};
 use crate::services::Nodes;
 use crate::steady;
 use crate::values::Values;
@@ -85,7 +85,8 @@ fn state(text: &str) -> Result<u64, String> {
 }
 
 fn minutes(text: &str) -> Result<f64, String> {
-    let minutes = text.parse::<f64>().ok().filter(|minutes| (0.02..=1440.0).contains(minutes));
+    let minutes = parse_duration_in(Duration::from_secs(60), text).ok().map(|time| time.as_secs_f64() / 60.0);
+    let minutes = minutes.filter(|minutes| (0.02..=1440.0).contains(minutes));
     minutes.ok_or_else(|| "expected 0.02 to 1440 minutes".to_owned())
 }
 
@@ -96,7 +97,7 @@ enum Part {
     Tails,
     /// Rebirth from a snapshot.
     Snapshots,
-    /// Writers that never pause.
+    /// Sustained writes.
     Steady,
 }
 
@@ -114,16 +115,16 @@ pub(crate) struct Options {
     /// Sizes of the state that the snapshot holds; 1MiB,16MiB,64MiB,256MiB by default.
     #[arg(long, value_name = "BYTES", value_delimiter = ',', value_parser = state)]
     snapshots: Vec<u64>,
-    /// How often both nodes die at each size; 5 by default, 16 at most: more leaderships would have the log trimmed.
+    /// Rebirths per size; 5 by default. At most 16, because more terms would trigger a snapshot.
     #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..=REPEAT_MAX))]
     repeat: Option<u32>,
-    /// Sizes of the state that is written to without a pause; 1MiB,64MiB,256MiB by default.
+    /// State sizes for sustained writes; 1MiB,64MiB,256MiB by default.
     #[arg(long, value_name = "BYTES", value_delimiter = ',', value_parser = state)]
     states: Vec<u64>,
     /// Minutes of writing at each of these sizes; 10 by default.
     #[arg(long, value_name = "MINUTES", value_parser = minutes)]
     minutes: Option<f64>,
-    /// The node program; by default the `bequest` beside this one.
+    /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
 }
@@ -257,7 +258,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
 /// A pair whose log or snapshot has the wanted size, and its ZooKeeper.
 struct Point {
     // Dropped in this order: the server last.
-    served: Served,
+    served: Cluster,
     service: Arc<Nodes>,
     numbers: Arc<AtomicU64>,
     place: String,
@@ -269,13 +270,11 @@ impl Point {
     async fn prepare(load: Load, program: &Path, options: &Options, dir: &Path, seed: u64) -> Result<Self> {
         let keeper = start_warm(&options.common, dir).await?;
         let place = format!("{}/rebirth", keeper.address());
-        let sites = [Site::loopback()?, Site::loopback()?];
-        let mut served = Served::create(program, &format!("zk://{place}"), load.limits(), sites, dir).await?;
-        served.start(0)?;
-        served.start(1)?;
-        let leader = served.settled().await?;
+        let mut served = Cluster::new(program, &format!("zk://{place}"), dir)?;
+        let leader = launch(&mut served, load.limits()).await?;
         let values = Values::printable(seed);
-        let fill = Arc::new(Fill { kv: Kv::new(PATIENCE), nodes: served.addresses(), leader, values: values.clone() });
+        let fill =
+            Arc::new(Fill { kv: Client::new(PATIENCE), nodes: served.addresses(), leader, values: values.clone() });
         match load {
             Load::Tail(Tail::Entries(count)) => fill.write(count, count, 1, SMALL_BYTES).await?,
             Load::Tail(Tail::Bytes(bytes)) => {
@@ -300,7 +299,7 @@ impl Point {
                 turns += 1;
             }
         }
-        println!("{turns} rebirths for practice, which do not count, for {}", compiling.told());
+        println!("warm-up: {turns} rebirths in {}", compiling.told());
         Ok(())
     }
 
@@ -323,7 +322,7 @@ impl Point {
     /// What the bare reader does. Without nodes: a live leader may take another snapshot meanwhile, and delete what was
     /// listed before it is read.
     async fn fetch(&mut self) -> Result<(Fetched, Cost)> {
-        self.served.bury_all().await?;
+        self.served.kill().await?;
         let together = if matches!(self.load, Load::Tail(Tail::Entries(_))) { reader::TOGETHER } else { 1 };
         let before = Cost::so_far();
         Ok((reader::fetch(&self.place, together).await?, Cost::so_far().since(before)))
@@ -331,21 +330,19 @@ impl Point {
 
     async fn rebirth(&mut self) -> Result<(f64, Cost, Succession)> {
         let Self { served, service, numbers, .. } = self;
-        served.bury_all().await?;
-        for node in 0..2 {
-            served.wipe(node)?;
+        served.kill().await?;
+        for node in &served.nodes {
+            node.wipe()?;
         }
         let (before, from) = (Cost::so_far(), Instant::now());
-        for node in 0..2 {
-            served.start(node)?;
-        }
+        served.start()?;
         // Several would keep a fifth of the processors busy with being refused.
         let writers = Writers::start(service, numbers, 1);
         let ack = writers.wait_for(PATIENCE, |_| true).await.map_err(anyhow::Error::msg)?;
         let cost = Cost::so_far().since(before);
         writers.stop().await;
-        let leader = served.settled().await?;
-        let succession = served.status(leader).await.map(|status| status.succession).unwrap_or_default();
+        let leader = served.wait_until_settled(SETTLE_TIMEOUT).await?;
+        let succession = status(&served.nodes[leader]).await.map(|status| status.succession).unwrap_or_default();
         Ok(((ack.ended - from).as_secs_f64() * 1e3, cost, succession))
     }
 }
@@ -353,7 +350,7 @@ impl Point {
 /// Makes a state, or a log.
 #[derive(Debug)]
 struct Fill {
-    kv: Kv,
+    kv: Client,
     nodes: [std::net::SocketAddr; 2],
     leader: usize,
     values: Values,
@@ -395,11 +392,11 @@ impl Fill {
     }
 
     /// Writes again and again until a snapshot covers `index`.
-    async fn until_covered(self: &Arc<Self>, served: &Served, index: u64, keys: u64) -> Result<u64> {
+    async fn until_covered(self: &Arc<Self>, served: &Cluster, index: u64, keys: u64) -> Result<u64> {
         const ROUND: u64 = 256;
         let (began, next) = (Instant::now(), AtomicU64::new(0));
         loop {
-            let snapshot = served.status(self.leader).await.map_or(0, |status| status.snapshot);
+            let snapshot = status(&served.nodes[self.leader]).await.map_or(0, |status| status.snapshot);
             if snapshot >= index {
                 return Ok(snapshot);
             }
@@ -419,7 +416,7 @@ impl Fill {
 
 fn about(options: &Options) -> Vec<String> {
     vec![
-        format!("each size {} times, ours and the bare reader in turns", options.repeat()),
+        format!("each size {} times, alternating between bequest and the bare reader", options.repeat()),
         "bequest: from the start of both processes, whose disks were deleted, to the first acknowledged write"
             .to_owned(),
         "bare reader: the client library that bequest uses; from connecting to the last byte, 32 requests in flight, each for one large znode or 64 small ones"

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use bequest_harness::DEFAULT_GROUP;
 use bequest_recovery::path::{number, GroupPaths, WalName};
 use bequest_recovery::record::{self, Manifest, Pointer};
 use zookeeper_client::{Client, MultiReadResult};
-
-use crate::served::GROUP;
 
 /// Requests on their way at once: as many as an heir has at most.
 const IN_FLIGHT: usize = 32;
@@ -33,7 +32,7 @@ pub(crate) struct Fetched {
 pub(crate) async fn fetch(place: &str, together: usize) -> Result<Fetched> {
     let began = Instant::now();
     let client = Client::connect(place).await.context("no session with ZooKeeper")?;
-    let paths = GroupPaths::new(GROUP);
+    let paths = GroupPaths::new(DEFAULT_GROUP);
     let mut fetched = Fetched::default();
     let (pointer, _) = client.get_data(&paths.pointer()).await?;
     let pointer: Pointer = record::open(&pointer.into(), None)?;

@@ -1,14 +1,14 @@
 //! What `rebirth` tells.
 
-use bequest_harness::kv::Succession;
+use bequest_harness::client::Succession;
+use bequest_harness::report::{plot, Html, Line};
+use bequest_harness::stats::Spread;
 use serde::Serialize;
 
 use super::{Load, Tail, FIXED_MS};
 use crate::cost::Cost;
 use crate::memory::GROWTH_MAX;
-use crate::plot::{plot, table, Line};
 use crate::results::{told, Bound, Ratio};
-use crate::stats::Spread;
 use crate::steady::Steady;
 
 /// One rebirth, and one bare reader.
@@ -65,7 +65,7 @@ pub(super) fn ratios(rows: &[Row], steadies: &[Steady]) -> Vec<Ratio> {
     for steady in steadies {
         let name = format!("steady, {} MiB of state: busy, percent of attempts", steady.state >> 20);
         let busy = steady.busy_attempts;
-        let spread = Spread { median: busy, min: busy, max: busy };
+        let spread = Spread::single(busy);
         ratios.push(Ratio { name, spread, bound: Some(Bound::AtMost(1.0)) });
         for (who, memory) in ["leader", "follower"].iter().zip(&steady.resident) {
             let name =
@@ -78,7 +78,7 @@ pub(super) fn ratios(rows: &[Row], steadies: &[Steady]) -> Vec<Ratio> {
 }
 
 const HEAD: [&str; 11] = [
-    "reborn from",
+    "recovered from",
     "MiB fetched",
     "znodes",
     "bequest ms",
@@ -86,7 +86,7 @@ const HEAD: [&str; 11] = [
     "seal ms",
     "read ms",
     "replay ms",
-    "stand ms",
+    "commit ms",
     "cpu ms",
     "bare cpu",
 ];
@@ -155,12 +155,10 @@ fn place(load: Load) -> (&'static str, f64) {
     }
 }
 
-pub(super) fn html(rows: &[Row], steadies: &[Steady]) -> String {
-    let mut html = String::new();
+pub(super) fn html(rows: &[Row], steadies: &[Steady]) -> Html {
+    let mut html = Html::default();
     if !rows.is_empty() {
-        html += "<h2>Rebirth</h2>\n<p>Median (least..most); the parts by the leader's own account, medians.</p>\n";
-        html += &table(&HEAD, rows.iter().map(cells));
-        html += "<div class=\"plots\">";
+        let mut plots = Vec::new();
         for (title, unit) in [(SMALL_SEGMENTS, "segments"), (FULL_SEGMENTS, "MiB"), (SNAPSHOT, "MiB")] {
             let of_plot = |row: &&Row| place(row.load).0 == title;
             let mut rows: Vec<(f64, &Row)> = rows.iter().filter(of_plot).map(|row| (place(row.load).1, row)).collect();
@@ -171,18 +169,24 @@ pub(super) fn html(rows: &[Row], steadies: &[Steady]) -> String {
             let lines = [line("bequest", |one| one.ours), line("bare reader", |one| one.bare)];
             let marks: Vec<(f64, String)> = rows.iter().map(|(size, _)| (size.log2(), size.to_string())).collect();
             if !rows.is_empty() {
-                html += &plot(&format!("rebirth {title}"), &format!("milliseconds over {unit}"), &marks, &lines);
+                plots.push(plot(&format!("rebirth {title}"), &format!("milliseconds over {unit}"), &marks, &lines));
             }
         }
-        html += "</div>\n";
+        html = html
+            .heading("Rebirth")
+            .paragraph("Median (min..max). Phases are medians, as reported by the leader.")
+            .table(&HEAD, rows.iter().map(cells))
+            .plots(plots);
     }
     if !steadies.is_empty() {
-        html += "<h2>Steady state</h2>\n<p>Small writes at full speed, snapshots included.</p>\n";
         let head: Vec<String> = steadies.iter().map(|steady| format!("{} MiB", steady.state >> 20)).collect();
         let head: Vec<&str> = ["state"].into_iter().chain(head.iter().map(String::as_str)).collect();
-        html += &table(&head, steady_cells(steadies));
-        html += &format!("<div class=\"plots\">{}</div>\n", Steady::plots(steadies));
-        html += &table(&["refused"], steadies.iter().flat_map(Steady::refusals).map(|line| vec![line]));
+        html = html
+            .heading("Steady state")
+            .paragraph("Small writes at full speed, snapshots included.")
+            .table(&head, steady_cells(steadies))
+            .plots(Steady::plots(steadies))
+            .table(&["rejected"], steadies.iter().flat_map(Steady::refusals).map(|line| [line]));
     }
     html
 }
@@ -206,7 +210,7 @@ mod tests {
         let ratios = ratios(&rows, &[]);
         assert_eq!(ratios[0].spread.median, 1.3);
         assert_eq!(ratios[0].verdict(), "met: at most 1.3");
-        let html = html(&rows, &[]);
+        let html = html(&rows, &[]).to_string();
         assert!(html.contains("tail of 1 entries") && html.contains("280.0"), "{html}");
     }
 }
