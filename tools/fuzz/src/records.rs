@@ -1,6 +1,6 @@
 //! Everything that lies in ZooKeeper: records, segments, names, and the address where it is.
 
-use bequest_recovery::address::Address;
+use bequest_recovery::address::{Address, AddressError};
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::genesis::cluster_record;
 use bequest_recovery::path::{self, WalName};
@@ -80,12 +80,25 @@ pub fn addresses(data: &[u8]) -> bool {
         assert_eq!(format!("{number:020}"), text, "two names of one number");
     }
     let _ = path::valid_group_name(text);
+    password_stays_hidden(text);
     let Ok(address) = text.parse::<Address>() else { return false };
+    if let Some(legacy) = Address::legacy(text) {
+        let legacy = Address { credentials: None, ..legacy };
+        assert_eq!(legacy.to_string().parse().as_ref(), Ok(&legacy), "a legacy path cannot be addressed");
+    }
     assert!(!address.servers.is_empty() && address.chroot.starts_with('/'), "{address}");
     if address.credentials.is_none() {
         assert_eq!(address.to_string().parse().as_ref(), Ok(&address), "an address does not survive being shown");
     }
     true
+}
+
+/// Whatever a password contains, none of it reaches the servers, the path or an error.
+fn password_stays_hidden(password: &str) {
+    match format!("zk://ann:{password}@h/p").parse::<Address>() {
+        Ok(address) => assert_eq!(address.to_string(), "zk://ann:***@h:2181/p"),
+        Err(error) => assert!(matches!(error, AddressError::Credentials | AddressError::Ambiguous { .. }), "{error}"),
+    }
 }
 
 /// Real records, and what a hand might make of them.
@@ -166,6 +179,10 @@ pub fn address_seeds() -> Vec<Vec<u8>> {
         "zk://h/a/",
         "zk://h/zookeeper/x",
         "zk://h:0",
+        "zk://a:2181/prod,b:2181/prod # main",
+        "'ZK://ann:a/b@c@a, b/prod'\r\n",
+        "zk+exact://h/prod%20",
+        "h:2181/prod",
         "00000000000000000003-00000000000000000001",
         "18446744073709551615",
         "orders.v2",
