@@ -114,3 +114,22 @@ async fn a_zookeeper_wiped_under_running_nodes_acknowledges_nothing_and_is_named
     }
     everything_is_back_on(&mut world, &kept).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_is_still_detected_after_the_state_was_corrupted() {
+    let mut world = World::prepare(&[]).await;
+    let older = stop_and_copy(&mut world, "older").await;
+    world.zookeeper.restart().await.expect("it starts");
+    world.start_nodes().await;
+    world.write(20, 10).await;
+    world.nothing_is_lost().await;
+    world.kill_nodes().await;
+    let newer = stop_and_copy(&mut world, "newer").await;
+    start_on(&mut world, &older).await;
+    for node in &world.nodes {
+        std::fs::write(node.data_dir.join("rocksdb/CURRENT"), "corrupt").expect("it can be written");
+        let log = node.refused().await;
+        assert!(log.contains("moved aside") && log.contains("zookeeper went backwards"), "{log}");
+    }
+    everything_is_back_on(&mut world, &newer).await;
+}
