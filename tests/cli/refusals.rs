@@ -11,6 +11,12 @@ fn node(dir: &Path) -> NodeProcess {
     NodeProcess::new(1, dir)
 }
 
+/// Returns a ZooKeeper address at which nothing responds, and the socket that reserves it.
+fn unresponsive() -> (String, std::net::TcpListener) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port");
+    (format!("zk://{}/x", listener.local_addr().expect("an address")), listener)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_is_created_once_and_never_changed_by_doing_it_again() {
     let zookeeper = zookeeper().await;
@@ -53,27 +59,29 @@ async fn a_taken_port_is_named_with_what_to_do() {
     let taken = taken.local_addr().map(|address| (taken, address)).expect("it is bound");
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     // Ports are taken before ZooKeeper is asked, so none is needed.
+    let (zk, _reserved) = unresponsive();
     let mut http = node(dir.path());
-    http.http = taken.1;
-    let (code, written) = run(http.command("zk://127.0.0.1:1/none")).await;
+    http.set_http(taken.1);
+    let (code, written) = run(http.command(&zk)).await;
     assert!(code == Some(1) && written.contains(&format!("cannot listen for HTTP: address={}", taken.1)), "{written}");
     assert!(written.contains("choose another by --http"), "{written}");
     let mut peer = node(dir.path());
     peer.listen = taken.1;
-    let (code, written) = run(peer.command("zk://127.0.0.1:1/none")).await;
+    let (code, written) = run(peer.command(&zk)).await;
     assert!(code == Some(1) && written.contains(&format!("cannot listen for peers: address={}", taken.1)), "{written}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_addresses_and_values_are_refused_by_name() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let (zk, _reserved) = unresponsive();
     let mut anywhere = node(dir.path());
-    anywhere.http.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
-    let (code, written) = run(anywhere.command("zk://127.0.0.1:1/x")).await;
+    anywhere.http_listen.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
+    let (code, written) = run(anywhere.command(&zk)).await;
     assert!(code == Some(1) && written.contains("set --http-advertise HOST:PORT"), "{code:?} {written}");
-    let (code, written) = run(node(dir.path()).command("zk://127.0.0.1:1/x").args(["--election-timeout", "1ms"])).await;
+    let (code, written) = run(node(dir.path()).command(&zk).args(["--election-timeout", "1ms"])).await;
     assert!(code == Some(1) && written.contains("election_timeout"), "{code:?} {written}");
-    let (code, written) = run(bequest().args(["init", "--zk", "zk://127.0.0.1:1/x", "--voters", "1,1"])).await;
+    let (code, written) = run(bequest().args(["init", "--zk", &zk, "--voters", "1,1"])).await;
     assert!(code == Some(1) && written.contains("bad voters"), "{code:?} {written}");
 }
 
@@ -93,8 +101,8 @@ async fn the_same_node_is_not_started_twice() {
 async fn a_node_that_waits_for_zookeeper_says_so_and_can_be_ended() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let waiting = node(dir.path());
-    // Nobody listens there.
-    let command = waiting.command(&format!("zk://{}/x", address())).args(["--log-format", "json"]);
+    let (zk, _reserved) = unresponsive();
+    let command = waiting.command(&zk).args(["--log-format", "json"]);
     let process = command.log(dir.path().join("log")).spawn().expect("the program starts");
     let status = loop {
         process.check_running().expect("it waits");
@@ -123,7 +131,7 @@ async fn rebirth_says_what_is_missing() {
     let (code, written) = run(rebirth().args(["--zookeeper", "/nowhere"])).await;
     assert!(code == Some(2) && written.contains("no zookeeper-*.jar in /nowhere"), "{code:?} {written}");
     let (code, written) = run(rebirth().args(["--program", "/nowhere/bequest"])).await;
-    assert!(code == Some(2) && written.contains("name it by --program"), "{code:?} {written}");
+    assert!(code == Some(2) && written.contains("pass --program"), "{code:?} {written}");
     let empty = tempfile::tempdir().expect("temporary folders can be made");
     std::fs::write(empty.path().join("x"), "x").expect("it can be written to");
     let (code, written) = run(rebirth().arg("--dir").arg(empty.path())).await;
