@@ -13,9 +13,12 @@
 //! answered with is told in `refusal`.
 
 mod keys;
+mod preconditions;
 mod refusal;
 mod room;
 mod status;
+mod store;
+mod unsupported;
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 

@@ -8,17 +8,19 @@ use axum::body::Bytes;
 use axum::extract::rejection::{BytesRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{header, HeaderName, StatusCode, Uri};
+use axum::http::{header, HeaderMap, HeaderName, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
-use bequest_storage::{kv_answer, kv_response, KvAnswer, KvCommand, KvPair, KvQuery, KvResponse, SCAN_PAIRS_MAX};
+use bequest_storage::{KvCommand, KvPair, SCAN_PAIRS_MAX};
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde::Deserialize;
 use serde_json::{json, Value};
 
+use super::preconditions::{etag, Failed, Preconditions};
 use super::refusal::{put_bytes, Refusal};
-use super::{Service, BODY_BYTES_MAX};
+use super::store::Store;
+use super::{unsupported, Service, BODY_BYTES_MAX};
 
 /// Keys listed at once unless told otherwise.
 const LIST_DEFAULT: u32 = 1000;
@@ -90,7 +92,7 @@ pub(super) struct Listing {
 /// Bytes that are no text: to be taken for others, as [`Query`] would have them, they would have to be the ones that were meant.
 fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refusal> {
     if percent_decode_str(uri.query().unwrap_or_default()).decode_utf8().is_err() {
-        return Err(Refusal::BadRequest { reason: "the query is no UTF-8".to_owned() });
+        return Err(Refusal::BadRequest { reason: "the query is not valid UTF-8".to_owned() });
     }
     let Query(said) = Query::try_from_uri(uri).map_err(bad_query)?;
     Ok(said)
@@ -100,47 +102,70 @@ fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refusal> {
 pub(super) async fn write(
     State(service): Shared,
     uri: Uri,
+    headers: HeaderMap,
     Key(key): Key,
     Content(value): Content,
 ) -> Result<Response, Refusal> {
-    let command = match expected(query(&uri)?)? {
-        Some(expected) => KvCommand::compare_and_set(key, expected, Some(value)),
-        None => KvCommand::put(key, value),
-    };
-    propose(&service, &uri, command).await
+    let index = change(&service, &uri, &headers, key.into(), Some(value.clone())).await?;
+    Ok(([(header::ETAG, etag(&value))], Json(json!({ "index": index }))).into_response())
 }
 
 /// `DELETE /kv/KEY`
-pub(super) async fn remove(State(service): Shared, uri: Uri, Key(key): Key) -> Result<Response, Refusal> {
-    let command = match expected(query(&uri)?)? {
-        Some(expected) => KvCommand::compare_and_set(key, expected, None),
-        None => KvCommand::delete(key),
-    };
-    propose(&service, &uri, command).await
+pub(super) async fn remove(
+    State(service): Shared,
+    uri: Uri,
+    headers: HeaderMap,
+    Key(key): Key,
+) -> Result<Response, Refusal> {
+    let index = change(&service, &uri, &headers, key.into(), None).await?;
+    Ok(Json(json!({ "index": index })).into_response())
 }
 
 /// `GET /kv/KEY`
-pub(super) async fn read(State(service): Shared, uri: Uri, Key(key): Key) -> Result<Response, Refusal> {
+pub(super) async fn read(
+    State(service): Shared,
+    uri: Uri,
+    headers: HeaderMap,
+    Key(key): Key,
+) -> Result<Response, Refusal> {
     let Reading { stale } = query(&uri)?;
-    let (index, answer) = ask(&service, &uri, KvQuery::get(key), stale).await?;
-    let Some(kv_answer::Answer::Value(value)) = answer else { return Err(not_understood()) };
-    let value = value.value.ok_or(Refusal::NotFound)?;
-    let headers = [(header::CONTENT_TYPE, "application/octet-stream".to_owned()), (INDEX, index.to_string())];
-    Ok((headers, value).into_response())
+    let preconditions = preconditions(&headers)?;
+    let (index, value) = store(&service, &uri)?.get(key.into(), stale).await?;
+    let response = match value {
+        Some(value) => representation(value, "application/octet-stream", &preconditions),
+        // RFC 9110, 13.2.1: preconditions do not apply to a request that fails without them.
+        None => Refusal::NotFound.into_response(),
+    };
+    Ok(([(INDEX, index.to_string())], response).into_response())
 }
 
 /// `GET /kv`
-pub(super) async fn list(State(service): Shared, uri: Uri) -> Result<Response, Refusal> {
+pub(super) async fn list(State(service): Shared, uri: Uri, headers: HeaderMap) -> Result<Response, Refusal> {
     let Listing { prefix, after, limit, stale } = query(&uri)?;
     let wanted = if limit.is_empty() { Some(LIST_DEFAULT) } else { limit.parse().ok() };
     let Some(limit) = wanted.filter(|wanted| (1..=SCAN_PAIRS_MAX).contains(wanted)) else {
         return Err(Refusal::BadRequest { reason: format!("limit={limit} must be 1 to {SCAN_PAIRS_MAX}") });
     };
     let after = after.filter(|after| !after.is_empty()).map(Bytes::from);
-    let (index, answer) = ask(&service, &uri, KvQuery::scan(prefix, after, limit), stale).await?;
-    let Some(kv_answer::Answer::Pairs(pairs)) = answer else { return Err(not_understood()) };
+    let preconditions = preconditions(&headers)?;
+    let (index, pairs) = store(&service, &uri)?.scan(prefix.into(), after, limit, stale).await?;
     let entries: Vec<Value> = pairs.pairs.iter().map(entry).collect();
-    Ok(([(INDEX, index.to_string())], Json(json!({ "entries": entries, "more": pairs.more }))).into_response())
+    let page = json!({ "entries": entries, "more": pairs.more }).to_string();
+    Ok(([(INDEX, index.to_string())], representation(page.into(), "application/json", &preconditions)).into_response())
+}
+
+/// Responds to a read with `body` and its tag, or with what the preconditions require instead.
+fn representation(body: Bytes, content_type: &'static str, preconditions: &Preconditions) -> Response {
+    let tag = etag(&body);
+    match preconditions.evaluate(Some(&tag)) {
+        Ok(()) => ([(header::ETAG, tag)], [(header::CONTENT_TYPE, content_type)], body).into_response(),
+        Err(Failed::IfNoneMatch) => {
+            // The router would add a length of 0, and a 304 may only state the length of the full response.
+            (StatusCode::NOT_MODIFIED, [(header::ETAG, tag), (header::CONTENT_LENGTH, body.len().into())])
+                .into_response()
+        }
+        Err(Failed::IfMatch) => Refusal::Conflict { current: Some(body) }.into_response(),
+    }
 }
 
 fn entry(KvPair { key, value }: &KvPair) -> Value {
@@ -150,42 +175,35 @@ fn entry(KvPair { key, value }: &KvPair) -> Value {
     entry
 }
 
-async fn propose(service: &Service, uri: &Uri, command: KvCommand) -> Result<Response, Refusal> {
-    let answer = service.group()?.propose(command).await;
-    let answer = answer.map_err(|error| Refusal::of_proposal(error, service.node, path(uri)))?;
-    // An answer that is not understood comes from a machine that did something.
-    match KvResponse::try_from(answer).map_err(|_| Refusal::Unknown)?.response {
-        Some(kv_response::Response::Done(done)) => {
-            Ok((StatusCode::OK, Json(json!({ "index": done.index }))).into_response())
-        }
-        Some(kv_response::Response::Conflict(conflict)) => {
-            Err(Refusal::Conflict { current: conflict.current.map(|current| current.to_vec()) })
-        }
-        Some(kv_response::Response::StateFull(full)) => {
-            Err(Refusal::StateFull { bytes: full.bytes, limit: full.limit })
-        }
-        Some(kv_response::Response::Invalid(invalid)) => Err(Refusal::BadRequest { reason: invalid.reason }),
-        None => Err(Refusal::Unknown),
-    }
-}
-
-async fn ask(
+/// Sets a key, or deletes it if `value` is `None`, provided that all conditions in the query and the headers hold.
+async fn change(
     service: &Service,
     uri: &Uri,
-    query: KvQuery,
-    stale: bool,
-) -> Result<(u64, Option<kv_answer::Answer>), Refusal> {
-    let group = service.group()?;
-    let answered = if stale {
-        group.read_stale(query).await
-    } else {
-        // The state only moves forward, so the answer reflects at least this.
-        let applied = group.status().applied;
-        group.read(query).await.map(|answer| (applied, answer))
+    headers: &HeaderMap,
+    key: Bytes,
+    value: Option<Bytes>,
+) -> Result<u64, Refusal> {
+    unsupported::check_write(headers)?;
+    let (expected, preconditions) = (expected(query(uri)?)?, preconditions(headers)?);
+    let store = store(service, uri)?;
+    let command = match (expected, value) {
+        (None, Some(value)) if preconditions.is_empty() => KvCommand::put(key, value),
+        (None, None) if preconditions.is_empty() => KvCommand::delete(key),
+        (None, value) if preconditions.is_create_only() => KvCommand::compare_and_set(key, None, value),
+        (Some(expected), value) if preconditions.is_empty() => KvCommand::compare_and_set(key, expected, value),
+        (expected, value) => {
+            let holds = |current: Option<&[u8]>| {
+                expected.as_ref().is_none_or(|expected| expected.as_deref() == current)
+                    && preconditions.evaluate(current.map(etag).as_ref()).is_ok()
+            };
+            return store.set_if(key, value, holds).await;
+        }
     };
-    let (index, answer) = answered.map_err(|error| Refusal::of_read(error, service.node, path(uri)))?;
-    let answer = KvAnswer::try_from(answer).map_err(|_| not_understood())?;
-    Ok((index, answer.answer))
+    store.propose(command).await
+}
+
+fn preconditions(headers: &HeaderMap) -> Result<Preconditions, Refusal> {
+    Preconditions::parse(headers).map_err(|reason| Refusal::BadRequest { reason })
 }
 
 /// What the key's value must be, if anything; the inner `None` means absent.
@@ -200,8 +218,9 @@ fn expected(condition: Condition) -> Result<Option<Option<Bytes>>, Refusal> {
     }
 }
 
-fn path(uri: &Uri) -> &str {
-    uri.path_and_query().map_or("/", |path| path.as_str())
+fn store<'a>(service: &'a Service, uri: &'a Uri) -> Result<Store<'a>, Refusal> {
+    let target = uri.path_and_query().map_or("/", |target| target.as_str());
+    Ok(Store { group: service.group()?, node: service.node, target })
 }
 
 fn bad_query(rejection: QueryRejection) -> Refusal {
@@ -214,10 +233,6 @@ fn too_large(rejection: BytesRejection) -> Refusal {
     } else {
         Refusal::BadRequest { reason: rejection.body_text() }
     }
-}
-
-fn not_understood() -> Refusal {
-    Refusal::BadRequest { reason: "the state machine's answer is of another release".to_owned() }
 }
 
 #[cfg(test)]

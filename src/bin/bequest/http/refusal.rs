@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | 307 | `not_leader` | with `Location` and `leader`: ask there |
 //! | 400 | `bad_request` | with `reason` |
+//! | 400, 415, 417, 501 | `unsupported_header` | with `header` and `reason` |
 //! | 404 | `not_found` | the key is absent |
 //! | 404, 405 | `no_such_path`, `wrong_method` | the request is none of those in `http` |
 //! | 408 | `too_slow` | the body did not come within `limit_seconds` |
@@ -18,11 +19,14 @@
 
 use std::time::Duration;
 
-use axum::http::{header, HeaderValue, StatusCode};
+use axum::body::Bytes;
+use axum::http::{header, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
 use bequest::{Leader, ProposeError, ReadError};
 use serde_json::{json, Value};
+
+use super::preconditions::etag;
 
 /// Why a request was not done.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +51,10 @@ pub(crate) enum Refusal {
     TooSlow { limit: Duration },
     /// Too large for one request to ZooKeeper.
     TooLarge { size: Option<usize>, limit: usize },
+    /// The current and the new value of a conditional write do not fit in one proposal.
+    TooLargeToCompare { size: Option<usize>, limit: usize },
+    /// A header would change the meaning of the write, and is not implemented.
+    UnsupportedHeader { status: StatusCode, name: HeaderName, remedy: &'static str },
     /// The request makes no sense.
     BadRequest { reason: String },
     /// The key is absent.
@@ -56,7 +64,7 @@ pub(crate) enum Refusal {
     /// This path is not for that.
     WrongMethod,
     /// The value is not as expected.
-    Conflict { current: Option<Vec<u8>> },
+    Conflict { current: Option<Bytes> },
     /// The state may not grow.
     StateFull { bytes: u64, limit: u64 },
 }
@@ -110,7 +118,8 @@ impl Refusal {
             | Self::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
             Self::Unknown => StatusCode::GATEWAY_TIMEOUT,
             Self::TooSlow { .. } => StatusCode::REQUEST_TIMEOUT,
-            Self::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::TooLarge { .. } | Self::TooLargeToCompare { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::UnsupportedHeader { status, .. } => *status,
             Self::BadRequest { .. } => StatusCode::BAD_REQUEST,
             Self::NotFound | Self::NoSuchPath => StatusCode::NOT_FOUND,
             Self::WrongMethod => StatusCode::METHOD_NOT_ALLOWED,
@@ -133,9 +142,19 @@ impl Refusal {
             Self::Unknown => json!({ "error": "unknown" }),
             Self::TooSlow { limit } => json!({ "error": "too_slow", "limit_seconds": limit.as_secs_f64() }),
             Self::TooLarge { size, limit } => json!({ "error": "too_large", "size": size, "limit": limit }),
+            Self::TooLargeToCompare { size, limit } => {
+                let reason = "the limit of a conditional write covers the current and the new value together; \
+                    store large values under new keys, and update a small key that names the current one";
+                json!({ "error": "too_large", "size": size, "limit": limit, "reason": reason })
+            }
+            Self::UnsupportedHeader { name, remedy, .. } => {
+                json!({ "error": "unsupported_header", "header": name.as_str(), "reason": remedy })
+            }
             Self::BadRequest { reason } => json!({ "error": "bad_request", "reason": reason }),
             Self::NotFound => json!({ "error": "not_found" }),
-            Self::NoSuchPath => json!({ "error": "no_such_path", "paths": ["/kv/KEY", "/kv", "/status", "/health"] }),
+            Self::NoSuchPath => {
+                json!({ "error": "no_such_path", "paths": ["/kv/KEY", "/kv", "/status", "/health", "/leader"] })
+            }
             Self::WrongMethod => json!({ "error": "wrong_method" }),
             Self::Conflict { current } => {
                 let mut body = json!({ "error": "conflict", "current": null });
@@ -162,6 +181,12 @@ impl IntoResponse for Refusal {
             }
             Self::Busy { .. } | Self::Starting => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+            }
+            Self::Conflict { current: Some(current) } => {
+                headers.insert(header::ETAG, etag(current));
+            }
+            Self::UnsupportedHeader { name, .. } if name == header::CONTENT_ENCODING => {
+                headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
             }
             _ => {}
         }
@@ -221,7 +246,7 @@ mod tests {
 
     #[test]
     fn bytes_that_are_no_text_are_told_in_hexadecimal() {
-        let body = Refusal::Conflict { current: Some(vec![0xff, 0x0a]) }.body();
+        let body = Refusal::Conflict { current: Some(vec![0xff, 0x0a].into()) }.body();
         assert_eq!(body["current_hex"], "ff0a");
         assert_eq!(Refusal::Conflict { current: None }.body()["current"], Value::Null);
     }

@@ -43,7 +43,7 @@ impl Room {
         }
         let units = u32::try_from(size.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
         let Ok(room) = Arc::clone(&self.0).try_acquire_many_owned(units) else {
-            return Refusal::Busy { reason: "answers that clients have not read" }.into_response();
+            return Refusal::Busy { reason: "responses that clients have not read" }.into_response();
         };
         let (head, body) = response.into_parts();
         match to_bytes(body, usize::MAX).await {
