@@ -149,7 +149,7 @@ async fn a_node_that_cannot_go_on_says_so_though_its_disk_hangs() {
     let Some(hung) = HungDisk::of(&world.nodes[leader]).await else { return };
     let former = world.replace(leader).await;
     former.process().resume().expect("it is paused");
-    former.wrote("the node has ended: superseded", 1).await;
+    former.wrote("node stopped: superseded", 1).await;
     // Only now: no process ends before a thread that is traced.
     drop(hung);
     former.failed().await;

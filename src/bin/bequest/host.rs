@@ -25,14 +25,20 @@ pub(crate) fn take() -> Result<usize> {
     let files = take_files();
     ensure!(
         files >= FILES_MIN,
-        "too few file descriptors: limit={files} needed={FILES_MIN}; raise it by `ulimit -n`, or LimitNOFILE of a service"
+        "too few file descriptors: limit={files} needed={FILES_MIN}; raise it with `ulimit -n`, or LimitNOFILE in a systemd unit"
     );
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = cores + THREADS_OWN;
-    try_threads(threads).with_context(|| {
-        format!("too few threads: needed={threads}; raise the user's limit by `ulimit -u`, or TasksMax of a service")
-    })?;
+    try_threads(threads_needed()).with_context(too_few_threads)?;
     Ok(connections(files))
+}
+
+/// Describes a failure to start a thread.
+pub(crate) fn too_few_threads() -> String {
+    let needed = threads_needed();
+    format!("too few threads: needed={needed}; raise the limit with `ulimit -u`, or TasksMax in a systemd unit")
+}
+
+fn threads_needed() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from) + THREADS_OWN
 }
 
 /// Raises the limit as far as that is permitted without privileges; returns what it is.

@@ -7,7 +7,10 @@
 //! | `DELETE /kv/KEY` | removes the key; `?expect=VALUE` as above |
 //! | `GET /kv?prefix=&after=&limit=` | keys and values as JSON, in order; `?stale=true` as above |
 //! | `GET /status` | what this node knows of the group, as JSON |
-//! | `GET /health` | 200 if it is connected to ZooKeeper and leads or follows a leader, else 503 with the reason |
+//! | `GET /health` | 200 if this node is a working leader or follower, else 503 with the reason |
+//! | `GET /leader` | like `/health`, but 200 only on the leader |
+//!
+//! The `/kv` routes return an `ETag`, and evaluate `If-Match` and `If-None-Match`.
 //!
 //! A write is answered with 200 and `{"index":N}` when it is durable in ZooKeeper and applied. What else it may be
 //! answered with is told in `refusal`.
@@ -20,6 +23,7 @@ mod status;
 mod store;
 mod unsupported;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use axum::extract::{DefaultBodyLimit, Request, State};
@@ -28,7 +32,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::Router;
-use bequest::{Group, Mode, PROPOSAL_BYTES_MAX};
+use bequest::{Group, Mode, ReasonCode, PROPOSAL_BYTES_MAX};
 use tokio::sync::Semaphore;
 
 use refusal::Refusal;
@@ -51,14 +55,15 @@ pub(crate) struct Service {
     group: OnceLock<Group>,
     requests: Semaphore,
     answers: Room,
+    log_lines_dropped: Arc<AtomicU64>,
 }
 
 impl Service {
     /// A service of a group that is not joined yet, of a node that waits for ZooKeeper at this address.
-    pub(crate) fn new(node: u64, name: String, keeper: String) -> Self {
+    pub(crate) fn new(node: u64, name: String, keeper: String, log_lines_dropped: Arc<AtomicU64>) -> Self {
         let (awaited, group) = (Mutex::new(Some(keeper)), OnceLock::new());
         let (requests, answers) = (Semaphore::new(REQUESTS_MAX), Room::new(ANSWERS_BYTES_MAX));
-        Self { node, name, awaited, group, requests, answers }
+        Self { node, name, awaited, group, requests, answers, log_lines_dropped }
     }
 
     /// ZooKeeper has answered.
@@ -67,10 +72,12 @@ impl Service {
     }
 
     /// Mode and reason while the group is not joined.
-    fn waits(&self) -> (Mode, String) {
+    fn waits(&self) -> (Mode, ReasonCode, String) {
         match &*self.awaited.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(address) => (Mode::NoKeeper, format!("waiting for zookeeper at {address}")),
-            None => (Mode::Recovering, "the group is not joined yet".to_owned()),
+            Some(address) => {
+                (Mode::NoKeeper, ReasonCode::ZooKeeperUnavailable, format!("waiting for zookeeper at {address}"))
+            }
+            None => (Mode::Recovering, ReasonCode::Starting, "joining the group".to_owned()),
         }
     }
 
@@ -100,6 +107,8 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
         .layer(middleware::from_fn_with_state(Arc::clone(&service), bounded));
     // Whoever looks after the node is answered also when clients keep it busy.
     let all = keys.route("/status", get(status::status)).route("/health", get(status::health));
+    // HAProxy checks with OPTIONS unless configured otherwise.
+    let all = all.route("/leader", get(status::leader).options(status::leader));
     let all =
         all.fallback(|| async { Refusal::NoSuchPath }).method_not_allowed_fallback(|| async { Refusal::WrongMethod });
     all.layer(middleware::map_response(not_to_be_kept)).with_state(service)
@@ -107,7 +116,7 @@ pub(crate) fn router(service: Arc<Service>) -> Router {
 
 async fn bounded(State(service): State<Arc<Service>>, request: Request, next: Next) -> Response {
     let Ok(_permit) = service.requests.try_acquire() else {
-        return Refusal::Busy { reason: "requests under way" }.into_response();
+        return Refusal::Busy { reason: "requests in flight" }.into_response();
     };
     service.answers.hold(next.run(request).await).await
 }

@@ -1,69 +1,62 @@
-//! `bequest`: the key-value store as a node, and the act that creates its group.
+//! `bequest`: creates a key-value group, and runs its nodes.
 #![forbid(unsafe_code)]
 
-mod duration;
+mod dev;
 mod host;
 mod http;
+mod init;
 mod listener;
+mod logging;
 mod options;
 mod serve;
+mod signals;
 
+use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use bequest::{Bootstrapped, Limits};
-use clap::Parser;
 use tracing_subscriber::EnvFilter;
 
-use options::{Command, Init, LogFormat, Options};
+use logging::Log;
+use options::{Command, Options};
+
+const USAGE_ERROR: u8 = 2;
 
 fn main() -> ExitCode {
-    let options = Options::parse();
-    match run(options) {
-        Ok(()) => ExitCode::SUCCESS,
+    let log = match Log::start() {
+        Ok(log) => log,
         Err(error) => {
-            eprintln!("bequest: {error:#}");
+            let _ = writeln!(std::io::stderr(), "bequest: {}: {error}", host::too_few_threads());
+            return ExitCode::FAILURE;
+        }
+    };
+    match Options::read().map(|options| run(options, &log)) {
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Err(error)) => {
+            log.fail(&format!("bequest: {error:#}"));
             ExitCode::FAILURE
         }
+        Err(usage) if usage.use_stderr() => {
+            log.fail(&usage.to_string());
+            ExitCode::from(USAGE_ERROR)
+        }
+        Err(help) => {
+            let _ = help.print();
+            ExitCode::SUCCESS
+        }
     }
 }
 
-fn run(options: Options) -> Result<()> {
-    start_logging(&options)?;
+fn run(options: Options, log: &Log) -> Result<()> {
+    log.subscribe(EnvFilter::try_new(&options.log.directives)?, options.log_format);
+    for warning in &options.warnings {
+        tracing::warn!("{warning}");
+    }
     let connections = host::take()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot begin to run")?;
-    runtime.block_on(async {
-        match options.command {
-            Command::Init(init) => create(init).await,
-            Command::Serve(serve) => serve::serve(serve, connections).await,
-        }
-    })
-}
-
-fn start_logging(options: &Options) -> Result<()> {
-    let filter = EnvFilter::try_new(&options.log).with_context(|| format!("bad filter: --log {}", options.log))?;
-    // A line that cannot be written, on a full disk say, is lost and nothing else: to tell that on the same way would panic.
-    let subscriber = tracing_subscriber::fmt().log_internal_errors(false);
-    let subscriber = subscriber.with_env_filter(filter).with_writer(std::io::stderr);
-    match options.log_format {
-        LogFormat::Human => subscriber.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init(),
-        LogFormat::Json => subscriber.json().init(),
+    let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
+    match options.command {
+        Command::Init(options) => runtime.block_on(init::init(options)),
+        Command::Serve(options) => runtime.block_on(serve::serve(options, connections, log.dropped_lines())),
+        Command::Dev(options) => runtime.block_on(dev::dev(options)),
     }
-    Ok(())
-}
-
-async fn create(init: Init) -> Result<()> {
-    let Init { place, voters, wal_bytes, wal_segments, state_bytes } = init;
-    let limits = Limits { wal_bytes, wal_segments, state_bytes };
-    let group = &place.group;
-    let done = bequest::bootstrap(&place.zk, group, &voters, limits).await?;
-    println!(
-        "{}",
-        match done {
-            Bootstrapped::Created => format!("group {group} is created, with nodes {voters:?}"),
-            Bootstrapped::AlreadyThere =>
-                format!("group {group} is there already, with nodes {voters:?}; nothing changed"),
-        }
-    );
-    Ok(())
 }

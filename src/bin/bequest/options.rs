@@ -1,155 +1,240 @@
-//! What can be asked for on the command line, or by the environment.
+//! The command line and its environment variables.
 
-use std::net::{Ipv6Addr, SocketAddr};
+mod environment;
+mod errors;
+mod values;
+
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use super::duration::duration;
+pub(crate) use values::{format_size, LogFormat};
 
-/// A replicated key-value store of two nodes that survives repeated death: Raft whose log is also in ZooKeeper.
-#[derive(Debug, Parser)]
+const VALUES_HELP: &str = "\
+A flag overrides its environment variable.
+SIZE is a number of bytes, or has a unit: 64MiB and 64M are powers of 1024, 64MB is a power of 1000.
+TIME needs a unit: 150ms, 1.5s, 2min.";
+
+/// A replicated key-value store for two nodes: Raft with its write-ahead log (WAL) in ZooKeeper.
+// The options do not implement `Debug`, because `--zk` may contain a password.
+#[derive(Parser)]
 #[command(name = "bequest", version)]
 pub(crate) struct Options {
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// How logs are written, to standard error.
-    #[arg(long, global = true, value_enum, default_value_t = LogFormat::Human, env = "BEQUEST_LOG_FORMAT")]
+    /// Format of the log on stderr: human or json.
+    #[arg(long, global = true, value_name = "FORMAT", env = "BEQUEST_LOG_FORMAT", help_heading = "Logging")]
+    #[arg(default_value = "human", value_parser = values::log_format)]
     pub(crate) log_format: LogFormat,
-    /// What is logged: a level, or `target=level` separated by commas.
-    #[arg(long, global = true, value_name = "FILTER", default_value = "info", env = "BEQUEST_LOG")]
-    pub(crate) log: String,
+    /// Log level (off, error, warn, info, debug, trace), or a list such as warn,bequest=debug.
+    #[arg(long, global = true, value_name = "FILTER", env = "BEQUEST_LOG", help_heading = "Logging")]
+    #[arg(default_value = "info", value_parser = values::log_filter)]
+    pub(crate) log: values::LogFilter,
+    /// Settings that have no effect, to be logged once logging has started.
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
 }
 
-/// What to do.
-#[derive(Debug, Subcommand)]
+#[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Creates the cluster record and the group in ZooKeeper. Done once; doing it again changes nothing.
+    /// Create the group in ZooKeeper, and print the heap that ZooKeeper needs for it. Safe to repeat.
+    #[command(after_help = VALUES_HELP)]
     Init(Init),
-    /// Runs a node: serves the group's keys over HTTP until it is told to end by SIGTERM or SIGINT.
+    /// Run a node that serves the group's keys over HTTP. SIGTERM or SIGINT shuts it down gracefully.
+    #[command(after_help = VALUES_HELP)]
     Serve(Serve),
+    /// Run a temporary ZooKeeper and two nodes on this host, until Ctrl-C.
+    Dev(Dev),
 }
 
-/// How logs look.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum LogFormat {
-    /// Lines for people.
-    Human,
-    /// One JSON object per line.
-    Json,
-}
-
-/// Where the group is.
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub(crate) struct Place {
-    /// ZooKeeper, as zk://[user:password@]host:port,host:port/path.
-    #[arg(long, value_name = "URL", env = "BEQUEST_ZK", hide_env_values = true)]
+    /// ZooKeeper address, such as zk://zk1:2181,zk2:2181/prod. For authentication, put user:password@ before the hosts.
+    // Passed on as typed: the library needs the exact text to find a cluster that was created under a misread path.
+    #[arg(long, value_name = "URL", env = "BEQUEST_ZK")]
     pub(crate) zk: String,
-    /// The group's name.
-    #[arg(long, value_name = "NAME", default_value = "kv", env = "BEQUEST_GROUP")]
+    /// Group name, case-sensitive.
+    #[arg(long, value_name = "NAME", default_value = "kv", value_parser = values::text, env = "BEQUEST_GROUP")]
     pub(crate) group: String,
 }
 
-/// Options of `bequest init`.
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub(crate) struct Init {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// The ids of the group's nodes.
-    #[arg(long, value_name = "NODES", value_delimiter = ',', required = true, env = "BEQUEST_VOTERS")]
-    pub(crate) voters: Vec<u64>,
-    /// Bytes of log that ZooKeeper may hold for the group; proposals are busy beyond.
-    #[arg(long, value_name = "BYTES", default_value_t = bequest::default_limits().wal_bytes)]
-    pub(crate) wal_bytes: u64,
-    /// Segments of log that ZooKeeper may hold for the group; proposals are busy beyond.
-    #[arg(long, value_name = "SEGMENTS", default_value_t = bequest::default_limits().wal_segments)]
-    pub(crate) wal_segments: u64,
-    /// Bytes of keys and values the group may hold; beyond, only deletes and what shrinks them pass.
-    #[arg(long, value_name = "BYTES", default_value_t = bequest::default_limits().state_bytes)]
-    pub(crate) state_bytes: u64,
+    /// IDs of the group's nodes, such as 1,2.
+    #[arg(long, value_name = "IDS", required = true, value_parser = values::node_ids, env = "BEQUEST_VOTERS")]
+    pub(crate) voters: Vec<values::NodeIds>,
+    /// Heap (-Xmx) of each ZooKeeper server. Derives the limits that are not given, and rejects limits that do not fit.
+    #[arg(long, value_name = "SIZE", value_parser = values::size, env = "BEQUEST_ZK_HEAP")]
+    pub(crate) zk_heap: Option<u64>,
+    #[arg(long, value_name = "SIZE", value_parser = values::size, env = "BEQUEST_WAL_BYTES")]
+    #[arg(help = limit_help("Maximum size of the WAL in ZooKeeper", format_size(bequest::default_limits().wal_bytes)))]
+    pub(crate) wal_bytes: Option<u64>,
+    #[arg(long, value_name = "COUNT", value_parser = values::count, env = "BEQUEST_WAL_SEGMENTS")]
+    #[arg(help = limit_help("Maximum number of WAL segments", bequest::default_limits().wal_segments))]
+    pub(crate) wal_segments: Option<u64>,
+    #[arg(long, value_name = "SIZE", value_parser = values::size, env = "BEQUEST_STATE_BYTES")]
+    #[arg(help = limit_help("Maximum size of all keys and values", format_size(bequest::default_limits().state_bytes)))]
+    pub(crate) state_bytes: Option<u64>,
 }
 
-/// Options of `bequest serve`.
-#[derive(Debug, Args)]
+fn limit_help(summary: &str, default: impl std::fmt::Display) -> String {
+    format!("{summary}. Cannot be changed later [default: {default}]")
+}
+
+#[derive(Args)]
 pub(crate) struct Serve {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// This node's id: one of the group's voters, its own for ever.
-    #[arg(long, value_name = "ID", env = "BEQUEST_NODE")]
+    /// This node's ID: one of the group's voters.
+    #[arg(long, value_name = "ID", value_parser = values::node_id, env = "BEQUEST_NODE")]
     pub(crate) node: u64,
-    /// Where the peer port listens, host:port.
-    #[arg(long, value_name = "ADDRESS", env = "BEQUEST_LISTEN")]
+    /// Address to listen on for peers.
+    #[arg(long, value_name = "HOST:PORT", value_parser = values::peer_address, env = "BEQUEST_LISTEN")]
     pub(crate) listen: String,
-    /// Where peers reach it, if not there.
-    #[arg(long, value_name = "ADDRESS", env = "BEQUEST_ADVERTISE")]
+    /// Address that peers connect to, if it differs from --listen.
+    #[arg(long, value_name = "HOST:PORT", value_parser = values::peer_address, env = "BEQUEST_ADVERTISE")]
     pub(crate) advertise: Option<String>,
-    /// Where the HTTP interface listens.
-    #[arg(long, value_name = "ADDRESS", env = "BEQUEST_HTTP")]
-    pub(crate) http: SocketAddr,
-    /// Where clients reach it, host:port, if not there.
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port, env = "BEQUEST_HTTP_ADVERTISE")]
+    /// Address to listen on for HTTP clients.
+    #[arg(long, value_name = "HOST:PORT", value_parser = values::http_listen, env = "BEQUEST_HTTP")]
+    pub(crate) http: String,
+    /// Address that clients are redirected to, if it differs from --http.
+    #[arg(long, value_name = "HOST:PORT", value_parser = values::http_advertised, env = "BEQUEST_HTTP_ADVERTISE")]
     pub(crate) http_advertise: Option<String>,
-    /// Where local data goes. It is a cache: if it is lost, the node is rebuilt from ZooKeeper. Never delete it after "zookeeper went
-    /// backwards": it alone shows then what is missing.
-    #[arg(long, value_name = "DIR", env = "BEQUEST_DATA_DIR")]
+    /// Directory for local data, which is rebuilt from ZooKeeper if it is lost. Keep it after the error "zookeeper went
+    /// backwards": it is the only record of what ZooKeeper lost.
+    #[arg(long, value_name = "DIR", value_parser = directory(), env = "BEQUEST_DATA_DIR")]
     pub(crate) data_dir: PathBuf,
-    /// Silence after which a leader is doubted. Grows by itself where ZooKeeper is slow, or the leader beats unevenly.
-    #[arg(long, value_name = "TIME", default_value = "150ms", value_parser = duration, env = "BEQUEST_ELECTION_TIMEOUT")]
+    /// Time without a heartbeat before the leader is suspected. Increases with ZooKeeper latency and heartbeat jitter.
+    #[arg(long, value_name = "TIME", default_value = "150ms", value_parser = duration)]
+    #[arg(env = "BEQUEST_ELECTION_TIMEOUT")]
     pub(crate) election_timeout: Duration,
-    /// How often a node says to its peers that it lives.
+    /// Interval between heartbeats.
     #[arg(long, value_name = "TIME", default_value = "30ms", value_parser = duration, env = "BEQUEST_BEAT")]
     pub(crate) beat: Duration,
-    /// ZooKeeper session timeout to ask for. No takeover waits for it.
+    /// ZooKeeper session timeout to request. A failover does not wait for it.
     #[arg(long, value_name = "TIME", default_value = "6s", value_parser = duration, env = "BEQUEST_SESSION_TIMEOUT")]
     pub(crate) session_timeout: Duration,
-    /// Acknowledges only what is also synced to the local disk. It is safe in ZooKeeper either way.
-    #[arg(long, env = "BEQUEST_SYNC_DISK")]
+    /// Sync the local disk before acknowledging a write. The write is durable in ZooKeeper either way.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_SYNC_DISK")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     pub(crate) sync_disk: bool,
 }
 
-/// An address that other nodes put into the URLs to which they send clients.
-fn host_and_port(text: &str) -> Result<String, String> {
-    let (host, port) = text.rsplit_once(':').unwrap_or_default();
-    let valid = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        Some(address) => address.parse::<Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)),
-    };
-    if valid && port.parse::<u16>().is_ok_and(|port| port > 0) {
-        Ok(text.to_owned())
-    } else {
-        Err("expected host:port, like kv1.example:8101".to_owned())
+#[derive(Args)]
+pub(crate) struct Dev {
+    /// HTTP port of node 1; node 2 uses the next one. 0 picks free ports [default: 8101, or 0 if that is in use]
+    #[arg(long, value_name = "PORT", value_parser = values::first_port)]
+    pub(crate) port: Option<u16>,
+    /// Directory of a ZooKeeper release [default: $ZOOKEEPER_HOME, or Debian's package]
+    #[arg(long, value_name = "DIR", value_parser = directory())]
+    pub(crate) zookeeper: Option<PathBuf>,
+    /// Empty directory for data and logs, which is kept on exit [default: a temporary directory]
+    #[arg(long, value_name = "DIR", value_parser = directory())]
+    pub(crate) dir: Option<PathBuf>,
+}
+
+impl Options {
+    /// Parses the arguments and the environment of this process.
+    ///
+    /// # Errors
+    /// A usage error, which contains no password, or a request for the help or the version.
+    pub(crate) fn read() -> Result<Self, clap::Error> {
+        let arguments = normalize(std::env::args_os());
+        let matches = environment::prepare(Self::command()).try_get_matches_from(&arguments);
+        let matches = matches.map_err(|error| errors::explain(error, &arguments, &Self::command()))?;
+        let mut options = Self::from_arg_matches(&matches)?;
+        options.warnings = environment::check_names(&Self::command(), &matches)?;
+        let unknown_targets = options.log.unknown_targets.iter();
+        options.warnings.extend(unknown_targets.map(|target| format!("log filter has an unknown target: {target}")));
+        Ok(options)
     }
+}
+
+/// Returns the state limit in the environment, which `serve` may share with `init`.
+pub(crate) fn state_bytes_variable() -> Option<u64> {
+    values::size(&std::env::var("BEQUEST_STATE_BYTES").ok()?).ok()
+}
+
+/// Rejoins a list that the shell split after a comma, and removes the CR that a CRLF script leaves on its last word.
+fn normalize(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut normalized: Vec<OsString> = Vec::new();
+    let mut flag = String::new();
+    for argument in arguments {
+        let text = argument.to_str().unwrap_or_default();
+        if text.starts_with('-') {
+            text.split('=').next().unwrap_or_default().clone_into(&mut flag);
+        }
+        let continues_list = ["--voters", "--zk"].contains(&flag.as_str()) && !text.starts_with('-');
+        let is_name = text == flag || normalized.len() == 1;
+        match normalized.last_mut() {
+            Some(last) if continues_list && last.as_encoded_bytes().ends_with(b",") => {
+                last.push(" ");
+                last.push(argument);
+            }
+            _ if is_name && text.ends_with('\r') => normalized.push(text.trim_end().into()),
+            _ => normalized.push(argument),
+        }
+    }
+    normalized
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    bequest_harness::parse_duration(&values::text(text)?)
+}
+
+fn directory() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().try_map(|text| values::directory(text.into(), std::env::home_dir()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn parse(line: &str) -> Command {
+        Options::try_parse_from(normalize(line.split(' ').map(OsString::from))).expect(line).command
+    }
+
     #[test]
     fn the_command_line_is_consistent() {
-        use clap::CommandFactory;
         Options::command().debug_assert();
     }
 
     #[test]
-    fn clients_are_sent_to_a_host_and_a_port() {
-        for good in ["kv1:8101", "10.0.0.1:80", "[::1]:8101"] {
-            assert_eq!(host_and_port(good).as_deref(), Ok(good));
-        }
-        for bad in
-            ["", "kv1", ":8101", "kv1:", "kv1:0", "kv1:http", "http://kv1:8101", "::1:8101", "[]:8101", "kv 1:8101"]
-        {
-            assert!(host_and_port(bad).is_err_and(|message| message.contains("host:port")), "{bad}");
+    fn voters_are_separated_by_commas() {
+        for voters in ["--voters 1,2", "--voters 1, 2", "--voters=1, 2\r", "--voters 1 --voters 2"] {
+            let Command::Init(init) = parse(&format!("bequest init --zk zk://a:1, b:1/p {voters}")) else {
+                panic!("init")
+            };
+            assert_eq!((init.voters.concat(), init.place.group.as_str()), (vec![1, 2], "kv"), "{voters}");
+            assert_eq!(init.place.zk, "zk://a:1, b:1/p");
         }
     }
 
     #[test]
-    fn voters_are_separated_by_commas() {
-        let options = Options::try_parse_from(["bequest", "init", "--zk", "zk://h:1/p", "--voters", "1,2"]);
-        match options.expect("a complete command").command {
-            Command::Init(init) => assert_eq!((init.voters, init.place.group.as_str()), (vec![1, 2], "kv")),
-            Command::Serve(serve) => panic!("{serve:?}"),
+    fn a_switch_takes_an_optional_value() {
+        let base = "bequest serve --zk zk://h:1/p --node 1 --listen h:2 --http h:3 --data-dir d";
+        for (flag, expected) in
+            [("", false), (" --sync-disk", true), (" --sync-disk\r", true), (" --sync-disk=No", false)]
+        {
+            let Command::Serve(serve) = parse(&format!("{base}{flag}")) else { panic!("serve") };
+            assert_eq!(serve.sync_disk, expected, "{flag:?}");
+        }
+    }
+
+    #[test]
+    fn times_need_a_unit() {
+        let cases =
+            [("150ms", 150), ("+2s", 2000), ("01m", 60_000), ("1M", 60_000), ("'1.5 S'\r", 1500), ("1m 5s", 65_000)];
+        for (text, millis) in cases {
+            assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text:?}");
+        }
+        for text in ["150", "ms", "1 5s", "1,5s", "-1s"] {
+            assert!(duration(text).is_err_and(|message| message.contains("ms")), "{text}");
         }
     }
 }

@@ -1,5 +1,7 @@
-//! A node's life: open, join, serve, hand over, end.
+//! `bequest serve`: runs a node and its HTTP server.
 
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,40 +9,31 @@ use anyhow::{ensure, Context, Result};
 use bequest::{DiskSync, Node};
 use bequest_recovery::address::Address;
 use tokio::net::TcpListener;
+use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 
 use super::http::{self, Service};
 use super::listener::Bounded;
-use super::options::Serve;
+use super::options::{self, format_size, Serve};
+use super::signals;
 
-/// How long a clean end may take in sum; what is not done then ends as by a crash, which loses nothing.
-const END_LIMIT: Duration = Duration::from_secs(6);
-/// How long a client's connection may be silent, also while an answer is awaited: what became of that request is unknown then, as
-/// wherever a connection breaks.
+/// Time for a graceful shutdown. After it the node exits as in a crash, which loses nothing.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
+/// Time after which a silent client connection is closed. The outcome of a request in flight is then unknown.
 const IDLE_MAX: Duration = Duration::from_secs(120);
-/// How long answers that are under way may take to leave when the node has ended.
-const ANSWERS_LIMIT: Duration = Duration::from_millis(500);
+/// Time to send the responses that are in flight when the node has stopped.
+const RESPONSES_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Runs a node until it is told to end, or cannot go on. Clients may hold so many connections open.
+/// Runs a node until SIGTERM or SIGINT, with at most `connections` client connections.
 ///
 /// # Errors
-/// If it cannot start, or ended for another reason than being told to.
-pub(crate) async fn serve(options: Serve, connections: usize) -> Result<()> {
-    ensure!(
-        options.http_advertise.is_some() || !options.http.ip().is_unspecified(),
-        "with a wildcard address clients must be told another one: --http {}; set --http-advertise HOST:PORT",
-        options.http
-    );
-    let mut told = Box::pin(told_to_end()?);
-    let listener = TcpListener::bind(options.http).await.with_context(|| {
-        format!("cannot listen for HTTP: address={}; stop what uses it, or choose another by --http", options.http)
-    })?;
-    // The system chooses the port where 0 was asked for.
-    let bound = listener.local_addr().context("cannot listen for HTTP")?;
+/// If the node cannot start, or fails.
+pub(crate) async fn serve(options: Serve, connections: usize, log_lines_dropped: Arc<AtomicU64>) -> Result<()> {
+    let (listener, http) = listen(&options).await?;
+    let mut shutdown = signals::first_of(&[SignalKind::terminate(), SignalKind::interrupt()])?;
     let listener = Bounded::new(listener, connections, IDLE_MAX);
-    let http = options.http_advertise.clone().unwrap_or_else(|| bound.to_string());
     let keeper = without_credentials(&options.place.zk);
-    let service = Arc::new(Service::new(options.node, options.place.group.clone(), keeper));
+    let service = Arc::new(Service::new(options.node, options.place.group.clone(), keeper, log_lines_dropped));
     let (end, mut ended) = watch::channel(false);
     let router = http::router(Arc::clone(&service));
     // Listens before the node is ready, and says so: a supervisor sees a node that waits for ZooKeeper as alive.
@@ -52,29 +45,62 @@ pub(crate) async fn serve(options: Serve, connections: usize) -> Result<()> {
     let node = tokio::select! {
         started = start(&options, &http, &service) => started?,
         // Whatever was begun ends with the future.
-        () = &mut told => {
-            tracing::info!("told to end before it served");
+        () = &mut shutdown => {
+            tracing::info!("shutdown requested during startup");
             return Ok(());
         }
     };
     tracing::info!(node = options.node, group = options.place.group, %http, "serving");
     let outcome = tokio::select! {
-        () = &mut told => {
-            tracing::info!("told to end, handing over");
-            tokio::time::timeout(END_LIMIT, node.shutdown()).await.unwrap_or_else(|_| {
-                tracing::warn!(limit = ?END_LIMIT, "a clean end is taking too long, ending at once");
+        () = &mut shutdown => {
+            tracing::info!("shutting down");
+            tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await.unwrap_or_else(|_| {
+                tracing::warn!(limit = ?SHUTDOWN_TIMEOUT, "graceful shutdown timed out, exiting");
                 Ok(())
             })
         }
         ended = node.ended() => ended,
     };
     end.send_replace(true);
-    if tokio::time::timeout(ANSWERS_LIMIT, server).await.is_err() {
+    if tokio::time::timeout(RESPONSES_TIMEOUT, server).await.is_err() {
         tracing::debug!("connections are still open, closing them");
     }
-    outcome.context("the node has ended")?;
-    tracing::info!("ended");
+    outcome.context("node stopped")?;
+    tracing::info!("shutdown complete");
     Ok(())
+}
+
+/// Binds the HTTP port, and returns it with the address that clients are redirected to.
+async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
+    let Serve { http, http_advertise, .. } = options;
+    let unresolved = || format!("cannot resolve the HTTP address: --http {http}; use a name or address of this host");
+    // One fixed choice: falling back to ::1 when 127.0.0.1 is taken would split clients between two programs.
+    let addresses = tokio::net::lookup_host(http).await.with_context(unresolved)?;
+    let address = addresses.min_by_key(SocketAddr::is_ipv6).with_context(unresolved)?;
+    ensure!(
+        http_advertise.is_some() || !address.ip().to_canonical().is_unspecified(),
+        "clients cannot be redirected to a wildcard address: --http {http}; set --http-advertise HOST:PORT"
+    );
+    let listener = TcpListener::bind(address).await.with_context(|| {
+        format!("cannot listen for HTTP: address={address}; stop what uses it, or choose another by --http")
+    })?;
+    // The system chooses the port if it was given as 0.
+    let bound = listener.local_addr().context("cannot listen for HTTP")?;
+    let advertised = http_advertise.clone().unwrap_or_else(|| bound.to_string());
+    let peer = options.advertise.as_ref().unwrap_or(&options.listen);
+    ensure!(advertised != *peer, "peers and HTTP clients cannot share an address: address={peer}; use two ports");
+    if is_loopback(&advertised) && !is_loopback(peer) {
+        tracing::warn!(
+            http = advertised,
+            "clients on other hosts cannot follow redirects to a loopback address; check --http and --http-advertise"
+        );
+    }
+    Ok((listener, advertised))
+}
+
+fn is_loopback(address: &str) -> bool {
+    address.to_ascii_lowercase().starts_with("localhost:")
+        || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
 async fn start(options: &Serve, http: &str, service: &Service) -> Result<Node> {
@@ -98,23 +124,16 @@ async fn start(options: &Serve, http: &str, service: &Service) -> Result<Node> {
     service.connected();
     let joined = node.join_key_value(&place.group).await;
     let refused = || format!("cannot join group={} at {}", place.group, without_credentials(&place.zk));
-    service.joined(joined.with_context(refused)?);
+    let group = joined.with_context(refused)?;
+    let limit = group.health().state_bytes_limit;
+    if options::state_bytes_variable().is_some_and(|wanted| wanted != limit) {
+        let limit = format_size(limit);
+        tracing::warn!(%limit, "ignoring BEQUEST_STATE_BYTES: the group's limit was fixed by `bequest init`");
+    }
+    service.joined(group);
     Ok(node)
 }
 
 fn without_credentials(zk: &str) -> String {
     zk.parse::<Address>().map_or_else(|_| String::new(), |address| address.to_string())
-}
-
-/// Ends when the process is told to, by SIGTERM or SIGINT.
-fn told_to_end() -> Result<impl std::future::Future<Output = ()>> {
-    use tokio::signal::unix::{signal, SignalKind};
-    let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
 }

@@ -22,10 +22,18 @@ pub fn requests(data: &[u8]) -> bool {
     let mut source = Source::new(data);
     let method = METHODS[usize::from(source.pick(5))];
     let target = source.bytes();
-    let Ok(request) = Request::builder().method(method).uri(&target[..]).body(Body::from(source.rest())) else {
+    let body = source.rest();
+    let mut request = Request::builder().method(method).uri(&target[..]);
+    // Each line of the body that has a colon is also sent as a header.
+    for line in body.split(|byte| *byte == b'\n') {
+        if let Some(colon) = line.iter().position(|byte| *byte == b':') {
+            request = request.header(&line[..colon], &line[colon + 1..]);
+        }
+    }
+    let Ok(request) = request.body(Body::from(body)) else {
         return false;
     };
-    let service = Arc::new(Service::new(1, "orders".to_owned(), "zk://h:2181/x".to_owned()));
+    let service = Arc::new(Service::new(1, "orders".to_owned(), "zk://h:2181/x".to_owned(), Arc::default()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     let response = runtime.block_on(router(service).oneshot(request)).expect("the router answers");
     assert_ne!(response.status(), StatusCode::INTERNAL_SERVER_ERROR, "{response:?}");
@@ -49,5 +57,7 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
         seed(2, "/kv/a?expect=x", ""),
         seed(3, "/kv/a", ""),
         seed(0, "http://elsewhere:80/kv/../x?y#z", ""),
+        seed(1, "/kv/a", "if-match:\"a\", W/\"b\"\nif-none-match:*"),
+        seed(1, "/kv/a", "content-encoding:gzip"),
     ]
 }

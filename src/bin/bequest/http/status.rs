@@ -1,5 +1,6 @@
-//! What this node says of itself.
+//! The node's status and its health checks. They respond even if the core is stuck.
 
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,50 +8,77 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::Json;
-use bequest::{GroupStatus, Mode, Role, SuccessionReport};
+use bequest::{Group, GroupStatus, Health, Mode, ReadError, Role, SuccessionReport};
+use bequest_storage::KvQuery;
 use serde_json::{json, Value};
 
 use super::Service;
 
+/// Time in which a leader must confirm its leadership to pass `/leader`.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// `GET /status`
 pub(super) async fn status(State(service): State<Arc<Service>>) -> Response {
-    let mut body = match service.group.get() {
-        Some(group) => told(&group.status()),
-        None => {
-            let (waits, reason) = service.waits();
-            json!({ "role": "birth", "mode": mode(&waits), "reason": reason })
-        }
-    };
+    let mut body = service.group.get().map_or_else(|| starting(&service), |group| details(&group.health()));
     body["node"] = service.node.into();
     body["group"] = service.name.as_str().into();
+    body["log_lines_dropped"] = service.log_lines_dropped.load(Ordering::Relaxed).into();
     Json(body).into_response()
 }
 
 /// `GET /health`
 pub(super) async fn health(State(service): State<Arc<Service>>) -> Response {
-    let Some(group) = service.group.get() else {
-        let (waits, reason) = service.waits();
-        let body = json!({ "healthy": false, "role": "birth", "mode": mode(&waits), "reason": reason });
-        return (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response();
+    let (healthy, body) = summary(&service);
+    check(healthy, body)
+}
+
+/// `GET /leader`
+pub(super) async fn leader(State(service): State<Arc<Service>>) -> Response {
+    let is_leader = match service.group.get() {
+        Some(group) => group.health().is_serving_leader() && confirm_leadership(group).await,
+        None => false,
     };
-    let status = group.status();
-    let healthy = is_healthy(&status);
-    let body =
-        json!({ "healthy": healthy, "role": role(status.role), "mode": mode(&status.mode), "reason": status.reason });
-    let code = if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let (_, mut body) = summary(&service);
+    body["is_leader"] = is_leader.into();
+    check(is_leader, body)
+}
+
+/// A paused or partitioned leader keeps its role for a while after it was replaced. A linearizable read detects that.
+async fn confirm_leadership(group: &Group) -> bool {
+    let read = tokio::time::timeout(CONFIRM_TIMEOUT, group.read(KvQuery::get("\0"))).await;
+    // Overload must not remove the only usable node from a load balancer.
+    matches!(read, Ok(Ok(_) | Err(ReadError::Busy { .. })))
+}
+
+fn check(passed: bool, body: Value) -> Response {
+    let code = if passed { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, Json(body)).into_response()
 }
 
-/// Leads, or follows one that does.
-fn is_healthy(status: &GroupStatus) -> bool {
-    match (&status.mode, status.role) {
-        (Mode::Full | Mode::Solo, Role::Leader) => true,
-        (Mode::Full | Mode::Solo, Role::Follower) => status.leader.is_some(),
-        _ => false,
-    }
+/// Returns whether the node is healthy, and the body that says why.
+fn summary(service: &Service) -> (bool, Value) {
+    let health = service.group.get().map(Group::health);
+    let healthy = health.as_ref().is_some_and(Health::is_healthy);
+    let mut body = match health {
+        Some(Health { status, reason_code, .. }) => json!({
+            "role": role(status.role),
+            "mode": mode(&status.mode),
+            "reason": status.reason,
+            "reason_code": reason_code.as_str(),
+        }),
+        None => starting(service),
+    };
+    body["healthy"] = healthy.into();
+    (healthy, body)
 }
 
-fn told(status: &GroupStatus) -> Value {
+fn starting(service: &Service) -> Value {
+    let (waits, code, reason) = service.waits();
+    json!({ "role": role(Role::Birth), "mode": mode(&waits), "reason": reason, "reason_code": code.as_str() })
+}
+
+fn details(health: &Health) -> Value {
+    let status = &health.status;
     let GroupStatus { leader, succession, .. } = status;
     let leader = leader
         .as_ref()
@@ -61,11 +89,17 @@ fn told(status: &GroupStatus) -> Value {
         "leader": leader,
         "mode": mode(&status.mode),
         "reason": status.reason,
+        "reason_code": health.reason_code.as_str(),
         "last": status.last,
         "commit": status.commit,
         "applied": status.applied,
         "snapshot": status.snapshot,
         "wal": { "bytes": status.wal_bytes, "segments": status.wal_segments },
+        "state": {
+            "bytes": health.state_bytes,
+            "limit": health.state_bytes_limit,
+            "nearly_full": health.is_state_nearly_full(),
+        },
         "busy": status.busy,
         "proposals": status.proposals,
         "successions": status.successions,

@@ -1,0 +1,96 @@
+//! Environment variables that are empty, unknown or misspelt.
+
+use std::collections::BTreeSet;
+
+use bequest::endpoint::clean;
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command};
+
+const PREFIX: &str = "BEQUEST";
+
+/// Makes `command` treat an empty variable as unset, and keeps the values of all variables out of its help.
+pub(super) fn prepare(command: Command) -> Command {
+    command.mut_subcommands(prepare).mut_args(|arg| {
+        let value = arg.get_env().and_then(|name| std::env::var(name).ok());
+        // An empty group name is an error, because the default could be some other service's group.
+        if value.is_some_and(|value| clean(&value).is_empty()) && arg.get_id() != "group" {
+            arg.env(None)
+        } else {
+            arg.hide_env_values(true)
+        }
+    })
+}
+
+/// Returns a warning for each variable that looks like a setting and is not one.
+///
+/// # Errors
+/// If `init` would use a default in place of a misspelt variable, because its result is permanent. A node starts
+/// regardless: the variable may belong to the operator's scripts, or to another release.
+pub(super) fn check_names(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
+    let unknown = unknown_variables(command);
+    if let (Some(init), Some(matches)) = (command.find_subcommand("init"), matches.subcommand_matches("init")) {
+        let is_default =
+            |arg: &&Arg| matches!(matches.value_source(arg.get_id().as_str()), None | Some(ValueSource::DefaultValue));
+        for meant in init.get_arguments().filter(is_default).filter_map(variable) {
+            if let Some(Unknown { name, .. }) = unknown.iter().find(|unknown| is_typo(&unknown.name, meant)) {
+                let message = format!("unknown environment variable {name:?}; rename it to {meant}, or unset it\n");
+                return Err(clap::Error::raw(ErrorKind::UnknownArgument, message));
+            }
+        }
+    }
+    Ok(unknown.iter().map(Unknown::warning).collect())
+}
+
+/// A variable that is set and has no effect.
+pub(super) struct Unknown {
+    name: String,
+    similar: Option<String>,
+}
+
+impl Unknown {
+    pub(super) fn warning(&self) -> String {
+        let remedy = self.similar.as_ref().map_or("see --help".to_owned(), |known| format!("did you mean {known}?"));
+        format!("ignoring unknown environment variable {:?}; {remedy}", self.name)
+    }
+}
+
+pub(super) fn unknown_variables(command: &Command) -> Vec<Unknown> {
+    let known: BTreeSet<&str> = all_arguments(command).filter_map(variable).collect();
+    let names: BTreeSet<String> = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned()).collect();
+    // Kubernetes defines NAME_SERVICE_* and NAME_PORT* for every service.
+    let services: Vec<&str> = names.iter().filter_map(|name| name.strip_suffix("_SERVICE_HOST")).collect();
+    let is_injected = |name: &str| {
+        let mut suffixes = services.iter().filter_map(|service| name.strip_prefix(service));
+        suffixes.any(|suffix| suffix.starts_with("_SERVICE_") || suffix.starts_with("_PORT"))
+    };
+    let unknown = |name: &String| {
+        // A line such as `BEQUEST_ZK: zk://user:secret=@host` leaves a part of its value in the name.
+        let name = name.split(':').next().unwrap_or_default().to_owned();
+        let typo = known.iter().find(|known| is_typo(&name, known));
+        let squashed = squash(&name);
+        let contained = known.iter().filter(|known| squashed.contains(&squash(known)[PREFIX.len()..]));
+        let similar = typo.or(contained.max_by_key(|known| known.len())).map(ToString::to_string);
+        (typo.is_some() || squashed.starts_with(PREFIX)).then_some(Unknown { name, similar })
+    };
+    names.iter().filter(|name| !known.contains(name.as_str()) && !is_injected(name)).filter_map(unknown).collect()
+}
+
+pub(super) fn all_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
+    command.get_arguments().chain(command.get_subcommands().flat_map(Command::get_arguments))
+}
+
+pub(super) fn variable(arg: &Arg) -> Option<&str> {
+    arg.get_env()?.to_str()
+}
+
+/// Returns whether `name` differs from `known` only in case, punctuation and at most one other edit.
+fn is_typo(name: &str, known: &str) -> bool {
+    let name = squash(name);
+    !name.starts_with("REQUEST") && strsim::osa_distance(&name, &squash(known)) <= 1
+}
+
+fn squash(name: &str) -> String {
+    let name = name.trim_start().trim_start_matches("export ");
+    name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_uppercase()).collect()
+}
