@@ -1,11 +1,13 @@
 //! Plain HTTP, as little of it as the tests need.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An answer.
 #[derive(Debug)]
@@ -38,14 +40,40 @@ impl Answer {
 
 /// One request on a connection of its own, without following redirects. `None` if there is no answer within 5 s.
 pub(crate) async fn ask(node: SocketAddr, method: &str, path: &str, body: &[u8]) -> Option<Answer> {
-    tokio::time::timeout(Duration::from_secs(5), exchange(node, method, path, body)).await.ok()?.ok()
+    tokio::time::timeout(Duration::from_secs(5), exchange(node, method, path, &[], body)).await.ok()?.ok()
 }
 
-async fn exchange(node: SocketAddr, method: &str, path: &str, body: &[u8]) -> std::io::Result<Answer> {
+/// Sends one request with additional header lines. Panics without a response.
+pub(crate) async fn send(node: SocketAddr, method: &str, path: &str, headers: &[&str], body: &[u8]) -> Answer {
+    let response = tokio::time::timeout(TIMEOUT, exchange(node, method, path, headers, body)).await;
+    response.expect("a response in time").unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+}
+
+/// Repeats a GET until `wanted` accepts the response.
+pub(crate) async fn get_until(node: SocketAddr, path: &str, wanted: impl Fn(&Answer) -> bool) -> Answer {
+    let started = Instant::now();
+    loop {
+        match ask(node, "GET", path, b"").await {
+            Some(response) if wanted(&response) => return response,
+            last => assert!(started.elapsed() < TIMEOUT, "GET {path}: {:?}", last.map(|last| last.text())),
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn exchange(
+    node: SocketAddr,
+    method: &str,
+    path: &str,
+    headers: &[&str],
+    body: &[u8],
+) -> std::io::Result<Answer> {
     let mut stream = TcpStream::connect(node).await?;
     let length = body.len();
-    let head =
-        format!("{method} {path} HTTP/1.1\r\nHost: {node}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");
+    let headers: String = headers.iter().flat_map(|line| [line, "\r\n"]).collect();
+    let head = format!(
+        "{method} {path} HTTP/1.1\r\nHost: {node}\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n"
+    );
     stream.write_all(head.as_bytes()).await?;
     // A server that refuses a body by its length need not read it.
     let _ = stream.write_all(body).await;

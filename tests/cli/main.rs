@@ -1,6 +1,12 @@
 //! The programs, as a user meets them: real processes on a real ZooKeeper.
 
+mod conditional;
+mod dev;
 mod exchange;
+mod health;
 mod interface;
+mod logging;
 mod pair;
 mod refusals;
+mod settings;
+mod single;
