@@ -17,6 +17,9 @@ mod multis;
 mod reading;
 #[path = "../tools/fuzz/src/records.rs"]
 mod records;
+#[cfg(feature = "programs")]
+#[path = "../tools/fuzz/src/settings.rs"]
+mod settings;
 #[path = "../tools/fuzz/src/source.rs"]
 mod source;
 
@@ -67,4 +70,10 @@ fn requests_over_http_are_judged_without_a_panic() {
 #[test]
 fn rewriting_a_multi_changes_only_create_opcodes() {
     replay("multis", multis::multis, &multis::multi_seeds());
+}
+
+#[cfg(feature = "programs")]
+#[test]
+fn settings_are_parsed_without_a_panic() {
+    replay("settings", settings::settings, &settings::setting_seeds());
 }

@@ -11,4 +11,6 @@ pub mod kv;
 pub mod multis;
 pub mod reading;
 pub mod records;
+#[cfg(feature = "node")]
+pub mod settings;
 pub mod source;
