@@ -69,8 +69,6 @@ mod node_id;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
-#[cfg(feature = "node-lite")]
-mod heap;
 #[doc(hidden)]
 pub mod replica;
 mod state_machine;
@@ -108,12 +106,12 @@ pub use {
     api::config::{ConfigError, NodeConfig},
     api::error::{HandOverError, JoinError, OpenError},
     api::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
+    api::heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
     api::node::{Node, NodeBuilder},
     api::status_watch::StatusWatch,
     driver::disk::DiskSync,
     driver::monitor::health::Health,
     driver::net::counters::PeerCounters,
-    heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
     replica::event::default_limits,
 };
 

@@ -6,6 +6,7 @@ pub(crate) mod config;
 pub(crate) mod error;
 mod gate;
 pub(crate) mod group;
+pub(crate) mod heap;
 mod history;
 #[cfg(feature = "node")]
 mod kv;
