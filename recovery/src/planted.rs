@@ -93,6 +93,13 @@ mod chosen {
         TokensOutliveLeadership: "clients of a leadership are not answered when it ends",
         ToldBeforeZooKeeper: "followers are told of entries that ZooKeeper does not have yet",
         TimeBeforeEvents: "a core lets its time pass before it looks at what happened",
+        AttemptOfAnyTerm: "a leader accepts a forwarded attempt that is bound to another term",
+        RefusalNotCounted: "a refused attempt does not raise its origin's high-water mark",
+        RetryOnANewBallot: "an origin retries its open attempts as soon as it sees a new ballot",
+        RestoreIgnoredByAttempts: "an origin retries attempts that a restored snapshot may contain",
+        TailIsApplied: "a follower applies what it finds in the WAL before the leader has committed it",
+        ReadSharesAnEarlierRequest: "a read uses a read index that was requested before it arrived",
+        ReadIndexNotAwaited: "a follower answers a read before it has applied the read index",
         TransactionWithoutAnchor: "a transaction does not check that the group at its path is still the same group",
     }
 

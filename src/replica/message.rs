@@ -7,6 +7,9 @@ use prost::Message as _;
 
 use super::event::Incarnation;
 
+/// The feature bit for [`Body::Forward`].
+pub(crate) const FORWARDING: u64 = 1;
+
 /// One message on a link.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Envelope {
@@ -16,8 +19,11 @@ pub(crate) struct Envelope {
     /// Incarnation of the receiver, as the sender knows it.
     #[prost(uint64, tag = "2")]
     pub(crate) to: u64,
-    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7")]
+    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8")]
     pub(crate) body: Option<Body>,
+    /// The sender's optional features, one bit each. The first release sends none and ignores their messages.
+    #[prost(uint64, tag = "15")]
+    pub(crate) features: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -37,6 +43,67 @@ pub(crate) enum Body {
     /// The leader's log no longer reaches back to the receiver's: fetch from the archive.
     #[prost(message, tag = "7")]
     Fetch(GroupVersion),
+    /// A call that a follower forwards, or the leader's answer.
+    #[prost(message, tag = "8")]
+    Forward(Forward),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Forward {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) group: Bytes,
+    #[prost(oneof = "ForwardBody", tags = "2, 3, 4, 5")]
+    pub(crate) body: Option<ForwardBody>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub(crate) enum ForwardBody {
+    #[prost(message, tag = "2")]
+    Attempts(Attempts),
+    #[prost(message, tag = "3")]
+    Refused(Refused),
+    #[prost(message, tag = "4")]
+    ReadRequest(ReadIndex),
+    #[prost(message, tag = "5")]
+    ReadReply(ReadIndex),
+}
+
+/// Proposals that are valid in one term only, numbered consecutively from `first`.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Attempts {
+    #[prost(uint64, tag = "1")]
+    pub(crate) term: u64,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) origin: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) first: u64,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub(crate) commands: Vec<Bytes>,
+}
+
+/// The attempts from `first` to `last` will never commit.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Refused {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) origin: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) first: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) last: u64,
+    /// Set if the first one is too large. Otherwise the leader is busy.
+    #[prost(uint64, optional, tag = "4")]
+    pub(crate) size_limit: Option<u64>,
+}
+
+/// A request for the index at which a linearizable read may run, or the reply with that index.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ReadIndex {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) origin: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) number: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) index: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -47,6 +114,9 @@ pub(crate) struct Beat {
     /// Those under which they are on the way to it.
     #[prost(message, repeated, tag = "2")]
     pub(crate) succeeding: Vec<GroupVersion>,
+    /// The silence after which the sender may be challenged, in microseconds, if it uses fast timers.
+    #[prost(uint64, optional, tag = "3")]
+    pub(crate) fast_timeout_micros: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -124,7 +194,7 @@ pub(crate) struct GroupVersion {
 
 impl Envelope {
     pub(crate) fn new(from: Incarnation, to: Incarnation, body: Body) -> Self {
-        Self { from: from.0, to: to.0, body: Some(body) }
+        Self { from: from.0, to: to.0, body: Some(body), features: FORWARDING }
     }
 
     pub(crate) fn encoded(&self) -> Bytes {

@@ -20,6 +20,8 @@
 //! 5. `Effect::Apply` passes them to the state machine, which answers the caller. Followers receive them only now
 //!    (`group/leader/replication.rs`).
 //!
+//! A caller on a follower takes the same path, by way of `group/shared/forward`.
+//!
 //! # One failover
 //!
 //! `group/failover.rs` has a function for each step.
@@ -42,13 +44,14 @@
 //! | `raft` | raft-rs, its in-memory log, and validation of its messages |
 //! | `context` | what every handler can use in a step: time, node-wide facts, ZooKeeper requests |
 //! | `message`, `liveness` | what nodes send each other, directly and through ZooKeeper |
-//! | [`event`], [`status`] | the interface to the driver |
+//! | [`event`], [`input`], [`status`] | the interface to the driver |
 
 mod context;
 pub mod event;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 mod group;
+pub mod input;
 mod liveness;
 mod message;
 mod node;
@@ -58,4 +61,4 @@ pub mod status;
 pub use self::raft::engine::NODES_MAX;
 pub use event::default_limits;
 pub use group::PROPOSAL_BYTES_MAX;
-pub use node::Core;
+pub use node::{Core, MemberLink};

@@ -82,6 +82,11 @@ const UPLOAD_SILENCE: Duration = Duration::from_secs(5);
 pub(crate) struct Uploads(BTreeMap<GroupNumber, Now>);
 
 impl Uploads {
+    /// Whether any snapshot is being uploaded.
+    pub(crate) fn are_active(&self, now: Now) -> bool {
+        self.0.values().any(|moved| now.since(*moved) < UPLOAD_SILENCE)
+    }
+
     /// Whether the group may begin with one.
     pub(crate) fn allow(&mut self, group: GroupNumber, now: Now) -> bool {
         self.0.retain(|_, moved| now.since(*moved) < UPLOAD_SILENCE);

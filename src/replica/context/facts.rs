@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bequest_recovery::keeper::SessionNumber;
+use bequest_recovery::record::Addresses;
 
+use super::fast_timers::FastTimers;
 use super::pace::Pace;
 use crate::replica::event::{Config, GroupNumber, Incarnation, NodeId, Now};
 
@@ -28,6 +30,12 @@ pub(crate) struct Peer {
     pub(crate) pace: Pace,
     /// Whether a refused reconnect still counts: once per completed handshake.
     pub(crate) armed: bool,
+    /// The addresses in its registration.
+    pub(crate) addresses: Option<Addresses>,
+    /// Its feature bits, once a message has arrived on the current link.
+    pub(crate) features: Option<u64>,
+    /// The fast timeout that its last heartbeat allowed.
+    pub(crate) fast_timeout: Option<Duration>,
 }
 
 impl Peer {
@@ -83,6 +91,9 @@ pub(crate) struct Facts {
     pub(crate) shutting_down: bool,
     /// How many groups there are.
     pub(crate) groups: u32,
+    pub(crate) fast: FastTimers,
+    /// When the current connection to ZooKeeper was established.
+    connected_at: Now,
 }
 
 /// After how long the last write says nothing of the next one any more.
@@ -116,8 +127,27 @@ impl Facts {
 
     /// Silence that makes a leader doubted where nothing calls for more patience.
     pub(crate) fn patience(&self, config: &Config) -> Duration {
-        let writes = if self.outdated { Duration::ZERO } else { self.recent_latency * 4 };
-        config.election_timeout.max(writes)
+        config.election_timeout.max(self.latency_floor())
+    }
+
+    fn latency_floor(&self) -> Duration {
+        if self.outdated {
+            Duration::ZERO
+        } else {
+            self.recent_latency * 4
+        }
+    }
+
+    /// The silence after which to challenge `peer`, if both nodes use fast timers.
+    pub(crate) fn fast_timeout(&self, now: Now, config: &Config, peer: NodeId) -> Option<Duration> {
+        // After an outage of ZooKeeper, the leader may reconnect later than this node.
+        let peer = self.peers.get(&peer).filter(|_| now.since(self.connected_at) >= config.election_timeout * 2)?;
+        let timeout = self.fast.timeout(config, self.groups)?.max(peer.fast_timeout?).min(config.election_timeout);
+        Some(peer.pace.patience(timeout).max(self.latency_floor()))
+    }
+
+    pub(crate) fn heartbeat_interval(&self, config: &Config) -> Duration {
+        self.fast.heartbeat_interval(config, self.groups)
     }
 
     /// The same for a leader that waits for ZooKeeper itself, which may have been slow whenever it wrote.
@@ -161,6 +191,7 @@ impl Facts {
     pub(crate) fn connect(&mut self, now: Now) {
         self.outage = if self.connected { Duration::ZERO } else { now.since(self.disconnected) };
         self.connected = true;
+        self.connected_at = now;
         self.obstacle = None;
         self.appended = self.without_outage(now, self.appended);
     }

@@ -4,6 +4,7 @@ mod admission;
 pub(crate) mod anchor;
 mod calls;
 mod facts;
+mod fast_timers;
 pub(crate) mod hint;
 mod pace;
 pub(crate) mod plan;

@@ -4,6 +4,7 @@
 //! and passes it to the role, which may return a transition. Roles never import each other; only [`transitions`] knows
 //! them all. [`failover`] and [`catch_up`] hold the procedures that span roles.
 
+mod calls;
 mod candidate;
 mod catch_up;
 mod failover;
@@ -26,14 +27,15 @@ use bytes::Bytes;
 use super::context::plan::Plan;
 use super::context::{BallotCall, Context, GroupCall, Purpose};
 use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token};
+use super::input::GroupInput;
 use super::liveness::{Claim, SuspicionChange, Verdict};
-use super::message::{Beat, RaftBytes};
+use super::message::{Beat, ForwardBody, RaftBytes};
 use super::status::{ReasonCode, Role};
 use crate::error::{GroupError, ProposeError};
 pub(crate) use role::HolderNews;
 use role::{or_fail, RoleState, Step, Transition, STAY};
 pub use shared::PROPOSAL_BYTES_MAX;
-use shared::{BallotNews, Condition, Fitness, Identity, Shared};
+use shared::{BallotNews, Caller, Condition, Fitness, Identity, Shared};
 use transitions::CurrentRole;
 
 #[derive(Debug)]
@@ -44,8 +46,8 @@ pub(crate) struct Replica {
 
 impl Replica {
     /// Creates a replica from what the disk has. `applied` is the index that the state machine has recovered.
-    pub(crate) fn new(number: GroupNumber, name: String, local: Option<LocalGroup>, applied: u64) -> Self {
-        Self { role: CurrentRole::new(), shared: Shared::new(number, name, local, applied) }
+    pub(crate) fn new(nonce: u64, number: GroupNumber, name: String, local: Option<LocalGroup>, applied: u64) -> Self {
+        Self { role: CurrentRole::new(), shared: Shared::new(nonce, number, name, local, applied) }
     }
 
     /// Runs a handler of the role, and then the transition that it returns.
@@ -69,22 +71,14 @@ impl Replica {
         }
         let Shared { batch, status, .. } = &mut self.shared;
         let joins_waiting_batch = !batch.is_empty() && status.due_at().is_some() && self.role.leads();
-        batch.push(token, data);
+        batch.push(Caller::Local(token), data);
         status.count_proposal();
         // A full segment does not have to wait.
         !joins_waiting_batch || batch.entry_bytes() >= cx.config.segment_bytes as u64 / 2
     }
 
     fn check_proposal(&mut self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
-        if size > PROPOSAL_BYTES_MAX {
-            return Err(ProposeError::ProposalTooLarge { size, limit: PROPOSAL_BYTES_MAX });
-        }
-        if let Some(error) = self.role.error() {
-            return Err(ProposeError::Stopped(error.clone()));
-        }
-        if cx.facts.shutting_down {
-            return Err(ProposeError::ShuttingDown);
-        }
+        calls::check_proposal(&*self.role, cx, size)?;
         if !self.role.accepts_proposals(&self.shared, cx) {
             return Err(ProposeError::NotLeader { leader: self.shared.ballot.other_leader(cx) });
         }
@@ -99,6 +93,29 @@ impl Replica {
 
     pub(crate) fn hand_over(&mut self, cx: &mut Context<'_>) {
         self.run(cx, |role, _, cx| role.hand_over(cx));
+    }
+
+    pub(crate) fn input(&mut self, cx: &mut Context<'_>, input: GroupInput) {
+        let Self { role, shared } = self;
+        match input {
+            GroupInput::Submit { token, data, timeout } => calls::submit(&**role, shared, cx, token, data, timeout),
+            GroupInput::Query { token, min_index, timeout } => {
+                calls::query(&**role, shared, cx, token, min_index, timeout);
+            }
+            GroupInput::SetCandidate(true) => {
+                shared.apply.set_candidate(true);
+                self.check_leader(cx);
+            }
+            GroupInput::SetCandidate(false) => {
+                shared.apply.set_candidate(false);
+                self.hand_over(cx);
+            }
+            GroupInput::TransferTo(peer) => role.transfer_to(shared, cx, peer),
+        }
+    }
+
+    pub(crate) fn forward_message(&mut self, cx: &mut Context<'_>, peer: NodeId, body: ForwardBody) {
+        calls::message(&mut *self.role, &mut self.shared, cx, peer, body);
     }
 
     // ZooKeeper.
@@ -187,6 +204,7 @@ impl Replica {
         }
         if self.shared.ballot.names_process(peer, incarnation) {
             self.shared.detector.connection_accepted();
+            self.shared.forwarder.link_reset(cx);
         }
         // The incarnation may be newer than the ballot's.
         self.check_leader(cx);
@@ -241,6 +259,8 @@ impl Replica {
         let shared = &mut self.shared;
         if shared.ballot.names(peer, version) {
             shared.detector.heard(cx, &shared.info);
+            let is_caught_up = self.role.kind() == Role::Follower && shared.is_caught_up();
+            shared.detector.allow_fast_timeout(news == HolderNews::Serving && is_caught_up);
             self.role.holder_news(shared, cx, news);
         } else if shared.ballot.version().is_some_and(|seen| seen < version) {
             shared.read_ballot(cx);
@@ -303,6 +323,11 @@ impl Replica {
 
     /// Does the work that is batched over all events of a step.
     pub(crate) fn finish_step(&mut self, cx: &mut Context<'_>) {
+        if !self.shared.forwarder.is_idle() {
+            // Newly committed entries decide which attempts are retried.
+            self.run(cx, RoleState::process_ready);
+            calls::dispatch(&mut *self.role, &mut self.shared, cx);
+        }
         self.role.prepare(&mut self.shared, cx);
         if !self.role.accepts_proposals(&self.shared, cx) {
             self.shared.reject_batch(cx);
@@ -327,7 +352,9 @@ impl Replica {
         }
         let timers = self.role.timers(shared, cx);
         let at = timers.at.map_or(poll, |at| at.min(poll));
-        if at <= cx.now && self.role.is_blocked(shared, cx) && shared.log.is_quiet() {
+        if let Some(call) = shared.forwarder.wake_at(cx) {
+            Plan::Tick { at: at.min(call), idle: timers.idle }
+        } else if at <= cx.now && self.role.is_blocked(shared, cx) && shared.log.is_quiet() {
             rest(at, true)
         } else {
             Plan::Tick { at, idle: timers.idle }
@@ -349,6 +376,14 @@ impl Replica {
         self.shared.info.take_new_identity()
     }
 
+    pub(crate) fn voters(&self) -> &[NodeId] {
+        if self.shared.info.is_identified() {
+            self.shared.info.voters()
+        } else {
+            &[]
+        }
+    }
+
     pub(crate) fn reason_code(&self) -> Option<ReasonCode> {
         self.shared.status.code()
     }
@@ -363,8 +398,9 @@ impl Replica {
 
     /// Whether [`Self::finish_step`] would only update counters, whose publication is already scheduled.
     pub(crate) fn is_settled(&self) -> bool {
-        let Shared { log, status, .. } = &self.shared;
-        self.role.is_steady() && !log.has_new_messages() && log.is_quiet() && status.due_at().is_some()
+        let Shared { log, status, forwarder, .. } = &self.shared;
+        let has_unsent = forwarder.writes.next_size().is_some();
+        self.role.is_steady() && !has_unsent && !log.has_new_messages() && log.is_quiet() && status.due_at().is_some()
     }
 
     /// Whether this replica follows another node that is not yet known to have committed in its term.

@@ -8,12 +8,12 @@ use bequest_recovery::reader::{Place, Tail};
 
 use super::catch_up::CatchUp;
 use super::failover::Failover;
-use super::shared::{Cause, Condition, InFlight, RoleStatus, Shared, VersionedBallot};
+use super::shared::{Cause, Condition, InFlight, RoleStatus, Shared, Tag, VersionedBallot};
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::event::{MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
-use crate::replica::message::RaftBytes;
+use crate::replica::message::{Attempts, RaftBytes};
 use crate::replica::status::Role;
 
 /// A handler's result: stay in the role, or leave it. With `?`, no code of a role runs after it has decided to leave.
@@ -215,6 +215,10 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         STAY
     }
 
+    fn peer_attempts(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, attempts: Attempts) {}
+
+    fn read_index_request(&mut self, shared: &Shared, cx: &Context<'_>, from: NodeId, request: Tag) {}
+
     // Callers and the state machine.
 
     /// Whether the replica leads, or expects to as soon as ZooKeeper answers.
@@ -238,11 +242,16 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         STAY
     }
 
+    fn transfer_to(&mut self, shared: &Shared, cx: &Context<'_>, peer: NodeId) {}
+
     fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
         STAY
     }
 
     // The end of a step, in this order.
+
+    /// Passes this node's forwarded calls to the leader. In other roles they wait.
+    fn forward(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}
 
     /// Adds what the step has collected to the log.
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}

@@ -2,7 +2,7 @@
 
 use super::role::{RoleState, Step, STAY};
 use super::shared::{RoleStatus, Shared};
-use crate::error::{GroupError, ReadError};
+use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, Token};
 use crate::replica::status::Role;
@@ -32,6 +32,9 @@ impl RoleState for Stopped {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        shared.forwarder.writes.abandon_attempts(cx);
+        shared.forwarder.writes.reject_unsent(cx, &ProposeError::Stopped(self.error.clone()));
+        shared.forwarder.reads.reject_all(cx, &ReadError::Stopped(self.error.clone()));
         shared.publish_status(cx, self.status(cx));
         cx.push(Effect::StopGroup(shared.info.number(), self.error.clone()));
     }

@@ -1,5 +1,7 @@
 //! Links to peers: tracks their state, and routes their messages to groups.
 
+use std::time::Duration;
+
 use bequest_recovery::planted;
 use bequest_recovery::record::Addresses;
 use bytes::Bytes;
@@ -9,7 +11,7 @@ use super::replicas::Replicas;
 use crate::replica::context::{Context, Environment};
 use crate::replica::event::{Effect, Incarnation, LinkEvent, NodeId};
 use crate::replica::group::{HolderNews, Replica};
-use crate::replica::message::{Body, Envelope};
+use crate::replica::message::{Body, Envelope, Forward};
 
 /// Dials a peer if its registration shows a new incarnation.
 pub(super) fn peer_registered(
@@ -23,7 +25,8 @@ pub(super) fn peer_registered(
     if state.registered >= Some(incarnation) {
         return;
     }
-    env.effects.push(Effect::Dial { peer, incarnation, address: addresses.peer });
+    env.effects.push(Effect::Dial { peer, incarnation, address: addresses.peer.clone() });
+    state.addresses = Some(addresses);
     state.registered = Some(incarnation);
     if state.meet(incarnation) {
         // An existing link leads to the previous incarnation.
@@ -52,7 +55,10 @@ pub(super) fn event(env: &mut Environment, replicas: &mut Replicas, peer: NodeId
 }
 
 pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas) {
-    let (beat, facts) = (replicas.heartbeat(cx), cx.facts);
+    let (mut beat, facts) = (replicas.heartbeat(cx), cx.facts);
+    // A needless failover would restart a snapshot, and its chunks delay the answer to a challenge.
+    let fast_timeout = facts.fast.timeout(cx.config, facts.groups).filter(|_| !cx.calls.uploads.are_active(cx.now));
+    beat.fast_timeout_micros = fast_timeout.map(|timeout| timeout.as_micros() as u64);
     for peer in facts.peers.keys().filter(|peer| facts.is_linked(**peer)) {
         cx.send(*peer, Body::Beat(beat.clone()));
     }
@@ -73,11 +79,14 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     state.heard = env.now;
     state.pace.begin(env.now);
     state.armed = true;
+    state.features = None;
+    env.facts.fast.relinked(peer);
     replicas.each(env, |replica, cx| replica.link_up(cx, peer, incarnation));
 }
 
 fn receive(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, bytes: Bytes) {
     let (Ok(envelope), Some(own)) = (Envelope::decode(bytes), env.facts.incarnation()) else { return };
+    let interval = env.facts.heartbeat_interval(&env.config);
     let Some(state) = env.facts.peers.get_mut(&peer) else { return };
     // I4: a delayed message from or to an earlier incarnation must never reach raft-rs.
     let sender = Incarnation(envelope.from);
@@ -86,10 +95,16 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, bytes: 
         return;
     }
     state.heard = env.now;
+    state.features = Some(envelope.features);
+    env.facts.fast.heard(env.now, &env.config, peer);
     match envelope.body {
-        None => {}
+        None | Some(Body::Forward(Forward { body: None, .. })) => {}
+        Some(Body::Forward(Forward { group, body: Some(body) })) => {
+            replicas.with_uuid(env, &group, |replica, cx| replica.forward_message(cx, peer, body));
+        }
         Some(Body::Beat(beat)) => {
-            state.pace.beat(env.now, env.config.beat, env.config.election_timeout);
+            state.fast_timeout = beat.fast_timeout_micros.map(Duration::from_micros);
+            state.pace.beat(env.now, interval, env.config.election_timeout);
             for (ballots, news) in [(beat.leading, HolderNews::Serving), (beat.succeeding, HolderNews::Recovering)] {
                 for ballot in ballots {
                     replicas

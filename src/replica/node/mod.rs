@@ -12,17 +12,30 @@ use std::time::Duration;
 
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNumber};
 use bequest_recovery::planted;
-use bequest_recovery::record::Doubt;
+use bequest_recovery::record::{Addresses, Doubt};
 
-use super::context::{Environment, Owner, Registered};
-use super::event::{Config, Effect, Effects, Event, GroupNumber, MachineEvent, Now};
+use super::context::{ChallengeCall, Environment, Owner, Registered};
+use super::event::{Config, Effect, Effects, Event, GroupNumber, MachineEvent, NodeId, Now};
 use super::group::Replica;
-use super::liveness::{testimony, SuspicionChange};
+use super::input::Input;
+use super::liveness::{testimony, SuspicionChange, Verdict};
 use super::status::ReasonCode;
 use challenge::{Challenges, Question};
 use registry::{News, Registry};
 use replicas::Replicas;
 use shutdown::Shutdown;
+
+/// A member of a group, as this node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberLink {
+    /// The member.
+    pub node: NodeId,
+    /// Its addresses, unless it has never registered.
+    pub addresses: Option<Addresses>,
+    /// The time since its last message, or `None` without a link. It is zero for this node.
+    pub silent_for: Option<Duration>,
+}
 
 /// The protocol state of one node, with a replica for every group that it hosts.
 #[derive(Debug)]
@@ -50,10 +63,22 @@ impl Core {
         }
     }
 
+    /// Sets the timeout for a leader that goes silent, or `None` to use the election timeout. It must not be zero.
+    ///
+    /// It takes effect between nodes that have both set one, while the follower is caught up.
+    pub fn set_fast_timeout(&mut self, timeout: Option<Duration>) {
+        self.env.facts.fast.set_base(timeout);
+    }
+
     /// Handles events in order, and returns the effects to carry out.
     ///
     /// Pass all available events at once: the proposals of one step are batched.
     pub fn step(&mut self, now: Now, events: impl IntoIterator<Item = Event>) -> Effects {
+        self.step_inputs(now, events.into_iter().map(Input::Event))
+    }
+
+    /// Like [`Self::step`], for all kinds of input.
+    pub fn step_inputs(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) -> Effects {
         if self.halted {
             return Effects::default();
         }
@@ -63,8 +88,11 @@ impl Core {
             self.run_timers();
         }
         let mut checked = 0;
-        for event in events {
-            self.event(event);
+        for input in inputs {
+            match input {
+                Input::Event(event) => self.event(event),
+                Input::Group(group, input) => self.replicas.input(&mut self.env, group, input),
+            }
             if let Some(last) = self.halt_if_stopped(checked) {
                 return last;
             }
@@ -82,7 +110,8 @@ impl Core {
         let mut list = std::mem::take(&mut self.env.effects);
         list.sort_by_key(|effect| !matches!(effect, Effect::Keeper { .. }));
         // An overdue timer is blocked on something else. Waking at once would spin.
-        let wake_at = self.wake_at().map(|at| if at > now { at } else { now + self.env.config.beat });
+        let interval = self.env.facts.heartbeat_interval(&self.env.config);
+        let wake_at = self.wake_at().map(|at| if at > now { at } else { now + interval });
         Effects { list, wake_at }
     }
 
@@ -91,6 +120,24 @@ impl Core {
     /// Every change of the code is accompanied by such an effect.
     pub fn reason_code(&self, group: GroupNumber) -> Option<ReasonCode> {
         self.replicas.get(group)?.reason_code()
+    }
+
+    /// Returns the group's members as of the last step. The list is empty until its metadata has been read.
+    pub fn members(&self, group: GroupNumber) -> Vec<MemberLink> {
+        let Environment { now, config, facts, .. } = &self.env;
+        let member = |&node| {
+            if node == config.node {
+                return MemberLink {
+                    node,
+                    addresses: Some(config.addresses.clone()),
+                    silent_for: Some(Duration::ZERO),
+                };
+            }
+            let peer = facts.peers.get(&node);
+            let silent_for = peer.filter(|peer| peer.link.is_some()).map(|peer| now.since(peer.heard));
+            MemberLink { node, addresses: peer.and_then(|peer| peer.addresses.clone()), silent_for }
+        };
+        self.replicas.get(group).into_iter().flat_map(Replica::voters).map(member).collect()
     }
 
     /// If an effect at `from` or later stops the node, returns the effects up to that one.
@@ -112,7 +159,7 @@ impl Core {
                 self.registry_news(news);
             }
             Event::Join { group, name, local, applied } => {
-                replicas.insert(Replica::new(group, name, local.map(|local| *local), applied));
+                replicas.insert(Replica::new(env.config.nonce, group, name, local.map(|local| *local), applied));
                 env.facts.groups += 1;
             }
             Event::Persisted { group, number } => {
@@ -195,6 +242,11 @@ impl Core {
             }
             Owner::Challenge(call) => {
                 let (verdicts, question) = self.challenges.outcome(&mut env.context(), call, outcome);
+                if let (ChallengeCall::LastLook { peer, .. }, Some((_, _, Verdict::Silent))) = (call, verdicts.first())
+                {
+                    let last_heard = env.facts.peers.get(&peer).map(|peer| peer.heard).unwrap_or_default();
+                    env.facts.fast.missed_challenge(peer, last_heard);
+                }
                 for (group, version, verdict) in verdicts {
                     self.replicas.with(env, group, |replica, cx| replica.challenge_ended(cx, version, verdict));
                 }
@@ -253,7 +305,7 @@ impl Core {
             }
         }
         self.challenges.tick(cx);
-        if cx.now.since(self.last_heartbeat) >= cx.config.beat {
+        if cx.now.since(self.last_heartbeat) >= cx.facts.heartbeat_interval(cx.config) {
             self.last_heartbeat = cx.now;
             links::send_heartbeats(cx, &mut self.replicas);
         }
@@ -264,7 +316,7 @@ impl Core {
         let timers = [
             self.registry.wake_at(config.poll),
             self.challenges.wake_at(config.poll),
-            Some(self.last_heartbeat + config.beat),
+            Some(self.last_heartbeat + self.env.facts.heartbeat_interval(config)),
             self.shutdown.wake_at(),
             self.replicas.wake_at(),
         ];

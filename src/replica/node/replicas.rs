@@ -12,6 +12,7 @@ use crate::replica::context::plan::Plan;
 use crate::replica::context::{Context, Environment};
 use crate::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
 use crate::replica::group::Replica;
+use crate::replica::input::GroupInput;
 use crate::replica::liveness::SuspicionChange;
 use crate::replica::message::Beat;
 
@@ -120,6 +121,16 @@ impl Replicas {
             self.with(env, group, |replica, cx| replica.read(cx, token));
         } else {
             env.effects.push(Effect::RefuseRead(token, ReadError::NotLeader { leader: None }));
+        }
+    }
+
+    pub(super) fn input(&mut self, env: &mut Environment, group: GroupNumber, input: GroupInput) {
+        match input {
+            input if self.all.contains_key(&group) => self.with(env, group, |replica, cx| replica.input(cx, input)),
+            // These reject a call on a group that is not hosted.
+            GroupInput::Submit { token, data, .. } => self.propose(env, group, token, data),
+            GroupInput::Query { token, .. } => self.read(env, group, token),
+            GroupInput::SetCandidate(_) | GroupInput::TransferTo(_) => {}
         }
     }
 

@@ -173,9 +173,15 @@ impl Engine {
     ///
     /// To be given no more at once than one message to a peer holds: raft-rs sends one for each time this is called.
     pub(crate) fn propose(&mut self, commands: impl IntoIterator<Item = Bytes>) -> bool {
+        self.propose_with_contexts(commands.into_iter().map(|data| (data, Bytes::new())))
+    }
+
+    /// Like [`Self::propose`], with a context for each command.
+    pub(crate) fn propose_with_contexts(&mut self, commands: impl Iterator<Item = (Bytes, Bytes)>) -> bool {
         let mut message = Message { from: self.node.0, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
-        message.set_entries(commands.into_iter().map(|data| RaftEntry { data, ..RaftEntry::default() }).collect());
+        message
+            .set_entries(commands.map(|(data, context)| RaftEntry { data, context, ..RaftEntry::default() }).collect());
         self.raft.0.step(message).is_ok()
     }
 

@@ -22,6 +22,10 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
     let LogParts { mut log, term, commit, mut handed } = shared.log.take_parts(&shared.info, &shared.apply);
     if tail.snapshot.is_some() {
         assert!(!was_running || handed <= tail.base.index, "restored an older state: applied={handed} {:?}", tail.base);
+        // I7: the snapshot may contain forwarded proposals, which must not be retried.
+        if !planted!(RestoreIgnoredByAttempts) {
+            shared.forwarder.writes.abandon_attempts(cx);
+        }
         handed = tail.base.index;
         if log.position(tail.base.index) != Some(tail.base) && !planted!(RestoreKeepsTheOldLog) {
             log = Log::new(Entries::new(tail.base), conf_state(shared.info.voters()));

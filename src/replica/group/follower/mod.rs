@@ -1,5 +1,6 @@
 //! A follower replicates the leader's log and watches for its failure.
 
+mod forward;
 mod tail;
 
 use std::ops::ControlFlow::Break;
@@ -151,7 +152,12 @@ impl RoleState for Follower {
         Break(Transition::CatchUp)
     }
 
+    fn forward(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        forward::send(shared, cx);
+    }
+
     fn flush(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        shared.serve_forwarded_reads(cx);
         shared.compact_if_caught_up(cx);
         shared.log.send_messages(cx, &shared.info, None);
         if shared.append_failures.failed_at().is_some_and(|at| other_leader_served_since(shared, cx, at)) {

@@ -7,6 +7,7 @@
 use std::ops::ControlFlow::Break;
 
 use bequest_recovery::keeper::{Outcome, Reply, Request, Urgency};
+use bequest_recovery::planted;
 use bequest_recovery::reader::Place;
 use bequest_recovery::segment::{self, Body};
 use bytes::Bytes;
@@ -120,6 +121,9 @@ fn adopt(shared: &mut Shared, place: Place, bytes: &Bytes) -> Option<Place> {
     }
     let entries: Vec<_> = entries.iter().map(|(entry, _)| entry.clone()).collect();
     engine.adopt(NodeId(place.wal.node), place.wal.term, segment.prev, &entries);
+    if planted!(TailIsApplied) {
+        engine.learn_commit(NodeId(place.wal.node), segment.end().index);
+    }
     shared.log.saw_in_zookeeper(segment.end());
     Some(Place { ordinal: place.ordinal + 1, index: segment.end().index + 1, ..place })
 }

@@ -4,6 +4,7 @@
 
 mod append;
 mod exit;
+mod forwarded;
 mod proposals;
 mod reads;
 mod replication;
@@ -21,17 +22,18 @@ use bequest_recovery::reader::Tail;
 use super::failover::Failover;
 use super::peers::{self, Rejected};
 use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
-use super::shared::{Condition, RoleStatus, Shared, VersionedBallot, WAL_FULL};
+use super::shared::{Condition, RoleStatus, Shared, Tag, VersionedBallot, WAL_FULL};
 use crate::error::{ProposeError, ReadError};
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
-use crate::replica::message::RaftBytes;
+use crate::replica::message::{Attempts, ForwardBody, RaftBytes};
 use crate::replica::status::Role;
 use append::Appender;
 use exit::Exit;
+use forwarded::HighWaterMarks;
 use proposals::Proposals;
-use reads::Reads;
+use reads::{Reader, Reads};
 use replication::Replication;
 use snapshot::Snapshotter;
 use transfer::Transfer;
@@ -51,6 +53,7 @@ pub(super) struct Leader {
     serving: bool,
     ticked_at: Now,
     proposals: Proposals,
+    marks: HighWaterMarks,
     appender: Appender,
     reads: Reads,
     replication: Replication,
@@ -66,6 +69,7 @@ impl Leader {
             serving: false,
             ticked_at: cx.now,
             proposals: Proposals::new(shared),
+            marks: HighWaterMarks::default(),
             appender: Appender::new(shared, cx, failover.ballot(), tail),
             reads: Reads::default(),
             replication: Replication::new(failover.ballot().version),
@@ -85,6 +89,11 @@ impl Leader {
             self.appender.start_taking_turns();
         }
         self.reads.serve(shared, cx, &mut self.appender);
+        if !shared.forwarder.is_idle() {
+            // Requested only now, so that the answers above have made room.
+            self.request_own_read_index(shared, cx);
+            shared.serve_forwarded_reads(cx);
+        }
         self.snapshotter.count_segments(shared, &mut self.appender);
         // I1: nothing is trimmed before the first append has proved that this leader read the whole WAL.
         if self.serving && cx.facts.usable() {
@@ -96,6 +105,19 @@ impl Leader {
             }
             _ => Ok(()),
         }
+    }
+
+    fn request_own_read_index(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let (term, timeout) = (self.failover.ballot().term, shared.detector.timeout(cx));
+        if let Some(request) = shared.forwarder.reads.request_if_due(cx, term, timeout) {
+            self.read_index_request(shared, cx, cx.config.node, request);
+            self.reads.serve(shared, cx, &mut self.appender);
+        }
+    }
+
+    /// I5: this term's first entry commits everything that earlier leaders acknowledged.
+    fn read_index(&self, shared: &Shared) -> u64 {
+        shared.log.engine().commit().max(self.first_index)
     }
 
     fn exit_on(&mut self, result: Result<(), Exit>, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -277,6 +299,26 @@ impl RoleState for Leader {
         shared.log.engine_mut().reset_progress(peer);
     }
 
+    fn peer_attempts(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, attempts: Attempts) {
+        if !self.marks.advance(self.failover.ballot().term, &attempts) {
+            return;
+        }
+        let refused = forwarded::admit_remote(shared, attempts, |shared, size| self.check_capacity(shared, cx, size));
+        self.replication.expedite(shared.log.last_index() + shared.batch.len() as u64);
+        if let Some(refused) = refused {
+            self.marks.refused(&refused);
+            shared.info.forward(cx, peer, ForwardBody::Refused(refused));
+        }
+    }
+
+    fn read_index_request(&mut self, shared: &Shared, cx: &Context<'_>, from: NodeId, request: Tag) {
+        let index = self.read_index(shared);
+        // The origin repeats a request that finds no room.
+        if self.reads.push(cx, &self.appender, Reader::Origin(from, request), index).is_ok() && from != cx.config.node {
+            self.replication.expedite(index);
+        }
+    }
+
     fn accepts_proposals(&self, _: &Shared, _: &Context<'_>) -> bool {
         true
     }
@@ -305,14 +347,18 @@ impl RoleState for Leader {
             cx.push(Effect::Query(shared.info.number(), token));
             return Ok(());
         }
-        // I5: this term's first entry commits everything that earlier leaders acknowledged.
-        let index = shared.log.engine().commit().max(self.first_index);
-        self.reads.push(cx, &self.appender, token, index)
+        self.reads.push(cx, &self.appender, Reader::Local(token), self.read_index(shared))
     }
 
     fn hand_over(&mut self, cx: &Context<'_>) -> Step {
-        self.transfer.get_or_insert(Transfer::new(cx));
+        self.transfer.get_or_insert(Transfer::new(cx, None));
         STAY
+    }
+
+    fn transfer_to(&mut self, shared: &Shared, cx: &Context<'_>, peer: NodeId) {
+        if shared.info.linked_peers(cx).any(|linked| linked == peer) {
+            self.transfer.get_or_insert(Transfer::new(cx, Some(peer)));
+        }
     }
 
     fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
@@ -330,6 +376,12 @@ impl RoleState for Leader {
         STAY
     }
 
+    fn forward(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if let Some(term) = shared.forwarding_term() {
+            forwarded::admit_local(shared, cx, term, |shared, cx, size| self.check_capacity(shared, cx, size));
+        }
+    }
+
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         self.appender.resend(shared, cx);
         if !shared.batch.is_empty() && self.appender.has_room_for_batch(shared, cx) {
@@ -338,7 +390,9 @@ impl RoleState for Leader {
     }
 
     fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        for peer in or_fail(shared.log.process_ready(cx, &shared.apply, self.proposals.waiters()))? {
+        for peer in
+            or_fail(shared.log.process_ready(cx, &shared.apply, self.proposals.waiters(), &mut shared.forwarder))?
+        {
             self.replication.ask_to_catch_up(shared, cx, peer);
         }
         STAY

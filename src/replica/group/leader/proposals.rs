@@ -8,8 +8,7 @@ use bytes::{Bytes, BytesMut};
 use crate::command::Command;
 use crate::error::ProposeError;
 use crate::replica::context::Context;
-use crate::replica::event::Effect;
-use crate::replica::group::shared::{InFlight, Shared, Waiters};
+use crate::replica::group::shared::{Caller, InFlight, Shared, Waiters};
 use crate::replica::raft::engine::MESSAGE_BYTES;
 
 /// Copying a longer command costs more than reading it in place.
@@ -47,7 +46,10 @@ impl Proposals {
 
     /// Whether everything that was accepted is committed.
     pub(super) fn are_drained(&self, shared: &Shared) -> bool {
-        self.waiters.is_empty() && shared.batch.is_empty() && shared.log.engine().commit() >= shared.log.last_index()
+        self.waiters.is_empty()
+            && !shared.forwarder.writes.has_open_attempts()
+            && shared.batch.is_empty()
+            && shared.log.engine().commit() >= shared.log.last_index()
     }
 
     /// Gives the batch to raft-rs.
@@ -56,16 +58,16 @@ impl Proposals {
         // Each run becomes one peer message, which waits until ZooKeeper has all of it. It should not span many segments.
         for run in shared.batch.take_runs(MESSAGE_BYTES.min(cx.config.segment_bytes as u64)) {
             let first = engine.last() + 1;
-            let (tokens, commands): (Vec<_>, Vec<_>) = run.into_iter().unzip();
+            let (callers, commands): (Vec<_>, Vec<_>) = run.into_iter().unzip();
             let sizes: Vec<_> = commands.iter().map(Bytes::len).collect();
-            if !engine.propose(pack(commands)) {
-                for token in tokens {
-                    cx.push(Effect::RefuseProposal(token, ProposeError::Busy { reason: "raft" }));
-                }
+            if !engine.propose_with_contexts(pack(commands).into_iter().zip(contexts(&callers))) {
+                callers.iter().for_each(|caller| caller.reject(cx, &ProposeError::Busy { reason: "raft" }));
                 continue;
             }
-            for ((token, bytes), index) in tokens.into_iter().zip(sizes).zip(first..) {
-                self.waiters.push(index, engine.term(), token);
+            for ((caller, bytes), index) in callers.into_iter().zip(sizes).zip(first..) {
+                if let Caller::Local(token) = caller {
+                    self.waiters.push(index, engine.term(), token);
+                }
                 self.unapplied.push_back(Unapplied { index, bytes });
                 self.unapplied_bytes += bytes;
             }
@@ -91,6 +93,18 @@ impl Proposals {
 /// Appends an entry that only advances the log. No limit applies to it.
 pub(super) fn propose_no_op(shared: &mut Shared) {
     shared.log.engine_mut().propose([Command::Internal.encode()]);
+}
+
+/// Returns the context of each caller's entry, all in one allocation.
+fn contexts(callers: &[Caller]) -> impl Iterator<Item = Bytes> + '_ {
+    let mut buffer = BytesMut::with_capacity(callers.iter().map(|caller| caller.context_bytes()).sum());
+    callers.iter().map(move |caller| match caller {
+        Caller::Local(_) => Bytes::new(),
+        Caller::Forwarded(tag) => {
+            tag.encode(&mut buffer);
+            buffer.split().freeze()
+        }
+    })
 }
 
 /// Copies short commands into one allocation. The hash, the segment, the peer message, the disk and the state machine

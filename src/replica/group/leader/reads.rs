@@ -12,14 +12,23 @@ use super::append::Appender;
 use super::exit::Exit;
 use crate::error::ReadError;
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, Token};
-use crate::replica::group::shared::{Condition, Shared};
+use crate::replica::event::{Effect, NodeId, Token};
+use crate::replica::group::shared::{Condition, Shared, Tag};
+use crate::replica::message::{ForwardBody, ReadIndex};
 
 const CHECKS_IN_FLIGHT_MAX: usize = 4;
 
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Reader {
+    /// Queries the leader's state machine.
+    Local(Token),
+    /// Wants the read index, and repeats its request if it gets none. The node may be this one.
+    Origin(NodeId, Tag),
+}
+
 #[derive(Debug)]
 struct Read {
-    token: Token,
+    reader: Reader,
     /// The fenced transaction of this number, or a later one, must succeed.
     fence: u64,
     /// The state machine must have received this index.
@@ -37,7 +46,7 @@ impl Reads {
         &mut self,
         cx: &Context<'_>,
         appender: &Appender,
-        token: Token,
+        reader: Reader,
         index: u64,
     ) -> Result<(), ReadError> {
         if self.waiting.len() >= cx.config.reads_in_flight {
@@ -47,18 +56,30 @@ impl Reads {
         if planted!(ReadByAnEarlierFence) {
             fence -= 1;
         }
-        self.waiting.push_back(Read { token, fence, index });
+        self.waiting.push_back(Read { reader, fence, index });
         Ok(())
     }
 
     /// Releases the confirmed reads, and sends a check if no transaction in flight will confirm the others.
-    pub(super) fn serve(&mut self, shared: &Shared, cx: &mut Context<'_>, appender: &mut Appender) {
+    pub(super) fn serve(&mut self, shared: &mut Shared, cx: &mut Context<'_>, appender: &mut Appender) {
         while let Some(read) = self.waiting.front().filter(|read| appender.is_confirmed(read.fence)) {
             if read.index > shared.log.engine().handed() && !planted!(ReadBeforeOwnTerm) {
                 break;
             }
-            // The state machine's queue is ordered, so the query runs after those entries.
-            cx.push(Effect::Query(shared.info.number(), read.token));
+            match read.reader {
+                // The state machine's queue is ordered, so the query runs after those entries.
+                Reader::Local(token) => cx.push(Effect::Query(shared.info.number(), token)),
+                Reader::Origin(node, request) if node == cx.config.node => {
+                    shared.forwarder.reads.confirm(request, read.index);
+                }
+                Reader::Origin(peer, Tag { origin, number }) => {
+                    shared.info.forward(
+                        cx,
+                        peer,
+                        ForwardBody::ReadReply(ReadIndex { origin, number, index: read.index }),
+                    );
+                }
+            }
             self.waiting.pop_front();
         }
         let Some(last) = self.waiting.back().filter(|last| !appender.is_confirmed(last.fence)) else { return };
@@ -103,7 +124,9 @@ impl Reads {
     pub(super) fn reject(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         let error = ReadError::NotLeader { leader: shared.ballot.other_leader(cx) };
         for read in self.waiting.drain(..) {
-            cx.push(Effect::RefuseRead(read.token, error.clone()));
+            if let Reader::Local(token) = read.reader {
+                cx.push(Effect::RefuseRead(token, error.clone()));
+            }
         }
     }
 }

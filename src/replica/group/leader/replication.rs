@@ -26,6 +26,8 @@ pub(super) struct Replication {
     /// The last index that followers may receive.
     released: u64,
     released_at: Now,
+    /// A caller on a follower waits for this index, so nothing up to it is delayed.
+    awaited: u64,
     asked_to_catch_up: BTreeMap<NodeId, Now>,
 }
 
@@ -34,8 +36,13 @@ impl Replication {
         Self { version, ..Self::default() }
     }
 
+    pub(super) fn expedite(&mut self, index: u64) {
+        self.awaited = self.awaited.max(index);
+    }
+
     pub(super) fn send(&mut self, shared: &mut Shared, cx: &mut Context<'_>, writer: &Writer, may_delay: bool) {
         let acknowledged = writer.acknowledged().index;
+        let may_delay = may_delay && self.released >= self.awaited;
         let is_small = || {
             acknowledged - self.released < DELAYED_ENTRIES_MAX
                 && shared.log.engine().log().bytes_between(self.released + 1, acknowledged)

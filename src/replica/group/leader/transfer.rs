@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::exit::Exit;
 use crate::replica::context::Context;
-use crate::replica::event::Now;
+use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::{Condition, Shared, VersionedBallot};
 use crate::replica::message::Body;
 
@@ -15,13 +15,15 @@ const SEAL_TIME: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
+    /// Without a target, any follower will do.
+    target: Option<NodeId>,
     started_at: Now,
     asked_at: Option<Now>,
 }
 
 impl Transfer {
-    pub(super) fn new(cx: &Context<'_>) -> Self {
-        Self { started_at: cx.now, asked_at: None }
+    pub(super) fn new(cx: &Context<'_>, target: Option<NodeId>) -> Self {
+        Self { target, started_at: cx.now, asked_at: None }
     }
 
     /// Asks the follower with the longest log, once it has been sent everything. Without a follower, the leader resigns.
@@ -32,8 +34,8 @@ impl Transfer {
         ballot: &VersionedBallot,
     ) -> Result<(), Exit> {
         let engine = shared.log.engine();
-        let (peer, sent) =
-            engine.most_caught_up(shared.info.linked_peers(cx)).ok_or(Exit::Resign(Condition::HandedOver))?;
+        let targets = shared.info.linked_peers(cx).filter(|peer| self.target.is_none_or(|target| target == *peer));
+        let (peer, sent) = engine.most_caught_up(targets).ok_or(Exit::Resign(Condition::HandedOver))?;
         // The request follows the entries on the same link, so it need not wait for their acknowledgement.
         if sent == engine.last() && self.asked_at.is_none() {
             self.asked_at = Some(cx.now);

@@ -1,15 +1,16 @@
-//! How far the state machine has come.
+//! How far the state machine has come, and whether the application lets this node lead.
 
 #[derive(Debug)]
 pub(crate) struct ApplyProgress {
     baseline: u64,
     applied: u64,
     ready_to_lead: bool,
+    is_candidate: bool,
 }
 
 impl ApplyProgress {
     pub(super) fn new(recovered: u64) -> Self {
-        Self { baseline: recovered, applied: recovered, ready_to_lead: true }
+        Self { baseline: recovered, applied: recovered, ready_to_lead: true, is_candidate: true }
     }
 
     /// The last index that the state machine has reported as applied.
@@ -23,7 +24,11 @@ impl ApplyProgress {
     }
 
     pub(super) fn ready_to_lead(&self) -> bool {
-        self.ready_to_lead
+        self.ready_to_lead && self.is_candidate
+    }
+
+    pub(crate) fn set_candidate(&mut self, is_candidate: bool) {
+        self.is_candidate = is_candidate;
     }
 
     /// Records a report of the state machine. Returns whether it has just become ready to lead.

@@ -6,6 +6,7 @@
 use bequest_recovery::segment::ENTRY_BYTES_MAX;
 use bytes::Bytes;
 
+use super::forward::Tag;
 use crate::error::ProposeError;
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, Token, ENTRY_OVERHEAD};
@@ -25,16 +26,44 @@ pub(crate) struct InFlight {
     pub(crate) bytes: usize,
 }
 
+/// How a proposal's caller gets its answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// From this leader.
+    Local(Token),
+    /// From its origin, which finds the tag in the log. If the proposal is dropped, the log shows that too.
+    Forwarded(Tag),
+}
+
+impl Caller {
+    pub(crate) fn context_bytes(self) -> usize {
+        match self {
+            Self::Local(_) => 0,
+            Self::Forwarded(_) => Tag::BYTES,
+        }
+    }
+
+    pub(crate) fn reject(self, cx: &mut Context<'_>, error: &ProposeError) {
+        if let Self::Local(token) = self {
+            cx.push(Effect::RefuseProposal(token, error.clone()));
+        }
+    }
+}
+
 /// Accepted proposals that are not in any log yet.
 #[derive(Debug, Default)]
 pub(crate) struct ProposalBatch {
-    list: Vec<(Token, Bytes)>,
+    list: Vec<(Caller, Bytes)>,
     bytes: usize,
 }
 
 impl ProposalBatch {
     pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.list.len()
     }
 
     /// The size that the proposals will have as entries.
@@ -66,27 +95,27 @@ impl ProposalBatch {
         Ok(())
     }
 
-    pub(crate) fn push(&mut self, token: Token, data: Bytes) {
-        self.bytes += data.len();
-        self.list.push((token, data));
+    pub(crate) fn push(&mut self, caller: Caller, data: Bytes) {
+        self.bytes += data.len() + caller.context_bytes();
+        self.list.push((caller, data));
     }
 
     pub(super) fn reject(&mut self, cx: &mut Context<'_>, error: &ProposeError) {
-        for (token, _) in std::mem::take(self).list {
-            cx.push(Effect::RefuseProposal(token, error.clone()));
+        for (caller, _) in std::mem::take(self).list {
+            caller.reject(cx, error);
         }
     }
 
     /// Takes all proposals in order, in runs of at most `limit` bytes. A larger proposal is a run by itself.
-    pub(crate) fn take_runs(&mut self, limit: u64) -> impl Iterator<Item = Vec<(Token, Bytes)>> {
+    pub(crate) fn take_runs(&mut self, limit: u64) -> impl Iterator<Item = Vec<(Caller, Bytes)>> {
         let mut list = std::mem::take(self).list.into_iter().peekable();
         std::iter::from_fn(move || {
-            let size = |data: &Bytes| data.len() as u64 + ENTRY_OVERHEAD;
+            let size = |(caller, data): &(Caller, Bytes)| (data.len() + caller.context_bytes()) as u64 + ENTRY_OVERHEAD;
             let first = list.next()?;
-            let mut bytes = size(&first.1);
+            let mut bytes = size(&first);
             let mut run = vec![first];
-            while let Some(next) = list.next_if(|(_, data)| bytes + size(data) <= limit) {
-                bytes += size(&next.1);
+            while let Some(next) = list.next_if(|next| bytes + size(next) <= limit) {
+                bytes += size(&next);
                 run.push(next);
             }
             Some(run)
@@ -102,11 +131,11 @@ mod tests {
     fn commands_are_proposed_in_order_and_no_more_together_than_fit_the_limit() {
         let mut batch = ProposalBatch::default();
         for (number, length) in [1000, 1, 600, 500, 404, 0, 0].into_iter().enumerate() {
-            batch.push(Token(number as u64), vec![0; length].into());
+            batch.push(Caller::Local(Token(number as u64)), vec![0; length].into());
         }
-        let runs: Vec<Vec<u64>> =
-            batch.take_runs(1000).map(|run| run.iter().map(|(token, _)| token.0).collect()).collect();
-        assert_eq!(runs, [vec![0], vec![1, 2], vec![3, 4, 5], vec![6]]);
+        let runs: Vec<Vec<usize>> =
+            batch.take_runs(1000).map(|run| run.iter().map(|(_, data)| data.len()).collect()).collect();
+        assert_eq!(runs, [vec![1000], vec![1, 600], vec![500, 404, 0], vec![0]]);
         assert_eq!(batch.take_runs(1000).count(), 0);
     }
 }

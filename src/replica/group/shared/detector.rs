@@ -47,6 +47,8 @@ struct Evidence {
     misses: u32,
     /// The ballot is being taken from a holder that may be alive.
     contested: bool,
+    /// At its last heartbeat, the holder was serving and this replica was caught up.
+    allows_fast_timeout: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +145,11 @@ impl FailureDetector {
     /// How long `holder` may be silent, and how long it may take to answer. This includes its heartbeats' jitter.
     fn silence_timeout(&self, cx: &Context<'_>, holder: NodeId) -> Duration {
         let jitter = cx.facts.peers.get(&holder).map(|peer| peer.pace.patience(cx.config.election_timeout));
-        self.timeout(cx).max(jitter.unwrap_or_default()).min(TIMEOUT_MAX)
+        let normal = self.timeout(cx).max(jitter.unwrap_or_default()).min(TIMEOUT_MAX);
+        // A holder that has answered a challenge is only unreachable, and flaps show that even this is too short.
+        let may_be_fast =
+            self.holder.allows_fast_timeout && self.holder.verdict != Some(Verdict::Leading) && self.flaps == 0;
+        cx.facts.fast_timeout(cx.now, cx.config, holder).filter(|_| may_be_fast).map_or(normal, |fast| fast.min(normal))
     }
 
     /// A node that vacated without serving may be unable to serve, so its peers get some time to go first.
@@ -199,6 +205,10 @@ impl FailureDetector {
     /// Restarts the timeout, but keeps any proof that the holder is dead.
     pub(crate) fn start_listening(&mut self, cx: &Context<'_>) {
         self.holder.last_heard = cx.now;
+    }
+
+    pub(crate) fn allow_fast_timeout(&mut self, allow: bool) {
+        self.holder.allows_fast_timeout = allow;
     }
 
     pub(crate) fn note_contested(&mut self) {

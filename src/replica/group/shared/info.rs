@@ -9,7 +9,7 @@ use crate::error::GroupError;
 use crate::replica::context::anchor::Guard;
 use crate::replica::context::{BallotCall, Context, GroupCall, Owner, Purpose, RoleCall};
 use crate::replica::event::{default_limits, GroupNumber, LocalGroup, NodeId};
-use crate::replica::message::GroupVersion;
+use crate::replica::message::{Body, Forward, ForwardBody, GroupVersion};
 use crate::replica::raft::engine::NODES_MAX;
 
 /// The group's metadata in ZooKeeper.
@@ -113,6 +113,10 @@ impl GroupInfo {
     /// Names a version of this group's ballot in a peer message.
     pub(crate) fn ballot_name(&self, version: i32) -> GroupVersion {
         GroupVersion { group: self.uuid().to_bytes(), version }
+    }
+
+    pub(crate) fn forward(&self, cx: &mut Context<'_>, peer: NodeId, body: ForwardBody) {
+        cx.send(peer, Body::Forward(Forward { group: self.uuid().to_bytes(), body: Some(body) }));
     }
 
     /// The error for a ballot that a transaction has proved missing. Without it, nothing can be fenced.

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use raft::eraftpb::MessageType;
 
 use super::apply::ApplyProgress;
+use super::forward::Forwarder;
 use super::info::GroupInfo;
 use super::waiters::Waiters;
 use crate::error::GroupError;
 use crate::replica::context::Context;
-use crate::replica::event::{Birth, Effect, Entries, GroupNumber, Known, LocalGroup, NodeId, Persist};
+use crate::replica::event::{Apply, Birth, Effect, Entries, GroupNumber, Known, LocalGroup, NodeId, Persist};
 use crate::replica::message::{Body, RaftBytes, WalEnd};
 use crate::replica::raft::engine::{conf_state, Engine, Outputs};
 use crate::replica::raft::log::Log;
@@ -210,10 +211,11 @@ impl LocalLog {
         cx: &mut Context<'_>,
         apply: &ApplyProgress,
         waiters: &mut Waiters,
+        forwarder: &mut Forwarder,
     ) -> Result<Vec<NodeId>, GroupError> {
         while let State::Running(engine) = &mut self.state {
             if let Some(outputs) = engine.round(self.last_write + 1) {
-                self.dispatch(cx, outputs, waiters)?;
+                self.dispatch(cx, outputs, waiters, forwarder)?;
                 continue;
             }
             let settled = apply.applied().min(engine.persisted());
@@ -235,7 +237,13 @@ impl LocalLog {
         Ok(Vec::new())
     }
 
-    fn dispatch(&mut self, cx: &mut Context<'_>, outputs: Outputs, waiters: &mut Waiters) -> Result<(), GroupError> {
+    fn dispatch(
+        &mut self,
+        cx: &mut Context<'_>,
+        outputs: Outputs,
+        waiters: &mut Waiters,
+        forwarder: &mut Forwarder,
+    ) -> Result<(), GroupError> {
         let Outputs { messages, truncate_from, appended, hard_state, committed } = outputs;
         if let Some(entry) = committed.iter().find(|entry| entry.kind != 0) {
             let what = format!("membership change of kind {}", entry.kind);
@@ -252,7 +260,9 @@ impl LocalLog {
         }
         self.outbox.put(messages);
         if !committed.is_empty() {
-            let list = committed.into_iter().map(|entry| waiters.pair(cx, entry)).collect();
+            let pair =
+                |entry| Apply { token: waiters.committed(cx, &entry).or(forwarder.writes.committed(&entry)), entry };
+            let list = committed.into_iter().map(pair).collect();
             cx.push(Effect::Apply(self.group, list));
         }
         Ok(())

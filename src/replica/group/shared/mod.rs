@@ -6,6 +6,7 @@ mod ballot;
 mod batch;
 mod condition;
 mod detector;
+mod forward;
 mod hints;
 mod info;
 mod local_log;
@@ -26,10 +27,12 @@ use ballot::BallotView;
 pub(super) use ballot::{BallotNews, VersionedBallot};
 use batch::ProposalBatch;
 pub use batch::PROPOSAL_BYTES_MAX;
-pub(super) use batch::{InFlight, WAL_FULL};
+pub(super) use batch::{Caller, InFlight, WAL_FULL};
 pub(super) use condition::{Cause, Condition, Stall};
 pub(super) use detector::Decision;
 use detector::FailureDetector;
+use forward::Forwarder;
+pub(super) use forward::Tag;
 use hints::RecoveryHints;
 use info::GroupInfo;
 pub(super) use info::Identity;
@@ -42,6 +45,9 @@ pub(super) use waiters::Waiters;
 pub(super) use watchdog::Fitness;
 use watchdog::Watchdog;
 
+/// A replica with fewer unapplied entries than this can take over without a noticeable delay.
+const CAUGHT_UP_ENTRIES: u64 = 8_192;
+
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(super) info: GroupInfo,
@@ -50,6 +56,7 @@ pub(crate) struct Shared {
     pub(super) apply: ApplyProgress,
     pub(super) snapshots: SnapshotState,
     pub(super) batch: ProposalBatch,
+    pub(super) forwarder: Forwarder,
     pub(super) detector: FailureDetector,
     pub(super) watchdog: Watchdog,
     pub(super) append_failures: AppendFailures,
@@ -60,7 +67,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn new(number: GroupNumber, name: String, local: Option<LocalGroup>, applied: u64) -> Self {
+    pub(super) fn new(nonce: u64, number: GroupNumber, name: String, local: Option<LocalGroup>, applied: u64) -> Self {
         Self {
             info: GroupInfo::new(number, name),
             ballot: BallotView::default(),
@@ -68,6 +75,7 @@ impl Shared {
             apply: ApplyProgress::new(applied),
             snapshots: SnapshotState::default(),
             batch: ProposalBatch::default(),
+            forwarder: Forwarder::new(nonce, number),
             detector: FailureDetector::default(),
             watchdog: Watchdog::default(),
             append_failures: AppendFailures::default(),
@@ -93,6 +101,9 @@ impl Shared {
         if self.ballot.observe(ballot) {
             self.log.saw_term(self.ballot.current().term);
             self.detector.ballot_changed(cx, &self.info);
+            if planted!(RetryOnANewBallot) {
+                self.forwarder.writes.retry_all();
+            }
         }
     }
 
@@ -102,7 +113,7 @@ impl Shared {
 
     /// Processes what raft-rs has ready, for a role in which no caller waits for entries.
     pub(super) fn process_ready(&mut self, cx: &mut Context<'_>) -> Result<(), GroupError> {
-        self.log.process_ready(cx, &self.apply, &mut self.leaked_waiters).map(drop)
+        self.log.process_ready(cx, &self.apply, &mut self.leaked_waiters, &mut self.forwarder).map(drop)
     }
 
     /// I1: a read pass starts at the commit index, so entries that raft-rs still buffers must reach the log first.
@@ -135,6 +146,21 @@ impl Shared {
         if !self.batch.is_empty() {
             self.batch.reject(cx, &ProposeError::NotLeader { leader: self.ballot.other_leader(cx) });
         }
+    }
+
+    /// The leader's term, once the state machine has received an entry of it. Forwarded calls wait until then: that
+    /// entry shows that the leader serves, and settles all attempts of earlier terms.
+    pub(super) fn forwarding_term(&self) -> Option<u64> {
+        let (term, engine) = (self.ballot.holder()?.term, self.log.running()?);
+        (engine.log().position(engine.handed())?.term == term).then_some(term)
+    }
+
+    pub(super) fn serve_forwarded_reads(&mut self, cx: &mut Context<'_>) {
+        self.forwarder.reads.serve(cx, self.info.number(), self.log.engine().handed());
+    }
+
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.forwarding_term().is_some() && self.log.last_index() < self.apply.applied() + CAUGHT_UP_ENTRIES
     }
 
     pub(super) fn may_lead(&self, cx: &Context<'_>) -> bool {

@@ -7,7 +7,7 @@ use bequest_recovery::planted;
 
 use crate::error::ProposeError;
 use crate::replica::context::Context;
-use crate::replica::event::{Apply, Effect, Token};
+use crate::replica::event::{Effect, Token};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Waiter {
@@ -34,17 +34,16 @@ impl Waiters {
         self.0.push_back(Waiter { index, term, token });
     }
 
-    /// Pairs the next committed entry with its caller. I7: a caller never gets the answer of another term's entry.
-    pub(super) fn pair(&mut self, cx: &mut Context<'_>, entry: Entry) -> Apply {
-        let token = match self.take(entry.index) {
+    /// Returns the caller of the next committed entry. I7: a caller never gets the answer of another term's entry.
+    pub(super) fn committed(&mut self, cx: &mut Context<'_>, entry: &Entry) -> Option<Token> {
+        match self.take(entry.index) {
             Some(waiter) if waiter.term == entry.term || planted!(TokenOfAnotherTerm) => Some(waiter.token),
             Some(waiter) => {
                 cx.push(Effect::RefuseProposal(waiter.token, ProposeError::Unknown));
                 None
             }
             None => None,
-        };
-        Apply { entry, token }
+        }
     }
 
     pub(crate) fn fail_all(&mut self, cx: &mut Context<'_>, error: &ProposeError) {

@@ -1,0 +1,91 @@
+//! Shorter timeouts for a leader that goes silent, which back off when they prove too short.
+//!
+//! They replace only the wait before a challenge and the wait for its answer. Everything else that derives from the
+//! election timeout, such as the limit on stalled appends, stays as it is.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::replica::event::{Config, NodeId, Now};
+
+const HEARTBEATS_PER_TIMEOUT: u32 = 3;
+/// The timeout grows by its base value for each this many groups, since every heartbeat lists them all.
+const GROUPS_PER_STEP: u32 = 32;
+const MISTAKES_MAX: u32 = 3;
+/// One mistake is forgotten after this long without another.
+const CALM: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Default)]
+pub(crate) struct FastTimers {
+    base: Option<Duration>,
+    /// Each one doubles the timeout.
+    mistakes: u32,
+    forgive_at: Now,
+    /// Peers that have missed a challenge, and when they were last heard before that.
+    presumed_dead: BTreeMap<NodeId, Now>,
+}
+
+impl FastTimers {
+    pub(crate) fn set_base(&mut self, base: Option<Duration>) {
+        self.base = base;
+    }
+
+    /// The timeout, if it is enabled and shorter than the election timeout.
+    pub(crate) fn timeout(&self, config: &Config, groups: u32) -> Option<Duration> {
+        let timeout = self.base?.saturating_mul((1 + groups / GROUPS_PER_STEP) << self.mistakes);
+        (timeout < config.election_timeout).then_some(timeout)
+    }
+
+    pub(crate) fn heartbeat_interval(&self, config: &Config, groups: u32) -> Duration {
+        self.timeout(config, groups).map_or(config.beat, |timeout| config.beat.min(timeout / HEARTBEATS_PER_TIMEOUT))
+    }
+
+    pub(crate) fn missed_challenge(&mut self, peer: NodeId, last_heard: Now) {
+        self.presumed_dead.insert(peer, last_heard);
+    }
+
+    /// A peer has restarted or reconnected, so its silence had a real cause.
+    pub(crate) fn relinked(&mut self, peer: NodeId) {
+        self.presumed_dead.remove(&peer);
+    }
+
+    /// Counts a mistake if the peer was presumed dead during a pause that the normal timeouts would have tolerated.
+    pub(crate) fn heard(&mut self, now: Now, config: &Config, peer: NodeId) {
+        if self.presumed_dead.remove(&peer).is_some_and(|since| now.since(since) < config.election_timeout * 2) {
+            self.mistakes = MISTAKES_MAX.min(self.mistakes + 1);
+            self.forgive_at = now + CALM;
+        } else if self.mistakes > 0 && now >= self.forgive_at {
+            self.mistakes -= 1;
+            self.forgive_at = now + CALM;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::event::test_config;
+
+    #[test]
+    fn needless_failovers_double_the_timeout_until_a_calm_period_has_passed() {
+        let (config, peer) = (test_config(), NodeId(1));
+        let mut timers = FastTimers { base: Some(Duration::from_millis(30)), ..FastTimers::default() };
+        let mut pause = |from, to| {
+            timers.missed_challenge(peer, Now(Duration::from_millis(from)));
+            timers.heard(Now(Duration::from_millis(to)), &config, peer);
+            timers.timeout(&config, 1).map(|timeout| timeout.as_millis())
+        };
+        assert_eq!(pause(0, 400), Some(30), "the normal timeouts would have failed over too");
+        assert_eq!(pause(1_000, 1_100), Some(60));
+        assert_eq!(pause(2_000, 2_200), Some(120));
+        assert_eq!(pause(3_000, 3_290), None);
+        assert_eq!(pause(603_000, 604_000), Some(120));
+    }
+
+    #[test]
+    fn many_groups_fall_back_to_the_normal_heartbeat() {
+        let timers = FastTimers { base: Some(Duration::from_millis(30)), ..FastTimers::default() };
+        let intervals = [1, 32, 1_000].map(|groups| timers.heartbeat_interval(&test_config(), groups).as_millis());
+        assert_eq!(intervals, [10, 20, 30]);
+    }
+}

@@ -1,0 +1,92 @@
+//! Connects forwarded calls to the replica: checks them on arrival, and ends those that cannot go on.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::role::RoleState;
+use super::shared::{Shared, Tag, PROPOSAL_BYTES_MAX};
+use crate::error::{ProposeError, ReadError};
+use crate::replica::context::Context;
+use crate::replica::event::{Effect, NodeId, Token};
+use crate::replica::message::{ForwardBody, ReadIndex};
+
+/// The checks of a proposal that do not depend on who leads.
+pub(super) fn check_proposal(role: &dyn RoleState, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
+    if size > PROPOSAL_BYTES_MAX {
+        return Err(ProposeError::ProposalTooLarge { size, limit: PROPOSAL_BYTES_MAX });
+    }
+    if let Some(error) = role.error() {
+        return Err(ProposeError::Stopped(error.clone()));
+    }
+    if cx.facts.shutting_down {
+        return Err(ProposeError::ShuttingDown);
+    }
+    Ok(())
+}
+
+pub(super) fn submit(
+    role: &dyn RoleState,
+    shared: &mut Shared,
+    cx: &mut Context<'_>,
+    token: Token,
+    data: Bytes,
+    timeout: Duration,
+) {
+    let deadline = shared.forwarder.deadline(cx, timeout);
+    let queued =
+        check_proposal(role, cx, data.len()).and_then(|()| shared.forwarder.writes.push(cx, token, data, deadline));
+    if let Err(error) = queued {
+        shared.status.count_rejection(&error);
+        cx.push(Effect::RefuseProposal(token, error));
+    }
+}
+
+pub(super) fn query(
+    role: &dyn RoleState,
+    shared: &mut Shared,
+    cx: &mut Context<'_>,
+    token: Token,
+    min_index: Option<u64>,
+    timeout: Duration,
+) {
+    let deadline = shared.forwarder.deadline(cx, timeout);
+    let queued = match role.error() {
+        Some(error) => Err(ReadError::Stopped(error.clone())),
+        None => shared.forwarder.reads.push(cx, token, min_index, deadline),
+    };
+    if let Err(error) = queued {
+        cx.push(Effect::RefuseRead(token, error));
+    }
+}
+
+pub(super) fn message(
+    role: &mut dyn RoleState,
+    shared: &mut Shared,
+    cx: &mut Context<'_>,
+    peer: NodeId,
+    body: ForwardBody,
+) {
+    let is_member = shared.info.voters().contains(&peer);
+    match body {
+        ForwardBody::Refused(refused) => shared.forwarder.writes.refused(cx, &refused),
+        ForwardBody::ReadReply(ReadIndex { origin, number, index }) => {
+            shared.forwarder.reads.confirm(Tag { origin, number }, index);
+        }
+        // Only a member receives the entries that answer these.
+        ForwardBody::Attempts(_) | ForwardBody::ReadRequest(_) if !is_member => {}
+        ForwardBody::Attempts(attempts) => role.peer_attempts(shared, cx, peer, attempts),
+        ForwardBody::ReadRequest(ReadIndex { origin, number, .. }) => {
+            role.read_index_request(shared, cx, peer, Tag { origin, number });
+        }
+    }
+}
+
+/// Ends the calls that cannot go on, and has the role pass the others to the leader.
+pub(super) fn dispatch(role: &mut dyn RoleState, shared: &mut Shared, cx: &mut Context<'_>) {
+    shared.forwarder.expire(cx, |cx| shared.ballot.other_leader(cx));
+    if cx.facts.shutting_down {
+        shared.forwarder.writes.reject_unsent(cx, &ProposeError::ShuttingDown);
+    }
+    role.forward(shared, cx);
+}

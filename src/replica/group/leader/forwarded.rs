@@ -1,0 +1,101 @@
+//! The leader's side of forwarded proposals. `shared/forward/writes.rs` describes the protocol.
+
+use std::collections::BTreeMap;
+
+use bequest_recovery::planted;
+
+use crate::command::Command;
+use crate::error::ProposeError;
+use crate::replica::context::Context;
+use crate::replica::group::shared::{Caller, Shared, Tag, PROPOSAL_BYTES_MAX};
+use crate::replica::message::{Attempts, Refused};
+
+/// The highest attempt number of each origin in this term. It needs no disk, because a term has one process.
+#[derive(Debug, Default)]
+pub(super) struct HighWaterMarks(BTreeMap<u64, u64>);
+
+impl HighWaterMarks {
+    /// Returns whether the attempts may be considered. I5: each is considered once, and never after a later one.
+    pub(super) fn advance(&mut self, term: u64, attempts: &Attempts) -> bool {
+        if attempts.term != term && !planted!(AttemptOfAnyTerm) {
+            return false;
+        }
+        let mark = self.0.entry(attempts.origin).or_default();
+        match attempts.first.checked_add(attempts.commands.len() as u64) {
+            Some(end) if attempts.first > *mark => {
+                *mark = end - 1;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Refused attempts stay below the mark: their origin retries them under new numbers.
+    pub(super) fn refused(&mut self, refused: &Refused) {
+        if planted!(RefusalNotCounted) {
+            self.0.insert(refused.origin, refused.first - 1);
+        }
+    }
+}
+
+/// Adds a peer's attempts to the batch until `check` fails for a size. Returns the refusal of the rest.
+pub(super) fn admit_remote(
+    shared: &mut Shared,
+    attempts: Attempts,
+    mut check: impl FnMut(&Shared, usize) -> Result<(), ProposeError>,
+) -> Option<Refused> {
+    let Attempts { origin, first, commands, .. } = attempts;
+    let end = first + commands.len() as u64;
+    for (number, data) in (first..end).zip(commands) {
+        // No correct peer sends this, and it would stop every replica that applied it.
+        if data.len() > PROPOSAL_BYTES_MAX || Command::decode(&data).is_err() {
+            continue;
+        }
+        match check(shared, data.len() + Tag::BYTES).map_err(without_tag) {
+            Ok(()) => admit(shared, Tag { origin, number }, data),
+            Err(error) => {
+                shared.status.count_rejection(&error);
+                let size_limit = match error {
+                    ProposeError::ProposalTooLarge { limit, .. } => Some(limit as u64),
+                    _ => None,
+                };
+                return Some(Refused { origin, first: number, last: end - 1, size_limit });
+            }
+        }
+    }
+    None
+}
+
+/// Moves this node's own forwarded proposals to the batch, as far as `check` allows.
+pub(super) fn admit_local(
+    shared: &mut Shared,
+    cx: &mut Context<'_>,
+    term: u64,
+    mut check: impl FnMut(&Shared, &Context<'_>, usize) -> Result<(), ProposeError>,
+) {
+    while let Some(size) = shared.forwarder.writes.next_size() {
+        match check(shared, cx, size + Tag::BYTES).map_err(without_tag) {
+            Ok(()) => {
+                let (tag, data) = shared.forwarder.writes.start_attempt(term).expect("there is a next proposal");
+                admit(shared, tag, data);
+            }
+            Err(ProposeError::Busy { .. }) => return shared.forwarder.writes.leader_is_busy(cx),
+            Err(error) => shared.forwarder.writes.reject_next(cx, error),
+        }
+    }
+}
+
+fn admit(shared: &mut Shared, tag: Tag, data: bytes::Bytes) {
+    shared.batch.push(Caller::Forwarded(tag), data);
+    shared.status.count_proposal();
+}
+
+/// Restates a size limit in terms of the caller's command.
+fn without_tag(error: ProposeError) -> ProposeError {
+    match error {
+        ProposeError::ProposalTooLarge { size, limit } => {
+            ProposeError::ProposalTooLarge { size: size - Tag::BYTES, limit: limit.saturating_sub(Tag::BYTES) }
+        }
+        error => error,
+    }
+}

@@ -1,0 +1,221 @@
+//! Proposals that are retried until they commit, and take effect at most once (I5).
+//!
+//! Each *attempt* is bound to one term and has a number. The leader considers it only in that term, and only in rising
+//! order of numbers. The origin learns the result from its own log. It retries a proposal only if the attempt can never
+//! commit: the leader has refused it, or the log has moved on to a later attempt or a later term. A new ballot or a
+//! broken link proves nothing, because the next leader may adopt the entry.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bequest_recovery::entry::Entry;
+use bytes::Bytes;
+
+use super::tag::Tag;
+use crate::error::{Leader, ProposeError};
+use crate::replica::context::{Context, RETRY};
+use crate::replica::event::{Effect, Now, Token};
+use crate::replica::message::Refused;
+
+#[derive(Debug)]
+struct Write {
+    token: Token,
+    data: Bytes,
+    deadline: Now,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    number: u64,
+    write: Write,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ForwardedWrites {
+    origin: u64,
+    last_number: u64,
+    /// These certainly have had no effect.
+    unsent: VecDeque<Write>,
+    unsent_bytes: usize,
+    /// Attempts with an open result, by rising number. All are bound to `term`.
+    sent: VecDeque<Attempt>,
+    sent_bytes: usize,
+    term: u64,
+    /// When to suspect that an attempt or a refusal was lost. Any result clears it.
+    probe_at: Option<Now>,
+    /// Set while the leader is busy: when to try again.
+    retry_at: Option<Now>,
+}
+
+impl ForwardedWrites {
+    pub(super) fn new(origin: u64) -> Self {
+        Self { origin, ..Self::default() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.unsent.is_empty() && self.sent.is_empty()
+    }
+
+    pub(crate) fn has_open_attempts(&self) -> bool {
+        !self.sent.is_empty()
+    }
+
+    pub(crate) fn sent_bytes(&self) -> usize {
+        self.sent_bytes
+    }
+
+    pub(crate) fn push(
+        &mut self,
+        cx: &Context<'_>,
+        token: Token,
+        data: Bytes,
+        deadline: Now,
+    ) -> Result<(), ProposeError> {
+        let (count, bytes) = (self.unsent.len() + self.sent.len(), self.unsent_bytes + self.sent_bytes + data.len());
+        if count >= cx.config.proposals_in_flight || (count > 0 && bytes > cx.config.proposal_bytes_in_flight) {
+            return Err(ProposeError::Busy { reason: "forwarding queue" });
+        }
+        self.unsent_bytes += data.len();
+        self.unsent.push_back(Write { token, data, deadline });
+        Ok(())
+    }
+
+    /// The size of the next proposal to send.
+    pub(crate) fn next_size(&self) -> Option<usize> {
+        self.unsent.front().map(|write| write.data.len())
+    }
+
+    /// Starts an attempt for the next proposal. An entry of `term` must have been applied, which settled all older ones.
+    pub(crate) fn start_attempt(&mut self, term: u64) -> Option<(Tag, Bytes)> {
+        assert!(self.sent.is_empty() || self.term == term, "attempts in two terms: {} and {term}", self.term);
+        let write = self.pop_unsent()?;
+        let (tag, data) = (self.next_tag(), write.data.clone());
+        self.term = term;
+        self.retry_at = None;
+        self.sent_bytes += data.len();
+        self.sent.push_back(Attempt { number: tag.number, write });
+        Some((tag, data))
+    }
+
+    /// Returns the tag for a no-op if no attempt has had a result for `timeout`. Its entry settles all earlier attempts.
+    pub(crate) fn probe_if_due(&mut self, cx: &Context<'_>, timeout: Duration) -> Option<Tag> {
+        if self.sent.is_empty() || cx.now < *self.probe_at.get_or_insert(cx.now + timeout) {
+            return None;
+        }
+        self.probe_at = Some(cx.now + timeout);
+        Some(self.next_tag())
+    }
+
+    pub(super) fn probe_now(&mut self, cx: &Context<'_>) {
+        self.probe_at = self.has_open_attempts().then_some(cx.now);
+    }
+
+    /// Must see every committed entry in order. Returns the caller that waits for this one.
+    pub(crate) fn committed(&mut self, entry: &Entry) -> Option<Token> {
+        if self.sent.is_empty() {
+            return None;
+        }
+        if entry.term > self.term {
+            self.retry_all();
+            return None;
+        }
+        let tag = Tag::decode(&entry.context).filter(|tag| tag.origin == self.origin)?;
+        self.retry(0, self.sent.iter().take_while(|attempt| attempt.number < tag.number).count());
+        self.sent.front().filter(|attempt| attempt.number == tag.number)?;
+        let write = self.sent.pop_front()?.write;
+        self.sent_bytes -= write.data.len();
+        Some(write.token)
+    }
+
+    pub(crate) fn refused(&mut self, cx: &mut Context<'_>, refused: &Refused) {
+        let from = self.sent.partition_point(|attempt| attempt.number < refused.first);
+        let to = self.sent.partition_point(|attempt| attempt.number <= refused.last);
+        if refused.origin != self.origin || from >= to {
+            return;
+        }
+        self.retry(from, to);
+        match (refused.size_limit, self.next_size()) {
+            (Some(limit), Some(size)) if size as u64 > limit => {
+                self.reject_next(cx, ProposeError::ProposalTooLarge { size, limit: limit as usize });
+            }
+            _ => self.leader_is_busy(cx),
+        }
+    }
+
+    pub(crate) fn leader_is_busy(&mut self, cx: &Context<'_>) {
+        self.retry_at = Some(cx.now + RETRY);
+    }
+
+    /// Whether to wait before sending more to the leader of `term`.
+    pub(crate) fn is_backing_off(&self, cx: &Context<'_>, term: u64) -> bool {
+        self.term == term && self.retry_at.is_some_and(|at| cx.now < at)
+    }
+
+    /// Queues all open attempts again. The caller must know that none of them can commit.
+    pub(crate) fn retry_all(&mut self) {
+        self.retry(0, self.sent.len());
+    }
+
+    /// I7: reports the open attempts as unknown, because this node will not see the entries that decide them.
+    pub(crate) fn abandon_attempts(&mut self, cx: &mut Context<'_>) {
+        self.sent_bytes = 0;
+        self.probe_at = None;
+        for attempt in self.sent.drain(..) {
+            cx.push(Effect::RefuseProposal(attempt.write.token, ProposeError::Unknown));
+        }
+    }
+
+    pub(crate) fn reject_next(&mut self, cx: &mut Context<'_>, error: ProposeError) {
+        if let Some(write) = self.pop_unsent() {
+            cx.push(Effect::RefuseProposal(write.token, error));
+        }
+    }
+
+    pub(crate) fn reject_unsent(&mut self, cx: &mut Context<'_>, error: &ProposeError) {
+        while !self.unsent.is_empty() {
+            self.reject_next(cx, error.clone());
+        }
+    }
+
+    /// Fails the overdue proposals, and returns the next deadline.
+    pub(super) fn expire(&mut self, cx: &mut Context<'_>, leader: Option<Leader>) -> Option<Now> {
+        let unsent_error = if self.retry_at.is_some() || self.has_open_attempts() {
+            ProposeError::Busy { reason: "no room at the leader before the deadline" }
+        } else {
+            ProposeError::NotLeader { leader }
+        };
+        let mut keep = |write: &Write, bytes: &mut usize, error: &ProposeError| {
+            if cx.now >= write.deadline {
+                *bytes -= write.data.len();
+                cx.push(Effect::RefuseProposal(write.token, error.clone()));
+            }
+            cx.now < write.deadline
+        };
+        self.sent.retain(|attempt| keep(&attempt.write, &mut self.sent_bytes, &ProposeError::Unknown));
+        self.unsent.retain(|write| keep(write, &mut self.unsent_bytes, &unsent_error));
+        self.sent.iter().map(|attempt| &attempt.write).chain(&self.unsent).map(|write| write.deadline).min()
+    }
+
+    pub(super) fn timers(&self) -> impl Iterator<Item = Now> {
+        self.probe_at.into_iter().chain(self.retry_at)
+    }
+
+    /// Moves a range of `sent` to the front of `unsent`, in order.
+    fn retry(&mut self, from: usize, to: usize) {
+        self.probe_at = None;
+        for Attempt { write, .. } in self.sent.drain(from..to).rev() {
+            self.sent_bytes -= write.data.len();
+            self.unsent_bytes += write.data.len();
+            self.unsent.push_front(write);
+        }
+    }
+
+    fn pop_unsent(&mut self) -> Option<Write> {
+        self.unsent.pop_front().inspect(|write| self.unsent_bytes -= write.data.len())
+    }
+
+    fn next_tag(&mut self) -> Tag {
+        self.last_number += 1;
+        Tag { origin: self.origin, number: self.last_number }
+    }
+}

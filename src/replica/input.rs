@@ -1,0 +1,53 @@
+//! Everything that can be passed to the core. [`Event`] is exhaustive, so newer inputs are declared here.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::event::{Event, GroupNumber, NodeId, Token};
+
+/// An input of [`Core::step_inputs`](super::Core::step_inputs).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Input {
+    /// An input that [`Core::step`](super::Core::step) takes too.
+    Event(Event),
+    /// A call on one group.
+    Group(GroupNumber, GroupInput),
+}
+
+impl From<Event> for Input {
+    fn from(event: Event) -> Self {
+        Self::Event(event)
+    }
+}
+
+/// A call on one group. Each token is answered exactly once, by the same effects as those of an [`Event`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum GroupInput {
+    /// Replicates a command through whichever node leads, at most once, and retries until the timeout.
+    ///
+    /// `Unknown` is the only error after which the command may take effect.
+    Submit {
+        /// The caller.
+        token: Token,
+        /// The encoded command.
+        data: Bytes,
+        /// How long to keep trying.
+        timeout: Duration,
+    },
+    /// Queries this node's state machine, in any role.
+    Query {
+        /// The caller.
+        token: Token,
+        /// The index that the state must have reached, or `None` for a linearizable read.
+        min_index: Option<u64>,
+        /// How long to keep trying.
+        timeout: Duration,
+    },
+    /// Sets whether this node may become the leader. A leader that may not transfers its leadership.
+    SetCandidate(bool),
+    /// Transfers the leadership to this peer. Has no effect unless this node leads and is linked to it.
+    TransferTo(NodeId),
+}
