@@ -291,8 +291,8 @@ mod tests {
             for _ in 0..4 {
                 scope.spawn(|| {
                     (0..50).for_each(|_| {
-                        directory.write_mark(directory.path(), CONDEMNED_FILE, "a bad block").expect("is noted")
-                    })
+                        directory.write_mark(directory.path(), CONDEMNED_FILE, "a bad block").expect("is noted");
+                    });
                 });
             }
         });
