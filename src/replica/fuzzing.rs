@@ -197,7 +197,11 @@ mod tests {
         let append = message(&mut Source::new(&[0, 9, 9, 9, 1]), &engine, holder, NodeId(2));
         let message = encode_raft(&append).expect("encodes");
         let bodies = [
-            Body::Beat(Beat { leading: vec![version.clone()], succeeding: vec![version.clone()] }),
+            Body::Beat(Beat {
+                fast_timeout_micros: None,
+                leading: vec![version.clone()],
+                succeeding: vec![version.clone()],
+            }),
             Body::Raft(RaftBytes {
                 group: group.clone(),
                 message,

@@ -102,8 +102,8 @@ impl Agenda {
 
 #[cfg(test)]
 mod tests {
-    use super::crate::replica::context::Random;
     use super::*;
+    use crate::replica::context::Random;
 
     fn at(millis: u64) -> Now {
         Now(Duration::from_millis(millis))
