@@ -19,7 +19,7 @@ use super::message::{Body, Envelope};
 use calls::Calls;
 pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, Owner, Purpose, RegistryCall, RoleCall};
 pub(crate) use facts::{Facts, Registered};
-use random::Random;
+pub(crate) use random::Random;
 
 /// The shortest delay before a retry.
 pub(crate) const RETRY: Duration = Duration::from_millis(20);
