@@ -29,8 +29,8 @@ struct Observed {
     granted_timeout: Option<Duration>,
     /// The result of the last attempt to reach each server.
     attempts: BTreeMap<String, String>,
-    /// The server that closed the last connection, unless the client closed it.
-    closed_by: Option<String>,
+    /// The server that closed the last connection and the socket error, unless the client closed it.
+    closed_by: Option<(String, ErrorKind)>,
     /// The last request failure that a size limit would explain.
     size_failure: Option<String>,
 }
@@ -61,11 +61,11 @@ impl Diagnostics {
         }
     }
 
-    pub(super) fn disconnected(&self, by_server: bool) {
-        if by_server {
+    pub(super) fn disconnected(&self, server_error: Option<ErrorKind>) {
+        if server_error.is_some() {
             self.record_attempt("closed after the handshake (check the credentials if enforce.auth is enabled)");
         }
-        self.observed().closed_by = by_server.then(|| self.server());
+        self.observed().closed_by = server_error.map(|error| (self.server(), error));
     }
 
     pub(super) fn server(&self) -> String {
@@ -99,15 +99,15 @@ impl Diagnostics {
         let closed_by = self.observed().closed_by.clone();
         let cause = match closed_by {
             // ZooKeeper rejects an oversized request by closing the connection, which looks the same as a crash.
-            Some(server) if request_bytes >= LARGE_REQUEST_BYTES => {
+            Some((server, error)) if request_bytes >= LARGE_REQUEST_BYTES => {
                 let cause = format!(
-                    "ZooKeeper closed the connection: server={server} request_bytes={request_bytes}; \
+                    "ZooKeeper closed the connection ({error}): server={server} request_bytes={request_bytes}; \
                      if this repeats, check its jute.maxbuffer and largeRequestMaxBytes"
                 );
                 self.observed().size_failure.insert(cause).clone()
             }
-            Some(server) => format!("ZooKeeper closed the connection: server={server}"),
-            None => format!("connection to ZooKeeper lost: {library_error}"),
+            Some((server, error)) => format!("ZooKeeper closed the connection ({error}): server={server}"),
+            None => library_error.to_owned(),
         };
         self.with_timeout_warning(cause)
     }

@@ -115,7 +115,7 @@ impl Relay {
         if let Closed::Malformed = closed {
             tracing::error!("zookeeper-client sent a request in an unknown format; closing the connection");
         }
-        self.diagnostics.disconnected(matches!(closed, Closed::ByServer));
+        self.diagnostics.disconnected(if let Closed::ByServer(error) = closed { Some(error) } else { None });
         self.state = State::Idle;
     }
 }

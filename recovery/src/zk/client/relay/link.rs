@@ -19,7 +19,7 @@ const TIMEOUT_OFFSET: usize = 4;
 /// Why a link ended.
 pub(super) enum Closed {
     ByClient,
-    ByServer,
+    ByServer(io::ErrorKind),
     /// The client sent a request that cannot be rewritten.
     Malformed,
 }
@@ -71,8 +71,8 @@ async fn forward_requests(mut client: TcpStream, mut server: TcpStream) -> Close
             ready += size;
         }
         if ready > 0 {
-            if server.write_all(&buffer[..ready]).await.is_err() {
-                return Closed::ByServer;
+            if let Err(error) = server.write_all(&buffer[..ready]).await {
+                return Closed::ByServer(error.kind());
             }
             buffer.copy_within(ready..filled, 0);
             filled -= ready;
@@ -83,7 +83,11 @@ async fn forward_requests(mut client: TcpStream, mut server: TcpStream) -> Close
 async fn forward_replies(mut server: TcpStream, mut client: TcpStream) -> Closed {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let Ok(count @ 1..) = server.read(&mut buffer).await else { return Closed::ByServer };
+        let count = match server.read(&mut buffer).await {
+            Ok(0) => return Closed::ByServer(io::ErrorKind::UnexpectedEof),
+            Ok(count) => count,
+            Err(error) => return Closed::ByServer(error.kind()),
+        };
         if client.write_all(&buffer[..count]).await.is_err() {
             return Closed::ByClient;
         }
