@@ -399,9 +399,9 @@ async fn closing_the_keeper_waits_until_its_ephemeral_znodes_are_gone() {
 #[test]
 fn the_end_of_the_runtime_leaves_no_request_without_an_outcome() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime can be made");
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port");
     let rig = runtime.block_on(async {
-        // Nobody listens there.
-        let rig = Rig::at("127.0.0.1:1".parse().expect("an address"));
+        let rig = Rig::at(silent.local_addr().expect("an address"));
         rig.submit(get("/"));
         rig
     });

@@ -75,7 +75,9 @@ async fn limits_that_no_group_could_live_with_are_refused() {
         (Limits { state_bytes: 8 << 30, ..usual() }, "state_bytes=8589934592; 1 to 1073741824"),
     ] {
         // No ZooKeeper is asked.
-        let error = bequest::bootstrap("zk://127.0.0.1:1/none", "orders", &[1, 2], limits).await.expect_err("refused");
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port");
+        let url = format!("zk://{}/none", silent.local_addr().expect("an address"));
+        let error = bequest::bootstrap(&url, "orders", &[1, 2], limits).await.expect_err("refused");
         assert!(error.to_string().contains(told), "{error}");
     }
 }

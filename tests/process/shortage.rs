@@ -17,6 +17,26 @@ const NOWHERE: &str = "nowhere.invalid";
 /// What a process may have that lacks nothing.
 const LIMIT: u64 = 256;
 
+/// A port that never answers, and its URL, for programs that must exit before they connect.
+fn silent_server() -> (std::net::TcpListener, String) {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port");
+    let url = format!("zk://{}/none", silent.local_addr().expect("an address"));
+    (silent, url)
+}
+
+/// Copies the libraries that `program` loads from a prebuilt RocksDB, whose directory may be private.
+fn copy_libraries(program: &Path, to: &Path) {
+    let listing = Command::new("ldd").arg(program).output().expect("ldd runs").stdout;
+    for line in String::from_utf8_lossy(&listing).lines() {
+        let Some((name, path)) = line.rsplit_once(" (").and_then(|(line, _)| line.trim().split_once(" => ")) else {
+            continue;
+        };
+        if !path.starts_with("/lib") && !path.starts_with("/usr/lib") {
+            fs::copy(path, to.join(name)).expect("the library can be copied");
+        }
+    }
+}
+
 /// What keeps a process from having more of something, until it is dropped.
 struct Shortage {
     pid: u32,
@@ -204,7 +224,8 @@ async fn however_many_clients_connect_a_node_keeps_the_descriptors_it_needs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_may_open_too_few_files_is_refused_with_the_limit() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let mut node = Member::new(1, "zk://127.0.0.1:1/none", dir.path());
+    let (_server, url) = silent_server();
+    let mut node = Member::new(1, &url, dir.path());
     // With so few not even the runtime begins; with more, RocksDB does not.
     for limit in [5, 12, 20] {
         node.prefix = ["prlimit".to_owned(), format!("--nofile={limit}:{limit}")].to_vec();
@@ -212,7 +233,7 @@ async fn a_node_that_may_open_too_few_files_is_refused_with_the_limit() {
         assert!(written.contains(&format!("too few file descriptors: limit={limit} needed=128")), "{written}");
         assert!(written.contains("ulimit -n"), "what to do: {written}");
     }
-    let init = init_command("zk://127.0.0.1:1/none", "1,2").prefix(["prlimit", "--nofile=12:12"]);
+    let init = init_command(&url, "1,2").prefix(["prlimit", "--nofile=12:12"]);
     let written = refused(init).await;
     assert!(written.contains("too few file descriptors: limit=12"), "{written}");
 }
@@ -236,6 +257,8 @@ fn as_stranger(node: &mut Member, dir: &Path, threads: u64) {
         // Where the program was built, strangers may have no business.
         let program = dir.join("bequest");
         fs::copy(&node.program, &program).expect("it can be copied");
+        copy_libraries(&program, dir);
+        node.prefix.extend(["env".to_owned(), format!("LD_LIBRARY_PATH={}", dir.display())]);
         node.program = program;
         fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).expect("it is ours");
         fs::create_dir_all(&node.data_dir).expect("it can be made");
@@ -248,7 +271,8 @@ async fn a_node_that_may_start_too_few_threads_is_refused_with_what_it_needs() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     // With so few the runtime does not begin; with more, RocksDB does not.
     for threads in [1, 2, 4, 12, 20] {
-        let mut node = Member::new(1, "zk://127.0.0.1:1/none", dir.path());
+        let (_server, url) = silent_server();
+        let mut node = Member::new(1, &url, dir.path());
         as_stranger(&mut node, dir.path(), threads);
         let written = node.refused().await;
         assert!(written.contains("too few threads: needed=") && written.contains("ulimit -u"), "{written}");
