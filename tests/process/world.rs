@@ -3,14 +3,11 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io::Write;
-use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bequest_harness::{
-    free_address, wait_until_settled, Node, Process, ProcessBuilder, ZooKeeperServer, DEFAULT_GROUP,
-};
+use bequest_harness::{wait_until_settled, Node, Process, ProcessBuilder, ZooKeeperServer, DEFAULT_GROUP};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -49,16 +46,6 @@ pub(crate) async fn refusal(program: &str, args: &[&str]) -> Option<String> {
         Ok((status, written)) => Some(format!("{program}: {status} {written}")),
         Err(error) => Some(error.to_string()),
     }
-}
-
-/// A free loopback address.
-pub(crate) fn address() -> SocketAddr {
-    free_address().expect("a free port")
-}
-
-/// The program under test.
-pub(crate) fn bequest() -> ProcessBuilder {
-    Process::builder(BEQUEST).env("BEQUEST_LOG", "info")
 }
 
 const BEQUEST: &str = env!("CARGO_BIN_EXE_bequest");

@@ -130,7 +130,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         if faults.iter().any(|fault| fault.kind == Kind::MemberUpgrade) {
             nemesis::wait_for_upgrade(&mut world, options.patience).await?;
         }
-        if let Some(round) = nemesis.rounds.last() {
+        if let Some(round) = nemesis.rounds.last().filter(|_| nemesis.served) {
             let after = round.served.seconds_since(round.over);
             world.note(format!("round {} ended, recovered after {after:.1} s", nemesis.rounds.len()));
         }
