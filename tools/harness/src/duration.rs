@@ -75,6 +75,18 @@ mod tests {
     }
 
     #[test]
+    fn every_combination_of_tokens_is_rejected_or_round_trips() {
+        const TOKENS: [&str; 12] =
+            ["", " ", "0", "1000", "999999999", "18446744073709551615", ".", "+", "s", "MS", "y", "é"];
+        for case in 0..TOKENS.len().pow(5) {
+            let text: String = (0..5).map(|digit| TOKENS[case / TOKENS.len().pow(digit) % TOKENS.len()]).collect();
+            if let Ok(duration) = parse_duration(&text) {
+                assert_eq!(parse_duration(&humantime::format_duration(duration).to_string()), Ok(duration), "{text}");
+            }
+        }
+    }
+
+    #[test]
     fn bare_numbers_use_the_default_unit() {
         let minutes = |text| parse_duration_in(Duration::from_secs(60), text);
         assert_eq!(minutes("0.5"), Ok(Duration::from_secs(30)));
