@@ -105,7 +105,7 @@ fn about(kind: Kind, options: &Measure, versions: &Versions) -> Vec<String> {
         format!("{} repetitions of {} s after {} s of warm-up", options.repeat(), timing.seconds, timing.warm_up),
         "load: closed loop, with a fixed number of requests in flight".to_owned(),
         format!("ZooKeeper {}; etcd {}", version(&versions.zookeeper), version(&versions.etcd)),
-        "etcd: three members, default timers; gRPC over HTTP/2 (crate h2) to its leader, put and linearizable range"
+        "etcd: three members, default timers; gRPC over HTTP/2 (tonic) to its leader, put and linearizable range"
             .to_owned(),
         format!(
             "bequest: nodes accept {} MiB of proposals at once, the WAL limit is {} MiB; otherwise defaults",

@@ -64,7 +64,9 @@ fn wrong_answers(json: &Value) -> Vec<String> {
     let rows = json["measurements"].as_array().expect("measurements").iter();
     let runs = rows.flat_map(|row| row["runs"].as_array().expect("runs"));
     let errors = runs.flat_map(|run| run["errors"].as_object().expect("errors").keys().cloned());
-    errors.filter(|error| ["not found", "not done", "cut short"].iter().any(|wrong| error.contains(wrong))).collect()
+    errors
+        .filter(|error| ["not found", "not done", "Missing response message"].iter().any(|wrong| error.contains(wrong)))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
