@@ -1,7 +1,7 @@
 //! What lies in the log's entries: the commands of this library, as bytes.
 //!
 //! An entry without data is Raft's own (a new leader's first entry) and carries no command. All other normal entries
-//! hold one [`Command`]. A variant this release does not know is an error, never skipped: a newer release wrote it, and
+//! hold one [`Payload`]. A variant this release does not know is an error, never skipped: a newer release wrote it, and
 //! leaving it out would let two replicas differ.
 
 use bytes::Bytes;
@@ -21,6 +21,26 @@ pub enum Command {
     InSession(SessionRequest, Bytes),
     /// Moves the log on without effect on the state: the leader appends it for its own purposes.
     Internal,
+}
+
+/// A command that only a group at level 2 or above may log, because nodes of level 1 stop at it. Each is idempotent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Control {
+    /// Removes the client session with this id, if it exists.
+    CloseSession(u64),
+    /// Sets the state limit in bytes for all later entries.
+    SetStateLimit(u64),
+}
+
+/// The data of an entry at any level.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Payload {
+    /// Allowed at every level.
+    Command(Command),
+    /// Allowed from level 2.
+    Control(Control),
 }
 
 /// The numbers that identify a request within a client session.
@@ -63,7 +83,7 @@ pub enum CommandError {
 
 #[derive(Clone, PartialEq, Message)]
 struct Envelope {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6")]
     kind: Option<Kind>,
 }
 
@@ -77,6 +97,10 @@ enum Kind {
     InSession(InSession),
     #[prost(message, tag = "4")]
     Internal(Empty),
+    #[prost(uint64, tag = "5")]
+    CloseSession(u64),
+    #[prost(uint64, tag = "6")]
+    SetStateLimit(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -122,20 +146,46 @@ impl Command {
     /// Reads a command from an entry's data; the bytes it carries are shared with `data`, not copied.
     ///
     /// # Errors
-    /// If this release does not understand the data. The replica must stop before it applies anything behind it.
+    /// As for [`Payload::decode`], and if the data is a [`Control`].
+    pub fn decode(data: &Bytes) -> Result<Self, CommandError> {
+        match Payload::decode(data)? {
+            Payload::Command(command) => Ok(command),
+            Payload::Control(_) => Err(CommandError::UnknownKind { bytes: data.len() }),
+        }
+    }
+}
+
+impl Control {
+    /// Returns the data of an entry, which is never empty.
+    pub fn encode(self) -> Bytes {
+        let kind = match self {
+            Self::CloseSession(session) => Kind::CloseSession(session),
+            Self::SetStateLimit(bytes) => Kind::SetStateLimit(bytes),
+        };
+        Envelope { kind: Some(kind) }.encode_to_vec().into()
+    }
+}
+
+impl Payload {
+    /// Decodes an entry's data without copying the state machine's bytes.
+    ///
+    /// # Errors
+    /// If this release does not understand the data. The replica must stop before it applies a later entry.
     pub fn decode(data: &Bytes) -> Result<Self, CommandError> {
         let bytes = data.len();
         let envelope = Envelope::decode(data.clone()).map_err(|_| CommandError::Malformed { bytes })?;
-        match envelope.kind.ok_or(CommandError::UnknownKind { bytes })? {
-            Kind::Plain(data) => Ok(Self::Plain(data)),
-            Kind::OpenSession(Empty {}) => Ok(Self::OpenSession),
-            Kind::Internal(Empty {}) => Ok(Self::Internal),
+        Ok(match envelope.kind.ok_or(CommandError::UnknownKind { bytes })? {
+            Kind::Plain(data) => Self::Command(Command::Plain(data)),
+            Kind::OpenSession(Empty {}) => Self::Command(Command::OpenSession),
+            Kind::Internal(Empty {}) => Self::Command(Command::Internal),
             Kind::InSession(InSession { session, sequence, lowest_open, data }) => {
                 let request = SessionRequest { session, sequence, lowest_open };
                 request.check().map_err(|field| CommandError::Field { field })?;
-                Ok(Self::InSession(request, data))
+                Self::Command(Command::InSession(request, data))
             }
-        }
+            Kind::CloseSession(session) => Self::Control(Control::CloseSession(session)),
+            Kind::SetStateLimit(bytes) => Self::Control(Control::SetStateLimit(bytes)),
+        })
     }
 }
 
@@ -174,6 +224,20 @@ mod tests {
             assert!(!encoded.is_empty(), "empty data is Raft's own entry");
             assert!(encoded.len() <= data.len() + COMMAND_OVERHEAD_BYTES_MAX);
             assert_eq!(Command::decode(&encoded), Ok(command));
+        }
+    }
+
+    #[test]
+    fn the_encoding_of_controls_is_stable() {
+        for (control, fixture) in [
+            (Control::CloseSession(0), &b"\x28\x00"[..]),
+            (Control::CloseSession(7), b"\x28\x07"),
+            (Control::SetStateLimit(1 << 20), b"\x30\x80\x80\x40"),
+        ] {
+            let fixture = Bytes::from_static(fixture);
+            assert_eq!(control.encode(), fixture);
+            assert_eq!(Payload::decode(&fixture), Ok(Payload::Control(control)));
+            assert_eq!(Command::decode(&fixture), Err(CommandError::UnknownKind { bytes: fixture.len() }));
         }
     }
 

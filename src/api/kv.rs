@@ -9,7 +9,8 @@ use crate::state_machine::traits::{MachineError, Recovered, Restore, RowChange, 
 
 /// A replicated key-value store on the node's own RocksDB: put, get, delete, compare-and-set, prefix scan.
 ///
-/// Commands, queries and answers are the messages of [`bequest_storage`]. The limit on its size is the group's, from its genesis.
+/// Commands, queries and answers are the messages of [`bequest_storage`]. Its size limit is that of the group's
+/// metadata until a log entry changes it.
 pub(crate) struct KeyValue {
     machine: KvMachine,
     store: Store,
@@ -53,6 +54,10 @@ impl StateMachine for KeyValue {
 
     fn apply(&mut self, index: u64, command: &Bytes) -> Bytes {
         self.machine.apply(index, command)
+    }
+
+    fn set_state_limit(&mut self, bytes: u64) {
+        self.machine.set_state_limit(bytes);
     }
 
     fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
@@ -128,20 +133,65 @@ impl Restore for KeyValueRestore<'_> {
 
 #[cfg(test)]
 mod tests {
-    use bequest_storage::{KvQuery, Options};
+    use bequest_recovery::entry::Entry;
+    use bequest_storage::{kv_response::Response, KvCommand, KvQuery, KvResponse, Options};
     use prost::Message;
 
     use super::*;
+    use crate::command::{Command, Control};
     use crate::error::ReadError;
+    use crate::replica::event::{Apply, Token};
     use crate::state_machine::applier::Applier;
 
     fn applier() -> (tempfile::TempDir, Store, Applier) {
         let dir = tempfile::tempdir().expect("a directory");
         let (store, _) = Store::open(dir.path(), Options::default()).expect("it opens");
-        let machine = KvMachine::open(&store, [7; 16], KvOptions { state_bytes_max: 1 << 20 }).expect("it opens");
-        let machine = KeyValue { machine, store: store.clone() };
-        let applier = Applier::recover(Box::new(machine)).expect("it is new");
+        let applier = recover(&store);
         (dir, store, applier)
+    }
+
+    fn recover(store: &Store) -> Applier {
+        let machine = KvMachine::open(store, [7; 16], KvOptions { state_bytes_max: 1 << 20 }).expect("it opens");
+        let machine = KeyValue { machine, store: store.clone() };
+        Applier::recover(Box::new(machine)).expect("it recovers")
+    }
+
+    fn apply(applier: &mut Applier, data: Bytes) -> Bytes {
+        let entry = Entry { index: applier.applied() + 1, term: 1, kind: 0, data, context: Bytes::new() };
+        let mut answers = applier.apply(vec![Apply { entry, token: Some(Token(0)) }]).expect("applies");
+        answers.remove(0).1.into_result().expect("applied")
+    }
+
+    /// Returns the limit that rejected the put, if any.
+    fn put(applier: &mut Applier, bytes: usize) -> Option<u64> {
+        let answer = apply(applier, Command::Plain(KvCommand::put("k", vec![0; bytes]).into()).encode());
+        match KvResponse::try_from(answer).expect("a response").response {
+            Some(Response::StateFull(full)) => Some(full.limit),
+            Some(Response::Done(_)) => None,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_logged_state_limit_survives_recovery_and_restore() {
+        let (_dir, store, mut source) = applier();
+        assert_eq!(put(&mut source, 200), None);
+        apply(&mut source, Control::SetStateLimit(100).encode());
+        assert_eq!((put(&mut source, 201), put(&mut source, 150)), (Some(100), None));
+        drop(source);
+        let mut source = recover(&store);
+        assert_eq!(put(&mut source, 151), Some(100));
+
+        let (_dir, store, mut target) = applier();
+        let mut restoring = target.restore().expect("begins");
+        source.snapshot().expect("a view").write_to(&mut |chunk| restoring.write(chunk)).expect("copies");
+        restoring.finish(source.applied()).expect("complete");
+        assert_eq!(put(&mut target, 151), Some(100));
+        drop(target);
+        let mut target = recover(&store);
+        assert_eq!(put(&mut target, 151), Some(100));
+        apply(&mut target, Control::SetStateLimit(152).encode());
+        assert_eq!((put(&mut target, 151), put(&mut target, 152)), (None, Some(152)));
     }
 
     #[test]

@@ -11,10 +11,11 @@ use bytes::Bytes;
 
 use super::audit::SessionAudit;
 use super::binding::{self, Binding};
+use super::limit::StateLimit;
 use super::preamble::{encode_rows, write_preamble, Preamble};
 use super::sessions::{Admission, SessionTable};
 use super::traits::{MachineError, Restore, Snapshot, StateMachine};
-use crate::command::{Command, SessionRequest};
+use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::event::{Apply, Token};
 use crate::CHUNK_BYTES_MAX;
@@ -69,10 +70,14 @@ impl Answer {
     }
 }
 
+/// Receives the index, command and response of each command that the state machine applies.
+type Observer<'a> = dyn FnMut(u64, &[u8], &[u8]) + 'a;
+
 /// A group's state on this node.
 pub struct Applier {
     machine: Box<dyn StateMachine>,
     sessions: SessionTable,
+    state_limit: StateLimit,
     applied: u64,
     failed: Option<GroupError>,
     /// The group that each commit and restore binds the state to.
@@ -103,15 +108,21 @@ impl Applier {
     ) -> Result<(Self, Option<SessionAudit>), GroupError> {
         let mut recovered = guard("recover", || machine.recover())?.map_err(|error| failure(&error))?;
         let stored = Binding::take_from(&mut recovered.rows)?;
+        let state_limit = StateLimit::take_from(&mut recovered.rows)?;
         let sessions = SessionTable::from_rows(&recovered.rows, recovered.applied).map_err(|error| failure(&error))?;
         let applied = if planted!(AppliedIndexLost) { 0 } else { recovered.applied };
         let audit = bind_to.map_or(Ok(None), |group| binding::verify(stored, group, applied, &sessions))?;
-        Ok((Self { machine, sessions, applied, failed: None, bind_to }, audit))
+        Ok((Self { machine, sessions, state_limit, applied, failed: None, bind_to }, audit))
     }
 
     /// Index of the last entry whose effect is in the state.
     pub fn applied(&self) -> u64 {
         self.applied
+    }
+
+    /// Returns the state limit in bytes, if an applied entry has set it.
+    pub fn state_limit(&self) -> Option<u64> {
+        self.state_limit.get()
     }
 
     /// Applies consecutive committed entries and commits them as one batch. Returns the results of those with a token.
@@ -138,16 +149,27 @@ impl Applier {
         entries: impl IntoIterator<Item = Apply>,
         enough: impl FnMut() -> bool,
     ) -> Result<Vec<(Token, Answer)>, GroupError> {
+        self.apply_observed(entries, enough, &mut |_, _, _| {})
+    }
+
+    /// As [`Applier::apply_some`]. `observe` is called before the batch is committed.
+    pub(crate) fn apply_observed(
+        &mut self,
+        entries: impl IntoIterator<Item = Apply>,
+        enough: impl FnMut() -> bool,
+        observe: &mut Observer<'_>,
+    ) -> Result<Vec<(Token, Answer)>, GroupError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        self.apply_batch(entries, enough).inspect_err(|error| self.failed = Some(error.clone()))
+        self.apply_batch(entries, enough, observe).inspect_err(|error| self.failed = Some(error.clone()))
     }
 
     fn apply_batch(
         &mut self,
         entries: impl IntoIterator<Item = Apply>,
         mut enough: impl FnMut() -> bool,
+        observe: &mut Observer<'_>,
     ) -> Result<Vec<(Token, Answer)>, GroupError> {
         let mut answers = Vec::new();
         for Apply { entry, token } in entries {
@@ -155,9 +177,12 @@ impl Applier {
             assert_eq!(entry.index, expected, "committed entries are applied in order, each once");
             // Membership changes are the core's own business, and entries without data are Raft's.
             let answer = if entry.kind == 0 && !entry.data.is_empty() {
-                let command = Command::decode(&entry.data)
+                let payload = Payload::decode(&entry.data)
                     .map_err(|error| GroupError::UnknownEntry { index: entry.index, what: error.to_string() })?;
-                self.apply_command(entry.index, command)?
+                match payload {
+                    Payload::Command(command) => self.apply_command(entry.index, command, observe)?,
+                    Payload::Control(control) => self.apply_control(control),
+                }
             } else {
                 Answer::Nothing
             };
@@ -168,6 +193,7 @@ impl Applier {
             }
         }
         let mut rows = self.sessions.take_changes();
+        rows.extend(self.state_limit.take_change());
         let applied = self.applied;
         if let Some(group) = self.bind_to {
             let (key, value) = Binding::new(group, applied, &self.sessions).to_row();
@@ -177,27 +203,48 @@ impl Applier {
         Ok(answers)
     }
 
-    fn apply_command(&mut self, index: u64, command: Command) -> Result<Answer, GroupError> {
+    fn apply_command(
+        &mut self,
+        index: u64,
+        command: Command,
+        observe: &mut Observer<'_>,
+    ) -> Result<Answer, GroupError> {
         match command {
             Command::Internal => Ok(Answer::Nothing),
             Command::OpenSession => {
                 self.sessions.open(index);
                 Ok(Answer::Opened { session: index })
             }
-            Command::Plain(data) => self.apply_data(index, &data).map(Answer::Machine),
-            Command::InSession(request, data) => self.apply_in_session(index, request, &data),
+            Command::Plain(data) => self.apply_data(index, &data, observe).map(Answer::Machine),
+            Command::InSession(request, data) => self.apply_in_session(index, request, &data, observe),
         }
     }
 
-    fn apply_in_session(&mut self, index: u64, request: SessionRequest, data: &Bytes) -> Result<Answer, GroupError> {
+    fn apply_control(&mut self, control: Control) -> Answer {
+        match control {
+            Control::CloseSession(session) => self.sessions.close(session),
+            Control::SetStateLimit(bytes) => self.state_limit.set(bytes),
+        }
+        Answer::Nothing
+    }
+
+    fn apply_in_session(
+        &mut self,
+        index: u64,
+        request: SessionRequest,
+        data: &Bytes,
+        observe: &mut Observer<'_>,
+    ) -> Result<Answer, GroupError> {
         let SessionRequest { session, sequence, lowest_open: _ } = request;
         match self.sessions.admit(index, request, data) {
             Admission::Apply => {
-                let answer = self.apply_data(index, data)?;
+                let answer = self.apply_data(index, data, observe)?;
                 self.sessions.record(request, data, &answer);
                 Ok(Answer::Machine(answer))
             }
-            Admission::Done(_) if planted!(RetriesAreAppliedAgain) => self.apply_data(index, data).map(Answer::Machine),
+            Admission::Done(_) if planted!(RetriesAreAppliedAgain) => {
+                self.apply_data(index, data, observe).map(Answer::Machine)
+            }
             Admission::Done(answer) => Ok(Answer::Machine(answer)),
             Admission::Reused => Ok(Answer::SequenceReused { session, sequence }),
             Admission::Superseded => Ok(Answer::Superseded { session, sequence }),
@@ -205,8 +252,14 @@ impl Applier {
         }
     }
 
-    fn apply_data(&mut self, index: u64, data: &Bytes) -> Result<Bytes, GroupError> {
-        guard_with(|| format!("apply: index={index}"), || self.machine.apply(index, data))
+    fn apply_data(&mut self, index: u64, data: &Bytes, observe: &mut Observer<'_>) -> Result<Bytes, GroupError> {
+        // Not at recovery: a starting replica may still restore an older snapshot that has no limit.
+        if let Some(bytes) = self.state_limit.take_unannounced() {
+            guard("set_state_limit", || self.machine.set_state_limit(bytes))?;
+        }
+        guard_with(|| format!("apply: index={index}"), || self.machine.try_apply(index, data))?
+            .map_err(|error| GroupError::Failed { message: format!("cannot apply index={index}: {error}") })
+            .inspect(|answer| observe(index, data, answer))
     }
 
     /// Runs a query on the current state.
@@ -264,7 +317,12 @@ impl Applier {
         let machine =
             guard("snapshot", || self.machine.snapshot()).map_err(|error| MachineError::new(error.to_string()))??;
         let rows = if planted!(SnapshotWithoutSessions) { Vec::new() } else { self.sessions.rows() };
-        Ok(SnapshotStream { applied: self.applied, rows: encode_rows(&rows), machine })
+        Ok(SnapshotStream {
+            applied: self.applied,
+            state_limit: self.state_limit.get(),
+            rows: encode_rows(&rows),
+            machine,
+        })
     }
 
     /// Begins to replace the state. The old one stays in force until [`Restoring::finish`].
@@ -275,9 +333,9 @@ impl Applier {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let Self { machine, sessions, applied, failed: _, bind_to } = self;
+        let Self { machine, sessions, state_limit, applied, failed: _, bind_to } = self;
         let machine = guard("restore", || machine.restore())?.map_err(|error| failure(&error))?;
-        Ok(Restoring { machine, sessions, applied, bind_to: *bind_to, preamble: Preamble::Header })
+        Ok(Restoring { machine, sessions, state_limit, applied, bind_to: *bind_to, preamble: Preamble::Header })
     }
 }
 
@@ -307,6 +365,7 @@ fn failure(error: &dyn std::error::Error) -> GroupError {
 /// A consistent view of a group's state, to be written out on any thread.
 pub struct SnapshotStream {
     applied: u64,
+    state_limit: Option<u64>,
     rows: Bytes,
     machine: Box<dyn Snapshot>,
 }
@@ -322,7 +381,7 @@ impl SnapshotStream {
     /// # Errors
     /// Those of `chunk`; failures of the machine, panics and chunks of impossible size included.
     pub fn write_to(self, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
-        write_preamble(self.applied, &self.rows, chunk)?;
+        write_preamble(self.applied, self.state_limit, &self.rows, chunk)?;
         let mut checked = |bytes: Bytes| {
             if bytes.is_empty() || bytes.len() > CHUNK_BYTES_MAX {
                 let bytes = bytes.len();
@@ -339,6 +398,7 @@ impl SnapshotStream {
 pub struct Restoring<'a> {
     machine: Box<dyn Restore + 'a>,
     sessions: &'a mut SessionTable,
+    state_limit: &'a mut StateLimit,
     applied: &'a mut u64,
     bind_to: Option<Uuid>,
     preamble: Preamble,
@@ -361,17 +421,20 @@ impl Restoring<'_> {
     /// # Errors
     /// If the state is incomplete, of another index, or cannot be stored. The old state stays in force.
     pub fn finish(self, applied: u64) -> Result<(), MachineError> {
-        let Preamble::Done { applied: found, mut rows } = self.preamble else {
+        let Preamble::Done { applied: found, state_limit, mut rows } = self.preamble else {
             return Err(MachineError::new("snapshot ends before its rows do"));
         };
         if found != applied {
             return Err(MachineError::new(format!("snapshot of another index: found={found} expected={applied}")));
         }
         let table = SessionTable::from_rows(&rows, applied).map_err(|error| MachineError::new(error.to_string()))?;
+        let state_limit = StateLimit::stored(state_limit);
+        rows.extend(state_limit.to_row());
         rows.extend(self.bind_to.map(|group| Binding::new(group, applied, &table).to_row()));
         let machine = self.machine;
         guard("restore", || machine.finish(applied, &rows)).map_err(|error| MachineError::new(error.to_string()))??;
         *self.sessions = table;
+        *self.state_limit = state_limit;
         *self.applied = applied;
         Ok(())
     }

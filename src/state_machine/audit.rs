@@ -10,7 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::sessions::SessionTable;
-use crate::command::Command;
+use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::GroupError;
 
 /// A recovered table's claim that no session changed between its last recorded use and the applied index.
@@ -37,10 +37,13 @@ impl SessionAudit {
         if kind != 0 || !self.indexes().contains(&index) {
             return Ok(());
         }
-        match Command::decode(data) {
-            Ok(Command::OpenSession) => self.check_change(index),
+        match Payload::decode(data) {
+            Ok(Payload::Command(Command::OpenSession)) => self.check_change(index),
             // A request of an unknown session changes nothing.
-            Ok(Command::InSession(request, _)) if self.sessions.contains(&request.session) => self.check_change(index),
+            Ok(
+                Payload::Command(Command::InSession(SessionRequest { session, .. }, _))
+                | Payload::Control(Control::CloseSession(session)),
+            ) if self.sessions.contains(&session) => self.check_change(index),
             _ => Ok(()),
         }
     }

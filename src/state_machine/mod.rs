@@ -7,6 +7,7 @@
 pub mod applier;
 pub(crate) mod audit;
 mod binding;
+mod limit;
 pub(crate) mod preamble;
 pub mod sessions;
 pub(crate) mod traits;

@@ -1,15 +1,17 @@
 //! The library's part of a snapshot: a header chunk, then the session rows. The state machine's chunks follow it.
 //!
+//! The header is a magic string, a format byte and little-endian `u64`: the applied index, the length of the rows and, in
+//! format 2, the state limit. Format 2 is written only after an entry has set the limit, which needs level 2.
+//!
 //! Each of these chunks ends with a CRC32C. The snapshot store also verifies a hash of each chunk, but the CRC covers the
 //! path between this process's memory and the store too.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::traits::MachineError;
 use crate::CHUNK_BYTES_MAX;
 
-const HEADER_MAGIC: &[u8; 8] = b"bequest\x01";
-const HEADER_BYTES: usize = HEADER_MAGIC.len() + 8 + 8 + CRC_BYTES;
+const HEADER_MAGIC: &[u8] = b"bequest";
 const CRC_BYTES: usize = 4;
 pub(super) const PIECE_BYTES_MAX: usize = 256 * 1024;
 const _: () = assert!(PIECE_BYTES_MAX + CRC_BYTES <= CHUNK_BYTES_MAX);
@@ -17,13 +19,17 @@ const _: () = assert!(PIECE_BYTES_MAX + CRC_BYTES <= CHUNK_BYTES_MAX);
 /// Writes the preamble. `rows` is the output of [`encode_rows`].
 pub(super) fn write_preamble(
     applied: u64,
+    state_limit: Option<u64>,
     rows: &[u8],
     chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>,
 ) -> Result<(), MachineError> {
-    let mut header = BytesMut::with_capacity(HEADER_BYTES);
-    header.put_slice(HEADER_MAGIC);
+    let mut header = BytesMut::from(HEADER_MAGIC);
+    header.put_u8(if state_limit.is_some() { 2 } else { 1 });
     header.put_u64_le(applied);
     header.put_u64_le(rows.len() as u64);
+    if let Some(bytes) = state_limit {
+        header.put_u64_le(bytes);
+    }
     chunk(append_crc(header))?;
     for piece in rows.chunks(PIECE_BYTES_MAX) {
         chunk(append_crc(BytesMut::from(piece)))?;
@@ -34,8 +40,8 @@ pub(super) fn write_preamble(
 /// A preamble that is being read.
 pub(crate) enum Preamble {
     Header,
-    Rows { applied: u64, missing: u64, bytes: BytesMut },
-    Done { applied: u64, rows: Vec<(Bytes, Bytes)> },
+    Rows { applied: u64, state_limit: Option<u64>, missing: u64, bytes: BytesMut },
+    Done { applied: u64, state_limit: Option<u64>, rows: Vec<(Bytes, Bytes)> },
 }
 
 impl Preamble {
@@ -43,23 +49,20 @@ impl Preamble {
     pub(crate) fn read(&mut self, chunk: &[u8]) -> Result<(), MachineError> {
         *self = match std::mem::replace(self, Self::Header) {
             Self::Header => {
-                let header = verify_crc(chunk)?;
-                let fields = header
-                    .strip_prefix(HEADER_MAGIC)
-                    .and_then(|fields| Some((fields.get(..8)?.try_into().ok()?, fields.get(8..)?.try_into().ok()?)));
-                let Some((applied, missing)) = fields else {
+                let mut fields = verify_crc(chunk)?.strip_prefix(HEADER_MAGIC).unwrap_or_default();
+                if !matches!((fields.try_get_u8(), fields.len()), (Ok(1), 16) | (Ok(2), 24)) {
                     return Err(MachineError::new("snapshot header unknown; run a newer release here"));
-                };
-                let (applied, missing) = (u64::from_le_bytes(applied), u64::from_le_bytes(missing));
-                rows_or_done(applied, missing, BytesMut::new())?
+                }
+                let (applied, missing) = (fields.get_u64_le(), fields.get_u64_le());
+                rows_or_done(applied, fields.try_get_u64_le().ok(), missing, BytesMut::new())?
             }
-            Self::Rows { applied, missing, mut bytes } => {
+            Self::Rows { applied, state_limit, missing, mut bytes } => {
                 let piece = verify_crc(chunk)?;
                 let Some(missing) = missing.checked_sub(piece.len() as u64) else {
                     return Err(MachineError::new("snapshot rows longer than the header says"));
                 };
                 bytes.extend_from_slice(piece);
-                rows_or_done(applied, missing, bytes)?
+                rows_or_done(applied, state_limit, missing, bytes)?
             }
             done @ Self::Done { .. } => done,
         };
@@ -67,12 +70,17 @@ impl Preamble {
     }
 }
 
-fn rows_or_done(applied: u64, missing: u64, bytes: BytesMut) -> Result<Preamble, MachineError> {
+fn rows_or_done(
+    applied: u64,
+    state_limit: Option<u64>,
+    missing: u64,
+    bytes: BytesMut,
+) -> Result<Preamble, MachineError> {
     if missing > 0 {
-        return Ok(Preamble::Rows { applied, missing, bytes });
+        return Ok(Preamble::Rows { applied, state_limit, missing, bytes });
     }
     let rows = decode_rows(bytes.freeze()).ok_or_else(|| MachineError::new("snapshot rows cut short"))?;
-    Ok(Preamble::Done { applied, rows })
+    Ok(Preamble::Done { applied, state_limit, rows })
 }
 
 fn append_crc(mut bytes: BytesMut) -> Bytes {

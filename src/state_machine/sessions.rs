@@ -9,7 +9,7 @@
 //! It forgets in three ways, all of them safe: a forgotten request is refused, never applied a second time.
 //! - Answers below the lowest open number a client declared are dropped; such a request is *superseded*.
 //! - A session that keeps too much open loses its lowest answers, as if it had declared them settled.
-//! - The least recently used session is evicted when there are too many; its requests find it *gone*.
+//! - A session is closed, or evicted as the least recently used of too many; its requests find it *gone*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -236,8 +236,15 @@ impl SessionTable {
     }
 
     fn evict_least_used(&mut self) {
-        let Some((_, id)) = self.by_use.pop_first() else { return };
-        let session = self.sessions.remove(&id).expect("every use belongs to a session");
+        if let Some((_, &id)) = self.by_use.first_key_value() {
+            self.close(id);
+        }
+    }
+
+    /// Removes a session and its responses, if it exists.
+    pub(super) fn close(&mut self, id: u64) {
+        let Some(session) = self.sessions.remove(&id) else { return };
+        self.by_use.remove(&session.used);
         self.bytes -= session.bytes;
         self.use_sum = self.use_sum.wrapping_sub(session.used);
         self.changed.insert(RowKey { session: id, sequence: None });

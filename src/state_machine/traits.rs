@@ -51,8 +51,9 @@ pub struct Recovered {
 /// start. A *durable* one also implements [`recover`](Self::recover) and [`commit`](Self::commit), and replays only the
 /// entries that it lacks.
 ///
-/// A durable state machine must also store the library's [rows](RowChange). They hold the client sessions and bind the
-/// state to its group. A join fails with [`ForeignState`](crate::GroupError::ForeignState) if the state belongs to
+/// A durable state machine must also store the library's [rows](RowChange). They hold the client sessions and the state
+/// limit, and bind the state to its group.
+/// A join fails with [`ForeignState`](crate::GroupError::ForeignState) if the state belongs to
 /// another group, and with [`RowsLost`](crate::GroupError::RowsLost) if session rows were discarded.
 pub trait StateMachine: Send + 'static {
     /// Loads the durable state. Called once, before any other method.
@@ -74,6 +75,27 @@ pub trait StateMachine: Send + 'static {
     /// Must not hang. A leader that applies nothing for thirty seconds transfers leadership if another node is
     /// available, and its pending callers keep waiting.
     fn apply(&mut self, index: u64, command: &Bytes) -> Bytes;
+
+    /// As [`apply`](Self::apply), for a state machine that can fail locally, for example on a disk read.
+    ///
+    /// The library calls only this method. If you override it, `apply` is never called.
+    ///
+    /// # Errors
+    /// An error stops the group on this node and discards the current batch, whose callers receive `Unknown`. Another
+    /// node takes over. The command is never skipped: other replicas apply it, and so does this one when it is reopened.
+    /// An error that depends only on the command would stop every replica, so encode that in the response instead.
+    fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {
+        Ok(self.apply(index, command))
+    }
+
+    /// Sets the group's `state_bytes` limit for the commands that follow. Enforcing it is up to the state machine.
+    ///
+    /// A new limit is a log entry, so each command sees the same limit on every replica. The library stores it, and
+    /// repeats this call before the first command after a recovery or restore. Until the first call, the limit is the one
+    /// that the group was created with.
+    fn set_state_limit(&mut self, bytes: u64) {
+        let _ = bytes;
+    }
 
     /// Ends a batch. Must store the batch's effects, `applied` and the changes in `rows` atomically.
     ///

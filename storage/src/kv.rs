@@ -80,7 +80,7 @@ const READAHEAD_BYTES: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KvOptions {
     /// Bytes of all keys and values together above which the state may not grow. It decides what a command does, so
-    /// it must be the same on all nodes of the group, always.
+    /// it must be the same on all nodes of the group at each index.
     pub state_bytes_max: u64,
 }
 
@@ -272,6 +272,12 @@ impl KvMachine {
             None => return Err(KvError::Malformed { reason: "no query" }),
         };
         Ok(answer.encode_to_vec().into())
+    }
+
+    /// Replaces [`KvOptions::state_bytes_max`] for later commands. The limit is not stored: the caller must set it at the
+    /// same index on every node and in every replay.
+    pub fn set_state_limit(&mut self, bytes: u64) {
+        self.options.state_bytes_max = bytes;
     }
 
     /// Index of the last entry whose effect is committed here.

@@ -36,6 +36,13 @@ impl StateMachine for Journal {
         Bytes::from(format!("{index}"))
     }
 
+    fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {
+        match &command[..] {
+            b"bad sector" => Err(MachineError::new("disk read failed")),
+            _ => Ok(self.apply(index, command)),
+        }
+    }
+
     fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
         let mut durable = self.durable.lock().expect("not poisoned");
         durable.applied = applied;
@@ -310,4 +317,53 @@ fn the_group_row_is_not_part_of_a_snapshot() {
         chunks
     });
     assert_eq!(bound, unbound);
+}
+
+#[test]
+fn an_apply_error_discards_the_batch_and_stops_the_replica() {
+    let (mut applier, durable) = fresh();
+    let error = applier.apply(vec![plain(1, b"a"), plain(2, b"bad sector")]).expect_err("fails");
+    assert_eq!(error.to_string(), "cannot apply index=2: state machine failed: disk read failed");
+    assert_eq!(applier.query(b"count"), Err(ReadError::Stopped(error)));
+    assert_eq!(recover(&durable).applied(), 0);
+}
+
+#[test]
+fn a_closed_session_leaves_no_rows_and_rejects_retries() {
+    let (mut applier, durable) = fresh();
+    let close = |index| entry(index, Control::CloseSession(1).encode());
+    applier.apply(vec![entry(1, Command::OpenSession.encode()), in_session(2, 1, 1, b"a")]).expect("applies");
+    let answers = applier.apply(vec![close(3), close(4), in_session(5, 1, 1, b"a")]).expect("applies");
+    assert_eq!(answers[2].1, Answer::SessionGone { session: 1 });
+    assert_eq!(applier.sessions, SessionTable::default());
+    let durable = durable.lock().expect("not poisoned");
+    assert_eq!((durable.rows.len(), durable.commands.len()), (0, 1));
+}
+
+#[test]
+fn both_snapshot_headers_and_the_limit_row_are_stable() {
+    let format_1 = b"bequest\x01\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x21\xd9\xcc\xc5";
+    let format_2 = b"bequest\x02\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x66\0\xba\xc5";
+    for (data, fixture, limit) in [
+        (Command::Internal.encode(), &format_1[..], None),
+        (Control::SetStateLimit(9).encode(), &format_2[..], Some(9)),
+    ] {
+        let (mut source, _) = fresh();
+        source.apply(vec![entry(1, data)]).expect("applies");
+        let mut chunks = Vec::new();
+        let mut collect = |chunk| {
+            chunks.push(chunk);
+            Ok(())
+        };
+        source.snapshot().expect("a view").write_to(&mut collect).expect("writes");
+        assert_eq!(chunks, [fixture]);
+
+        let (mut target, durable) = fresh();
+        let mut restoring = target.restore().expect("begins");
+        restoring.write(Bytes::from_static(fixture)).expect("a header");
+        restoring.finish(1).expect("complete");
+        assert_eq!((target.state_limit(), recover(&durable).state_limit()), (limit, limit));
+        let row = durable.lock().expect("not poisoned").rows.remove(&b"state_limit"[..]);
+        assert_eq!(row, limit.map(|_| Bytes::from_static(b"\0\0\0\0\0\0\0\x09")));
+    }
 }
