@@ -299,6 +299,6 @@ pub enum NodeError {
     },
 }
 
-fn named(leader: Option<&Leader>) -> String {
+pub(crate) fn named(leader: Option<&Leader>) -> String {
     leader.map_or_else(|| "none known".to_owned(), |leader| leader.node.0.to_string())
 }

@@ -103,7 +103,10 @@ pub use bequest_storage as storage;
 #[cfg(feature = "node-lite")]
 pub use {
     api::bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
+    api::changes::{Change, Changes, ChangesError},
+    api::client::{Client, Committed},
     api::config::{ConfigError, NodeConfig},
+    api::election::{Election, ElectionError, Leadership, Member},
     api::error::{HandOverError, JoinError, OpenError},
     api::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
     api::heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},

@@ -8,12 +8,16 @@ use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::sync::{watch, Semaphore};
 
+use super::changes::Changes;
+use super::client::Client;
+use super::election::Election;
 use super::error::HandOverError;
 use super::gate::Gate;
+use super::quota::Quota;
 use super::sequence::Sequences;
 use super::status_watch::StatusWatch;
 use crate::command::{Command, SessionRequest, COMMAND_OVERHEAD_BYTES_MAX};
-use crate::driver::apply::{Machine, MachineJob};
+use crate::driver::apply::{Machine, MachineJob, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::{Health, Observations};
@@ -45,6 +49,9 @@ pub(crate) struct Shared {
     pub(crate) number: GroupNumber,
     pub(crate) calls: Calls,
     pub(crate) gate: Arc<Gate>,
+    pub(crate) client_writes: Quota,
+    pub(crate) client_reads: Quota,
+    pub(crate) election_timeout: Duration,
     pub(crate) machine: Machine,
     pub(crate) stale_reads: Arc<Semaphore>,
     pub(crate) status: watch::Receiver<Observations>,
@@ -57,8 +64,21 @@ impl std::fmt::Debug for Group {
 }
 
 /// Maps a dropped response channel to `Unknown`: the node stopped, and may or may not have replicated the command.
-fn outcome(answered: Result<Result<Answer, ProposeError>, RecvError>) -> Result<Answer, ProposeError> {
-    answered.unwrap_or(Err(ProposeError::Unknown))
+fn outcome(answered: Result<ProposeResult, RecvError>) -> Result<Answer, ProposeError> {
+    answered.unwrap_or(Err(ProposeError::Unknown)).map(|(_, answer)| answer)
+}
+
+/// Validates a command and returns its entry's data.
+pub(super) fn encode(command: Command) -> Result<Bytes, ProposeError> {
+    if let Command::InSession(request, _) = &command {
+        // An invalid request in the log would stop every replica.
+        request.check().map_err(|field| ProposeError::BadSessionRequest { field })?;
+    }
+    let (size, limit) = (command.carried_bytes(), PROPOSAL_BYTES_MAX);
+    if size > limit {
+        return Err(ProposeError::ProposalTooLarge { size, limit });
+    }
+    Ok(command.encode())
 }
 
 impl Group {
@@ -75,7 +95,25 @@ impl Group {
         &self.shared.name
     }
 
-    /// Replicates a command and returns the state machine's response.
+    /// Returns a handle for writes and reads that works on every node and waits out failovers.
+    pub fn client(&self) -> Client {
+        Client::new(self.clone())
+    }
+
+    /// Returns a handle for running a service on whichever node leads this group.
+    pub fn election(&self) -> Election {
+        Election { group: self.clone() }
+    }
+
+    /// Returns a stream of the commands applied at index `from` or later. Works in any role.
+    ///
+    /// To mirror the state, read it with [`read_stale`](Self::read_stale) and start at the returned index plus one.
+    /// [`NodeBuilder::change_history`](crate::NodeBuilder::change_history) sets how far back a stream can start.
+    pub fn changes(&self, from: u64) -> Changes {
+        Changes::new(self.clone(), from)
+    }
+
+    /// Replicates a command and returns the state machine's response. Unlike a [`Client`], works only on the leader.
     ///
     /// On success the command is durable in ZooKeeper and applied on this node. Concurrent proposals may take effect in
     /// any order. If the future is dropped, the command may still take effect. During a failover, the candidate holds
@@ -111,7 +149,7 @@ impl Group {
     /// resume after a crash, call [`Session::request`], persist [`Session::next_sequence`], and only then send.
     pub fn resume_session(&self, session: u64, next_sequence: u64) -> Session {
         let open = Sequences::starting_at(next_sequence);
-        Session { group: self.clone(), id: session, open: Arc::new(Mutex::new(open)) }
+        Session { group: self.clone(), id: session, open: Arc::new(Mutex::new(open)), forward_timeout: None }
     }
 
     /// Sends one attempt of a session request that the caller has numbered. [`Session`] does the numbering for you.
@@ -126,27 +164,25 @@ impl Group {
         request: SessionRequest,
         command: impl Into<Bytes>,
     ) -> Result<Bytes, ProposeError> {
-        // An invalid request in the log would stop every replica.
-        request.check().map_err(|field| ProposeError::BadSessionRequest { field })?;
         let answered = self.submit(Command::InSession(request, command.into()))?;
         outcome(answered.await)?.into_result()
     }
 
     /// Queues a command. Not async, so that the thousands of futures that may be waiting stay small.
-    fn submit(&self, command: Command) -> Result<oneshot::Receiver<Result<Answer, ProposeError>>, ProposeError> {
-        let (size, limit) = (command.carried_bytes(), PROPOSAL_BYTES_MAX);
-        if size > limit {
-            return Err(ProposeError::ProposalTooLarge { size, limit });
-        }
-        let data = command.encode();
+    fn submit(&self, command: Command) -> Result<oneshot::Receiver<ProposeResult>, ProposeError> {
+        let (size, data) = (command.carried_bytes(), encode(command)?);
         let permits = self.shared.gate.enter(size).map_err(|reason| ProposeError::Busy { reason })?;
         let (answer, answered) = oneshot::channel();
         let call = Call::Propose { group: self.shared.number, data, answer, permits };
         if !self.shared.calls.send(call) {
-            // A failed node has recorded the cause in the status.
-            return Err(self.status().stopped.map_or(ProposeError::ShuttingDown, ProposeError::Stopped));
+            return Err(self.unsent());
         }
         Ok(answered)
+    }
+
+    /// Why the event loop takes no more proposals. A failed node has recorded the cause in the status.
+    pub(super) fn unsent(&self) -> ProposeError {
+        self.status().stopped.map_or(ProposeError::ShuttingDown, ProposeError::Stopped)
     }
 
     /// Runs a linearizable query: the result reflects every command acknowledged before this call.
@@ -181,7 +217,7 @@ impl Group {
     }
 
     // Why a read has no answer: the node has ended, or the group is stopped.
-    fn unread(&self) -> ReadError {
+    pub(super) fn unread(&self) -> ReadError {
         match self.status().stopped {
             Some(error) => ReadError::Stopped(error),
             None => ReadError::ShuttingDown,
@@ -239,9 +275,15 @@ pub struct Session {
     group: Group,
     id: u64,
     open: Arc<Mutex<Sequences>>,
+    /// Set if requests go through a [`Client`].
+    forward_timeout: Option<Duration>,
 }
 
 impl Session {
+    pub(super) fn forwarded(self, timeout: Duration) -> Self {
+        Self { forward_timeout: Some(timeout), ..self }
+    }
+
     /// The session's id: the index of the entry that opened it.
     pub fn id(&self) -> u64 {
         self.id
@@ -307,7 +349,13 @@ impl Request {
         if expected != found {
             return Err(ProposeError::OtherGroup { name: group.name().to_owned(), expected, found });
         }
-        group.propose_in_session(self.numbers(), self.command.clone()).await
+        let (numbers, command) = (self.numbers(), self.command.clone());
+        match self.session.forward_timeout {
+            Some(timeout) => {
+                Ok(group.client().with_timeout(timeout).propose_in_session(numbers, command).await?.answer)
+            }
+            None => group.propose_in_session(numbers, command).await,
+        }
     }
 
     /// Returns the request's current numbers, for forwarding it to another process's replica of the same group.

@@ -1,8 +1,11 @@
 //! The public API: [`node`] opens a node and joins groups, and [`group`] proposes and reads.
 
 pub(crate) mod bootstrap;
+pub(crate) mod changes;
+pub(crate) mod client;
 mod cluster;
 pub(crate) mod config;
+pub(crate) mod election;
 pub(crate) mod error;
 mod gate;
 pub(crate) mod group;
@@ -13,6 +16,8 @@ mod kv;
 mod local_store;
 pub(crate) mod node;
 mod open;
+mod quota;
 mod sequence;
+mod settings;
 pub(crate) mod status_watch;
 mod threads;

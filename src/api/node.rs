@@ -18,6 +18,8 @@ use super::group::{Group, Shared};
 #[cfg(feature = "node")]
 use super::kv::KeyValue;
 use super::open::{open, Components};
+use super::quota::Quota;
+use super::settings::Settings;
 use super::status_watch::StatusWatch;
 use super::threads::Threads;
 use super::{cluster, history, local_store};
@@ -46,8 +48,8 @@ const DROP_LIMIT: Duration = Duration::from_secs(2);
 /// Dropping a node stops it immediately, like a crash: no acknowledged write is lost, and another node takes over. The
 /// drop blocks for up to 2 s while the node's threads exit. [`shutdown`](Self::shutdown) transfers leadership first.
 pub struct Node {
-    id: u64,
-    address: String,
+    config: NodeConfig,
+    settings: Settings,
     inbox: Inbox,
     calls: Calls,
     gate: Arc<Gate>,
@@ -86,6 +88,7 @@ impl Drop for Reserved {
 #[derive(Clone, Debug)]
 pub struct NodeBuilder {
     config: NodeConfig,
+    settings: Settings,
 }
 
 impl NodeBuilder {
@@ -124,6 +127,36 @@ impl NodeBuilder {
         self
     }
 
+    /// Replaces a frozen or unplugged leader after about twice `timeout`, instead of twice the election timeout.
+    ///
+    /// Off by default. Set it on every node; 30 ms suits a local network. It must be at least 15 ms and less than the
+    /// election timeout, or [`open`](Self::open) fails. It costs three heartbeats per `timeout`, and a pause of the
+    /// leader can cause a needless failover, after which the timeout doubles for ten minutes.
+    #[must_use]
+    pub fn fast_failover(mut self, timeout: Duration) -> Self {
+        self.settings.fast_failover = Some(timeout);
+        self
+    }
+
+    /// Sets whether this node may lead the groups that it joins. The default is `true`.
+    ///
+    /// With `false`, it never leads a group before [`Election::enter`](crate::Election::enter) is called for it.
+    #[must_use]
+    pub fn candidate(mut self, is_candidate: bool) -> Self {
+        self.settings.is_candidate = is_candidate;
+        self
+    }
+
+    /// Sets the bytes of recent commands and answers that each group retains for [`Group::changes`].
+    ///
+    /// The default is 4 MiB. While a stream is open, the limit is at least 32 MiB. The history is in memory, and starts
+    /// after the state that the state machine last recovered or restored.
+    #[must_use]
+    pub fn change_history(mut self, bytes: usize) -> Self {
+        self.settings.change_history_bytes = bytes;
+        self
+    }
+
     /// Changes any other value; see [`NodeConfig`] for them and their defaults.
     #[must_use]
     pub fn configure(mut self, change: impl FnOnce(&mut NodeConfig)) -> Self {
@@ -136,20 +169,20 @@ impl NodeBuilder {
     /// # Errors
     /// As for [`Node::open`].
     pub async fn open(self) -> Result<Node, OpenError> {
-        Node::open(self.config).await
+        Node::open_with(self.config, self.settings).await
     }
 }
 
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Node").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("Node").field("id", &self.id()).finish_non_exhaustive()
     }
 }
 
 impl Node {
     /// Returns a builder for the node with this id. `keeper`, `listen` and `data_dir` are required.
     pub fn builder(id: u64) -> NodeBuilder {
-        NodeBuilder { config: NodeConfig::new(id, "", "", "") }
+        NodeBuilder { config: NodeConfig::new(id, "", "", ""), settings: Settings::default() }
     }
 
     /// Opens the data directory and the peer port, and registers the node in its cluster.
@@ -165,13 +198,18 @@ impl Node {
     /// # Errors
     /// See [`OpenError`].
     pub async fn open(config: NodeConfig) -> Result<Self, OpenError> {
-        let Components { inbox, calls, counters, requester, mut state, store, local, threads } = open(&config).await?;
+        Self::open_with(config, Settings::default()).await
+    }
+
+    async fn open_with(config: NodeConfig, settings: Settings) -> Result<Self, OpenError> {
+        let Components { inbox, calls, counters, requester, mut state, store, local, threads } =
+            open(&config, &settings).await?;
         let running = threads.raft.is_some();
         // Built before the wait below, so that dropping this future stops the threads.
         let node = Self {
-            id: config.id,
             gate: Arc::new(Gate::new(&config)),
-            address: config.keeper,
+            config,
+            settings,
             inbox,
             calls,
             counters,
@@ -191,7 +229,7 @@ impl Node {
 
     /// This node's id.
     pub fn id(&self) -> u64 {
-        self.id
+        self.config.id
     }
 
     /// Creates the group `name` with these voters and the default limits, and the cluster if it does not exist.
@@ -214,7 +252,7 @@ impl Node {
         voters: &[u64],
         limits: Limits,
     ) -> Result<Bootstrapped, BootstrapError> {
-        let done = bootstrap(&self.address, name, voters, limits).await?;
+        let done = bootstrap(&self.config.keeper, name, voters, limits).await?;
         // Another ZooKeeper session created the group, and this node's session may lag behind it.
         tokio::select! {
             () = cluster::wait_for_group(&self.requester, name) => {}
@@ -230,8 +268,6 @@ impl Node {
     /// dropped, the join may still complete, and only reopening the node yields a handle to the group.
     ///
     /// Never creates a group. If the group does not exist, the join fails and may be retried later.
-    ///
-    /// Never creates a group: if it is not there, that is an error, and joining it can be tried again once it is.
     ///
     /// # Errors
     /// See [`JoinError`].
@@ -268,6 +304,7 @@ impl Node {
         let Started { machine, ended, recovered } =
             started.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         self.groups().threads.machines.push(ended);
+        machine.retain_changes(self.settings.change_history_bytes);
         let Recovery { applied, audit } = match recovered.await {
             Ok(recovered) => recovered?,
             Err(_) => {
@@ -292,6 +329,7 @@ impl Node {
             audit,
             machine: machine.clone(),
             status: publisher,
+            is_candidate: self.settings.is_candidate,
         };
         if !self.calls.send(Call::Join(Box::new(join))) {
             return Err(self.why_ended().await);
@@ -311,6 +349,10 @@ impl Node {
             number,
             calls: self.calls.clone(),
             gate: self.gate.clone(),
+            // These equal the core's limits, so the core has room for every admitted call.
+            client_writes: Quota::new(self.config.proposals_in_flight, self.config.proposal_bytes_in_flight),
+            client_reads: Quota::new(self.config.reads_in_flight, self.config.proposal_bytes_in_flight),
+            election_timeout: self.config.election_timeout,
             machine,
             stale_reads: Group::stale_reads(),
             status,

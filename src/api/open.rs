@@ -16,6 +16,7 @@ use super::cluster::cluster_exists;
 use super::config::NodeConfig;
 use super::error::OpenError;
 use super::local_store::{check_identity, open_store};
+use super::settings::Settings;
 use super::threads::Threads;
 use crate::driver::apply::Machines;
 use crate::driver::disk::Disk;
@@ -46,8 +47,9 @@ pub(super) struct Components {
     pub(super) threads: Threads,
 }
 
-pub(super) async fn open(config: &NodeConfig) -> Result<Components, OpenError> {
+pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Components, OpenError> {
     let address = config.check()?;
+    settings.check(config)?;
     let runtime = IoRuntime::start().map_err(OpenError::Thread)?;
     let raft_thread = RaftThread::start(runtime.handle().clone()).map_err(OpenError::Thread)?;
     let (inbox, calls, receiver) = channels();
@@ -99,6 +101,7 @@ pub(super) async fn open(config: &NodeConfig) -> Result<Components, OpenError> {
     let (state_sender, state) = watch::channel(NodeState::Starting);
     let driver = Driver {
         config: core_config(config, nonce, cluster),
+        fast_timeout: settings.fast_failover,
         inbox: receiver,
         keeper: keeper.clone(),
         peers,

@@ -21,6 +21,8 @@ pub(crate) enum Input {
     Message { peer: NodeId, message: bytes::Bytes, permit: OwnedSemaphorePermit },
     /// The typed cause of a state machine failure. The core receives only its text.
     MachineFailed(GroupNumber, GroupError),
+    /// A state machine has applied the first entry of a term that this node led.
+    CaughtUp { group: GroupNumber, term: u64, first_index: u64 },
     /// A failure outside the core that stops the node.
     Fatal(NodeError),
 }

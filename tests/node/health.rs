@@ -1,12 +1,8 @@
 //! What a node reports about itself.
 
-use std::future::Future;
-use std::sync::Arc;
-use std::task::{Context, Wake, Waker};
-
 use bequest::{default_limits, Group, Health, Limits, Mode, Node, ReasonCode};
-use crossbeam_channel::Receiver;
 
+use crate::pair::block_raft_thread;
 use crate::world::{leads, put, TestResult, World, LIMIT};
 
 async fn wait_for(group: &Group, code: ReasonCode) -> Health {
@@ -21,15 +17,6 @@ async fn wait_for(group: &Group, code: ReasonCode) -> Health {
     }
 }
 
-/// Blocks the waking thread until the channel closes.
-struct BlockingWaker(Receiver<()>);
-
-impl Wake for BlockingWaker {
-    fn wake(self: Arc<Self>) {
-        let _ = self.0.recv();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_raft_thread_is_reported_until_it_resumes() -> TestResult {
     let world = World::start().await?;
@@ -41,15 +28,7 @@ async fn a_blocked_raft_thread_is_reported_until_it_resumes() -> TestResult {
     let health = wait_for(&follower, ReasonCode::Ok).await;
     assert!(health.is_healthy() && !health.is_serving_leader(), "{health:?}");
 
-    // A follower rejects a proposal on its Raft thread, which runs the caller's waker.
-    let (release, blocked) = crossbeam_channel::bounded(0);
-    let waker = Waker::from(Arc::new(BlockingWaker(blocked)));
-    let _pending = loop {
-        let mut proposal = Box::pin(tokio::task::unconstrained(follower.propose("")));
-        if proposal.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
-            break proposal;
-        }
-    };
+    let release = block_raft_thread(&follower);
     assert!(!wait_for(&follower, ReasonCode::CoreStalled).await.is_healthy());
     assert_eq!(follower.status().mode, Mode::Recovering);
     drop(release);

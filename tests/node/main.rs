@@ -1,9 +1,13 @@
 //! Real nodes in one process, on a real ZooKeeper.
 
+mod changes;
+mod client;
 mod counter;
 mod durable;
+mod election;
 mod groups;
 mod health;
 mod lives;
+mod pair;
 mod refusals;
 mod world;

@@ -9,8 +9,9 @@ use std::sync::{Arc, Mutex, Weak};
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
-use tokio::sync::{oneshot, Semaphore};
+use tokio::sync::{oneshot, watch, Semaphore};
 
+use super::change_log::ChangeLog;
 use super::job::{MachineJob, ReadAnswer};
 use super::pool::{Pool, Work};
 use super::worker::{Next, Shared, Worker};
@@ -91,7 +92,7 @@ impl Machine {
                 Ok(recovered) => recovered,
                 Err(error) => return drop(recovery_sender.send(Err(error))),
             };
-            shared.record_size(&applier);
+            shared.state_replaced(&applier);
             let sent = recovery_sender.send(Ok(Recovery { applied: applier.applied(), audit }));
             if let (Ok(()), Some(hosted)) = (sent, back.upgrade()) {
                 hosted.put(Body { applier, worker: Worker::new(group, inbox, receiver, shared), ended: ended_sender });
@@ -120,6 +121,15 @@ impl Machine {
     /// Returns the size of the state after the last batch.
     pub(crate) fn state_bytes(&self) -> Option<u64> {
         *lock(&self.hosted.shared.state_bytes)
+    }
+
+    /// Sets how many bytes of applied changes are retained.
+    pub(crate) fn retain_changes(&self, bytes: usize) {
+        self.hosted.shared.changes.send_modify(|log| log.set_limit(bytes));
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<ChangeLog> {
+        self.hosted.shared.changes.subscribe()
     }
 
     /// Allows `credit` more chunks of the snapshot, if it is the current one.

@@ -7,8 +7,10 @@ use crate::error::{ProposeError, ReadError};
 use crate::replica::event::Apply;
 use crate::state_machine::applier::Answer;
 
+/// The index of a proposal's entry, and its answer.
+pub(crate) type ProposeResult = Result<(u64, Answer), ProposeError>;
 /// Returns a proposal's result. Dropping it reports an unknown outcome.
-pub(crate) type ProposeAnswer = oneshot::Sender<Result<Answer, ProposeError>>;
+pub(crate) type ProposeAnswer = oneshot::Sender<ProposeResult>;
 /// Returns a read's result. Dropping it reports that the node has stopped.
 pub(crate) type ReadAnswer = oneshot::Sender<Result<Bytes, ReadError>>;
 
@@ -53,6 +55,11 @@ pub(crate) enum MachineJob {
         restore: u64,
     },
     Leadership(bool),
+    /// A marker behind the first entry of this leader's term, which the worker returns to the event loop.
+    CaughtUp {
+        term: u64,
+        first_index: u64,
+    },
     /// Periodically polls `ready_to_lead`, and shows that the state machine is responsive.
     Poll,
     Stop,

@@ -13,7 +13,7 @@ use super::*;
 use crate::command::Command;
 use crate::driver::inbox::tests::{inbox, Waiting};
 use crate::driver::inbox::Input;
-use crate::error::{ProposeError, ReadError};
+use crate::error::ReadError;
 use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent, Token};
 use crate::state_machine::applier::Answer;
 use crate::state_machine::traits::{MachineError, Restore, Snapshot, StateMachine};
@@ -100,7 +100,7 @@ fn entry(index: u64, command: &[u8]) -> Apply {
 }
 
 /// Has a machine apply a command; and where its answer comes.
-fn job(index: u64, command: &[u8]) -> (MachineJob, oneshot::Receiver<Result<Answer, ProposeError>>) {
+fn job(index: u64, command: &[u8]) -> (MachineJob, oneshot::Receiver<super::ProposeResult>) {
     let (sender, answer) = oneshot::channel();
     (MachineJob::Apply { entries: vec![entry(index, command)], answers: vec![Some(sender)] }, answer)
 }
@@ -168,7 +168,7 @@ impl Bench {
         self.next_within(LIMIT).expect("an event")
     }
 
-    fn apply(&self, index: u64, command: &'static [u8]) -> oneshot::Receiver<Result<Answer, ProposeError>> {
+    fn apply(&self, index: u64, command: &'static [u8]) -> oneshot::Receiver<super::ProposeResult> {
         let (job, answer) = job(index, command);
         self.machine.submit(job);
         answer
@@ -287,8 +287,8 @@ fn a_slow_machine_tells_that_it_gets_on_before_it_has_applied_all() {
 fn answers_come_in_order_and_after_the_batch_is_committed() {
     let bench = Bench::joined();
     let (first, second) = (bench.apply(1, b"a"), bench.apply(2, b"b"));
-    assert_eq!(first.blocking_recv(), Ok(Ok(Answer::Machine(Bytes::new()))));
-    assert_eq!(second.blocking_recv(), Ok(Ok(Answer::Machine(Bytes::from_static(b"a")))));
+    assert_eq!(first.blocking_recv(), Ok(Ok((1, Answer::Machine(Bytes::new())))));
+    assert_eq!(second.blocking_recv(), Ok(Ok((2, Answer::Machine(Bytes::from_static(b"a"))))));
     assert_eq!(bench.query(), Ok(Bytes::from_static(b"b")));
     drop(bench.apply(3, b"c"));
     assert_eq!(bench.query(), Ok(Bytes::from_static(b"c")), "the caller's absence changes nothing");

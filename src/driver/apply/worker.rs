@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use std::vec::IntoIter;
 
 use crossbeam_channel::{Receiver, Sender};
+use tokio::sync::watch;
 
+use super::change_log::{ChangeLog, Recorder};
 use super::job::{MachineJob, ProposeAnswer};
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::sync::lock;
@@ -76,9 +78,16 @@ pub(super) struct Upload {
 pub(super) struct Shared {
     pub(super) upload: Mutex<Option<Upload>>,
     pub(super) state_bytes: Mutex<Option<u64>>,
+    pub(super) changes: watch::Sender<ChangeLog>,
 }
 
 impl Shared {
+    /// Records a state that was recovered or restored.
+    pub(super) fn state_replaced(&self, applier: &Applier) {
+        self.record_size(applier);
+        self.changes.send_modify(|log| log.skip_to(applier.applied()));
+    }
+
     pub(super) fn record_size(&self, applier: &Applier) {
         // User code must not run under a lock that the Raft thread takes.
         let bytes = applier.state_bytes();
@@ -166,6 +175,9 @@ impl Worker {
             // Jobs of a failed or cancelled restore may still be queued.
             MachineJob::RestoreChunk { .. } | MachineJob::RestoreFinish { .. } | MachineJob::RestoreAbandon { .. } => {}
             MachineJob::Leadership(leads) => self.notify_leadership(applier, leads),
+            MachineJob::CaughtUp { term, first_index } => {
+                self.inbox.put(Input::CaughtUp { group: self.group, term, first_index });
+            }
             MachineJob::RestoreBegin { .. } | MachineJob::Poll | MachineJob::Stop => {
                 unreachable!("ends or passes the loop before it comes here")
             }
@@ -208,13 +220,19 @@ impl Worker {
             count += 1;
             count == LIST_ENTRIES_MAX || (count % TIMED_ENTRIES == 0 && began.elapsed() >= BATCH_TIME_MAX)
         };
-        match applier.apply_some(entries, enough) {
+        let mut indexes = Vec::with_capacity(answers.len());
+        let entries = entries.inspect(|apply| indexes.extend(apply.token.map(|_| apply.entry.index)));
+        let mut changes = Recorder::new(&self.shared.changes);
+        match applier
+            .apply_observed(entries, enough, &mut |index, command, answer| changes.record(index, command, answer))
+        {
             Ok(results) => {
+                changes.flush();
                 self.shared.record_size(applier);
-                for (_, result) in results {
+                for (index, (_, result)) in indexes.into_iter().zip(results) {
                     // A caller who went away is not answered; the command has taken effect all the same.
                     if let Some(answer) = answers.next().expect("one answer for each token") {
-                        let _ = answer.send(Ok(result));
+                        let _ = answer.send(Ok((index, result)));
                     }
                 }
                 self.report_applied(applier);
@@ -271,7 +289,7 @@ impl Worker {
         };
         match outcome {
             Some(Ok(())) => {
-                self.shared.record_size(applier);
+                self.shared.state_replaced(applier);
                 self.report(MachineEvent::Restored { restore });
                 self.report_applied(applier);
             }
@@ -313,6 +331,8 @@ impl Worker {
                 | MachineJob::RestoreFinish { .. }
                 | MachineJob::RestoreAbandon { .. } => {}
                 MachineJob::Leadership(leads) => *leading = Some(leads),
+                // A leader does not restore, so that term has ended.
+                MachineJob::CaughtUp { .. } => {}
                 MachineJob::Poll => self.poll_deferred = true,
                 MachineJob::Query(queries, _places) => {
                     queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(restoring_now()))));

@@ -1,11 +1,15 @@
 //! Requests from the API to the event loop.
 
+use std::time::Instant;
+
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
 use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer};
 use crate::driver::monitor::publisher::Publisher;
 use crate::replica::event::{GroupNumber, LocalGroup};
+use crate::replica::input::GroupInput;
+use crate::replica::MemberLink;
 use crate::state_machine::audit::SessionAudit;
 
 /// A call of the API.
@@ -22,6 +26,32 @@ pub(crate) enum Call {
         answer: ReadAnswer,
         permits: Permits,
     },
+    /// A forwarded proposal. Its permit is held as long as the core queues it.
+    Submit {
+        group: GroupNumber,
+        data: Bytes,
+        deadline: Instant,
+        answer: ProposeAnswer,
+        permit: OwnedSemaphorePermit,
+    },
+    /// A read in any role. The query's bytes own its permit.
+    Query {
+        group: GroupNumber,
+        query: Bytes,
+        min_index: Option<u64>,
+        deadline: Instant,
+        answer: ReadAnswer,
+    },
+    /// An input that has no answer.
+    Control {
+        group: GroupNumber,
+        input: GroupInput,
+    },
+    /// Answered at the end of the turn, when the status reflects all earlier calls.
+    Members {
+        group: GroupNumber,
+        answer: MembersAnswer,
+    },
     Join(Box<Join>),
     HandOver {
         group: GroupNumber,
@@ -30,6 +60,8 @@ pub(crate) enum Call {
     /// Stops immediately: the node was dropped, or its shutdown timed out.
     Abort,
 }
+
+pub(crate) type MembersAnswer = oneshot::Sender<Vec<MemberLink>>;
 
 /// Admission permits that a call holds until the core has processed it.
 pub(crate) type Permits = [OwnedSemaphorePermit; 2];
@@ -43,4 +75,5 @@ pub(crate) struct Join {
     pub(crate) audit: Option<SessionAudit>,
     pub(crate) machine: Machine,
     pub(crate) status: Publisher,
+    pub(crate) is_candidate: bool,
 }

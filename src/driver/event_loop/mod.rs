@@ -2,6 +2,7 @@
 
 mod alarm;
 pub(crate) mod call;
+mod catch_up;
 mod eager;
 pub(crate) mod inputs;
 pub(crate) mod raft;

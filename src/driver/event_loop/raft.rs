@@ -8,7 +8,7 @@ use std::future::Future;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bequest_lifeline::Lifeline;
 use bequest_recovery::keeper::Keeper;
@@ -16,7 +16,8 @@ use bytes::Bytes;
 use tokio::sync::{watch, OwnedSemaphorePermit};
 
 use super::alarm::Alarm;
-use super::call::{Call, Join, Permits};
+use super::call::{Call, Join, MembersAnswer, Permits};
+use super::catch_up::CatchUp;
 use super::inputs::{Inputs, Received};
 use crate::driver::apply::{Machine, MachineJob, ProposeAnswer, ReadAnswer, QUERIES_MAX};
 use crate::driver::disk::{Disk, DiskJob};
@@ -30,10 +31,13 @@ use crate::error::{GroupError, NodeError, ProposeError, ReadError};
 use crate::replica::event::{
     Config, Effect, Effects, Event, GroupNumber, LinkEvent, MachineEvent, Now, Persist, Token,
 };
+use crate::replica::input::{GroupInput, Input as CoreInput};
 use crate::replica::status::{GroupStatus, ReasonCode};
 use crate::replica::Core;
 use crate::state_machine::audit::SessionAudit;
 use crate::wire::handshake::Identity;
+
+const EXPIRED: &str = "the deadline passed before the call was started";
 
 /// The lifecycle of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +61,7 @@ impl NodeState {
 /// The resources of the event loop, which are released when it exits.
 pub(crate) struct Driver {
     pub(crate) config: Config,
+    pub(crate) fast_timeout: Option<Duration>,
     pub(crate) inbox: Inputs,
     pub(crate) keeper: Arc<dyn Keeper>,
     pub(crate) peers: Peers,
@@ -81,16 +86,34 @@ struct Group {
     failure: Option<GroupError>,
     /// Checks entries that the state machine has applied but the local log lacked at the join.
     audit: Option<SessionAudit>,
+    catch_up: CatchUp,
+}
+
+impl Group {
+    fn submit(&mut self, job: MachineJob) {
+        if let MachineJob::Apply { entries, .. } = &job {
+            self.catch_up.entries_queued(entries);
+        }
+        self.machine.submit(job);
+        self.mark_if_caught_up();
+    }
+
+    fn mark_if_caught_up(&mut self) {
+        if let Some(marker) = self.catch_up.take_marker() {
+            self.machine.submit(marker);
+        }
+    }
 }
 
 enum Waiter {
-    Propose(GroupNumber, ProposeAnswer),
+    Propose(GroupNumber, ProposeAnswer, Option<OwnedSemaphorePermit>),
     Read(GroupNumber, Bytes, ReadAnswer),
 }
 
 /// Runs the core until the node ends.
 pub(super) async fn run(driver: Driver) {
-    let Driver { config, inbox, keeper, peers, disk, watchdog, state, runtime, lifeline, close_session } = driver;
+    let Driver { config, fast_timeout, inbox, keeper, peers, disk, watchdog, state, runtime, lifeline, close_session } =
+        driver;
     let mut raft = EventLoop {
         core: Core::new(config),
         inbox,
@@ -101,7 +124,8 @@ pub(super) async fn run(driver: Driver) {
         watchdog,
         state: &state,
         began: Instant::now(),
-        events: Vec::new(),
+        inputs: Vec::new(),
+        member_requests: Vec::new(),
         permits: Vec::new(),
         call_permits: None,
         writes: Vec::new(),
@@ -112,6 +136,7 @@ pub(super) async fn run(driver: Driver) {
         tokens: 0,
         wake_at: None,
     };
+    raft.core.set_fast_timeout(fast_timeout);
     let end = raft.run().await;
     raft.end(&end).await;
     match &end {
@@ -141,7 +166,8 @@ struct EventLoop<'a> {
     state: &'a watch::Sender<NodeState>,
     began: Instant,
     // Buffers of the current turn.
-    events: Vec<Event>,
+    inputs: Vec<CoreInput>,
+    member_requests: Vec<(GroupNumber, MembersAnswer)>,
     permits: Vec<OwnedSemaphorePermit>,
     call_permits: Option<Permits>,
     /// For the disk thread.
@@ -199,12 +225,20 @@ impl EventLoop<'_> {
         }
         let now = self.now();
         if self.wake_at.is_some_and(|wake_at| wake_at <= now) {
-            self.events.push(Event::Tick);
+            self.push(Event::Tick);
         }
-        let effects = self.core.step(now, self.events.drain(..));
+        let effects = self.core.step_inputs(now, self.inputs.drain(..));
         self.permits.clear();
         self.call_permits = None;
-        self.execute(effects)
+        let end = self.execute(effects);
+        for (group, answer) in self.member_requests.drain(..) {
+            drop(answer.send(self.core.members(group)));
+        }
+        end
+    }
+
+    fn push(&mut self, event: Event) {
+        self.inputs.push(event.into());
     }
 
     fn now(&self) -> Now {
@@ -222,21 +256,26 @@ impl EventLoop<'_> {
             if end.is_some() {
                 return end;
             }
-            next = self.inbox.next(self.events.len());
+            next = self.inbox.next(self.inputs.len());
         }
         None
     }
 
     fn take(&mut self, input: Input) -> Option<NodeState> {
         match input {
-            Input::Event(event) => self.events.push(event),
+            Input::Event(event) => self.push(event),
             Input::Message { peer, message, permit } => {
                 self.permits.push(permit);
-                self.events.push(Event::Link(peer, LinkEvent::Message(message)));
+                self.push(Event::Link(peer, LinkEvent::Message(message)));
             }
             Input::MachineFailed(group, error) => {
                 if let Some(group) = self.groups.get_mut(&group) {
                     group.failure.get_or_insert(error);
+                }
+            }
+            Input::CaughtUp { group, term, first_index } => {
+                if let Some(group) = self.groups.get(&group).filter(|group| group.failure.is_none()) {
+                    group.status.caught_up(term, first_index);
                 }
             }
             Input::Fatal(error) => return Some(NodeState::Failed(error)),
@@ -248,17 +287,33 @@ impl EventLoop<'_> {
         match call {
             Call::Propose { group, data, answer, permits } => {
                 self.keep(permits);
-                let token = self.wait(Waiter::Propose(group, answer));
-                self.events.push(Event::Propose { group, token, data });
+                let token = self.wait(Waiter::Propose(group, answer, None));
+                self.push(Event::Propose { group, token, data });
             }
             Call::Read { group, query, answer, permits } => {
                 self.keep(permits);
                 let token = self.wait(Waiter::Read(group, query, answer));
-                self.events.push(Event::Read { group, token });
+                self.push(Event::Read { group, token });
             }
+            Call::Submit { group, data, deadline, answer, permit } => match time_left(deadline) {
+                Some(timeout) => {
+                    let token = self.wait(Waiter::Propose(group, answer, Some(permit)));
+                    self.inputs.push(CoreInput::Group(group, GroupInput::Submit { token, data, timeout }));
+                }
+                None => drop(answer.send(Err(ProposeError::Busy { reason: EXPIRED }))),
+            },
+            Call::Query { group, query, min_index, deadline, answer } => match time_left(deadline) {
+                Some(timeout) => {
+                    let token = self.wait(Waiter::Read(group, query, answer));
+                    self.inputs.push(CoreInput::Group(group, GroupInput::Query { token, min_index, timeout }));
+                }
+                None => drop(answer.send(Err(ReadError::Busy { reason: EXPIRED }))),
+            },
+            Call::Control { group, input } => self.inputs.push(CoreInput::Group(group, input)),
+            Call::Members { group, answer } => self.member_requests.push((group, answer)),
             Call::Join(join) => self.join(*join),
-            Call::HandOver { group } => self.events.push(Event::HandOver { group }),
-            Call::ShutDown => self.events.push(Event::ShutDown),
+            Call::HandOver { group } => self.push(Event::HandOver { group }),
+            Call::ShutDown => self.push(Event::ShutDown),
             Call::Abort => return Some(NodeState::ShutDown),
         }
         None
@@ -280,16 +335,20 @@ impl EventLoop<'_> {
     }
 
     fn join(&mut self, join: Join) {
-        let Join { group, name, local, applied, audit, machine, status } = join;
+        let Join { group, name, local, applied, audit, machine, status, is_candidate } = join;
         if let Some(local) = &local {
             self.writes.push(DiskJob::Attach(group, local.uuid));
         }
         // The state machine reports only after `Joined`, so the core learns of the group first.
-        self.events.push(Event::Join { group, name, local, applied });
+        self.push(Event::Join { group, name, local, applied });
+        if !is_candidate {
+            // In the same step as the join, so that the replica cannot campaign in between.
+            self.inputs.push(CoreInput::Group(group, GroupInput::SetCandidate(false)));
+        }
         machine.submit(MachineJob::Joined);
         let status = Arc::new(status);
         self.watchdog.add_group(&status);
-        let entry = Group { machine, status, failure: None, audit };
+        let entry = Group { machine, status, failure: None, audit, catch_up: CatchUp::default() };
         self.groups.insert(group, entry);
     }
 
@@ -342,7 +401,7 @@ impl EventLoop<'_> {
         if let Err(error) = entries.try_for_each(|entry| audit.check_entry(entry.index, entry.kind, &entry.data)) {
             // The core learns of it in the next turn. No later entry may be applied in this one.
             group.machine.submit(MachineJob::Stop);
-            self.events.push(Event::Machine(number, MachineEvent::Failed { message: error.to_string() }));
+            self.inputs.push(Event::Machine(number, MachineEvent::Failed { message: error.to_string() }).into());
             (group.audit, group.failure) = (None, Some(error));
             self.wake_at = Some(self.now());
         }
@@ -392,8 +451,8 @@ impl EventLoop<'_> {
             Effect::Leadership(group, leading) => (group, MachineJob::Leadership(leading)),
             other => unreachable!("carried out before it comes here: {other:?}"),
         };
-        if let Some(group) = self.groups.get(&group) {
-            group.machine.submit(job);
+        if let Some(group) = self.groups.get_mut(&group) {
+            group.submit(job);
         }
     }
 
@@ -407,7 +466,7 @@ impl EventLoop<'_> {
 
     fn proposal(&mut self, token: Token) -> Option<ProposeAnswer> {
         match self.waiters.remove(&token) {
-            Some(Waiter::Propose(_, answer)) => Some(answer),
+            Some(Waiter::Propose(_, answer, _permit)) => Some(answer),
             _ => None,
         }
     }
@@ -433,6 +492,8 @@ impl EventLoop<'_> {
             (None, Some(_)) => return,
             (_, None) => {}
         }
+        group.catch_up.status_changed(&status);
+        group.mark_if_caught_up();
         group.status.set_state_bytes(group.machine.state_bytes());
         group.status.set_status(status, self.core.reason_code(number).unwrap_or(ReasonCode::Stopped));
     }
@@ -440,14 +501,15 @@ impl EventLoop<'_> {
     fn stop_group(&mut self, number: GroupNumber, error: GroupError) {
         let Some(group) = self.groups.get_mut(&number) else { return };
         let error = group.failure.clone().unwrap_or(error);
-        group.machine.submit(MachineJob::Stop);
+        // The status goes first: readers whose queries are dropped look there for the cause.
         group.status.group_stopped(&error);
+        group.machine.submit(MachineJob::Stop);
         // Another node may still commit a pending proposal, so its outcome is unknown.
         let waiting: Vec<Token> =
             self.waiters.iter().filter(|(_, waiter)| waiter.group() == number).map(|(token, _)| *token).collect();
         for token in waiting {
             match self.waiters.remove(&token) {
-                Some(Waiter::Propose(_, answer)) => drop(answer.send(Err(ProposeError::Unknown))),
+                Some(Waiter::Propose(_, answer, _)) => drop(answer.send(Err(ProposeError::Unknown))),
                 Some(Waiter::Read(_, _, answer)) => drop(answer.send(Err(ReadError::Stopped(error.clone())))),
                 None => {}
             }
@@ -461,17 +523,21 @@ impl EventLoop<'_> {
             _ => None,
         };
         for group in self.groups.values() {
-            group.machine.submit(MachineJob::Stop);
             group.status.node_stopped(failure);
+            group.machine.submit(MachineJob::Stop);
         }
         self.inbox.end().await;
     }
 }
 
+fn time_left(deadline: Instant) -> Option<Duration> {
+    deadline.checked_duration_since(Instant::now())
+}
+
 impl Waiter {
     fn group(&self) -> GroupNumber {
         match self {
-            Self::Propose(group, _) | Self::Read(group, _, _) => *group,
+            Self::Propose(group, _, _) | Self::Read(group, _, _) => *group,
         }
     }
 }

@@ -40,14 +40,41 @@ pub(super) fn is_nearly_full(bytes: u64, limit: u64) -> bool {
     u128::from(bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT
 }
 
+/// An uninterrupted period in which this node leads and its state machine has caught up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Tenure {
+    /// The first index of the term.
+    pub(crate) token: u64,
+    /// A stall of the core ends a tenure even if the term continues.
+    stalls: u64,
+}
+
 /// The latest observations of a group, from which its [`Health`] is derived.
 #[derive(Debug)]
 pub(crate) struct Observations {
     pub(super) reported: Health,
     pub(super) core_stalled: bool,
+    /// How often the core has stalled.
+    pub(super) stalls: u64,
+    /// The last term in which this node caught up as the leader, and that term's first index.
+    pub(super) caught_up: Option<(u64, u64)>,
 }
 
 impl Observations {
+    pub(super) fn new(reported: Health) -> Self {
+        Self { reported, core_stalled: false, stalls: 0, caught_up: None }
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        self.reported.status.role
+    }
+
+    pub(crate) fn tenure(&self) -> Option<Tenure> {
+        let (term, token) = self.caught_up?;
+        let leads = self.role() == Role::Leader && self.reported.status.term == term && !self.core_stalled;
+        leads.then_some(Tenure { token, stalls: self.stalls })
+    }
+
     pub(crate) fn health(&self) -> Health {
         let mut health = self.reported.clone();
         if self.core_stalled && health.reason_code != ReasonCode::Stopped {
@@ -82,7 +109,7 @@ mod tests {
             (Stopped, None, true, Stopped),
         ] {
             let reported = Health { status: GroupStatus::unknown(), reason_code, state_bytes, state_bytes_limit: 1000 };
-            assert_eq!(Observations { reported, core_stalled }.health().reason_code, expected);
+            assert_eq!(Observations { core_stalled, ..Observations::new(reported) }.health().reason_code, expected);
         }
     }
 }

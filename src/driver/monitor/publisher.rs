@@ -24,7 +24,7 @@ impl Publisher {
         Self {
             name: name.to_owned(),
             size_warned: AtomicBool::new(false),
-            sender: watch::Sender::new(Observations { reported, core_stalled: false }),
+            sender: watch::Sender::new(Observations::new(reported)),
         }
     }
 
@@ -51,6 +51,11 @@ impl Publisher {
             current.reported.status = status;
             current.reported.reason_code = code;
         });
+    }
+
+    /// Publishes that the state machine has applied the first entry of a term that this node led.
+    pub(crate) fn caught_up(&self, term: u64, first_index: u64) {
+        self.sender.send_modify(|current| current.caught_up = Some((term, first_index)));
     }
 
     /// Publishes that the group has stopped on this node.
@@ -97,7 +102,10 @@ impl Publisher {
     }
 
     pub(super) fn set_core_stalled(&self, stalled: bool) {
-        self.sender.send_if_modified(|current| std::mem::replace(&mut current.core_stalled, stalled) != stalled);
+        self.sender.send_if_modified(|current| {
+            current.stalls += u64::from(stalled);
+            std::mem::replace(&mut current.core_stalled, stalled) != stalled
+        });
     }
 }
 

@@ -94,9 +94,9 @@ fn a_machine_that_does_not_come_back_holds_up_no_other() {
         .collect();
     let mut answers = answers.into_iter().rev();
     let last = answers.next().expect("six of them");
-    assert_eq!(last.blocking_recv(), Ok(Ok(Answer::Machine(Bytes::new()))), "five others keep their threads");
+    assert_eq!(last.blocking_recv(), Ok(Ok((1, Answer::Machine(Bytes::new())))), "five others keep their threads");
     drop(closed);
-    answers.for_each(|answer| assert_eq!(answer.blocking_recv(), Ok(Ok(Answer::Machine(Bytes::new())))));
+    answers.for_each(|answer| assert_eq!(answer.blocking_recv(), Ok(Ok((1, Answer::Machine(Bytes::new()))))));
     machines.iter().for_each(|(machine, ..)| machine.submit(MachineJob::Stop));
     for (_, ended, _) in &machines {
         assert_eq!(ended.recv_timeout(LIMIT), Err(RecvTimeoutError::Disconnected));
@@ -140,7 +140,7 @@ fn jobs_are_done_in_their_order_whoever_gives_them_and_however_many_groups_there
             let before = |index: u64| if index == 0 { Bytes::new() } else { Bytes::from(index.to_string()) };
             for (answers, index) in [(first, index - 1), (second, index)] {
                 for answer in answers {
-                    assert_eq!(answer.blocking_recv().expect("applied"), Ok(Answer::Machine(before(index))));
+                    assert_eq!(answer.blocking_recv().expect("applied"), Ok((index, Answer::Machine(before(index)))));
                 }
             }
         }

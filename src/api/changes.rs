@@ -1,0 +1,104 @@
+//! The stream of commands that this node's state machine has applied.
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::group::Group;
+use crate::driver::apply::{ChangeLog, Page};
+use crate::error::GroupError;
+use crate::replica::status::Role;
+
+/// A command that the state machine has applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Change {
+    /// Its log index, which is the same on every node. Indexes have gaps, because not every entry is a command.
+    pub index: u64,
+    /// The command, as it was proposed.
+    pub command: Bytes,
+    /// The state machine's response. It may say that the command was rejected and changed nothing.
+    pub answer: Bytes,
+}
+
+/// An error that ends a stream of [`Changes`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChangesError {
+    /// The changes are not in this node's [history](crate::NodeBuilder::change_history).
+    ///
+    /// Read the state with [`Group::read_stale`], and open a new stream at the returned index plus one.
+    #[error("changes compacted: requested={requested} oldest={oldest}; read the state and resume after its index, or raise change_history")]
+    Compacted {
+        /// The index that the stream has reached.
+        requested: u64,
+        /// The lowest index at which a stream can start now.
+        oldest: u64,
+    },
+    /// The group has stopped on this node, or the node has failed. Resume on another node.
+    #[error("group stopped: {0}")]
+    Stopped(GroupError),
+    /// The node was shut down. Resume on another node.
+    #[error("node is shut down")]
+    ShutDown,
+}
+
+/// A stream of applied commands, each once and in log order. Created by [`Group::changes`].
+///
+/// It continues through failovers. Retries that a [`Session`](crate::Session) has deduplicated do not appear. A slow
+/// reader delays nothing; if it falls too far behind, it gets [`ChangesError::Compacted`].
+pub struct Changes {
+    group: Group,
+    log: watch::Receiver<ChangeLog>,
+    page: Page,
+    next_index: u64,
+}
+
+impl Changes {
+    pub(super) fn new(group: Group, from: u64) -> Self {
+        Self { log: group.shared.machine.changes(), group, page: Page::default(), next_index: from.max(1) }
+    }
+
+    /// Waits for the next change. Cancel safe.
+    ///
+    /// # Errors
+    /// See [`ChangesError`]. No change is ever skipped silently.
+    pub async fn next(&mut self) -> Result<Change, ChangesError> {
+        loop {
+            if let Some((index, command, answer)) = self.page.find(|(index, ..)| *index >= self.next_index) {
+                self.next_index = index + 1;
+                return Ok(Change { index, command, answer });
+            }
+            match self.retained_page()? {
+                Some(page) => self.page = page,
+                None => self.wait().await?,
+            }
+        }
+    }
+
+    fn retained_page(&mut self) -> Result<Option<Page>, ChangesError> {
+        let log = self.log.borrow_and_update();
+        if self.next_index < log.oldest() {
+            return Err(ChangesError::Compacted { requested: self.next_index, oldest: log.oldest() });
+        }
+        Ok(log.page_from(self.next_index))
+    }
+
+    async fn wait(&mut self) -> Result<(), ChangesError> {
+        let mut status = self.group.shared.status.clone();
+        let stopped = async { drop(status.wait_for(|seen| seen.role() == Role::Stopped).await) };
+        tokio::select! {
+            biased;
+            Ok(()) = self.log.changed() => Ok(()),
+            () = stopped => Err(self.group.status().stopped.map_or(ChangesError::ShutDown, ChangesError::Stopped)),
+        }
+    }
+}
+
+impl std::fmt::Debug for Changes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Changes")
+            .field("group", &self.group)
+            .field("next_index", &self.next_index)
+            .finish_non_exhaustive()
+    }
+}

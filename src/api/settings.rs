@@ -1,0 +1,35 @@
+//! The settings that only a [`NodeBuilder`](crate::NodeBuilder) has. [`NodeConfig`] is exhaustive and cannot grow.
+
+use std::time::Duration;
+
+use super::config::{ConfigError, NodeConfig};
+
+/// Three heartbeats at the shortest interval.
+const FAST_FAILOVER_MIN: Duration = Duration::from_millis(15);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub(crate) fast_failover: Option<Duration>,
+    pub(crate) is_candidate: bool,
+    pub(crate) change_history_bytes: usize,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { fast_failover: None, is_candidate: true, change_history_bytes: 4 << 20 }
+    }
+}
+
+impl Settings {
+    pub(super) fn check(&self, config: &NodeConfig) -> Result<(), ConfigError> {
+        let limit = config.election_timeout;
+        match self.fast_failover {
+            Some(timeout) if !(FAST_FAILOVER_MIN..limit).contains(&timeout) => Err(ConfigError::Field {
+                field: "fast_failover",
+                value: format!("{timeout:?} (the election timeout is {limit:?})"),
+                what: "at least 15 ms, and less than the election timeout",
+            }),
+            _ => Ok(()),
+        }
+    }
+}
