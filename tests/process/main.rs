@@ -3,6 +3,7 @@
 //! Every test says what must be refused, by which name, and then looks whether anything acknowledged was lost.
 
 mod acl;
+mod append_failures;
 mod backwards;
 mod disk;
 mod ensemble;
@@ -19,6 +20,7 @@ mod network;
 mod operator;
 mod peer_port;
 mod proposal;
+mod recreated;
 mod shortage;
 mod snapshots;
 mod wal;
