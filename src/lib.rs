@@ -89,6 +89,8 @@ pub use bequest_recovery::record::{Addresses, Uuid};
 #[cfg(feature = "node-lite")]
 #[doc(hidden)]
 pub use api::config::endpoint;
+#[cfg(feature = "node")]
+pub use api::kv_client::{KvClient, KvClientError};
 #[cfg(feature = "node-lite")]
 pub use bequest_recovery::{
     address::{Address, AddressError},
@@ -112,10 +114,12 @@ pub use {
     api::heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
     api::node::{Node, NodeBuilder},
     api::status_watch::StatusWatch,
+    api::typed_client::{TypedClient, TypedError},
     driver::disk::DiskSync,
     driver::monitor::health::Health,
     driver::net::counters::PeerCounters,
     replica::event::default_limits,
+    state_machine::typed::{codec::CodecError, Typed, TypedStateMachine},
 };
 
 /// The maximum size of a snapshot chunk, in bytes.

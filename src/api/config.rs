@@ -20,9 +20,9 @@ pub struct NodeConfig {
     pub id: u64,
     /// The ZooKeeper address: `zk://[user:password@]host:port,host:port/path`.
     pub keeper: String,
-    /// The `host:port` on which to listen for peers.
+    /// The `host:port` on which to listen for peers. With port 0 the system picks one.
     pub listen: String,
-    /// The `host:port` that peers dial. Defaults to `listen`.
+    /// The `host:port` that peers dial. Defaults to `listen`. Port 0 stands for the bound port.
     pub advertise: Option<String>,
     /// The address that the status and `NotLeader` errors report for this node. Any text, such as a URL.
     pub client_address: String,
@@ -57,6 +57,7 @@ pub struct NodeConfig {
 const ELECTION_TIMEOUT_BEATS_MIN: u32 = 3;
 const SEGMENT_BYTES: std::ops::RangeInclusive<usize> = 4 * 1024..=512 * 1024;
 const SEGMENTS_IN_FLIGHT_MAX: usize = 64;
+const STORAGE_BYTES_MAX: u64 = 1 << 40;
 const CALLS_MAX: usize = 1 << 20;
 const PROPOSAL_BYTES: std::ops::RangeInclusive<usize> = 1 << 20..=4 << 30;
 
@@ -112,11 +113,14 @@ impl NodeConfig {
         require(valid_node_id(*id), "id", id, "1 or above, highest bit clear")?;
         let listen = endpoint::listen("listen", listen)?;
         if let Some(advertise) = advertise {
-            endpoint::advertised("advertise", advertise)?;
+            let advertise = endpoint::advertised_host("advertise", advertise)?;
+            let reachable =
+                endpoint::host_of_port_zero(listen).is_none() || endpoint::host_of_port_zero(advertise).is_some();
+            require(reachable, "advertise", advertise, "listen has port 0, so advertise needs port 0 too")?;
         } else {
             let remedy = "peers cannot connect to a wildcard address: set advertise";
             require(!endpoint::is_wildcard(listen), "listen", listen, remedy)?;
-            endpoint::advertised("listen", listen)?;
+            endpoint::advertised_host("listen", listen)?;
         }
         require(client_address.len() <= 1024, "client_address", client_address.len(), "at most 1024 bytes")?;
         require(!data_dir.as_os_str().is_empty(), "data_dir", data_dir.display(), "a directory")?;
@@ -153,8 +157,9 @@ impl NodeConfig {
     }
 
     /// Where peers reach this node.
-    pub(crate) fn advertised(&self) -> &str {
-        self.advertise.as_deref().map_or(self.listen_address(), endpoint::clean)
+    pub(crate) fn advertised(&self, bound_port: u16) -> String {
+        let address = self.advertise.as_deref().map_or(self.listen_address(), endpoint::clean);
+        endpoint::host_of_port_zero(address).map_or_else(|| address.to_owned(), |host| format!("{host}:{bound_port}"))
     }
 
     /// The address to bind the peer port to.
@@ -189,6 +194,24 @@ impl fmt::Debug for NodeConfig {
             .field("disk_sync", &self.disk_sync)
             .finish()
     }
+}
+
+pub(super) fn check_storage(options: &bequest_storage::Options) -> Result<(), ConfigError> {
+    for (field, bytes) in [
+        ("storage.write_buffer_bytes", options.write_buffer_bytes as u64),
+        ("storage.write_buffers_bytes_max", options.write_buffers_bytes_max as u64),
+        ("storage.log_file_bytes", options.log_file_bytes),
+    ] {
+        require((1 << 20..=STORAGE_BYTES_MAX).contains(&bytes), field, bytes, "1 MiB to 1 TiB")?;
+    }
+    for (field, bytes) in [
+        ("storage.recent_bytes", options.recent_bytes),
+        ("storage.lengths_bytes", options.lengths_bytes),
+        ("storage.block_cache_bytes", options.block_cache_bytes),
+    ] {
+        require(bytes as u64 <= STORAGE_BYTES_MAX, field, bytes, "at most 1 TiB")?;
+    }
+    require(options.open_files_max >= 20, "storage.open_files_max", options.open_files_max, "at least 20")
 }
 
 /// Whether a number may name a node: the highest bit marks witnesses.
@@ -239,10 +262,21 @@ mod tests {
     fn peer_addresses_are_used_without_blanks_and_quotes() {
         let mut config = NodeConfig { listen: " localhost:7000\r".into(), ..config() };
         config.check().expect("valid");
-        assert_eq!((config.listen_address(), config.advertised()), ("localhost:7000", "localhost:7000"));
+        assert_eq!((config.listen_address(), &*config.advertised(7000)), ("localhost:7000", "localhost:7000"));
         config.advertise = Some("'node-1:7001' # public".into());
         config.check().expect("valid");
-        assert_eq!(config.advertised(), "node-1:7001");
+        assert_eq!(config.advertised(7000), "node-1:7001");
+    }
+
+    #[test]
+    fn port_zero_is_advertised_as_the_bound_port() {
+        for (listen, advertise, expected) in
+            [("127.0.0.1:0", None, "127.0.0.1:9"), ("[::1]:00", None, "[::1]:9"), ("0.0.0.0:0", Some("h:0"), "h:9")]
+        {
+            let config = NodeConfig { listen: listen.into(), advertise: advertise.map(Into::into), ..config() };
+            config.check().expect(listen);
+            assert_eq!(config.advertised(9), expected);
+        }
     }
 
     #[test]
@@ -254,8 +288,7 @@ mod tests {
             ("id", |config| config.id = 1 << 63),
             ("listen", |config| config.listen = "7000".into()),
             ("listen", |config| config.listen = "0.0.0.0:7000".into()),
-            // Peers are told this address, and not the port that the system would choose.
-            ("listen", |config| config.listen = "127.0.0.1:0".into()),
+            ("advertise", |config| (config.listen, config.advertise) = ("h:0".into(), Some("h:7000".into()))),
             ("advertise", |config| config.advertise = Some("somewhere".into())),
             ("election_timeout", |config| config.election_timeout = Duration::from_millis(89)),
             ("segment_bytes", |config| config.segment_bytes = 1024 * 1024),

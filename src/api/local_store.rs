@@ -13,13 +13,16 @@ use crate::replica::event::LocalGroup;
 
 /// Opens the store and reads every log, so that corruption is found while it can still be repaired from ZooKeeper.
 /// Returns the groups that have a log.
-pub(super) async fn open_store(config: &NodeConfig) -> Result<(Store, HashMap<String, GroupUuid>), OpenError> {
+pub(super) async fn open_store(
+    config: &NodeConfig,
+    options: Options,
+) -> Result<(Store, HashMap<String, GroupUuid>), OpenError> {
     let dir = config.data_dir.clone();
     let opened = tokio::task::spawn_blocking(move || -> Result<_, StorageError> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let (store, opened) = Store::open(&dir, Options::default())?;
+            let (store, opened) = Store::open(&dir, options.clone())?;
             if let Opened::Quarantined { moved_to, reason } = &opened {
                 let moved_to = moved_to.display();
                 tracing::error!(%moved_to, reason, "corrupt local data was moved aside; rebuilding from zookeeper");

@@ -13,6 +13,8 @@ pub(crate) mod heap;
 mod history;
 #[cfg(feature = "node")]
 mod kv;
+#[cfg(feature = "node")]
+pub(crate) mod kv_client;
 mod local_store;
 pub(crate) mod node;
 mod open;
@@ -21,3 +23,4 @@ mod sequence;
 mod settings;
 pub(crate) mod status_watch;
 mod threads;
+pub(crate) mod typed_client;

@@ -22,6 +22,7 @@ use super::quota::Quota;
 use super::settings::Settings;
 use super::status_watch::StatusWatch;
 use super::threads::Threads;
+use super::typed_client::TypedClient;
 use super::{cluster, history, local_store};
 use crate::driver::apply::{Machine, Machines, Recovery, Started};
 use crate::driver::event_loop::call::{Call, Join};
@@ -37,6 +38,7 @@ use crate::replica::event::{default_limits, GroupNumber, LocalGroup};
 use crate::replica::status::{GroupStatus, Role};
 use crate::state_machine::audit::SessionAudit;
 use crate::state_machine::traits::StateMachine;
+use crate::state_machine::typed::{Typed, TypedStateMachine};
 
 // Time allowed for leadership transfers in a graceful shutdown. After it the node stops as in a crash.
 const SHUT_DOWN_LIMIT: Duration = Duration::from_secs(5);
@@ -50,6 +52,7 @@ const DROP_LIMIT: Duration = Duration::from_secs(2);
 pub struct Node {
     config: NodeConfig,
     settings: Settings,
+    peer_address: String,
     inbox: Inbox,
     calls: Calls,
     gate: Arc<Gate>,
@@ -99,14 +102,14 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the `host:port` on which to listen for peers.
+    /// Sets the `host:port` on which to listen for peers. With port 0 the system picks one; see [`Node::peer_address`].
     #[must_use]
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.config.listen = address.into();
         self
     }
 
-    /// Sets the `host:port` that peers dial. Defaults to the listen address.
+    /// Sets the `host:port` that peers dial. Defaults to the listen address. Port 0 stands for the bound port.
     #[must_use]
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.config.advertise = Some(address.into());
@@ -157,6 +160,15 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets the memory and file limits of the local store. They may differ between nodes and between restarts.
+    ///
+    /// [`open`](Self::open) fails if a write buffer or log file is below 1 MiB, or `open_files_max` is below 20.
+    #[must_use]
+    pub fn storage(mut self, options: bequest_storage::Options) -> Self {
+        self.settings.storage = options;
+        self
+    }
+
     /// Changes any other value; see [`NodeConfig`] for them and their defaults.
     #[must_use]
     pub fn configure(mut self, change: impl FnOnce(&mut NodeConfig)) -> Self {
@@ -202,7 +214,7 @@ impl Node {
     }
 
     async fn open_with(config: NodeConfig, settings: Settings) -> Result<Self, OpenError> {
-        let Components { inbox, calls, counters, requester, mut state, store, local, threads } =
+        let Components { inbox, calls, counters, requester, mut state, store, local, threads, peer_address } =
             open(&config, &settings).await?;
         let running = threads.raft.is_some();
         // Built before the wait below, so that dropping this future stops the threads.
@@ -210,6 +222,7 @@ impl Node {
             gate: Arc::new(Gate::new(&config)),
             config,
             settings,
+            peer_address,
             inbox,
             calls,
             counters,
@@ -230,6 +243,11 @@ impl Node {
     /// This node's id.
     pub fn id(&self) -> u64 {
         self.config.id
+    }
+
+    /// Returns the `host:port` that peers dial. A configured port 0 is replaced by the bound port.
+    pub fn peer_address(&self) -> &str {
+        &self.peer_address
     }
 
     /// Creates the group `name` with these voters and the default limits, and the cluster if it does not exist.
@@ -276,6 +294,14 @@ impl Node {
         let metadata = self.genesis(name).await?;
         let bind_to = Some(metadata.0);
         self.host(reserved, metadata, Box::new(machine), bind_to).await
+    }
+
+    /// Joins a group that runs a [`TypedStateMachine`]. `initial` is the state before the group's first command.
+    ///
+    /// # Errors
+    /// As for [`join`](Self::join).
+    pub async fn join_typed<M: TypedStateMachine>(&self, name: &str, initial: M) -> Result<TypedClient<M>, JoinError> {
+        Ok(TypedClient::unchecked(self.join(name, Typed::new(initial)).await?.client()))
     }
 
     /// Reads the group's metadata. A join can still be retried if this fails.
@@ -361,6 +387,7 @@ impl Node {
 
     /// Joins a group that runs the built-in key-value store: put, delete, compare-and-set, get and scan.
     ///
+    /// [`KvClient`](crate::KvClient) has a method for each of them.
     /// Commands, queries and responses are the messages in [`storage`](crate::storage). Requires the `node` feature.
     ///
     /// ```no_run

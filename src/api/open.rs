@@ -45,6 +45,7 @@ pub(super) struct Components {
     /// The groups that have a local log, by name.
     pub(super) local: HashMap<String, GroupUuid>,
     pub(super) threads: Threads,
+    pub(super) peer_address: String,
 }
 
 pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Components, OpenError> {
@@ -74,7 +75,7 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
     };
     let requester = Requester::new(&keeper, waiting);
     let open_local = async {
-        let (store, local) = open_store(config).await?;
+        let (store, local) = open_store(config, settings.storage.clone()).await?;
         let cluster = check_identity(&store, config.id)?;
         Ok::<_, OpenError>((store, local, cluster, listen(config, &runtime).await?))
     };
@@ -88,6 +89,8 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
     let ((store, local, cluster, listener), exists) = tokio::try_join!(open_local, find_cluster)?;
     let exists = exists?;
 
+    let bound = listener.local_addr().map_err(|source| OpenError::Listen { address: config.listen.clone(), source })?;
+    let peer_address = config.advertised(bound.port());
     let nonce = rand::random();
     let lifeline = start_lifeline(&listener, nonce);
     let counters = Arc::<Counters>::default();
@@ -100,7 +103,7 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
     let pool = Machines::start(machine_threads()).map_err(no_thread)?;
     let (state_sender, state) = watch::channel(NodeState::Starting);
     let driver = Driver {
-        config: core_config(config, nonce, cluster),
+        config: core_config(config, peer_address.clone(), nonce, cluster),
         fast_timeout: settings.fast_failover,
         inbox: receiver,
         keeper: keeper.clone(),
@@ -120,7 +123,7 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
         tracing::warn!(%address, "no cluster at this address yet");
         threads.waiting = Some((raft_thread, driver));
     }
-    Ok(Components { inbox, calls, counters, requester, state, store, local, threads })
+    Ok(Components { inbox, calls, counters, requester, state, store, local, threads, peer_address })
 }
 
 /// Stops the node if the ZooKeeper client panics. The node would otherwise wait forever.
@@ -167,10 +170,10 @@ fn close_session(keeper: Arc<ZooKeeper>) -> CloseSession {
     })
 }
 
-fn core_config(config: &NodeConfig, nonce: u64, cluster: Option<Uuid>) -> Config {
+fn core_config(config: &NodeConfig, peer: String, nonce: u64, cluster: Option<Uuid>) -> Config {
     Config {
         node: NodeId(config.id),
-        addresses: Addresses { peer: config.advertised().to_owned(), client: config.client_address.clone() },
+        addresses: Addresses { peer, client: config.client_address.clone() },
         nonce,
         seed: rand::random(),
         cluster,

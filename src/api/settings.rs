@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::config::{ConfigError, NodeConfig};
+use bequest_storage::Options;
+
+use super::config::{check_storage, ConfigError, NodeConfig};
 
 /// Three heartbeats at the shortest interval.
 const FAST_FAILOVER_MIN: Duration = Duration::from_millis(15);
@@ -12,16 +14,18 @@ pub(crate) struct Settings {
     pub(crate) fast_failover: Option<Duration>,
     pub(crate) is_candidate: bool,
     pub(crate) change_history_bytes: usize,
+    pub(crate) storage: Options,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { fast_failover: None, is_candidate: true, change_history_bytes: 4 << 20 }
+        Self { fast_failover: None, is_candidate: true, change_history_bytes: 4 << 20, storage: Options::default() }
     }
 }
 
 impl Settings {
     pub(super) fn check(&self, config: &NodeConfig) -> Result<(), ConfigError> {
+        check_storage(&self.storage)?;
         let limit = config.election_timeout;
         match self.fast_failover {
             Some(timeout) if !(FAST_FAILOVER_MIN..limit).contains(&timeout) => Err(ConfigError::Field {

@@ -11,3 +11,5 @@ mod limit;
 pub(crate) mod preamble;
 pub mod sessions;
 pub(crate) mod traits;
+#[cfg(feature = "node-lite")]
+pub(crate) mod typed;

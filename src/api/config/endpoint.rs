@@ -9,7 +9,7 @@ use super::error::ConfigError;
 /// Checks an address to listen on. Returns it without blanks, quotes and comment.
 ///
 /// # Errors
-/// [`ConfigError::Field`] for `field`, unless `text` is `host:port` with a port above 0.
+/// [`ConfigError::Field`] for `field`, unless `text` is `host:port`. Port 0 is allowed.
 pub fn listen<'a>(field: &'static str, text: &'a str) -> Result<&'a str, ConfigError> {
     let text = clean(text);
     host(text).map(|_| text).map_err(|what| invalid(field, text, what))
@@ -18,8 +18,22 @@ pub fn listen<'a>(field: &'static str, text: &'a str) -> Result<&'a str, ConfigE
 /// Checks an address that others connect to. Returns it without blanks, quotes and comment.
 ///
 /// # Errors
-/// As [`listen`], and for a wildcard, multicast or broadcast address.
+/// As [`listen`], and for port 0 or a wildcard, multicast or broadcast address.
 pub fn advertised<'a>(field: &'static str, text: &'a str) -> Result<&'a str, ConfigError> {
+    let text = advertised_host(field, text)?;
+    match host_of_port_zero(text) {
+        Some(_) => Err(invalid(field, text, "host:port, with a port from 1 to 65535")),
+        None => Ok(text),
+    }
+}
+
+/// Returns the host of a `host:port` whose port is 0.
+pub(super) fn host_of_port_zero(text: &str) -> Option<&str> {
+    text.rsplit_once(':').filter(|(_, port)| port.parse() == Ok(0u16)).map(|(host, _)| host)
+}
+
+/// As [`advertised`], but allows port 0.
+pub(super) fn advertised_host<'a>(field: &'static str, text: &'a str) -> Result<&'a str, ConfigError> {
     let text = clean(text);
     let what = match host(text) {
         Err(what) => what,
@@ -46,7 +60,7 @@ fn host(text: &str) -> Result<Host, &'static str> {
     if text.contains(['/', '@']) {
         return Err("host:port, without a scheme, credentials or a path");
     }
-    let split = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0));
+    let split = text.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
     let (host, _) = split.ok_or("host:port, with a port from 1 to 65535")?;
     if host.contains([':', '[']) {
         let ip = ipv6(host).ok_or("one host:port; an IPv6 address goes in brackets, like [::1]:7000")?;

@@ -1,7 +1,7 @@
 //! What lies in entries and snapshots: commands, client session rows, and the stream that restores a state.
 
 use bequest::apply::Applier;
-use bequest::command::{Command, SessionRequest};
+use bequest::command::{Command, Control, Payload, SessionRequest};
 use bequest::replica::event::Apply;
 use bequest::sessions::{Admission, SessionTable};
 use bequest::{MachineError, Recovered, Restore, Snapshot, StateMachine};
@@ -12,12 +12,13 @@ use crate::source::{put_long, with_crc, Source};
 
 /// An entry's data.
 pub fn commands(data: &[u8]) -> bool {
-    let Ok(command) = Command::decode(&Bytes::copy_from_slice(data)) else { return false };
-    assert_eq!(
-        Command::decode(&command.clone().encode()).as_ref(),
-        Ok(&command),
-        "a command changes when it is carried on"
-    );
+    let Ok(payload) = Payload::decode(&Bytes::copy_from_slice(data)) else { return false };
+    let encoded = match payload.clone() {
+        Payload::Command(command) => command.encode(),
+        Payload::Control(control) => control.encode(),
+        other => panic!("no encoder for {other:?}"),
+    };
+    assert_eq!(Payload::decode(&encoded), Ok(payload), "a command changes when it is carried on");
     true
 }
 
@@ -198,8 +199,9 @@ pub fn command_seeds() -> Vec<Vec<u8>> {
         Command::InSession(SessionRequest { lowest_open: 9, ..request }, Bytes::new()),
         Command::Internal,
     ];
+    let controls = [Control::CloseSession(3), Control::SetStateLimit(1 << 20)].map(|control| control.encode().to_vec());
     let newer = vec![0x4a, 3, 1, 2, 3];
-    commands.iter().map(|command| command.clone().encode().to_vec()).chain([newer]).collect()
+    commands.iter().map(|command| command.clone().encode().to_vec()).chain(controls).chain([newer]).collect()
 }
 
 fn table() -> SessionTable {

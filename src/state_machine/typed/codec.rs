@@ -1,0 +1,73 @@
+//! The stored form of a typed value: a marker, a format byte, and MessagePack with field names.
+//!
+//! JSON would let a restored replica differ from the others: it turns NaN into `null`, and serde_json parses floats
+//! inexactly by default. It also cannot encode a map whose keys are tuples or structs.
+
+use std::any::type_name;
+use std::fmt::Display;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+
+use super::shape;
+
+/// No UTF-8 text and no MessagePack value starts with 0xc1.
+const MARKER: &[u8] = b"\xc1bq";
+const FORMAT: u8 = 1;
+const MESSAGE_DEPTH_MAX: usize = 64;
+/// The state needs room to nest the values of any accepted command.
+const STATE_DEPTH_MAX: usize = 2 * MESSAGE_DEPTH_MAX;
+/// An enum variant with fields is two levels in MessagePack.
+const DECODE_DEPTH_MAX: usize = 2 * STATE_DEPTH_MAX + 2;
+const EXCERPT_BYTES: usize = 48;
+
+/// A value of a [`TypedStateMachine`](crate::TypedStateMachine) cannot be encoded or decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot {action} {type_name}: {cause}")]
+pub struct CodecError {
+    action: &'static str,
+    type_name: &'static str,
+    cause: String,
+}
+
+fn error<T>(action: &'static str, cause: impl Display) -> CodecError {
+    CodecError { action, type_name: type_name::<T>(), cause: cause.to_string() }
+}
+
+pub(super) fn is_marked(bytes: &[u8]) -> bool {
+    bytes.starts_with(MARKER)
+}
+
+pub(super) fn encode<T: Serialize>(message: &T) -> Result<Bytes, CodecError> {
+    encode_within(message, MESSAGE_DEPTH_MAX)
+}
+
+pub(super) fn encode_state<T: Serialize>(state: &T) -> Result<Bytes, CodecError> {
+    encode_within(state, STATE_DEPTH_MAX)
+}
+
+fn encode_within<T: Serialize>(value: &T, depth_max: usize) -> Result<Bytes, CodecError> {
+    shape::check(value, depth_max).map_err(|cause| error::<T>("encode", cause))?;
+    let mut bytes = [MARKER, &[FORMAT]].concat();
+    // Inside tagged enums and flattened structs, serde decodes only the human-readable form of types such as `IpAddr`.
+    let mut serializer = rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable();
+    value.serialize(&mut serializer).map_err(|cause| error::<T>("encode", cause))?;
+    Ok(bytes.into())
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    let failed = |cause: String| error::<T>("decode", cause);
+    let mut body = match bytes.strip_prefix(MARKER) {
+        Some([FORMAT, body @ ..]) => body,
+        Some([format, ..]) => return Err(failed(format!("unknown format={format}, expected {FORMAT}"))),
+        _ => return Err(failed(format!("found \"{}\"", bytes[..bytes.len().min(EXCERPT_BYTES)].escape_ascii()))),
+    };
+    let mut deserializer = rmp_serde::Deserializer::new(&mut body).with_human_readable();
+    deserializer.set_max_depth(DECODE_DEPTH_MAX);
+    let value = T::deserialize(&mut deserializer).map_err(|cause| failed(cause.to_string()))?;
+    match body.len() {
+        0 => Ok(value),
+        trailing => Err(failed(format!("trailing bytes={trailing}"))),
+    }
+}

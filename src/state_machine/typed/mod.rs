@@ -1,0 +1,182 @@
+//! State machines over serde types. [`Typed`] supplies the encoding and the snapshots.
+
+pub(crate) mod codec;
+mod shape;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+
+use self::codec::CodecError;
+use super::traits::{MachineError, Restore, Snapshot, StateMachine};
+use crate::CHUNK_BYTES_MAX;
+
+/// The query that returns the Rust type name of a typed state machine. The name is compared only within one process.
+pub(crate) const TYPE_QUERY: &[u8] = b"\xc1type";
+
+/// A deterministic state machine whose state, commands and queries are serde types.
+///
+/// Pass the initial state, which must be the same on every node, to [`Node::join_typed`](crate::Node::join_typed). The
+/// state lives in memory and is rebuilt from a snapshot and the log at every start. A snapshot clones it, so keep large
+/// values in [`Bytes`] or `Arc`. The group's state limit is not enforced.
+///
+/// # Encoding
+///
+/// Values are stored as MessagePack with field and variant names. Floats are exact, and map keys may have any type.
+/// The library refuses to encode:
+///
+/// - `Some(None)` and `Some(())`, which would decode as `None`. Use an enum instead.
+/// - Nesting deeper than 64 levels, or 128 in the state.
+/// - A command or state that its own type cannot decode.
+///
+/// Such a command is rejected before it is proposed. Such a state makes snapshots fail, which the group's health reports.
+/// A `#[serde(skip)]` field is lost in a snapshot, so no answer may depend on it.
+///
+/// # Changing the types
+///
+/// New code must decode old commands and snapshots, so give new fields a `#[serde(default)]`. Upgrade every node before
+/// you use a new field or variant. A replica that cannot decode a command stops until it is upgraded, because skipping
+/// the command would make it diverge. Use `#[serde(deny_unknown_fields)]` to stop at an unknown field too.
+pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'static {
+    /// A change to the state.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a command. Use a `Result` if commands can be rejected.
+    type Answer: Serialize + DeserializeOwned;
+    /// A read-only request.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type QueryAnswer: Serialize + DeserializeOwned;
+
+    /// Applies a committed command.
+    ///
+    /// Must not panic, and must not depend on a clock, on randomness or on the iteration order of a `HashMap`.
+    fn apply(&mut self, command: Self::Command) -> Self::Answer;
+
+    /// Runs a read-only query.
+    fn query(&self, query: Self::Query) -> Self::QueryAnswer;
+}
+
+/// Adapts a [`TypedStateMachine`] to [`StateMachine`].
+///
+/// Its associated functions convert values for the interfaces that use bytes, such as sessions and the change stream.
+/// Proposed bytes that are not an encoded command have no effect on any replica.
+#[derive(Clone, Debug, Default)]
+pub struct Typed<M>(M);
+
+impl<M: TypedStateMachine> Typed<M> {
+    /// Wraps the initial state.
+    pub fn new(initial: M) -> Self {
+        Self(initial)
+    }
+
+    /// Encodes a command. Propose it only to a group of `M`: the replicas of another type would stop at it.
+    ///
+    /// # Errors
+    /// If the command would not [survive encoding](TypedStateMachine#encoding).
+    pub fn encode_command(command: &M::Command) -> Result<Bytes, CodecError> {
+        let bytes = codec::encode(command)?;
+        Self::decode_command(&bytes).map(|_| bytes)
+    }
+
+    /// Decodes a command.
+    ///
+    /// # Errors
+    /// If the bytes are not a command of `M`.
+    pub fn decode_command(bytes: &[u8]) -> Result<M::Command, CodecError> {
+        codec::decode(bytes)
+    }
+
+    /// Decodes the answer to a command.
+    ///
+    /// # Errors
+    /// If the bytes are not an answer of `M`.
+    pub fn decode_answer(bytes: &[u8]) -> Result<M::Answer, CodecError> {
+        codec::decode(bytes)
+    }
+
+    /// Encodes a query.
+    ///
+    /// # Errors
+    /// If the query would not [survive encoding](TypedStateMachine#encoding).
+    pub fn encode_query(query: &M::Query) -> Result<Bytes, CodecError> {
+        codec::encode(query)
+    }
+
+    /// Decodes the answer to a query.
+    ///
+    /// # Errors
+    /// If the bytes are not a query answer of `M`.
+    pub fn decode_query_answer(bytes: &[u8]) -> Result<M::QueryAnswer, CodecError> {
+        codec::decode(bytes)
+    }
+}
+
+impl<M: TypedStateMachine> StateMachine for Typed<M> {
+    /// Panics if [`try_apply`](Self::try_apply) fails, so that a wrapper which calls this method also stops its replica.
+    fn apply(&mut self, index: u64, command: &Bytes) -> Bytes {
+        self.try_apply(index, command).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {
+        // Every version of `M` rejects unmarked bytes. Marked ones were decoded by their sender, which will apply them.
+        if !codec::is_marked(command) {
+            return Ok(Bytes::from_static(b"not applied: not a typed command"));
+        }
+        let command = Self::decode_command(command).map_err(|error| {
+            MachineError::new(format!("{error}; run a version of the service that knows this command"))
+        })?;
+        Ok(codec::encode(&self.0.apply(command)).unwrap_or_else(|error| {
+            tracing::warn!(index, %error, "command was applied, but its answer cannot be encoded");
+            // Sessions store answers, so this text must not vary between replicas.
+            Bytes::from_static(b"answer cannot be encoded; see the log")
+        }))
+    }
+
+    fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
+        if query == TYPE_QUERY {
+            return Ok(std::any::type_name::<M>().into());
+        }
+        codec::decode(query).and_then(|query| codec::encode(&self.0.query(query))).map_err(machine_error)
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
+        Ok(Box::new(TypedSnapshot(self.0.clone())))
+    }
+
+    fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
+        Ok(Box::new(TypedRestore { state: &mut self.0, bytes: Vec::new() }))
+    }
+}
+
+fn machine_error(error: CodecError) -> MachineError {
+    MachineError::new(error.to_string())
+}
+
+struct TypedSnapshot<M>(M);
+
+impl<M: TypedStateMachine> Snapshot for TypedSnapshot<M> {
+    fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
+        let bytes = codec::encode_state(&self.0).map_err(machine_error)?;
+        drop(self);
+        // The WAL is trimmed behind a snapshot, so an unreadable one would lose the state.
+        codec::decode::<M>(&bytes).map_err(machine_error)?;
+        bytes.chunks(CHUNK_BYTES_MAX).try_for_each(|part| chunk(bytes.slice_ref(part)))
+    }
+}
+
+struct TypedRestore<'a, M> {
+    state: &'a mut M,
+    bytes: Vec<u8>,
+}
+
+impl<M: TypedStateMachine> Restore for TypedRestore<'_, M> {
+    fn write(&mut self, chunk: Bytes) -> Result<(), MachineError> {
+        self.bytes.extend_from_slice(&chunk);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, _applied: u64, _rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
+        *self.state = codec::decode(&self.bytes).map_err(machine_error)?;
+        Ok(())
+    }
+}
