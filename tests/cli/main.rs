@@ -3,6 +3,7 @@
 mod conditional;
 mod dev;
 mod exchange;
+mod forward;
 mod health;
 mod interface;
 mod logging;

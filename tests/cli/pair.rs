@@ -70,6 +70,11 @@ impl DerefMut for NodeProcess {
 impl Pair {
     /// Starts everything and waits until one node leads and the other follows it.
     pub(crate) async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    /// Like [`Pair::start`], with additional options for `serve`.
+    pub(crate) async fn start_with(options: &[&str]) -> Self {
         let zookeeper = zookeeper().await;
         let zk = format!("zk://{}/pair", zookeeper.address());
         let dir = tempfile::tempdir().expect("temporary folders can be made");
@@ -78,6 +83,7 @@ impl Pair {
         let mut pair = Self { zk, nodes: cluster.nodes.map(NodeProcess), _zookeeper: zookeeper, _dir: dir };
         for node in &mut pair.nodes {
             node.environment.push(("BEQUEST_LOG".to_owned(), "info".to_owned()));
+            node.options.extend(options.iter().map(ToString::to_string));
             node.start(&pair.zk);
         }
         pair.settled().await;

@@ -35,6 +35,7 @@ use axum::Router;
 use bequest::{Group, Mode, ReasonCode, PROPOSAL_BYTES_MAX};
 use tokio::sync::Semaphore;
 
+use crate::options::Serve;
 use refusal::Refusal;
 use room::Room;
 
@@ -50,6 +51,8 @@ pub(crate) const BODY_BYTES_MAX: usize = PROPOSAL_BYTES_MAX;
 pub(crate) struct Service {
     node: u64,
     name: String,
+    /// Whether requests are forwarded to the leader instead of being redirected.
+    forward: bool,
     /// Where ZooKeeper is, until it has answered.
     awaited: Mutex<Option<String>>,
     group: OnceLock<Group>,
@@ -60,10 +63,11 @@ pub(crate) struct Service {
 
 impl Service {
     /// A service of a group that is not joined yet, of a node that waits for ZooKeeper at this address.
-    pub(crate) fn new(node: u64, name: String, keeper: String, log_lines_dropped: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(options: &Serve, keeper: String, log_lines_dropped: Arc<AtomicU64>) -> Self {
         let (awaited, group) = (Mutex::new(Some(keeper)), OnceLock::new());
         let (requests, answers) = (Semaphore::new(REQUESTS_MAX), Room::new(ANSWERS_BYTES_MAX));
-        Self { node, name, awaited, group, requests, answers, log_lines_dropped }
+        let (node, name, forward) = (options.node, options.place.group.clone(), options.forward);
+        Self { node, name, forward, awaited, group, requests, answers, log_lines_dropped }
     }
 
     /// ZooKeeper has answered.

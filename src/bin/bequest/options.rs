@@ -18,6 +18,11 @@ A flag overrides its environment variable.
 SIZE is a number of bytes, or has a unit: 64MiB and 64M are powers of 1024, 64MB is a power of 1000.
 TIME needs a unit: 150ms, 1.5s, 2min.";
 
+const FAST_FAILOVER_DEFAULT: Duration = Duration::from_millis(30);
+
+/// An alias, so that clap treats `None` as a value.
+type TimeOrOff = Option<Duration>;
+
 /// A replicated key-value store for two nodes: Raft with its write-ahead log (WAL) in ZooKeeper.
 // The options do not implement `Debug`, because `--zk` may contain a password.
 #[derive(Parser)]
@@ -123,6 +128,14 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_SYNC_DISK")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     pub(crate) sync_disk: bool,
+    /// Forward requests to the leader instead of redirecting them, and hold them for up to 10 s during a failover.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_FORWARD")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    pub(crate) forward: bool,
+    /// Suspect a silent leader after this time, which is 30ms if omitted. Set it on every node.
+    #[arg(long, value_name = "TIME", value_parser = fast_failover, env = "BEQUEST_FAST_FAILOVER")]
+    #[arg(num_args = 0..=1, default_value = "off", default_missing_value = "on")]
+    pub(crate) fast_failover: TimeOrOff,
 }
 
 #[derive(Args)]
@@ -187,6 +200,10 @@ fn duration(text: &str) -> Result<Duration, String> {
     bequest_harness::parse_duration(&values::text(text)?)
 }
 
+fn fast_failover(text: &str) -> Result<TimeOrOff, String> {
+    values::boolean(text).map(|on| on.then_some(FAST_FAILOVER_DEFAULT)).or_else(|_| duration(text).map(Some))
+}
+
 fn directory() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|text| values::directory(text.into(), std::env::home_dir()))
 }
@@ -224,6 +241,22 @@ mod tests {
             let Command::Serve(serve) = parse(&format!("{base}{flag}")) else { panic!("serve") };
             assert_eq!(serve.sync_disk, expected, "{flag:?}");
         }
+    }
+
+    #[test]
+    fn fast_failover_is_a_switch_or_a_time() {
+        let base = "bequest serve --zk zk://h:1/p --node 1 --listen h:2 --http h:3 --data-dir d";
+        for (flag, millis) in [
+            ("", None),
+            (" --fast-failover=off", None),
+            (" --fast-failover --forward", Some(30)),
+            (" --fast-failover=true", Some(30)),
+            (" --fast-failover 45ms", Some(45)),
+        ] {
+            let Command::Serve(serve) = parse(&format!("{base}{flag}")) else { panic!("serve") };
+            assert_eq!(serve.fast_failover, millis.map(Duration::from_millis), "{flag:?}");
+        }
+        assert!(fast_failover("30").is_err_and(|message| message.contains("ms")));
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(crate) async fn serve(options: Serve, connections: usize, log_lines_dropped:
     let mut shutdown = signals::first_of(&[SignalKind::terminate(), SignalKind::interrupt()])?;
     let listener = Bounded::new(listener, connections, IDLE_MAX);
     let keeper = without_credentials(&options.place.zk);
-    let service = Arc::new(Service::new(options.node, options.place.group.clone(), keeper, log_lines_dropped));
+    let service = Arc::new(Service::new(&options, keeper, log_lines_dropped));
     let (end, mut ended) = watch::channel(false);
     let router = http::router(Arc::clone(&service));
     // Listens before the node is ready, and says so: a supervisor sees a node that waits for ZooKeeper as alive.
@@ -109,6 +109,9 @@ async fn start(options: &Serve, http: &str, service: &Service) -> Result<Node> {
     let mut builder = Node::builder(*node).keeper(&place.zk).listen(listen).client_address(http).data_dir(data_dir);
     if let Some(advertise) = advertise {
         builder = builder.advertise(advertise);
+    }
+    if let Some(timeout) = options.fast_failover {
+        builder = builder.fast_failover(timeout);
     }
     let node = builder
         .configure(|config| {

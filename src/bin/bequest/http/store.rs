@@ -14,6 +14,7 @@ const ATTEMPTS_MAX: usize = 16;
 /// The group, as used by one request.
 pub(super) struct Store<'a> {
     pub(super) group: &'a Group,
+    pub(super) forward: bool,
     pub(super) node: u64,
     /// The request's path and query, for a redirect to the leader.
     pub(super) target: &'a str,
@@ -22,7 +23,11 @@ pub(super) struct Store<'a> {
 impl Store<'_> {
     /// Replicates a command, and returns the index at which it took effect.
     pub(super) async fn propose(&self, command: KvCommand) -> Result<u64, Refusal> {
-        let response = self.group.propose(command).await;
+        let response = if self.forward {
+            self.group.client().propose(command).await.map(|committed| committed.answer)
+        } else {
+            self.group.propose(command).await
+        };
         let response = response.map_err(|error| Refusal::of_proposal(error, self.node, self.target))?;
         // The command was applied, so a response that cannot be decoded leaves the outcome unknown.
         match KvResponse::try_from(response).map_err(|_| Refusal::Unknown)?.response {
@@ -86,7 +91,9 @@ impl Store<'_> {
         } else {
             // The state only moves forward, so the result reflects at least this index.
             let applied = self.group.status().applied;
-            self.group.read(query).await.map(|answer| (applied, answer))
+            let answer =
+                if self.forward { self.group.client().read(query).await } else { self.group.read(query).await };
+            answer.map(|answer| (applied, answer))
         };
         let (index, answer) = result.map_err(|error| Refusal::of_read(error, self.node, self.target))?;
         Ok((index, KvAnswer::try_from(answer).map_err(|_| undecodable())?.answer))
