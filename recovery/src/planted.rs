@@ -101,6 +101,9 @@ mod chosen {
         ReadSharesAnEarlierRequest: "a read uses a read index that was requested before it arrived",
         ReadIndexNotAwaited: "a follower answers a read before it has applied the read index",
         TransactionWithoutAnchor: "a transaction does not check that the group at its path is still the same group",
+        MembersInUncheckedZnode: "members are changed in a znode that a seal does not check",
+        BallotDeleted: "a deletion removes the ballot, and no anchor is checked in its place",
+        LevelInFormatOne: "a level-2 ballot is written in format 1, which an older release accepts",
     }
 
     thread_local! {
