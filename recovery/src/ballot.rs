@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+pub use crate::format::level::{Configuration, StoredBallot};
 use crate::format::path::{self, GroupPaths, WalName};
 use crate::format::record::{self, Ballot, WalHeader, FORMAT};
 use crate::planted;
@@ -45,13 +46,18 @@ pub fn wal_header(ballot: &Ballot) -> Bytes {
 ///
 /// A crash right after is harmless: the ballot names a leadership that never appends, and the next seal exceeds it.
 pub fn seal(paths: &GroupPaths, ballot: &Ballot, expected: i32, registration: i32) -> Request {
+    seal_stored(paths, &StoredBallot { record: ballot.clone(), config: None }, expected, registration)
+}
+
+/// Like [`seal`], at any level. `ballot` must have the configuration that version `expected` has.
+pub fn seal_stored(paths: &GroupPaths, ballot: &StoredBallot, expected: i32, registration: i32) -> Request {
     let wal = WalName { term: ballot.term, node: ballot.node };
     // ZooKeeper takes -1 for any version.
     let registration = if planted!(SealBySupersededProcess) { -1 } else { registration };
     let expected = if planted!(SealWithoutCompare) { -1 } else { expected };
     Request::Multi(vec![
         Op::Check { path: path::node(ballot.node), version: registration },
-        Op::Set { path: paths.ballot(), data: record::seal(ballot), version: expected },
+        Op::Set { path: paths.ballot(), data: ballot.encode(), version: expected },
         Op::Create { path: paths.wal(wal), data: wal_header(ballot), ephemeral: false },
     ])
 }
@@ -73,7 +79,12 @@ pub fn seal_refused(paths: &GroupPaths, wal: WalName, refusal: Refusal) -> SealR
 ///
 /// A crash right after is harmless: the ballot names nobody, and whoever seals next exceeds its term.
 pub fn vacate(paths: &GroupPaths, ballot: &Ballot, expected: i32, served: bool) -> Request {
-    let vacant = Ballot { vacant: true, served, ..ballot.clone() };
-    let data: Bytes = record::seal(&vacant);
+    vacate_stored(paths, &StoredBallot { record: ballot.clone(), config: None }, expected, served)
+}
+
+/// Like [`vacate`], at any level.
+pub fn vacate_stored(paths: &GroupPaths, ballot: &StoredBallot, expected: i32, served: bool) -> Request {
+    let record = Ballot { vacant: true, served, ..ballot.record.clone() };
+    let data = StoredBallot { record, config: ballot.config.clone() }.encode();
     Request::Multi(vec![Op::Set { path: paths.ballot(), data, version: expected }])
 }

@@ -1,6 +1,7 @@
 //! The stored format: znode names and contents. Every later release must be able to read it.
 
 pub mod entry;
+pub mod level;
 pub mod path;
 pub mod record;
 pub mod segment;

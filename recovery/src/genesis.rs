@@ -2,9 +2,14 @@
 
 use bytes::Bytes;
 
+use crate::format::level::{Configuration, StoredBallot};
 use crate::format::path::{self, GroupPaths, WalName};
 use crate::format::record::{self, Ballot, Genesis, Limits, Pointer, Uuid, WalHeader, FORMAT};
 use crate::zk::keeper::{Op, Request};
+
+/// The limits of a group whose genesis has none, and the default for new groups.
+#[doc(hidden)]
+pub const DEFAULT_LIMITS: Limits = Limits { wal_bytes: 256 << 20, wal_segments: 100_000, state_bytes: 512 << 20 };
 
 fn create(path: impl Into<String>, data: Bytes) -> Op {
     Op::Create { path: path.into(), data, ephemeral: false }
@@ -24,24 +29,59 @@ pub fn cluster_parents() -> Vec<Op> {
 ///
 /// All or nothing, so a crash leaves no half-founded group. `voters` ascend.
 pub fn found_group(name: &str, uuid: Uuid, voters: &[u64], limits: Limits) -> Request {
+    create_group(name, uuid, genesis_record(uuid, voters, limits), None)
+}
+
+/// Like [`found_group`], at level 2.
+pub fn found_configured_group(name: &str, uuid: Uuid, members: &[u64], limits: Limits) -> Request {
+    create_group(name, uuid, genesis_record(uuid, members, limits.clone()), Some(Configuration::new(members, limits)))
+}
+
+fn create_group(name: &str, uuid: Uuid, genesis: Bytes, config: Option<Configuration>) -> Request {
     let paths = GroupPaths::new(name);
-    let owner = uuid.to_bytes();
-    let genesis = Genesis { format: FORMAT, uuid: owner.clone(), voters: voters.to_vec(), limits: Some(limits) };
-    let ballot = Ballot { format: FORMAT, uuid: owner.clone(), vacant: true, ..Ballot::default() };
-    let header = WalHeader { format: FORMAT, uuid: owner.clone(), ..WalHeader::default() };
-    let pointer = Pointer { format: FORMAT, uuid: owner, ..Pointer::default() };
+    let mut ops = vec![create(paths.genesis(), genesis), create(paths.ballot(), first_ballot(uuid, config))];
+    ops.extend(create_empty_log(&paths, uuid));
+    ops.extend(create_anchor(&paths, uuid));
+    Request::Multi(ops)
+}
+
+/// The transaction that replaces the deleted and purged group `old`, whose ballot has this `version`.
+pub(crate) fn replace_group(paths: &GroupPaths, old: Uuid, version: i32, uuid: Uuid, config: Configuration) -> Vec<Op> {
+    let genesis = genesis_record(uuid, &config.members, config.limits.clone());
     let mut ops = vec![
-        create(paths.genesis(), record::seal(&genesis)),
-        create(paths.ballot(), record::seal(&ballot)),
+        Op::Set { path: paths.ballot(), data: first_ballot(uuid, Some(config)), version },
+        rewrite_genesis(paths, genesis),
+        Op::Delete { path: paths.anchor(old), version: None },
+        create(paths.anchor(uuid), Bytes::new()),
+    ];
+    ops.extend(create_empty_log(paths, uuid));
+    ops
+}
+
+/// Overwrites any version of the genesis. The transaction must be fenced by the ballot.
+pub(crate) fn rewrite_genesis(paths: &GroupPaths, data: Bytes) -> Op {
+    Op::Set { path: paths.genesis().to_owned(), data, version: -1 }
+}
+
+fn genesis_record(uuid: Uuid, voters: &[u64], limits: Limits) -> Bytes {
+    record::seal(&Genesis { format: FORMAT, uuid: uuid.to_bytes(), voters: voters.to_vec(), limits: Some(limits) })
+}
+
+fn first_ballot(uuid: Uuid, config: Option<Configuration>) -> Bytes {
+    StoredBallot::new(Ballot { uuid: uuid.to_bytes(), vacant: true, ..Ballot::default() }, config).encode()
+}
+
+fn create_empty_log(paths: &GroupPaths, uuid: Uuid) -> [Op; 6] {
+    let header = WalHeader { format: FORMAT, uuid: uuid.to_bytes(), ..WalHeader::default() };
+    let pointer = Pointer { format: FORMAT, uuid: uuid.to_bytes(), ..Pointer::default() };
+    [
         create(paths.wals(), Bytes::new()),
         create(paths.wal(WalName::ROOT), record::seal(&header)),
         create(paths.chunks(), Bytes::new()),
         create(paths.manifests(), Bytes::new()),
         create(paths.pointer(), record::seal(&pointer)),
         create(paths.pins(), Bytes::new()),
-    ];
-    ops.extend(create_anchor(&paths, uuid));
-    Request::Multi(ops)
+    ]
 }
 
 /// The operations that create a group's [anchor](GroupPaths::anchor).

@@ -24,16 +24,19 @@
 //!
 //! | Layer | Modules | Purpose |
 //! |---|---|---|
+//! | `admin/` | `admin` | Membership, limits, upgrade and deletion |
 //! | `snapshot/` | [`archive`] | Snapshot upload and WAL trimming |
 //! | `wal/` | [`writer`], [`reader`] | Appending and recovery |
 //! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], [`segment`], [`entry`] | Znode names and contents |
+//! | `format/` | [`path`], [`record`], `level`, [`segment`], [`entry`] | Znode names and contents |
 //!
 //! # Features
 //!
 //! `zookeeper` enables the module of that name, the client for a real ensemble.
 
+#[doc(hidden)]
+pub mod admin;
 pub mod ballot;
 mod format;
 pub mod genesis;
@@ -43,6 +46,8 @@ mod snapshot;
 mod wal;
 mod zk;
 
+#[doc(hidden)]
+pub use format::level;
 pub use format::{entry, path, record, segment};
 pub use snapshot::archive;
 pub use wal::{reader, writer};

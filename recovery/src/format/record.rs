@@ -9,7 +9,7 @@ use prost::Message;
 
 use crate::format::entry::Entry;
 
-/// The newest format this code reads and the one it writes.
+/// The format of every record but a level-2 ballot, which is a [`StoredBallot`](crate::ballot::StoredBallot).
 pub const FORMAT: u32 = 1;
 
 /// Bound on the numbers that others are counted on from, like terms and indexes. No writer gets there, and behind each there is a next one.
@@ -128,8 +128,14 @@ impl Count for Option<SnapshotName> {
 
 /// Encodes a record with its checksum.
 pub fn seal<R: Record>(record: &R) -> Bytes {
-    let mut bytes = Vec::with_capacity(record.encoded_len() + CRC_BYTES);
+    seal_extended(record, &())
+}
+
+/// Like [`seal`], with further fields. Concatenated protobuf messages decode as one.
+pub(super) fn seal_extended(record: &impl Record, extension: &impl Message) -> Bytes {
+    let mut bytes = Vec::with_capacity(record.encoded_len() + extension.encoded_len() + CRC_BYTES);
     record.encode_raw(&mut bytes);
+    extension.encode_raw(&mut bytes);
     let crc = crc32c::crc32c(&bytes);
     bytes.put_u8(CRC_TAG);
     bytes.put_u32_le(crc);
@@ -141,6 +147,11 @@ pub fn seal<R: Record>(record: &R) -> Bytes {
 /// # Errors
 /// Every way in which bytes can fail to be a record of this kind, format and owner.
 pub fn open<R: Record>(bytes: &Bytes, uuid: Option<Uuid>) -> Result<R, RecordError> {
+    open_up_to(bytes, uuid, FORMAT)
+}
+
+/// Like [`open`], for a record whose newest format is `max`.
+pub(super) fn open_up_to<R: Record>(bytes: &Bytes, uuid: Option<Uuid>, max: u32) -> Result<R, RecordError> {
     let kind = R::KIND;
     let Some(length) = bytes.len().checked_sub(CRC_BYTES).filter(|length| bytes[*length] == CRC_TAG) else {
         return Err(RecordError::Unsealed { kind, bytes: bytes.len() });
@@ -153,8 +164,8 @@ pub fn open<R: Record>(bytes: &Bytes, uuid: Option<Uuid>) -> Result<R, RecordErr
     }
     let record = R::decode(bytes.slice(..length)).map_err(|_| RecordError::Field { kind, field: "protobuf" })?;
     let (format, owner) = record.head();
-    if format > FORMAT {
-        return Err(RecordError::UnsupportedFormat { kind, found: format, max: FORMAT });
+    if format > max {
+        return Err(RecordError::UnsupportedFormat { kind, found: format, max });
     }
     if format == 0 {
         return Err(RecordError::Field { kind, field: "format" });
@@ -207,7 +218,7 @@ pub struct Addresses {
     pub client: String,
 }
 
-/// The size limits of a group, fixed when it is created.
+/// The size limits of a group.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Limits {
     /// Bytes of entries the WAL may hold before proposals get `Busy`.

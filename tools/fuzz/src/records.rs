@@ -3,6 +3,7 @@
 use bequest_recovery::address::{Address, AddressError};
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::genesis::cluster_record;
+use bequest_recovery::level::{decode_registration, encode_registration, Configuration, StoredBallot};
 use bequest_recovery::path::{self, WalName};
 use bequest_recovery::record::{
     self, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Doubt, Genesis, Limits, Manifest, Pin, Pointer,
@@ -28,11 +29,11 @@ pub fn records(data: &[u8]) -> bool {
     let sealed = Bytes::from(sealed);
     match kind {
         0 => opens::<Cluster>(&sealed, &body),
-        1 => opens::<Registration>(&sealed, &body),
+        1 => opens::<Registration>(&sealed, &body) && decode_registration(&sealed).is_ok(),
         2 => opens::<Challenge>(&sealed, &body),
         3 => opens::<Answer>(&sealed, &body),
         4 => opens::<Genesis>(&sealed, &body),
-        5 => opens::<Ballot>(&sealed, &body),
+        5 => opens::<Ballot>(&sealed, &body) | ballot_decodes(&sealed),
         6 => opens::<WalHeader>(&sealed, &body),
         7 => opens::<Segment>(&sealed, &body) && decodes(&sealed),
         8 => opens::<Manifest>(&sealed, &body),
@@ -49,6 +50,14 @@ fn opens<R: Record + PartialEq + std::fmt::Debug>(sealed: &Bytes, raw: &Bytes) -
     let again =
         record::open::<R>(&record::seal(&found), Some(owner)).expect("what was opened can be sealed and opened");
     assert!(again == found, "{found:?} became {again:?}");
+    true
+}
+
+/// A ballot of any format. An older release must refuse exactly those that have a configuration.
+fn ballot_decodes(sealed: &Bytes) -> bool {
+    let Ok(found) = StoredBallot::decode(sealed, None) else { return false };
+    assert_eq!(record::open::<Ballot>(sealed, None).is_err(), found.config.is_some());
+    assert_eq!(StoredBallot::decode(&found.encode(), None), Ok(found));
     true
 }
 
@@ -168,7 +177,16 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
     let unsealed = records.iter().map(|(kind, bytes)| [&[*kind][..], &bytes[..bytes.len() - 5]].concat());
     let whole = [&[11][..], &cluster_record(UUID)].concat();
     let foreign = b"\x05what somebody else wrote".to_vec();
-    unsealed.chain([whole, foreign]).collect()
+    unsealed.chain([whole, foreign]).chain(level_seeds()).collect()
+}
+
+fn level_seeds() -> [Vec<u8>; 2] {
+    let mut config = Configuration::new(&[1, 2], Limits { wal_bytes: 1, wal_segments: 2, state_bytes: 3 });
+    config.tombstones.push(UUID.to_bytes());
+    let ballot = StoredBallot::new(Ballot { uuid: UUID.to_bytes(), ..Ballot::default() }, Some(config));
+    let registration = Registration { format: FORMAT, uuid: UUID.to_bytes(), ..Registration::default() };
+    let records = [(5, ballot.encode()), (1, encode_registration(&registration))];
+    records.map(|(kind, bytes)| [&[kind][..], &bytes[..bytes.len() - 5]].concat())
 }
 
 /// Addresses and names.

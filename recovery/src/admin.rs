@@ -1,0 +1,23 @@
+//! Changes the members, limits and level of a group, and deletes it.
+//!
+//! A change is one compare-and-set that writes a vacant ballot with the new configuration. It fences the leader, so the
+//! configuration is constant within a term, and there is no intermediate state to crash in. Every quorum contains
+//! ZooKeeper, so the old and the new members need not overlap.
+//!
+//! These functions await nothing but their [`Transport`], one request at a time. They need no runtime, so the
+//! simulator can poll them. Dropping a future is equivalent to a crash.
+
+mod deletion;
+mod error;
+mod reconfigure;
+mod rules;
+mod transport;
+mod view;
+
+pub use crate::genesis::found_configured_group as found_group;
+pub use deletion::reuse_name;
+pub use error::AdminError;
+pub use reconfigure::change;
+pub use rules::{check_limits, BadLimit, Change};
+pub use transport::Transport;
+pub use view::{group_names, members, read, GroupView, MemberInfo};

@@ -1,0 +1,94 @@
+//! Removes the data of a deleted group, and reuses its name.
+//!
+//! Every transaction is fenced by the tombstone's version, so anyone can resume after a crash, and a late request
+//! cannot harm the next group. The ballot is never removed: its version would restart, and old fences would pass again.
+
+use super::error::AdminError;
+use super::transport::{children, refused_path, transact, Transport};
+use super::view::GroupView;
+use crate::format::level::Configuration;
+use crate::format::record::{Limits, Uuid};
+use crate::genesis::replace_group;
+use crate::planted;
+use crate::zk::keeper::{Op, Reason, Refusal};
+
+/// Deletions per transaction. This stays far below ZooKeeper's request size limit.
+const BATCH_MAX: usize = 128;
+
+/// Replaces a deleted group by a new one at level 2. `members` ascend.
+///
+/// Returns `false` if `view` is not, or no longer, that of a deleted group. Read it again: if a reply was lost, it has
+/// this `uuid`.
+///
+/// # Errors
+/// If ZooKeeper refuses or does not answer.
+pub async fn reuse_name(
+    zk: &impl Transport,
+    view: &GroupView,
+    uuid: Uuid,
+    members: &[u64],
+    limits: Limits,
+) -> Result<bool, AdminError> {
+    let Some(old) = view.ballot.config.as_ref().filter(|_| view.ballot.is_deleted()) else { return Ok(false) };
+    purge(zk, view).await?;
+    // A node that was down during the deletion still needs its tombstone.
+    let config = Configuration { tombstones: old.tombstones.clone(), ..Configuration::new(members, limits) };
+    let ops = replace_group(&view.paths(), view.uuid, view.version, uuid, config);
+    match transact(zk, &ops).await? {
+        Ok(()) => Ok(true),
+        Err(Refusal { op: 0, .. }) => Ok(false),
+        Err(refusal) => Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) }),
+    }
+}
+
+/// Removes everything of a deleted group but its genesis, ballot and anchor. Nodes need those to find the tombstone.
+pub(super) async fn purge(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> {
+    if !view.ballot.is_deleted() {
+        return Err(AdminError::Conflict { name: view.name.clone() });
+    }
+    let paths = view.paths();
+    let mut stack = vec![paths.pins(), paths.pointer(), paths.manifests(), paths.chunks(), paths.wals()];
+    while let Some(parent) = stack.last() {
+        let names = children(zk, parent).await?;
+        let mut targets: Vec<_> = names.iter().map(|name| format!("{parent}/{name}")).collect();
+        targets.push(parent.clone());
+        match delete(zk, view, &targets).await? {
+            Progress::Done => drop(stack.pop()),
+            Progress::Missing(path) if path == *parent => drop(stack.pop()),
+            Progress::HasChildren(path) if path != *parent => stack.push(path),
+            // The listing was stale.
+            Progress::Missing(_) | Progress::HasChildren(_) => {}
+            // The name has been reused, which requires a complete purge.
+            Progress::Fenced => return Ok(()),
+        }
+    }
+    if planted!(BallotDeleted) {
+        let rest = [paths.anchor(view.uuid), paths.anchor_parent(), paths.ballot(), paths.genesis().to_owned()];
+        delete(zk, view, &rest).await?;
+    }
+    Ok(())
+}
+
+enum Progress {
+    Done,
+    Missing(String),
+    HasChildren(String),
+    Fenced,
+}
+
+/// Deletes znodes in order, up to the first batch that fails.
+async fn delete(zk: &impl Transport, view: &GroupView, targets: &[String]) -> Result<Progress, AdminError> {
+    for batch in targets.chunks(BATCH_MAX) {
+        let mut ops = vec![view.check_ballot(), view.check_anchor()];
+        ops.extend(batch.iter().map(|path| Op::Delete { path: path.clone(), version: None }));
+        let Err(refusal) = transact(zk, &ops).await? else { continue };
+        let path = refused_path(&ops, refusal);
+        return match (refusal.op, refusal.reason) {
+            (0, _) => Ok(Progress::Fenced),
+            (1, _) => Err(AdminError::Inconsistent { path }),
+            (_, Reason::NotEmpty) => Ok(Progress::HasChildren(path)),
+            _ => Ok(Progress::Missing(path)),
+        };
+    }
+    Ok(Progress::Done)
+}

@@ -1,0 +1,141 @@
+//! Errors from administering groups.
+
+use crate::format::level::MEMBERS_MAX;
+use crate::format::record::{RecordError, Uuid};
+use crate::zk::address::AddressError;
+use crate::zk::keeper::Reason;
+
+/// An error from inspecting or changing a group. A change is atomic, and an interrupted deletion can be resumed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AdminError {
+    /// The ZooKeeper address is malformed.
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    /// An earlier release read the address as a different path, and a cluster exists there.
+    #[error(
+        "ambiguous ZooKeeper address: an earlier release read it as another path, and a cluster exists there; \
+         use {existing} for that cluster, or {intended} for a separate one"
+    )]
+    AmbiguousPath {
+        /// An unambiguous address of the existing cluster, without the password.
+        existing: String,
+        /// An unambiguous address of the path as it is read now, without the password.
+        intended: String,
+    },
+    /// The group name is invalid.
+    #[error("bad group name: name={name:?}; 1 to 64 letters, digits, _ - . and no dot first")]
+    Name {
+        /// The name.
+        name: String,
+    },
+    /// The node id is out of range.
+    #[error("bad node id: node={node}; 1 to {}", i64::MAX)]
+    NodeId {
+        /// The id.
+        node: u64,
+    },
+    /// A limit is out of range.
+    #[error("bad limit: {what}={given}; {min} to {max}")]
+    Limit {
+        /// The name of the limit.
+        what: &'static str,
+        /// The value.
+        given: u64,
+        /// The minimum.
+        min: u64,
+        /// The maximum.
+        max: u64,
+    },
+    /// There is no cluster at the address.
+    #[error("no such cluster; check the ZooKeeper path, or create it with `bequest init`")]
+    NoSuchCluster,
+    /// The cluster has no group of this name.
+    #[error("no such group: name={name}; check the name and the ZooKeeper path")]
+    NoSuchGroup {
+        /// The name.
+        name: String,
+    },
+    /// The group has been deleted.
+    #[error("group was deleted: name={name}; `bequest init` creates a new one")]
+    Deleted {
+        /// The name.
+        name: String,
+    },
+    /// The group of this name is not the one that the call refers to.
+    #[error(
+        "group has another uuid: name={name} expected={expected} found={found}; check the name and the ZooKeeper path"
+    )]
+    OtherGroup {
+        /// The name.
+        name: String,
+        /// The UUID that the call refers to.
+        expected: Uuid,
+        /// The UUID in ZooKeeper.
+        found: Uuid,
+    },
+    /// The group is at level 1, which cannot be changed or deleted.
+    #[error("group is at level 1: name={name}; run this release on every member, then run `bequest upgrade`")]
+    UpgradeRequired {
+        /// The name.
+        name: String,
+    },
+    /// A node was last started with a release that does not support the level.
+    #[error("node runs an older release: node={node} level={level} required={required}; start it with this release, then try again")]
+    OlderRelease {
+        /// The node.
+        node: u64,
+        /// The highest level that it supports.
+        level: u32,
+        /// The level that it must support.
+        required: u32,
+    },
+    /// The node is the group's only member.
+    #[error("cannot remove the last member: node={node}; add another member first, or delete the group")]
+    LastMember {
+        /// The node.
+        node: u64,
+    },
+    /// The group has the maximum number of members.
+    #[error("too many members: members={members:?} max={MEMBERS_MAX}; remove one first")]
+    TooManyMembers {
+        /// The current members.
+        members: Vec<u64>,
+    },
+    /// A reply was lost and other changes followed. This change is not in force, but may have been for a while.
+    #[error("group was changed concurrently: name={name}; check its members and limits, then try again")]
+    Conflict {
+        /// The name.
+        name: String,
+    },
+    /// A record is corrupt, or was written by a newer release.
+    #[error("cannot read znode: path={path} {error}")]
+    Record {
+        /// The znode, relative to the cluster.
+        path: String,
+        /// What is wrong with it.
+        error: RecordError,
+    },
+    /// A znode of the group is missing, or belongs to another group.
+    #[error("znode is missing or belongs to another group: path={path}; restore ZooKeeper's data")]
+    Inconsistent {
+        /// The znode, relative to the cluster.
+        path: String,
+    },
+    /// ZooKeeper refused a request.
+    #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL, the quota and the credentials in the address")]
+    Refused {
+        /// The znode, relative to the cluster.
+        path: String,
+        /// ZooKeeper's reason.
+        reason: Reason,
+    },
+    /// ZooKeeper did not answer in time. The change may have taken effect, or may still do so.
+    #[error("no answer from zookeeper: address={address} last={last}; check that it runs, then try again")]
+    NoAnswer {
+        /// The address, without the password.
+        address: String,
+        /// The last failure.
+        last: String,
+    },
+}

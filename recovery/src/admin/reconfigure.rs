@@ -1,0 +1,118 @@
+//! Writes a change into the ballot, at most once.
+
+use bytes::Bytes;
+
+use super::deletion::purge;
+use super::error::AdminError;
+use super::rules::Change;
+use super::transport::{conflict, refused_path, Transport};
+use super::view::{read, registration, GroupView, ATTEMPTS_MAX};
+use crate::format::level::{Configuration, StoredBallot};
+use crate::format::path;
+use crate::format::record::{self, Ballot, Genesis};
+use crate::genesis::{create_anchor, rewrite_genesis};
+use crate::planted;
+use crate::zk::keeper::{Op, Outcome, Request};
+
+/// Applies a change to a group. Returns `false` if it was in force before the call.
+///
+/// `id` must be a fresh random number. A deletion also removes the group's data, or what an earlier call left of it.
+///
+/// # Errors
+/// See [`AdminError`].
+pub async fn change(zk: &impl Transport, name: &str, change: &Change, id: u64) -> Result<bool, AdminError> {
+    change.validate()?;
+    let view = read(zk, name).await?;
+    let is_needed = !change.is_in_force(&view);
+    if is_needed {
+        commit(zk, view, change, id).await?;
+    }
+    if let Change::Delete(uuid) = change {
+        let view = read(zk, name).await?;
+        if view.uuid == *uuid {
+            purge(zk, &view).await?;
+        }
+    }
+    Ok(is_needed)
+}
+
+/// Repeats the compare-and-set until it wins, but only while no earlier attempt can have won. Otherwise a retry could
+/// undo a later change by another administrator.
+async fn commit(zk: &impl Transport, mut view: GroupView, change: &Change, id: u64) -> Result<(), AdminError> {
+    // An attempt that is based on the current revision has an unknown outcome.
+    let mut is_in_doubt = false;
+    let mut refusals = 0;
+    loop {
+        let ops = transaction(zk, &view, change, change.apply(&view, id)?).await?;
+        match zk.request(Request::Multi(ops.clone())).await? {
+            Outcome::Ok(_) => return Ok(()),
+            Outcome::Unknown(_) => is_in_doubt = true,
+            Outcome::Refused(refusal) => {
+                // Losing the ballot to a seal is normal, however often it happens.
+                refusals += usize::from(conflict(&ops, refusal)?.op > 0);
+                if refusals >= ATTEMPTS_MAX {
+                    return Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) });
+                }
+            }
+        }
+        let next = read(zk, &view.name).await?;
+        if next.ballot.config.as_ref().is_some_and(|config| config.change_id == id) || change.is_in_force(&next) {
+            return Ok(());
+        }
+        if next.uuid != view.uuid {
+            return Err(AdminError::OtherGroup { name: view.name, expected: view.uuid, found: next.uuid });
+        }
+        match next.ballot.revision().wrapping_sub(view.ballot.revision()) {
+            0 => {}
+            // The only change since has another id, so every attempt so far has lost.
+            1 => is_in_doubt = false,
+            _ if is_in_doubt => return Err(AdminError::Conflict { name: view.name }),
+            _ => {}
+        }
+        view = next;
+    }
+}
+
+async fn transaction(
+    zk: &impl Transport,
+    view: &GroupView,
+    change: &Change,
+    config: Configuration,
+) -> Result<Vec<Op>, AdminError> {
+    let paths = view.paths();
+    if planted!(MembersInUncheckedZnode) && matches!(change, Change::Add(_) | Change::Remove(_)) {
+        let genesis = Genesis { voters: config.members, ..view.genesis.clone() };
+        return Ok(vec![rewrite_genesis(&paths, record::seal(&genesis))]);
+    }
+    // Members take a vacant ballot without delay if it is marked as served.
+    let ballot = StoredBallot::new(Ballot { vacant: true, served: true, ..view.ballot.record.clone() }, Some(config));
+    let mut ops = vec![Op::Set { path: paths.ballot(), data: ballot.encode(), version: view.version }];
+    for &node in change.new_readers(view) {
+        ops.extend(require_level(zk, node, ballot.level()).await?);
+    }
+    if matches!(change, Change::Add(_)) {
+        // A genesis at version 0 lists every node that has ever been a member. Other nodes need not read the ballot.
+        ops.push(rewrite_genesis(&paths, record::seal(&view.genesis)));
+    }
+    // Either fails if the group has been replaced by one with its own anchor.
+    if view.has_anchor {
+        ops.push(view.check_anchor());
+    } else {
+        ops.extend(create_anchor(&paths, view.uuid));
+    }
+    Ok(ops)
+}
+
+/// Checks that a node supports a level, and returns operations that fail if it has registered since.
+async fn require_level(zk: &impl Transport, node: u64, required: u32) -> Result<Vec<Op>, AdminError> {
+    let path = path::node(node);
+    match registration(zk, node).await? {
+        Some(found) if found.level < required => Err(AdminError::OlderRelease { node, level: found.level, required }),
+        Some(found) => Ok(vec![Op::Check { path, version: found.version }]),
+        // ZooKeeper cannot check that a znode is absent, except by creating it.
+        None => Ok(vec![
+            Op::Create { path: path.clone(), data: Bytes::new(), ephemeral: false },
+            Op::Delete { path, version: Some(0) },
+        ]),
+    }
+}

@@ -1,0 +1,128 @@
+//! Which changes are allowed, and what they do to a configuration.
+
+use super::error::AdminError;
+use super::view::GroupView;
+use crate::format::level::{is_node_id, Configuration, MEMBERS_MAX};
+use crate::format::record::{Limits, Uuid};
+
+// With less there would be no room between one snapshot and the next.
+const WAL_BYTES_MIN: u64 = 64 << 10;
+const WAL_SEGMENTS_MIN: u64 = 100;
+/// Far more than any ZooKeeper holds in memory.
+const LIMIT_MAX: u64 = 1 << 40;
+/// A snapshot has a bounded number of chunks, and without snapshots the WAL would stay full.
+const STATE_BYTES_MAX: u64 = 1 << 30;
+/// Bounds the size of the ballot. A node that misses more deletions of one name keeps its data and refuses to join.
+const TOMBSTONES_MAX: usize = 16;
+
+/// A change of a group's configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// Raises the group to level 2, which all other changes require.
+    Upgrade,
+    /// Adds a member.
+    Add(u64),
+    /// Removes a member.
+    Remove(u64),
+    /// Replaces the limits.
+    SetLimits(Limits),
+    /// Deletes the group, if it has this uuid.
+    Delete(Uuid),
+}
+
+impl Change {
+    pub(super) fn validate(&self) -> Result<(), AdminError> {
+        match *self {
+            Self::Add(node) | Self::Remove(node) if !is_node_id(node) => Err(AdminError::NodeId { node }),
+            Self::SetLimits(ref limits) => check_limits(limits)
+                .map_err(|BadLimit { what, given, min, max }| AdminError::Limit { what, given, min, max }),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn is_in_force(&self, view: &GroupView) -> bool {
+        match self {
+            Self::Delete(uuid) => view.ballot.has_tombstone(*uuid),
+            _ if view.ballot.is_deleted() => false,
+            Self::Upgrade => view.ballot.config.is_some(),
+            Self::Add(node) => view.members().contains(node),
+            Self::Remove(node) => !view.members().contains(node),
+            Self::SetLimits(limits) => view.limits() == *limits,
+        }
+    }
+
+    /// Returns the next configuration. The change must not be in force yet.
+    pub(super) fn apply(&self, view: &GroupView, change_id: u64) -> Result<Configuration, AdminError> {
+        let name = view.name.clone();
+        let mut config = match &view.ballot.config {
+            Some(_) if view.ballot.is_deleted() => return Err(AdminError::Deleted { name }),
+            Some(config) => config.clone(),
+            None if *self == Self::Upgrade => Configuration::new(view.members(), view.limits()),
+            None => return Err(AdminError::UpgradeRequired { name }),
+        };
+        match *self {
+            Self::Upgrade => {}
+            Self::Add(_) if config.members.len() >= MEMBERS_MAX => {
+                return Err(AdminError::TooManyMembers { members: config.members });
+            }
+            Self::Add(node) => config.members.push(node),
+            Self::Remove(node) if config.members == [node] => return Err(AdminError::LastMember { node }),
+            Self::Remove(node) => config.members.retain(|member| *member != node),
+            Self::SetLimits(ref limits) => {
+                config.logs_state_limit |= limits.state_bytes != config.limits.state_bytes;
+                config.limits = limits.clone();
+            }
+            Self::Delete(expected) if expected != view.uuid => {
+                return Err(AdminError::OtherGroup { name, expected, found: view.uuid });
+            }
+            Self::Delete(uuid) => {
+                config.tombstones.push(uuid.to_bytes());
+                config.tombstones.drain(..config.tombstones.len().saturating_sub(TOMBSTONES_MAX));
+            }
+        }
+        config.members.sort_unstable();
+        Ok(Configuration { revision: config.revision + 1, change_id, ..config })
+    }
+
+    /// The nodes that this change exposes to a format-2 ballot.
+    pub(super) fn new_readers<'a>(&'a self, view: &'a GroupView) -> &'a [u64] {
+        match self {
+            Self::Upgrade => view.members(),
+            Self::Add(node) => std::slice::from_ref(node),
+            Self::Remove(_) | Self::SetLimits(_) | Self::Delete(_) => &[],
+        }
+    }
+}
+
+/// A limit that is out of range.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct BadLimit {
+    /// The name of the limit.
+    pub what: &'static str,
+    /// The value.
+    pub given: u64,
+    /// The minimum.
+    pub min: u64,
+    /// The maximum.
+    pub max: u64,
+}
+
+/// Checks that a group can work with these limits.
+///
+/// # Errors
+/// The first limit that is out of range.
+pub fn check_limits(limits: &Limits) -> Result<(), BadLimit> {
+    let Limits { wal_bytes, wal_segments, state_bytes } = *limits;
+    for (what, given, min, max) in [
+        ("wal_bytes", wal_bytes, WAL_BYTES_MIN, LIMIT_MAX),
+        ("wal_segments", wal_segments, WAL_SEGMENTS_MIN, LIMIT_MAX),
+        ("state_bytes", state_bytes, 1, STATE_BYTES_MAX),
+    ] {
+        if !(min..=max).contains(&given) {
+            return Err(BadLimit { what, given, min, max });
+        }
+    }
+    Ok(())
+}

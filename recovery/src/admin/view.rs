@@ -1,0 +1,162 @@
+//! Reads groups and their members.
+
+use super::error::AdminError;
+use super::transport::{children, exists, get, transact, Transport};
+use crate::format::level::{decode_registration, StoredBallot};
+use crate::format::path::{self, valid_group_name, GroupPaths, GROUPS};
+use crate::format::record::{self, Addresses, Genesis, Limits, RecordError, Uuid};
+use crate::genesis::DEFAULT_LIMITS;
+use crate::zk::keeper::{Op, Refusal};
+
+/// A contradiction that survives this many transactions is corruption, rather than a stale read or a race.
+pub(super) const ATTEMPTS_MAX: usize = 16;
+
+/// A group's metadata and ballot, as a transaction has confirmed them.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GroupView {
+    /// The group's name.
+    pub name: String,
+    /// The group's uuid.
+    pub uuid: Uuid,
+    /// The members and limits that it was created with.
+    pub genesis: Genesis,
+    /// The ballot.
+    pub ballot: StoredBallot,
+    /// The version of the ballot's znode.
+    pub version: i32,
+    /// A group lacks its anchor until a node of a release that uses anchors has joined it.
+    pub(super) has_anchor: bool,
+}
+
+impl GroupView {
+    /// The current members, ascending.
+    pub fn members(&self) -> &[u64] {
+        self.ballot.config.as_ref().map_or(&self.genesis.voters, |config| &config.members)
+    }
+
+    /// The current limits.
+    pub fn limits(&self) -> Limits {
+        let configured = self.ballot.config.as_ref().map(|config| &config.limits);
+        configured.or(self.genesis.limits.as_ref()).cloned().unwrap_or(DEFAULT_LIMITS)
+    }
+
+    /// The node that holds the ballot. It may have failed.
+    pub fn holder(&self) -> Option<u64> {
+        (!self.ballot.vacant).then_some(self.ballot.node)
+    }
+
+    pub(super) fn paths(&self) -> GroupPaths {
+        GroupPaths::new(&self.name)
+    }
+
+    pub(super) fn check_ballot(&self) -> Op {
+        Op::Check { path: self.paths().ballot(), version: self.version }
+    }
+
+    pub(super) fn check_anchor(&self) -> Op {
+        Op::Check { path: self.paths().anchor(self.uuid), version: 0 }
+    }
+}
+
+/// A member of a group, according to ZooKeeper.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberInfo {
+    /// The node's id.
+    pub node: u64,
+    /// Its addresses, unless it has never been started.
+    pub addresses: Option<Addresses>,
+    /// The highest level that its release supports, unless it has never been started.
+    pub level: Option<u32>,
+    /// Whether it has a ZooKeeper session. After a crash, this stays true until the session expires.
+    pub is_live: bool,
+    /// Whether it holds the ballot. After a crash, this stays true until another node takes over.
+    pub is_leader: bool,
+}
+
+pub(super) struct Registered {
+    pub(super) version: i32,
+    pub(super) level: u32,
+    addresses: Option<Addresses>,
+}
+
+/// Reads a group, which may be a deleted one. The result was current at some moment during the call.
+///
+/// # Errors
+/// If the group does not exist or cannot be read.
+pub async fn read(zk: &impl Transport, name: &str) -> Result<GroupView, AdminError> {
+    if !valid_group_name(name) {
+        return Err(AdminError::Name { name: name.to_owned() });
+    }
+    let paths = GroupPaths::new(name);
+    for _ in 0..ATTEMPTS_MAX {
+        while let Some(view) = read_unconfirmed(zk, name, &paths).await? {
+            match transact(zk, &[view.check_ballot(), view.check_anchor()]).await? {
+                Err(Refusal { op: 0, .. }) => {}
+                checked => return Ok(GroupView { has_anchor: checked.is_ok(), ..view }),
+            }
+        }
+        if !exists(zk, paths.genesis()).await? {
+            require_cluster(zk).await?;
+            return Err(AdminError::NoSuchGroup { name: name.to_owned() });
+        }
+    }
+    Err(AdminError::Inconsistent { path: paths.ballot() })
+}
+
+/// Returns `None` if the genesis or the ballot is missing, or they belong to different groups.
+async fn read_unconfirmed(
+    zk: &impl Transport,
+    name: &str,
+    paths: &GroupPaths,
+) -> Result<Option<GroupView>, AdminError> {
+    let Some((bytes, _)) = get(zk, paths.genesis()).await? else { return Ok(None) };
+    let genesis: Genesis = record::open(&bytes, None).map_err(unreadable(paths.genesis().to_owned()))?;
+    let Some((bytes, stat)) = get(zk, &paths.ballot()).await? else { return Ok(None) };
+    let ballot = StoredBallot::decode(&bytes, None).map_err(unreadable(paths.ballot()))?;
+    let uuid = Uuid::from_slice(&genesis.uuid).filter(|_| genesis.uuid == ballot.uuid);
+    let (name, version) = (name.to_owned(), stat.version);
+    Ok(uuid.map(|uuid| GroupView { name, uuid, genesis, ballot, version, has_anchor: false }))
+}
+
+/// Returns the names of the cluster's groups in ascending order, including deleted ones.
+///
+/// # Errors
+/// If the cluster does not exist or cannot be read.
+pub async fn group_names(zk: &impl Transport) -> Result<Vec<String>, AdminError> {
+    require_cluster(zk).await?;
+    Ok(children(zk, GROUPS).await?.into_iter().filter(|name| valid_group_name(name)).collect())
+}
+
+/// Returns a group's members in ascending order.
+///
+/// # Errors
+/// As for [`read`], and if the group has been deleted.
+pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>, AdminError> {
+    let view = read(zk, name).await?;
+    if view.ballot.is_deleted() {
+        return Err(AdminError::Deleted { name: view.name });
+    }
+    let mut members = Vec::new();
+    for &node in view.members() {
+        let (level, addresses) = registration(zk, node).await?.map(|found| (found.level, found.addresses)).unzip();
+        let (is_live, is_leader) = (get(zk, &path::live(node)).await?.is_some(), view.holder() == Some(node));
+        members.push(MemberInfo { node, addresses: addresses.flatten(), level, is_live, is_leader });
+    }
+    Ok(members)
+}
+
+pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Option<Registered>, AdminError> {
+    let Some((bytes, stat)) = get(zk, &path::node(node)).await? else { return Ok(None) };
+    let (record, level) = decode_registration(&bytes).map_err(unreadable(path::node(node)))?;
+    Ok(Some(Registered { version: stat.version, level, addresses: record.addresses }))
+}
+
+async fn require_cluster(zk: &impl Transport) -> Result<(), AdminError> {
+    exists(zk, GROUPS).await?.then_some(()).ok_or(AdminError::NoSuchCluster)
+}
+
+fn unreadable(path: String) -> impl FnOnce(RecordError) -> AdminError {
+    |error| AdminError::Record { path, error }
+}

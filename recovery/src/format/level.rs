@@ -1,0 +1,165 @@
+//! A group's *level* selects the formats that its nodes may write. It is the format of the group's ballot.
+//!
+//! At level 1, the members and limits are those of the genesis. At level 2, the ballot holds them. A release that
+//! knows only level 1 stops when it reads such a ballot, and it cannot seal without reading it. Each registration
+//! advertises the highest level that its process supports.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::record::{self, Ballot, Limits, Record, RecordError, Registration, Uuid, COUNT_MAX, FORMAT};
+use crate::planted;
+
+/// The highest level that this release supports.
+pub const LEVEL_MAX: u32 = 2;
+/// The maximum number of members of a group.
+pub const MEMBERS_MAX: usize = 7;
+
+/// Returns whether `node` can be a node's id. The other ids belong to the witnesses.
+pub fn is_node_id(node: u64) -> bool {
+    node != 0 && node >> 63 == 0
+}
+
+/// The part of a format-2 ballot that only an administrator changes. Seals and vacates copy it.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[non_exhaustive]
+pub struct Configuration {
+    /// The nodes that may seal, ascending.
+    #[prost(uint64, repeated, tag = "1")]
+    pub members: Vec<u64>,
+    /// The group's limits.
+    #[prost(message, required, tag = "2")]
+    pub limits: Limits,
+    /// The number of changes since the group was created.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// A random number that identifies the last change.
+    #[prost(fixed64, tag = "4")]
+    pub change_id: u64,
+    /// The state limit has been changed at least once, so every leader writes it to the log.
+    #[prost(bool, tag = "5")]
+    pub logs_state_limit: bool,
+    /// The uuids of the last deleted groups of this name, oldest first. They may include the ballot's own.
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub tombstones: Vec<Bytes>,
+}
+
+impl Configuration {
+    /// Returns the configuration of a new group.
+    pub fn new(members: &[u64], limits: Limits) -> Self {
+        Self { members: members.to_vec(), limits, ..Self::default() }
+    }
+
+    fn invalid_field(&self) -> Option<&'static str> {
+        let Self { members, limits, .. } = self;
+        let are_ids = members.is_sorted_by(|a, b| a < b) && members.iter().all(|node| is_node_id(*node));
+        let checks = [
+            ("members", are_ids && (1..=MEMBERS_MAX).contains(&members.len())),
+            ("limits", ![limits.wal_bytes, limits.wal_segments, limits.state_bytes].contains(&0)),
+            ("revision", self.revision <= COUNT_MAX),
+            ("tombstones", self.tombstones.iter().all(|uuid| Uuid::from_slice(uuid).is_some())),
+        ];
+        checks.into_iter().find_map(|(field, is_valid)| (!is_valid).then_some(field))
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct BallotExtension {
+    #[prost(message, optional, tag = "10")]
+    config: Option<Configuration>,
+}
+
+/// A ballot of any format.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredBallot {
+    /// The fields that all formats have.
+    pub record: Ballot,
+    /// The configuration, from level 2 on.
+    pub config: Option<Configuration>,
+}
+
+impl StoredBallot {
+    /// Combines the parts, and sets the format that they require.
+    pub fn new(record: Ballot, config: Option<Configuration>) -> Self {
+        let mut ballot = Self { record, config };
+        ballot.record.format = if planted!(LevelInFormatOne) { FORMAT } else { ballot.level() };
+        ballot
+    }
+
+    /// Checks and decodes a ballot. `uuid` is the group that it must belong to, if that is known.
+    ///
+    /// # Errors
+    /// As for [`record::open`], and if the configuration is missing or invalid.
+    pub fn decode(bytes: &Bytes, uuid: Option<Uuid>) -> Result<Self, RecordError> {
+        let record: Ballot = record::open_up_to(bytes, uuid, LEVEL_MAX)?;
+        if record.format == FORMAT && !planted!(LevelInFormatOne) {
+            return Ok(Self { record, config: None });
+        }
+        let malformed = |field| RecordError::Field { kind: Ballot::KIND, field };
+        let BallotExtension { config } = Message::decode(bytes.clone()).map_err(|_| malformed("protobuf"))?;
+        let invalid = match &config {
+            Some(config) => config.invalid_field(),
+            None => (record.format > FORMAT).then_some("configuration"),
+        };
+        invalid.map_or(Ok(Self { record, config }), |field| Err(malformed(field)))
+    }
+
+    /// Encodes the ballot with its checksum.
+    pub fn encode(&self) -> Bytes {
+        record::seal_extended(&self.record, &BallotExtension { config: self.config.clone() })
+    }
+
+    /// The group's level.
+    pub fn level(&self) -> u32 {
+        self.config.as_ref().map_or(1, |_| 2)
+    }
+
+    /// The number of changes since the group was created.
+    pub fn revision(&self) -> u64 {
+        self.config.as_ref().map_or(0, |config| config.revision)
+    }
+
+    /// Whether the ballot's own group has been deleted.
+    pub fn is_deleted(&self) -> bool {
+        Uuid::from_slice(&self.uuid).is_some_and(|uuid| self.has_tombstone(uuid))
+    }
+
+    /// Whether the group with this uuid has been deleted. Deletion is final, so even a stale read proves it.
+    pub fn has_tombstone(&self, uuid: Uuid) -> bool {
+        self.config.iter().flat_map(|config| &config.tombstones).any(|deleted| *deleted == uuid.0[..])
+    }
+}
+
+impl Deref for StoredBallot {
+    type Target = Ballot;
+
+    fn deref(&self) -> &Ballot {
+        &self.record
+    }
+}
+
+/// Registrations stay at format 1, which every peer must read. An older release ignores this field, and drops it when
+/// it registers.
+#[derive(Clone, PartialEq, Message)]
+struct RegistrationExtension {
+    #[prost(uint32, tag = "6")]
+    level: u32,
+}
+
+/// Encodes a registration that advertises [`LEVEL_MAX`].
+pub fn encode_registration(registration: &Registration) -> Bytes {
+    record::seal_extended(registration, &RegistrationExtension { level: LEVEL_MAX })
+}
+
+/// Decodes a registration and the level that it advertises.
+///
+/// # Errors
+/// As for [`record::open`].
+pub fn decode_registration(bytes: &Bytes) -> Result<(Registration, u32), RecordError> {
+    let registration = record::open(bytes, None)?;
+    let malformed = RecordError::Field { kind: Registration::KIND, field: "level" };
+    Ok((registration, RegistrationExtension::decode(bytes.clone()).or(Err(malformed))?.level.max(1)))
+}

@@ -1,0 +1,253 @@
+//! Level-2 formats, and administration under lost replies, races and crashes, on the ZooKeeper model.
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::task::{Context, Poll, Waker};
+
+use bequest_recovery::admin::{self, AdminError, Change, GroupView, Transport};
+use bequest_recovery::ballot::vacate_stored;
+use bequest_recovery::genesis::{cluster_parents, found_group, DEFAULT_LIMITS};
+use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
+use bequest_recovery::level::{decode_registration, encode_registration, Configuration, StoredBallot};
+use bequest_recovery::model::{SessionId, ZooModel};
+use bequest_recovery::path::{self, GroupPaths, WalName};
+use bequest_recovery::record::{self, Ballot, Limits, RecordError, Registration, Uuid};
+use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+const UUID: Uuid = Uuid(*b"0123456789abcdef");
+const OTHER: Uuid = Uuid([9; 16]);
+
+struct Zoo {
+    model: RefCell<ZooModel>,
+    session: SessionId,
+    last_id: Cell<u64>,
+}
+
+struct Via<F>(F);
+
+impl<F: Fn(Request) -> Result<Outcome, AdminError>> Transport for Via<F> {
+    async fn request(&self, request: Request) -> Result<Outcome, AdminError> {
+        self.0(request)
+    }
+}
+
+impl Transport for Zoo {
+    async fn request(&self, request: Request) -> Result<Outcome, AdminError> {
+        Ok(self.execute(&request))
+    }
+}
+
+impl Zoo {
+    fn at_level(level: u32) -> Self {
+        let mut model = ZooModel::new(1);
+        let zoo = Self { session: model.connect(0), model: model.into(), last_id: Cell::new(1) };
+        zoo.write(Request::Multi(cluster_parents()));
+        let found = if level == 1 { found_group } else { admin::found_group };
+        zoo.write(found("g", UUID, &[1, 2], DEFAULT_LIMITS));
+        zoo
+    }
+
+    fn execute(&self, request: &Request) -> Outcome {
+        self.model.borrow_mut().execute(self.session, request)
+    }
+
+    fn write(&self, request: Request) {
+        assert_eq!(self.execute(&request), Outcome::Ok(Reply::Done));
+    }
+
+    fn put(&self, path: String, data: Bytes) {
+        let version = self.model.borrow().head().get(&path).map(|znode| znode.version);
+        self.write(Request::Multi(vec![match version {
+            Some(version) => Op::Set { path, data, version },
+            None => Op::Create { path, data, ephemeral: false },
+        }]));
+    }
+
+    fn view(&self) -> GroupView {
+        ready(admin::read(self, "g")).expect("group")
+    }
+
+    fn change(&self, change: Change) -> Result<bool, AdminError> {
+        self.change_with(change, |request| self.execute(request))
+    }
+
+    /// Makes a change whose first write of the ballot goes to `intercept`.
+    fn change_with(&self, change: Change, intercept: impl Fn(&Request) -> Outcome) -> Result<bool, AdminError> {
+        let is_first = Cell::new(true);
+        let via = Via(|request: Request| {
+            let sets = matches!(&request, Request::Multi(ops) if matches!(ops[0], Op::Set { .. }));
+            Ok(if sets && is_first.take() { intercept(&request) } else { self.execute(&request) })
+        });
+        ready(admin::change(&via, "g", &change, self.last_id.replace(self.last_id.get() + 1)))
+    }
+
+    fn group_znodes(&self) -> Vec<String> {
+        let model = self.model.borrow();
+        model.head().iter().map(|(path, _)| path.to_owned()).filter(|path| path.starts_with("/groups/g/")).collect()
+    }
+}
+
+fn ready<T>(future: impl Future<Output = T>) -> T {
+    match std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => output,
+        Poll::Pending => panic!("the model answers immediately"),
+    }
+}
+
+fn registration() -> Registration {
+    Registration { format: 1, uuid: UUID.to_bytes(), incarnation: 7, nonce: 42, addresses: None }
+}
+
+fn ballot(members: &[u64], tombstones: &[Uuid]) -> StoredBallot {
+    let mut config =
+        Configuration::new(members, Limits { wal_bytes: 1 << 28, wal_segments: 100, state_bytes: 1 << 29 });
+    (config.revision, config.change_id, config.logs_state_limit) = (5, 0x0102_0304_0506_0708, true);
+    config.tombstones = tombstones.iter().map(|uuid| uuid.to_bytes()).collect();
+    let record = Ballot { uuid: UUID.to_bytes(), term: 3, node: 1, vacant: true, served: true, ..Ballot::default() };
+    StoredBallot::new(record, Some(config))
+}
+
+fn fixture(name: &str) -> Bytes {
+    let mut lines = include_str!("golden/level2.txt").lines();
+    let hex = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).expect("fixture");
+    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex")).collect()
+}
+
+#[test]
+fn level_2_records_match_their_fixtures() {
+    for (name, ballot) in [("ballot", ballot(&[3, 4], &[OTHER])), ("tombstone", ballot(&[3, 4], &[OTHER, UUID]))] {
+        assert_eq!((ballot.encode(), ballot.is_deleted()), (fixture(name), name == "tombstone"));
+        assert_eq!(StoredBallot::decode(&fixture(name), Some(UUID)), Ok(ballot));
+        let refusal = RecordError::UnsupportedFormat { kind: "ballot", found: 2, max: 1 };
+        assert_eq!(record::open::<Ballot>(&fixture(name), None), Err(refusal));
+    }
+    assert_eq!(encode_registration(&registration()), fixture("registration"));
+    assert_eq!(decode_registration(&fixture("registration")), Ok((registration(), 2)));
+    assert_eq!(record::open(&fixture("registration"), None), Ok(registration()));
+}
+
+#[test]
+fn an_invalid_or_newer_ballot_is_refused() {
+    let malformed = |field| Err(RecordError::Field { kind: "ballot", field });
+    for members in [&[][..], &[0], &[2, 1], &[1, 1], &[1 << 63], &[1, 2, 3, 4, 5, 6, 7, 8]] {
+        assert_eq!(StoredBallot::decode(&ballot(members, &[]).encode(), None), malformed("members"));
+    }
+    let bare = |format| StoredBallot::decode(&record::seal(&Ballot { format, ..ballot(&[1], &[]).record }), None);
+    assert_eq!(bare(2), malformed("configuration"));
+    assert_eq!(bare(3), Err(RecordError::UnsupportedFormat { kind: "ballot", found: 3, max: 2 }));
+}
+
+#[test]
+fn a_mutated_ballot_is_refused_or_survives_a_round_trip() {
+    let (mut random, mut accepted) = (StdRng::seed_from_u64(1), 0);
+    for _ in 0..5000 {
+        let mut bytes = fixture("tombstone").to_vec();
+        let end = bytes.len() - 5;
+        (0..3).for_each(|_| bytes[random.random_range(0..end)] = random.random());
+        let crc = crc32c::crc32c(&bytes[..end]);
+        bytes[end + 1..].copy_from_slice(&crc.to_le_bytes());
+        if let Ok(found) = StoredBallot::decode(&bytes.into(), None) {
+            assert_eq!(StoredBallot::decode(&found.encode(), None), Ok(found));
+            accepted += 1;
+        }
+    }
+    assert!((100..4900).contains(&accepted), "{accepted}");
+}
+
+#[test]
+fn refused_and_redundant_changes_leave_the_ballot_alone() {
+    let zoo = Zoo::at_level(2);
+    (3..=7).for_each(|node| assert_eq!(zoo.change(Change::Add(node)), Ok(true)));
+    let no_state = Limits { state_bytes: 0, ..DEFAULT_LIMITS };
+    for (change, expected) in [
+        (Change::Add(7), Ok(false)),
+        (Change::Remove(8), Ok(false)),
+        (Change::Add(8), Err(AdminError::TooManyMembers { members: (1..=7).collect() })),
+        (Change::Add(0), Err(AdminError::NodeId { node: 0 })),
+        (Change::SetLimits(no_state), Err(AdminError::Limit { what: "state_bytes", given: 0, min: 1, max: 1 << 30 })),
+        (Change::Delete(OTHER), Err(AdminError::OtherGroup { name: "g".into(), expected: OTHER, found: UUID })),
+    ] {
+        assert_eq!((zoo.change(change), zoo.view().version), (expected, 5));
+    }
+}
+
+#[test]
+fn an_older_release_that_registers_during_a_change_blocks_it() {
+    for (level, change, node) in [(1, Change::Upgrade, 1), (1, Change::Upgrade, 2), (2, Change::Add(3), 3)] {
+        let zoo = Zoo::at_level(level);
+        zoo.put(path::node(1), encode_registration(&registration()));
+        let result = zoo.change_with(change, |request| {
+            zoo.put(path::node(node), record::seal(&registration()));
+            zoo.execute(request)
+        });
+        assert_eq!((result, zoo.view().version), (Err(AdminError::OlderRelease { node, level: 1, required: 2 }), 0));
+    }
+}
+
+#[test]
+fn an_upgrade_installs_a_missing_anchor() {
+    let (zoo, paths) = (Zoo::at_level(1), GroupPaths::new("g"));
+    zoo.write(Request::Multi(
+        [paths.anchor(UUID), paths.anchor_parent()].map(|path| Op::Delete { path, version: None }).into(),
+    ));
+    assert_eq!(zoo.change(Change::Upgrade), Ok(true));
+    assert!(zoo.group_znodes().contains(&paths.anchor(UUID)));
+}
+
+#[test]
+fn a_change_whose_reply_is_lost_never_undoes_a_later_one() {
+    for (is_applied, later, expected, members) in [
+        (true, None, Ok(true), &[1, 2, 3][..]),
+        (false, None, Ok(true), &[1, 2, 3]),
+        (true, Some(Change::Remove(1)), Ok(true), &[2, 3]),
+        (false, Some(Change::Remove(1)), Ok(true), &[2, 3]),
+        (true, Some(Change::Remove(3)), Err(AdminError::Conflict { name: "g".into() }), &[1, 2]),
+    ] {
+        let zoo = Zoo::at_level(2);
+        let result = zoo.change_with(Change::Add(3), |request| {
+            if is_applied {
+                zoo.write(request.clone());
+            }
+            zoo.write(vacate_stored(&GroupPaths::new("g"), &zoo.view().ballot, zoo.view().version, true));
+            later.iter().for_each(|change| assert_eq!(zoo.change(change.clone()), Ok(true)));
+            Outcome::Unknown("lost".into())
+        });
+        assert_eq!((result, zoo.view().members()), (expected, members));
+        assert_eq!(zoo.view().ballot.revision(), 1 + u64::from(later.is_some()));
+    }
+}
+
+#[test]
+fn a_deletion_resumes_after_any_crash_and_its_late_requests_spare_the_next_group() {
+    let paths = GroupPaths::new("g");
+    for crash_at in 0.. {
+        let zoo = Zoo::at_level(2);
+        for ordinal in 100..300 {
+            zoo.put(paths.bucket(WalName::ROOT, ordinal), Bytes::new());
+            zoo.put(paths.segment(WalName::ROOT, ordinal, ordinal), Bytes::new());
+        }
+        let sent = RefCell::new(Vec::new());
+        let crashing = Via(|request: Request| {
+            sent.borrow_mut().push(request.clone());
+            let crash = AdminError::NoAnswer { address: String::new(), last: String::new() };
+            (sent.borrow().len() <= crash_at).then(|| zoo.execute(&request)).ok_or(crash)
+        });
+        let finished = ready(admin::change(&crashing, "g", &Change::Delete(UUID), 99)).is_ok();
+        zoo.change(Change::Delete(UUID)).expect("resumed");
+        assert_eq!(zoo.group_znodes(), [paths.ballot(), paths.anchor_parent(), paths.anchor(UUID)]);
+
+        assert_eq!(ready(admin::reuse_name(&zoo, &zoo.view(), OTHER, &[5], DEFAULT_LIMITS)), Ok(true));
+        let before = zoo.group_znodes();
+        sent.take().iter().for_each(|late| drop(zoo.execute(late)));
+        let view = zoo.view();
+        assert_eq!(
+            (zoo.group_znodes(), view.uuid, view.version, view.ballot.has_tombstone(UUID)),
+            (before, OTHER, 2, true)
+        );
+        if finished {
+            break;
+        }
+    }
+}
