@@ -148,13 +148,29 @@ pub enum GroupError {
         /// What the genesis says.
         found: Uuid,
     },
-    /// This node is not a voter by the genesis.
+    /// This node is not a member of the group.
     #[error("not a voter: node={node} voters={voters:?}; check --node, or the group's name")]
     NotAVoter {
         /// This node.
         node: u64,
-        /// The genesis' voters.
+        /// The group's members.
         voters: Vec<u64>,
+    },
+    /// This node has been removed from the group. Its local data is kept.
+    #[error("removed from the group: node={node} members={members:?}; retire this node, or run `bequest member add {node}` and restart it")]
+    Removed {
+        /// This node.
+        node: u64,
+        /// The group's members.
+        members: Vec<u64>,
+    },
+    /// The group has been deleted. The node erases its copy when it is next shut down or opened.
+    #[error("group was deleted: name={name} uuid={uuid}; to reuse the name, run `bequest init` and restart this node")]
+    Deleted {
+        /// The group's name.
+        name: String,
+        /// The group's UUID.
+        uuid: Uuid,
     },
     /// ZooKeeper shows less than this node knows it to have held: it was restored, wiped, or is another one.
     #[error("zookeeper went backwards: {what} seen={seen} found={found}; restore ZooKeeper's newer state, local data is kept")]

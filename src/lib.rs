@@ -104,6 +104,7 @@ pub use bequest_recovery::{keeper::Reason, record::RecordError};
 pub use bequest_storage as storage;
 #[cfg(feature = "node-lite")]
 pub use {
+    api::admin,
     api::bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
     api::changes::{Change, Changes, ChangesError},
     api::client::{Client, Committed},

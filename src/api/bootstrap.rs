@@ -2,36 +2,25 @@
 //!
 //! Each step is one idempotent transaction, so a call can be repeated after a crash or a lost reply.
 
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bequest_recovery::address::{Address, AddressError};
-use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
-use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reason, Refusal, Reply, Request};
-use bequest_recovery::path::{valid_group_name, GroupPaths, GROUPS};
+use bequest_recovery::admin::{self, AdminError, BadLimit};
+use bequest_recovery::genesis::{cluster_parents, cluster_record, found_configured_group, found_group};
+use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
+use bequest_recovery::path::{valid_group_name, GroupPaths};
 use bequest_recovery::record::{open, Cluster, Genesis, Limits, Record, RecordError, Uuid};
-use bequest_recovery::zookeeper::{self, acl, ZooKeeper};
+use bequest_recovery::zookeeper::acl;
 use bytes::Bytes;
-use tokio::runtime::Handle;
 
 use super::config::valid_node_id;
-use crate::driver::requester::{Requester, Waiting};
+use super::connection::{Connection, TIMEOUT};
 
 /// The maximum number of nodes in a group.
 ///
 /// With seven witnesses beside them, one node and ZooKeeper are a majority.
-pub const VOTERS_MAX: usize = 7;
+pub const VOTERS_MAX: usize = bequest_recovery::level::MEMBERS_MAX;
 
-// With less there would be no room between one snapshot and the next.
-const WAL_BYTES_MIN: u64 = 64 << 10;
-const WAL_SEGMENTS_MIN: u64 = 100;
-// Far more than any ZooKeeper holds in its memory.
-const LIMIT_MAX: u64 = 1 << 40;
-/// Of a larger state no snapshot could be made, as that has a bounded number of chunks; and without one its log would be full for ever.
-const STATE_BYTES_MAX: u64 = 1 << 30;
-
-// How long the whole act may take while ZooKeeper does not answer.
-const BOOTSTRAP_LIMIT: Duration = Duration::from_secs(30);
 const ACL_CHECK_LIMIT: Duration = Duration::from_secs(10);
 
 /// Whether [`bootstrap`] created the group or found it.
@@ -87,7 +76,7 @@ pub enum BootstrapError {
         found: Vec<u64>,
     },
     /// The group is there, with other limits.
-    #[error("group has other limits: name={name} given={given:?} found={found:?}; they are set once")]
+    #[error("group has other limits: name={name} given={given:?} found={found:?}; pass those, or change them with `bequest group limits`")]
     OtherLimits {
         /// The name.
         name: String,
@@ -137,6 +126,9 @@ pub enum BootstrapError {
         /// An unambiguous address of the path as it is read now, without the password.
         intended: String,
     },
+    /// The remains of a deleted group of this name are corrupt.
+    #[error("cannot replace the deleted group: {0}")]
+    Replace(AdminError),
 }
 
 /// Creates a group, and its cluster if that does not exist.
@@ -148,6 +140,10 @@ pub enum BootstrapError {
 /// operator created with the default ACL. New parents get the ACL of the znode above them. The ACLs of an existing
 /// cluster are not changed; a warning is logged if they let anyone write.
 ///
+/// The group is at level 1, which every release can join; [`admin::create_group`](crate::admin::create_group) creates one
+/// that can be reconfigured. If the name is that of a deleted group, the new group is at level 2. An existing group
+/// must have these voters and limits, or have been created with them.
+///
 /// # Errors
 /// See [`BootstrapError`]; it never leaves a part of a group.
 pub async fn bootstrap(
@@ -156,34 +152,28 @@ pub async fn bootstrap(
     voters: &[u64],
     limits: Limits,
 ) -> Result<Bootstrapped, BootstrapError> {
-    let legacy = Address::legacy(address);
-    let address: Address = address.parse()?;
-    if !valid_group_name(name) {
-        return Err(BootstrapError::Name { name: name.to_owned() });
-    }
-    let voters = check_voters(voters)?;
-    check_limits(&limits)?;
-    let setup = Setup::connect(address.clone());
-    let create = async {
-        if let Some(legacy) = &legacy {
-            setup.refuse_cluster_at(legacy).await?;
-        }
-        setup.create_cluster().await?;
-        setup.create_group(name, &voters, limits).await
-    };
-    let done = tokio::time::timeout(BOOTSTRAP_LIMIT, create).await.map_err(|_| setup.no_answer())??;
-    warn_if_unprotected(address).await;
-    Ok(done)
+    create_at(address, name, voters, limits, Level::One).await
+}
+
+pub(super) async fn create_at(
+    address: &str,
+    name: &str,
+    voters: &[u64],
+    limits: Limits,
+    level: Level,
+) -> Result<Bootstrapped, BootstrapError> {
+    let (legacy, address) = (Address::legacy(address), address.parse()?);
+    let group = NewGroup::new(name, voters, limits, level)?;
+    group.create(&Connection::open(&address), Some(&address), legacy.as_ref()).await
 }
 
 /// Fails if an earlier release read `address` as another path and a cluster exists there.
 ///
 /// Waits for ZooKeeper without a time limit, but only if the two paths differ.
 pub(crate) async fn check_legacy_path(address: &str) -> Result<(), BootstrapError> {
-    match Address::legacy(address) {
-        Some(legacy) => Setup::connect(address.parse()?).refuse_cluster_at(&legacy).await,
-        None => Ok(()),
-    }
+    let Some(legacy) = Address::legacy(address) else { return Ok(()) };
+    let zk = Connection::open(&address.parse()?);
+    zk.refuse_cluster_at(&legacy).await.map_err(|error| from_admin(&zk, error))
 }
 
 /// Logs a warning if the address has credentials but anyone may modify the cluster's znodes.
@@ -217,80 +207,126 @@ fn check_voters(voters: &[u64]) -> Result<Vec<u64>, BootstrapError> {
     }
 }
 
-fn check_limits(limits: &Limits) -> Result<(), BootstrapError> {
-    let Limits { wal_bytes, wal_segments, state_bytes } = *limits;
-    for (what, given, min, max) in [
-        ("wal_bytes", wal_bytes, WAL_BYTES_MIN, LIMIT_MAX),
-        ("wal_segments", wal_segments, WAL_SEGMENTS_MIN, LIMIT_MAX),
-        ("state_bytes", state_bytes, 1, STATE_BYTES_MAX),
-    ] {
-        if !(min..=max).contains(&given) {
-            return Err(BootstrapError::Limit { what, given, min, max });
+#[derive(Clone, Copy)]
+pub(super) enum Level {
+    One,
+    Two,
+}
+
+/// A validated request for a group.
+pub(super) struct NewGroup<'a> {
+    name: &'a str,
+    uuid: Uuid,
+    voters: Vec<u64>,
+    limits: Limits,
+    level: Level,
+}
+
+impl<'a> NewGroup<'a> {
+    pub(super) fn new(name: &'a str, voters: &[u64], limits: Limits, level: Level) -> Result<Self, BootstrapError> {
+        if !valid_group_name(name) {
+            return Err(BootstrapError::Name { name: name.to_owned() });
+        }
+        let voters = check_voters(voters)?;
+        admin::check_limits(&limits).map_err(|BadLimit { what, given, min, max, .. }| BootstrapError::Limit {
+            what,
+            given,
+            min,
+            max,
+        })?;
+        Ok(Self { name, uuid: random_uuid(), voters, limits, level })
+    }
+
+    /// Creates the group, and the cluster if its `address` is given. Refuses if a cluster exists at `legacy`.
+    pub(super) async fn create(
+        &self,
+        zk: &Connection,
+        address: Option<&Address>,
+        legacy: Option<&Address>,
+    ) -> Result<Bootstrapped, BootstrapError> {
+        let create = Box::pin(async {
+            if let Some(legacy) = legacy {
+                zk.refuse_cluster_at(legacy).await.map_err(|error| from_admin(zk, error))?;
+            }
+            if let Some(address) = address {
+                NewCluster { address, zk }.create().await?;
+            }
+            self.create_in_cluster(zk).await
+        });
+        let done = tokio::time::timeout(TIMEOUT, create).await.map_err(|_| from_admin(zk, zk.no_answer()))??;
+        if let Some(address) = address {
+            warn_if_unprotected(address.clone()).await;
+        }
+        Ok(done)
+    }
+
+    async fn create_in_cluster(&self, zk: &Connection) -> Result<Bootstrapped, BootstrapError> {
+        let path = zk.path(GroupPaths::new(self.name).genesis());
+        loop {
+            let Some((data, _)) = get(zk, &path).await? else {
+                match zk.multi(zk.below_root(self.transaction())).await {
+                    Ok(()) => return Ok(Bootstrapped::Created),
+                    Err(Refusal { reason: Reason::NodeExists, .. }) => continue,
+                    Err(refusal) => return Err(refused(&path, refusal)),
+                }
+            };
+            let (genesis, operation) = (open_record::<Genesis>(&path, &data, None)?, zk.operation());
+            match admin::read(&operation, self.name).await {
+                // This call created it, by an attempt whose reply was lost or by reusing the name.
+                Ok(view) if view.uuid == self.uuid => return Ok(Bootstrapped::Created),
+                Ok(view) if view.ballot.is_deleted() => {
+                    let reused = admin::reuse_name(&operation, &view, self.uuid, &self.voters, self.limits.clone());
+                    reused.await.map_err(|error| from_admin(zk, error))?;
+                }
+                Ok(view) => return self.compare(&view.genesis, view.members(), Some(view.limits())),
+                Err(error @ AdminError::NoAnswer { .. }) => return Err(from_admin(zk, error)),
+                // The group exists. A join reports what is wrong with its ballot.
+                Err(_) => return self.compare(&genesis, &genesis.voters, genesis.limits.clone()),
+            }
         }
     }
-    Ok(())
-}
 
-/// A session without a chroot, since the parents of the cluster's path are created too.
-struct Setup {
-    address: Address,
-    _keeper: Arc<ZooKeeper>,
-    requester: Requester,
-    /// The prefix of all paths: the chroot, or empty for `/`.
-    root: String,
-    failures: Arc<Mutex<Failures>>,
-}
-
-/// The latest causes, for [`BootstrapError::NoAnswer`].
-#[derive(Default)]
-struct Failures {
-    connection: Option<String>,
-    request: Option<String>,
-}
-
-impl Setup {
-    fn connect(address: Address) -> Self {
-        let (waiting, failures) = (Arc::<Waiting>::default(), Arc::<Mutex<Failures>>::default());
-        let sink = {
-            let (waiting, failures) = (waiting.clone(), failures.clone());
-            move |event| {
-                let failure = match waiting.sift(event) {
-                    Some(KeeperEvent::Trouble(cause)) => Some(cause),
-                    Some(KeeperEvent::Connected { .. }) => None,
-                    _ => return,
-                };
-                failures.lock().unwrap_or_else(PoisonError::into_inner).connection = failure;
-            }
+    fn transaction(&self) -> Vec<Op> {
+        let found = match self.level {
+            Level::One => found_group,
+            Level::Two => found_configured_group,
         };
-        let config = zookeeper::Config::new(Address { chroot: "/".to_owned(), ..address.clone() });
-        let keeper = Arc::new(ZooKeeper::start(config, sink, &Handle::current()));
-        let root = address.chroot.trim_end_matches('/').to_owned();
-        Self { address, requester: Requester::new(&keeper, waiting), _keeper: keeper, root, failures }
-    }
-
-    fn no_answer(&self) -> BootstrapError {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = failures.connection.as_deref().or(failures.request.as_deref()).unwrap_or("timed out").to_owned();
-        BootstrapError::NoAnswer { address: self.address.to_string(), last }
-    }
-
-    async fn refuse_cluster_at(&self, legacy: &Address) -> Result<(), BootstrapError> {
-        // A read may be stale, so only a transaction proves that no cluster exists. A denied znode exists.
-        let path = format!("{}{GROUPS}", legacy.chroot.trim_end_matches('/'));
-        match self.multi(vec![Op::Check { path, version: 0 }]).await {
-            Err(Refusal { reason: Reason::NoNode | Reason::BadArguments, .. }) => Ok(()),
-            _ => {
-                Err(BootstrapError::AmbiguousPath { existing: legacy.to_string(), intended: self.address.to_string() })
-            }
+        match found(self.name, self.uuid, &self.voters, self.limits.clone()) {
+            Request::Multi(ops) => ops,
+            other => unreachable!("one transaction creates a group: {other:?}"),
         }
     }
 
+    /// Accepts the original values as well as the current ones, so that a reconfiguration breaks no startup script.
+    fn compare(
+        &self,
+        genesis: &Genesis,
+        voters: &[u64],
+        limits: Option<Limits>,
+    ) -> Result<Bootstrapped, BootstrapError> {
+        let name = self.name.to_owned();
+        if self.voters != genesis.voters && self.voters != voters {
+            return Err(BootstrapError::OtherVoters { name, given: self.voters.clone(), found: voters.to_vec() });
+        }
+        if ![genesis.limits.as_ref(), limits.as_ref()].contains(&Some(&self.limits)) {
+            return Err(BootstrapError::OtherLimits { name, given: self.limits.clone(), found: limits });
+        }
+        Ok(Bootstrapped::AlreadyThere)
+    }
+}
+
+struct NewCluster<'a> {
+    address: &'a Address,
+    zk: &'a Connection,
+}
+
+impl NewCluster<'_> {
     /// Warns about siblings such as `prod,b:2181` or `prod # main` next to a new cluster `prod`. They result from a
-    /// different spelling of the address, which [`Self::refuse_cluster_at`] cannot know.
+    /// different spelling of the address, which [`Connection::refuse_cluster_at`] cannot know.
     async fn warn_about_similar_paths(&self) {
-        let Some((parent, name)) = self.root.rsplit_once('/') else { return };
+        let Some((parent, name)) = self.zk.root().rsplit_once('/') else { return };
         let path = if parent.is_empty() { "/" } else { parent }.to_owned();
-        let listed = self.requester.request(Request::Children { path: path.clone(), watch: false }).await;
+        let listed = self.zk.send(Request::Children { path: path.clone(), watch: false }).await;
         let Outcome::Ok(Reply::Children(Some(siblings))) = listed else { return };
         let mut suffixes = siblings.iter().filter_map(|sibling| sibling.strip_prefix(name));
         if suffixes.any(|suffix| suffix.starts_with([',', ' ', '"', '\''])) {
@@ -306,12 +342,12 @@ impl Setup {
 
     async fn create_parents(&self) -> Result<(), BootstrapError> {
         if self.address.credentials.is_some() {
-            Box::pin(acl::prepare_root(&self.address)).await;
+            Box::pin(acl::prepare_root(self.address)).await;
         }
         // After `prepare_root` these exist, unless ZooKeeper refuses them; the reason is then reported here.
-        for (end, _) in self.root.match_indices('/').skip(1) {
-            let path = &self.root[..end];
-            match self.multi(vec![create(path.to_owned(), Bytes::new())]).await {
+        for (end, _) in self.zk.root().match_indices('/').skip(1) {
+            let path = &self.zk.root()[..end];
+            match self.zk.multi(vec![create(path.to_owned(), Bytes::new())]).await {
                 // Who may not create or read here may still be allowed to use what lies below; what is missing is told then.
                 Ok(()) | Err(Refusal { reason: Reason::NodeExists | Reason::NoAuth, .. }) => {}
                 Err(refusal) => return Err(refused(path, refusal)),
@@ -320,12 +356,12 @@ impl Setup {
         Ok(())
     }
 
-    async fn create_cluster(&self) -> Result<(), BootstrapError> {
+    async fn create(&self) -> Result<(), BootstrapError> {
         let record = cluster_record(random_uuid());
-        let path = if self.root.is_empty() { "/" } else { &self.root };
+        let path = if self.zk.root().is_empty() { "/" } else { self.zk.root() };
         let mut before = None;
         loop {
-            let found = self.get(path).await?;
+            let found = get(self.zk, path).await?;
             let first = match found {
                 None => create(path.to_owned(), record.clone()),
                 // Made by an operator, for instance to set its ACL.
@@ -338,8 +374,8 @@ impl Setup {
                 self.warn_about_similar_paths().await;
                 self.create_parents().await?;
             }
-            let ops: Vec<_> = std::iter::once(first).chain(self.below_root(cluster_parents())).collect();
-            match self.multi(ops.clone()).await {
+            let ops: Vec<_> = std::iter::once(first).chain(self.zk.below_root(cluster_parents())).collect();
+            match self.zk.multi(ops.clone()).await {
                 Ok(()) => return Ok(()),
                 // Somebody else did it at the same time, or an attempt of this one whose answer was lost: the next look tells. What is
                 // still in the way then is something else.
@@ -353,87 +389,27 @@ impl Setup {
             }
         }
     }
+}
 
-    async fn create_group(&self, name: &str, voters: &[u64], limits: Limits) -> Result<Bootstrapped, BootstrapError> {
-        let uuid = random_uuid();
-        let path = self.path(GroupPaths::new(name).genesis());
-        loop {
-            if let Some((data, _)) = self.get(&path).await? {
-                let genesis: Genesis = open_record(&path, &data, None)?;
-                // By this very act, if an attempt's answer was lost.
-                let mine = Uuid::from_slice(&genesis.uuid) == Some(uuid);
-                return check_genesis(name, genesis, voters, limits).map(|()| {
-                    if mine {
-                        Bootstrapped::Created
-                    } else {
-                        Bootstrapped::AlreadyThere
-                    }
-                });
-            }
-            let Request::Multi(ops) = found_group(name, uuid, voters, limits.clone()) else {
-                unreachable!("a group is founded by one transaction");
-            };
-            match self.multi(self.below_root(ops)).await {
-                Ok(()) => return Ok(Bootstrapped::Created),
-                Err(Refusal { reason: Reason::NodeExists, .. }) => tokio::task::yield_now().await,
-                Err(refusal) => return Err(refused(&path, refusal)),
-            }
+/// Returns the content and version of a znode.
+async fn get(zk: &Connection, path: &str) -> Result<Option<(Bytes, i32)>, BootstrapError> {
+    loop {
+        match zk.send(Request::Get { path: path.to_owned(), watch: false }).await {
+            Outcome::Ok(Reply::Data(found)) => return Ok(found.map(|(data, stat)| (data, stat.version))),
+            Outcome::Ok(other) => unreachable!("a get is answered with data: {other:?}"),
+            Outcome::Refused(refusal) => return Err(refused(path, refusal)),
+            Outcome::Unknown(_) => {}
         }
-    }
-
-    fn path(&self, path: &str) -> String {
-        format!("{}{path}", self.root)
-    }
-
-    /// The same operations, below the cluster's path.
-    fn below_root(&self, ops: Vec<Op>) -> Vec<Op> {
-        let moved = ops.into_iter().map(|op| match op {
-            Op::Create { path, data, ephemeral } => Op::Create { path: self.path(&path), data, ephemeral },
-            other => unreachable!("founding only creates: {other:?}"),
-        });
-        moved.collect()
-    }
-
-    /// A transaction, issued again until its outcome is definite.
-    async fn multi(&self, ops: Vec<Op>) -> Result<(), Refusal> {
-        loop {
-            match self.requester.request(Request::Multi(ops.clone())).await {
-                Outcome::Ok(_) => return Ok(()),
-                Outcome::Refused(refusal) => return Err(refusal),
-                Outcome::Unknown(cause) => self.wait(cause).await,
-            }
-        }
-    }
-
-    /// Content and version of a znode.
-    async fn get(&self, path: &str) -> Result<Option<(Bytes, i32)>, BootstrapError> {
-        loop {
-            match self.requester.request(Request::Get { path: path.to_owned(), watch: false }).await {
-                Outcome::Ok(Reply::Data(found)) => return Ok(found.map(|(data, stat)| (data, stat.version))),
-                Outcome::Ok(other) => unreachable!("a get is answered with data: {other:?}"),
-                Outcome::Refused(refusal) => return Err(refused(path, refusal)),
-                Outcome::Unknown(cause) => self.wait(cause).await,
-            }
-        }
-    }
-
-    async fn wait(&self, cause: String) {
-        const PAUSE: Duration = Duration::from_millis(100);
-        tracing::debug!(cause, "zookeeper did not answer, trying again");
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).request = Some(cause);
-        tokio::time::sleep(PAUSE).await;
     }
 }
 
-fn check_genesis(name: &str, genesis: Genesis, voters: &[u64], limits: Limits) -> Result<(), BootstrapError> {
-    let name = name.to_owned();
-    if genesis.voters != voters {
-        return Err(BootstrapError::OtherVoters { name, given: voters.to_vec(), found: genesis.voters });
+fn from_admin(zk: &Connection, error: AdminError) -> BootstrapError {
+    match error {
+        AdminError::NoAnswer { address, last } => BootstrapError::NoAnswer { address, last },
+        AdminError::AmbiguousPath { existing, intended } => BootstrapError::AmbiguousPath { existing, intended },
+        AdminError::Refused { path, reason } => BootstrapError::Refused { path: zk.path(&path), reason },
+        error => BootstrapError::Replace(error),
     }
-    if genesis.limits.as_ref() != Some(&limits) {
-        return Err(BootstrapError::OtherLimits { name, given: limits, found: genesis.limits });
-    }
-    Ok(())
 }
 
 fn open_record<R: Record>(path: &str, data: &Bytes, uuid: Option<Uuid>) -> Result<R, BootstrapError> {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bequest_recovery::address::Address;
+use bequest_recovery::admin::{self, AdminError, GroupView, Transport};
 use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request};
 use bequest_recovery::path::{GroupPaths, NODES};
 use bequest_recovery::record::{self, Genesis, Uuid};
@@ -80,6 +81,39 @@ async fn probe_request(requester: &Requester, bytes: usize) -> Outcome {
 
 fn denied(path: &str) -> OpenError {
     OpenError::Node(NodeError::Denied { path: path.to_owned() })
+}
+
+/// A node's session, which waits for ZooKeeper without a timeout.
+struct NodeSession<'a>(&'a Requester);
+
+impl Transport for NodeSession<'_> {
+    async fn request(&self, request: Request) -> Result<Outcome, AdminError> {
+        let outcome = self.0.request(request).await;
+        if let Outcome::Unknown(cause) = &outcome {
+            tracing::debug!(cause, "waiting for zookeeper");
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(outcome)
+    }
+}
+
+/// Reads a group's current configuration. If that fails, [`read_genesis`] or the core reports why.
+pub(super) async fn read_group(requester: &Requester, name: &str) -> Option<GroupView> {
+    admin::read(&NodeSession(requester), name).await.ok()
+}
+
+/// Checks that `node` may join the group. `stored` is the group of that name on its disk.
+pub(super) fn check_membership(view: &GroupView, node: u64, stored: Option<Uuid>) -> Result<(), GroupError> {
+    if view.ballot.is_deleted() {
+        return Err(GroupError::Deleted { name: view.name.clone(), uuid: view.uuid });
+    }
+    let members = view.members().to_vec();
+    match stored {
+        _ if members.contains(&node) => Ok(()),
+        None => Err(GroupError::NotAVoter { node, voters: members }),
+        Some(local) if local == view.uuid => Err(GroupError::Removed { node, members }),
+        Some(local) => Err(GroupError::OtherGroup { name: view.name.clone(), local, found: view.uuid }),
+    }
 }
 
 /// Reads a group's metadata. Waits for ZooKeeper without a timeout.

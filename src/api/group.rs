@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bequest_recovery::record::Uuid;
+use bequest_recovery::record::{Limits, Uuid};
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::sync::{watch, Semaphore};
@@ -111,6 +111,16 @@ impl Group {
     /// [`NodeBuilder::change_history`](crate::NodeBuilder::change_history) sets how far back a stream can start.
     pub fn changes(&self, from: u64) -> Changes {
         Changes::new(self.clone(), from)
+    }
+
+    /// The group's [level](crate::admin), as this node last saw it in ZooKeeper. It never decreases.
+    pub fn level(&self) -> u32 {
+        self.shared.status.borrow().level
+    }
+
+    /// The group's limits, as this node last saw them in ZooKeeper.
+    pub fn limits(&self) -> Limits {
+        self.shared.status.borrow().limits.clone()
     }
 
     /// Replicates a command and returns the state machine's response. Unlike a [`Client`], works only on the leader.

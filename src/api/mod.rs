@@ -1,11 +1,14 @@
 //! The public API: [`node`] opens a node and joins groups, and [`group`] proposes and reads.
 
+pub mod admin;
 pub(crate) mod bootstrap;
 pub(crate) mod changes;
 pub(crate) mod client;
 mod cluster;
 pub(crate) mod config;
+mod connection;
 pub(crate) mod election;
+mod erase;
 pub(crate) mod error;
 mod gate;
 pub(crate) mod group;

@@ -23,7 +23,7 @@ use super::settings::Settings;
 use super::status_watch::StatusWatch;
 use super::threads::Threads;
 use super::typed_client::TypedClient;
-use super::{cluster, history, local_store};
+use super::{cluster, erase, history, local_store};
 use crate::driver::apply::{Machine, Machines, Recovery, Started};
 use crate::driver::event_loop::call::{Call, Join};
 use crate::driver::event_loop::inputs::Calls;
@@ -69,6 +69,8 @@ struct Groups {
     numbers: u32,
     // Groups that have a local log and are not joined yet.
     local: HashMap<String, GroupUuid>,
+    // The statuses of the replicas that were started.
+    hosted: Vec<StatusWatch>,
     threads: Threads,
 }
 
@@ -236,6 +238,10 @@ impl Node {
             if let Ok(NodeState::Failed(error)) = registered {
                 return Err(OpenError::Node(error));
             }
+            let stored = node.groups().local.clone();
+            for (name, uuid) in erase::find_deleted(&node.requester, stored).await {
+                node.erase(&name, uuid).await?;
+            }
         }
         Ok(node)
     }
@@ -285,7 +291,8 @@ impl Node {
     /// Returns once the replica is a follower or the leader. Waits for ZooKeeper without a timeout. If the future is
     /// dropped, the join may still complete, and only reopening the node yields a handle to the group.
     ///
-    /// Never creates a group. If the group does not exist, the join fails and may be retried later.
+    /// Never creates a group. If the group does not exist or this node is not a member, the join fails and may be
+    /// retried later.
     ///
     /// # Errors
     /// See [`JoinError`].
@@ -307,8 +314,37 @@ impl Node {
     /// Reads the group's metadata. A join can still be retried if this fails.
     async fn genesis(&self, name: &str) -> Result<(Uuid, Genesis), JoinError> {
         tokio::select! {
-            found = cluster::read_genesis(&self.requester, name) => found,
+            found = Box::pin(self.find_group(name)) => found,
             why = self.why_ended() => Err(why),
+        }
+    }
+
+    async fn find_group(&self, name: &str) -> Result<(Uuid, Genesis), JoinError> {
+        let Some(view) = cluster::read_group(&self.requester, name).await else {
+            return cluster::read_genesis(&self.requester, name).await;
+        };
+        let mut stored = self.groups().local.get(name).copied().map(Uuid);
+        if let Some(deleted) = stored.take_if(|uuid| view.ballot.has_tombstone(*uuid)) {
+            self.erase(name, deleted).await?;
+        }
+        cluster::check_membership(&view, self.id(), stored)?;
+        Ok((view.uuid, view.genesis))
+    }
+
+    async fn erase(&self, name: &str, uuid: Uuid) -> Result<(), NodeError> {
+        erase::erase(&self.store, name, uuid).await?;
+        self.groups().local.remove(name);
+        Ok(())
+    }
+
+    /// Erases the groups that were deleted while they were hosted. The node's threads must have exited.
+    async fn erase_hosted(&self) {
+        let hosted = std::mem::take(&mut self.groups().hosted);
+        for mut status in hosted {
+            let Some(GroupError::Deleted { name, uuid }) = status.get().stopped else { continue };
+            if let Err(error) = self.erase(&name, uuid).await {
+                tracing::warn!(group = name, %error, "cannot erase a deleted group; the next start tries again");
+            }
         }
     }
 
@@ -347,8 +383,10 @@ impl Node {
         }
         let publisher = Publisher::new(&name, genesis.limits.unwrap_or_else(default_limits).state_bytes);
         let status = publisher.subscribe();
+        self.groups().hosted.push(StatusWatch { status: status.clone() });
         let join = Join {
             group: number,
+            uuid,
             name: name.clone(),
             local,
             applied,
@@ -513,7 +551,9 @@ impl Node {
         }
         let threads = self.take_threads();
         let left = SHUT_DOWN_LIMIT.saturating_sub(began.elapsed()).max(DROP_LIMIT);
-        if !tokio::task::spawn_blocking(move || threads.join(left)).await.unwrap_or(false) {
+        if tokio::task::spawn_blocking(move || threads.join(left)).await.unwrap_or(false) {
+            self.erase_hosted().await;
+        } else {
             tracing::warn!("timed out waiting for a state machine or the disk to stop");
         }
         match &*self.state.borrow() {

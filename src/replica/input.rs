@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 
 use super::event::{Event, GroupNumber, NodeId, Token};
@@ -50,4 +51,8 @@ pub enum GroupInput {
     SetCandidate(bool),
     /// Transfers the leadership to this peer. Has no effect unless this node leads and is linked to it.
     TransferTo(NodeId),
+    /// Names the group that the state machine was opened for. The replica stops if another one has taken its name.
+    ///
+    /// It must directly follow [`Event::Join`].
+    Expect(Uuid),
 }

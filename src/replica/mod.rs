@@ -33,6 +33,12 @@
 //! 5. **Campaign.** The witnesses vote for it, because it holds the ballot (W2).
 //! 6. **First commit.** It appends an entry of its own term, and serves once that is committed.
 //!
+//! # One membership change
+//!
+//! An administrator writes a vacant ballot with the new members (`bequest_recovery::admin`). That fences the leader, and
+//! a failover follows. Only a member of that ballot seals it, and its replay gives raft-rs the new voters. Membership is
+//! therefore constant within a term, and the log needs no configuration entries.
+//!
 //! # Modules
 //!
 //! Each module imports only those below it in this table.

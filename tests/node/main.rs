@@ -8,6 +8,7 @@ mod election;
 mod groups;
 mod health;
 mod lives;
+mod membership;
 mod pair;
 mod refusals;
 mod world;

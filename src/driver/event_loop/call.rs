@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
@@ -69,6 +70,7 @@ pub(crate) type Permits = [OwnedSemaphorePermit; 2];
 /// A group to be hosted.
 pub(crate) struct Join {
     pub(crate) group: GroupNumber,
+    pub(crate) uuid: Uuid,
     pub(crate) name: String,
     pub(crate) local: Option<Box<LocalGroup>>,
     pub(crate) applied: u64,

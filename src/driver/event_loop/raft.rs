@@ -335,12 +335,13 @@ impl EventLoop<'_> {
     }
 
     fn join(&mut self, join: Join) {
-        let Join { group, name, local, applied, audit, machine, status, is_candidate } = join;
+        let Join { group, uuid, name, local, applied, audit, machine, status, is_candidate } = join;
         if let Some(local) = &local {
             self.writes.push(DiskJob::Attach(group, local.uuid));
         }
         // The state machine reports only after `Joined`, so the core learns of the group first.
         self.push(Event::Join { group, name, local, applied });
+        self.inputs.push(CoreInput::Group(group, GroupInput::Expect(uuid)));
         if !is_candidate {
             // In the same step as the join, so that the replica cannot campaign in between.
             self.inputs.push(CoreInput::Group(group, GroupInput::SetCandidate(false)));
@@ -491,6 +492,9 @@ impl EventLoop<'_> {
             // The core has not learned of the failure yet. This status must not complete a join.
             (None, Some(_)) => return,
             (_, None) => {}
+        }
+        if let Some((level, limits)) = self.core.level(number).zip(self.core.limits(number)) {
+            group.status.set_configuration(level, limits);
         }
         group.catch_up.status_changed(&status);
         group.mark_if_caught_up();

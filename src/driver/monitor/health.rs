@@ -1,5 +1,8 @@
 //! A group's health: the core's last status, combined with what the core cannot observe.
 
+use bequest_recovery::record::Limits;
+
+use crate::replica::event::default_limits;
 use crate::replica::status::{GroupStatus, Mode, ReasonCode, Role};
 
 /// The share of its limit at which a state counts as nearly full.
@@ -53,6 +56,8 @@ pub(crate) struct Tenure {
 #[derive(Debug)]
 pub(crate) struct Observations {
     pub(super) reported: Health,
+    pub(crate) level: u32,
+    pub(crate) limits: Limits,
     pub(super) core_stalled: bool,
     /// How often the core has stalled.
     pub(super) stalls: u64,
@@ -62,7 +67,7 @@ pub(crate) struct Observations {
 
 impl Observations {
     pub(super) fn new(reported: Health) -> Self {
-        Self { reported, core_stalled: false, stalls: 0, caught_up: None }
+        Self { reported, level: 1, limits: default_limits(), core_stalled: false, stalls: 0, caught_up: None }
     }
 
     pub(crate) fn role(&self) -> Role {

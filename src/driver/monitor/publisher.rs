@@ -4,6 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bequest_recovery::record::Limits;
 use tokio::sync::watch;
 
 use super::health::{is_nearly_full, Health, Observations};
@@ -82,6 +83,15 @@ impl Publisher {
             reported.status.role = Role::Stopped;
             reported.status.mode = Mode::Fenced;
             describe(&mut reported.status);
+        });
+    }
+
+    /// Publishes the group's level and limits. Does not wake watches, because a status follows.
+    pub(crate) fn set_configuration(&self, level: u32, limits: Limits) {
+        self.sender.send_if_modified(|current| {
+            current.reported.state_bytes_limit = limits.state_bytes;
+            (current.level, current.limits) = (level, limits);
+            false
         });
     }
 

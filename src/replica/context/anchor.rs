@@ -33,7 +33,7 @@ impl Guard {
     /// Adds the check if `request` is a transaction. It goes last, so that the other operations keep their positions.
     pub(crate) fn add(request: &mut Request, paths: &GroupPaths, uuid: Uuid) -> Option<Self> {
         let Request::Multi(ops) = request else { return None };
-        if planted!(TransactionWithoutAnchor) {
+        if planted!(TransactionWithoutAnchor | BallotDeleted) {
             return None;
         }
         ops.push(Op::Check { path: paths.anchor(uuid), version: 0 });

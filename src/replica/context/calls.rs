@@ -76,6 +76,12 @@ pub(crate) enum BallotCall {
     Read,
     /// Checks whether the ballot is really missing.
     ConfirmMissing,
+    /// Checks whether the ballot really belongs to another group.
+    ConfirmForeign,
+    /// Checks whether this version, which does not list this node as a member, is the current one.
+    ConfirmExcluded {
+        version: i32,
+    },
     /// Checks whether the ballot is really back at an older version.
     ConfirmRollback {
         version: i32,
@@ -88,7 +94,10 @@ pub(crate) enum RoleCall {
     /// Checks that the group exists. Only a transaction can prove that it does not.
     GroupExists,
     Anchor(Install),
-    Metadata,
+    /// Reads the genesis. `is_original` means that a transaction found it at version 0, so no member was ever added.
+    Metadata {
+        is_original: bool,
+    },
     Pass(u64),
     Pin {
         replace: bool,

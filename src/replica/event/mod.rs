@@ -400,7 +400,7 @@ pub struct Config {
 
 /// Returns the limits that a new group gets by default.
 pub fn default_limits() -> Limits {
-    Limits { wal_bytes: 256 << 20, wal_segments: 100_000, state_bytes: 512 << 20 }
+    bequest_recovery::genesis::DEFAULT_LIMITS
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use bequest_recovery::ballot;
+use bequest_recovery::ballot::{self, StoredBallot};
 use bequest_recovery::keeper::{Request, SessionNumber, Urgency};
 use bequest_recovery::planted;
 use bequest_recovery::reader::{Reader, Tail};
@@ -60,7 +60,8 @@ impl Failover {
             vacant: false,
             served: false,
         };
-        let seal = ballot::seal(shared.info.paths(), &new, old.version, own.version);
+        let new = StoredBallot::new(new, old.config.clone());
+        let seal = ballot::seal_stored(shared.info.paths(), &new, old.version, own.version);
         let ballot = VersionedBallot { version: old.version + 1, record: new };
         let report = SuccessionReport { detect: shared.detector.silent_for(cx), ..SuccessionReport::default() };
         if matches!(cause, Cause::Silent | Cause::Denied) {

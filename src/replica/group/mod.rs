@@ -22,6 +22,7 @@ use std::ops::ControlFlow::Break;
 
 use bequest_recovery::entry::Entry;
 use bequest_recovery::keeper::{Outcome, Reason, SessionNumber};
+use bequest_recovery::record::{Limits, Uuid};
 use bytes::Bytes;
 
 use super::context::plan::Plan;
@@ -35,7 +36,7 @@ use crate::error::{GroupError, ProposeError};
 pub(crate) use role::HolderNews;
 use role::{or_fail, RoleState, Step, Transition, STAY};
 pub use shared::PROPOSAL_BYTES_MAX;
-use shared::{BallotNews, Caller, Condition, Fitness, Identity, Shared};
+use shared::{BallotNews, Caller, Condition, Fitness, Shared};
 use transitions::CurrentRole;
 
 #[derive(Debug)]
@@ -111,6 +112,7 @@ impl Replica {
                 self.hand_over(cx);
             }
             GroupInput::TransferTo(peer) => role.transfer_to(shared, cx, peer),
+            GroupInput::Expect(uuid) => shared.info.expect_uuid(uuid),
         }
     }
 
@@ -153,17 +155,21 @@ impl Replica {
     fn ballot_outcome(&mut self, cx: &mut Context<'_>, call: BallotCall, outcome: Outcome) {
         self.run(cx, |role, shared, cx| match or_fail(shared.ballot.outcome(cx, &shared.info, call, outcome))? {
             BallotNews::None => STAY,
+            BallotNews::Excluded => Break(Transition::Fail(shared.not_a_member(cx))),
             BallotNews::Unreadable { denied } => role.ballot_unreadable(shared, cx, denied),
             BallotNews::Newer(ballot) => {
                 if role.leads() && role.is_steady() {
                     shared.detector.note_contested();
                 }
-                shared.observe_ballot(cx, ballot);
+                shared.observe_ballot(cx, *ballot);
                 role.ballot_changed(shared, cx)
             }
         });
         if matches!(call, BallotCall::Read) {
             self.role.ballot_read_ended(cx);
+            if self.role.error().is_none() {
+                self.shared.ballot.confirm_if_excluded(cx, &self.shared.info);
+            }
         }
     }
 
@@ -371,8 +377,8 @@ impl Replica {
         self.shared.info.name()
     }
 
-    /// Returns the group's identity once, when it has become known.
-    pub(crate) fn take_new_identity(&mut self) -> Option<&Identity> {
+    /// Returns the group's uuid and voters if they are new or have changed since the last call.
+    pub(crate) fn take_new_identity(&mut self) -> Option<(Uuid, &[NodeId])> {
         self.shared.info.take_new_identity()
     }
 
@@ -382,6 +388,10 @@ impl Replica {
         } else {
             &[]
         }
+    }
+
+    pub(crate) fn level_and_limits(&self) -> Option<(u32, &Limits)> {
+        self.shared.ballot.get().map(|_| (self.shared.info.level(), self.shared.info.limits()))
     }
 
     pub(crate) fn reason_code(&self) -> Option<ReasonCode> {

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow::Break;
 
-use bequest_recovery::ballot::vacate;
+use bequest_recovery::ballot::vacate_stored;
 use bequest_recovery::keeper::{Outcome, Reason, Refusal, Request, SessionNumber, Urgency};
 
 use super::role::{RoleState, Step, Timers, Transition, STAY};
@@ -25,7 +25,7 @@ pub(super) struct Resigning {
 impl Resigning {
     /// `served` says whether anything was committed under the ballot.
     pub(super) fn new(shared: &Shared, ballot: &VersionedBallot, served: bool, then_stop: Option<GroupError>) -> Self {
-        let request = vacate(shared.info.paths(), ballot, ballot.version, served);
+        let request = vacate_stored(shared.info.paths(), ballot, ballot.version, served);
         Self { version: ballot.version, request, in_flight: false, retry_at: None, then_stop }
     }
 

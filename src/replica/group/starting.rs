@@ -24,7 +24,7 @@ use crate::replica::status::Role;
 
 #[derive(Debug)]
 pub(super) enum Starting {
-    /// Waits for the group's metadata, and then for the ballot.
+    /// Waits for the group's metadata, and then for a ballot that lists this node as a member.
     Identifying {
         retry_at: Option<Now>,
     },
@@ -55,6 +55,7 @@ impl Starting {
         outcome: Outcome,
     ) -> Result<(), GroupError> {
         let path = shared.info.paths().genesis().to_owned();
+        let is_original = matches!((call, &outcome), (RoleCall::GroupExists, Outcome::Ok(_)));
         let next = match (call, outcome) {
             // A znode that was rewritten exists too. Its checksum shows whether it is intact.
             (RoleCall::GroupExists, Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion, .. })) => {
@@ -68,8 +69,8 @@ impl Starting {
                 return Err(GroupError::Denied { path });
             }
             (RoleCall::Anchor(install), outcome) => install.advance(shared.info.paths(), session, outcome),
-            (RoleCall::Metadata, Outcome::Ok(Reply::Data(Some((bytes, stat))))) => {
-                shared.info.identify(cx, &bytes, stat.czxid, shared.log.stored())?;
+            (RoleCall::Metadata { is_original }, Outcome::Ok(Reply::Data(Some((bytes, stat))))) => {
+                shared.info.identify(cx, &bytes, stat.czxid, is_original, shared.log.stored())?;
                 peers::greet_all(shared, cx);
                 shared.read_ballot(cx);
                 return Ok(());
@@ -79,7 +80,8 @@ impl Starting {
         match next {
             Next::Send(install, request) => shared.info.call(cx, Urgency::Normal, RoleCall::Anchor(install), request),
             Next::Done => {
-                shared.info.call(cx, Urgency::Normal, RoleCall::Metadata, Request::Get { path, watch: false });
+                let request = Request::Get { path, watch: false };
+                shared.info.call(cx, Urgency::Normal, RoleCall::Metadata { is_original }, request);
             }
             Next::Retry => *self = Self::Identifying { retry_at: Some(cx.now + RETRY) },
             Next::Blocked(cause) => {
@@ -200,10 +202,14 @@ impl RoleState for Starting {
     }
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        // The first greeting went to the members of the genesis.
+        if matches!(self, Self::Identifying { .. }) && shared.ballot.current().revision() > 0 {
+            peers::greet_all(shared, cx);
+        }
         self.check_leader(shared, cx)?;
         match self {
-            Self::Identifying { .. } => Break(Transition::CatchUp),
-            Self::CatchingUp(_) => STAY,
+            Self::Identifying { .. } if shared.info.is_member(cx) => Break(Transition::CatchUp),
+            Self::Identifying { .. } | Self::CatchingUp(_) => STAY,
         }
     }
 

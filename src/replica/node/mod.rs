@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNumber};
 use bequest_recovery::planted;
-use bequest_recovery::record::{Addresses, Doubt};
+use bequest_recovery::record::{Addresses, Doubt, Limits};
 
 use super::context::{ChallengeCall, Environment, Owner, Registered};
 use super::event::{Config, Effect, Effects, Event, GroupNumber, MachineEvent, NodeId, Now};
@@ -138,6 +138,16 @@ impl Core {
             MemberLink { node, addresses: peer.and_then(|peer| peer.addresses.clone()), silent_for }
         };
         self.replicas.get(group).into_iter().flat_map(Replica::voters).map(member).collect()
+    }
+
+    /// Returns the group's level as of the last step, once its ballot has been read.
+    pub fn level(&self, group: GroupNumber) -> Option<u32> {
+        Some(self.replicas.get(group)?.level_and_limits()?.0)
+    }
+
+    /// Returns the group's limits as of the last step, once its ballot has been read.
+    pub fn limits(&self, group: GroupNumber) -> Option<Limits> {
+        Some(self.replicas.get(group)?.level_and_limits()?.1.clone())
     }
 
     /// If an effect at `from` or later stops the node, returns the effects up to that one.

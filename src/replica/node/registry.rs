@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber, Stat, Urgency};
-use bequest_recovery::path;
 use bequest_recovery::record::{self, Addresses, Cluster, Registration, Uuid, FORMAT};
+use bequest_recovery::{level, path};
 use bytes::Bytes;
 
 use crate::error::NodeError;
@@ -183,7 +183,7 @@ impl Registry {
             nonce: cx.config.nonce,
             addresses: Some(cx.config.addresses.clone()),
         };
-        let data = record::seal(&registration);
+        let data = level::encode_registration(&registration);
         let create = |path| Op::Create { path, data: Bytes::new(), ephemeral: false };
         let ops = match version {
             Some(version) => vec![Op::Set { path: path::node(node), data, version }],

@@ -26,10 +26,10 @@ impl Roster {
     /// Must be called whenever the replica may have changed.
     pub(super) fn update(&mut self, replica: &mut Replica) {
         let group = replica.number();
-        if let Some(identity) = replica.take_new_identity() {
+        if let Some((uuid, voters)) = replica.take_new_identity() {
             // Two groups share a uuid only if znodes were copied by hand. The one joined first gets the messages.
-            self.uuids.entry(identity.uuid.0).and_modify(|first| *first = group.min(*first)).or_insert(group);
-            self.new_voters.extend(&identity.voters);
+            self.uuids.entry(uuid.0).and_modify(|first| *first = group.min(*first)).or_insert(group);
+            self.new_voters.extend(voters);
         }
         if replica.has_suspicion_changes() {
             self.suspecting.insert(group);

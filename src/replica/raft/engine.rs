@@ -17,7 +17,7 @@ use crate::replica::event::{Entries, NodeId};
 /// Witnesses of every group, whatever its size.
 const WITNESSES: u64 = 7;
 /// Nodes a group may have: nodes alone must never be a majority.
-pub const NODES_MAX: usize = 7;
+pub const NODES_MAX: usize = bequest_recovery::level::MEMBERS_MAX;
 /// The bit that tells a witness' Raft id from a node's.
 const WITNESS_BIT: u64 = 1 << 63;
 const LAST_WITNESS: u64 = WITNESS_BIT | WITNESSES;

@@ -87,6 +87,11 @@ impl Log {
         Self { entries, fetched, hard_state, voters, requests }
     }
 
+    /// Sets the voters that raft-rs reads at its start.
+    pub(crate) fn set_voters(&mut self, voters: ConfState) {
+        self.voters = voters;
+    }
+
     /// Sets what raft-rs reads at its start.
     pub(crate) fn set_hard_state(&mut self, term: u64, commit: u64) {
         self.hard_state = HardState { term, commit, ..HardState::default() };

@@ -209,6 +209,7 @@ impl RoleState for Leader {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        proposals::propose_state_limit(shared, self.failover.ballot());
         peers::greet_all(shared, cx);
         shared.compact(cx);
     }

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use bequest_recovery::planted;
 use bytes::{Bytes, BytesMut};
 
-use crate::command::Command;
+use crate::command::{Command, Control};
 use crate::error::ProposeError;
 use crate::replica::context::Context;
-use crate::replica::group::shared::{Caller, InFlight, Shared, Waiters};
+use crate::replica::group::shared::{Caller, InFlight, Shared, VersionedBallot, Waiters};
 use crate::replica::raft::engine::MESSAGE_BYTES;
 
 /// Copying a longer command costs more than reading it in place.
@@ -93,6 +93,16 @@ impl Proposals {
 /// Appends an entry that only advances the log. No limit applies to it.
 pub(super) fn propose_no_op(shared: &mut Shared) {
     shared.log.engine_mut().propose([Command::Internal.encode()]);
+}
+
+/// Appends the ballot's state limit, if that has ever been changed. It must precede the term's first command.
+///
+/// The state machine enforces the limit as it applies entries, so every replay must see the change at the same index.
+/// Repeating it in each term is simpler than finding out whether an earlier leader's entry survived.
+pub(super) fn propose_state_limit(shared: &mut Shared, ballot: &VersionedBallot) {
+    if let Some(config) = ballot.config.as_ref().filter(|config| config.logs_state_limit) {
+        shared.log.engine_mut().propose([Control::SetStateLimit(config.limits.state_bytes).encode()]);
+    }
 }
 
 /// Returns the context of each caller's entry, all in one allocation.

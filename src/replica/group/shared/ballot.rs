@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 use std::ops::Deref;
 
+use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::path::WalName;
-use bequest_recovery::record::{self, Ballot};
 
 use super::info::{bad_record, check_czxid, GroupInfo};
 use crate::error::{GroupError, Leader};
@@ -16,7 +16,7 @@ use crate::replica::event::{Incarnation, NodeId, Now};
 #[derive(Clone, Debug)]
 pub(crate) struct VersionedBallot {
     pub(crate) version: i32,
-    pub(crate) record: Ballot,
+    pub(crate) record: StoredBallot,
 }
 
 impl VersionedBallot {
@@ -27,9 +27,9 @@ impl VersionedBallot {
 }
 
 impl Deref for VersionedBallot {
-    type Target = Ballot;
+    type Target = StoredBallot;
 
-    fn deref(&self) -> &Ballot {
+    fn deref(&self) -> &StoredBallot {
         &self.record
     }
 }
@@ -37,8 +37,12 @@ impl Deref for VersionedBallot {
 #[derive(Debug)]
 pub(crate) enum BallotNews {
     None,
-    Unreadable { denied: bool },
-    Newer(VersionedBallot),
+    Unreadable {
+        denied: bool,
+    },
+    Newer(Box<VersionedBallot>),
+    /// A transaction has confirmed that this node is not a member.
+    Excluded,
 }
 
 #[derive(Debug, Default)]
@@ -123,6 +127,13 @@ impl BallotView {
         (self.polled_at + cx.facts.poll(cx.config.poll, info.number())).min(cx.now + cx.config.poll)
     }
 
+    /// I6: a ballot without this node may predate its addition, so a transaction must confirm it.
+    pub(crate) fn confirm_if_excluded(&self, cx: &mut Context<'_>, info: &GroupInfo) {
+        if let Some(version) = self.version().filter(|_| cx.facts.usable() && !info.is_member(cx)) {
+            check_version(cx, info, BallotCall::ConfirmExcluded { version }, version);
+        }
+    }
+
     /// I6: a server may lag, so a missing or older ballot is believed only after a transaction has confirmed it.
     pub(crate) fn outcome(
         &mut self,
@@ -137,6 +148,13 @@ impl BallotView {
                 Err(info.ballot_missing())
             }
             (BallotCall::ConfirmRollback { version, term }, Outcome::Ok(_)) => Err(self.rolled_back(version, term)),
+            (BallotCall::ConfirmForeign, Outcome::Ok(_)) => {
+                let what = format!("foreign record: kind=ballot, uuid expected={}", info.uuid());
+                Err(GroupError::Damaged { path: info.paths().ballot(), index: 0, what })
+            }
+            (BallotCall::ConfirmExcluded { version }, Outcome::Ok(_)) if self.version() == Some(version) => {
+                Ok(BallotNews::Excluded)
+            }
             _ => Ok(BallotNews::None),
         }
     }
@@ -149,7 +167,7 @@ impl BallotView {
     ) -> Result<BallotNews, GroupError> {
         self.read_pending = false;
         let mut confirm = |call, version| {
-            info.call_ballot(cx, call, Request::Multi(vec![Op::Check { path: info.paths().ballot(), version }]));
+            check_version(cx, info, call, version);
             Ok(BallotNews::None)
         };
         let (bytes, stat) = match outcome {
@@ -162,12 +180,20 @@ impl BallotView {
         };
         // One transaction creates both the group and its ballot.
         check_czxid("ballot", info.czxid(), stat.czxid)?;
-        let record: Ballot =
-            record::open(&bytes, Some(info.uuid())).map_err(|error| bad_record(info.paths().ballot(), error))?;
+        let record = StoredBallot::decode(&bytes, None).map_err(|error| bad_record(info.paths().ballot(), error))?;
         let version = stat.version;
+        if record.has_tombstone(info.uuid()) {
+            return Err(GroupError::Deleted { name: info.name().to_owned(), uuid: info.uuid() });
+        }
+        // A lagging server may show the previous group of this name.
+        if record.uuid != info.uuid().0[..] {
+            return confirm(BallotCall::ConfirmForeign, version);
+        }
         match Some(version).cmp(&self.version()) {
-            Ordering::Greater => Ok(BallotNews::Newer(VersionedBallot { version, record })),
-            Ordering::Equal if record.nonce == self.current().nonce => Ok(BallotNews::None),
+            Ordering::Greater => Ok(BallotNews::Newer(Box::new(VersionedBallot { version, record }))),
+            Ordering::Equal if record.nonce == self.current().nonce && record.config == self.current().config => {
+                Ok(BallotNews::None)
+            }
             Ordering::Equal => Err(self.rolled_back(version, record.term)),
             Ordering::Less => confirm(BallotCall::ConfirmRollback { version, term: record.term }, version),
         }
@@ -181,4 +207,8 @@ impl BallotView {
             found: format!("version {version} of term {term}"),
         }
     }
+}
+
+fn check_version(cx: &mut Context<'_>, info: &GroupInfo, call: BallotCall, version: i32) {
+    info.call_ballot(cx, call, Request::Multi(vec![Op::Check { path: info.paths().ballot(), version }]));
 }

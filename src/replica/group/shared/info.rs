@@ -1,5 +1,6 @@
 //! A group's name and identity, and the ZooKeeper requests made on its behalf.
 
+use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::keeper::{Request, Urgency};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Genesis, Limits, RecordError, Uuid};
@@ -12,12 +13,13 @@ use crate::replica::event::{default_limits, GroupNumber, LocalGroup, NodeId};
 use crate::replica::message::{Body, Forward, ForwardBody, GroupVersion};
 use crate::replica::raft::engine::NODES_MAX;
 
-/// The group's metadata in ZooKeeper.
+/// The group's metadata in ZooKeeper. From level 2 on, the ballot overrides the voters and limits of the genesis.
 #[derive(Clone, Debug)]
-pub(crate) struct Identity {
-    pub(crate) uuid: Uuid,
-    pub(crate) voters: Vec<NodeId>,
+struct Identity {
+    uuid: Uuid,
     czxid: i64,
+    level: u32,
+    voters: Vec<NodeId>,
     limits: Limits,
 }
 
@@ -28,6 +30,7 @@ pub(crate) struct GroupInfo {
     name: String,
     paths: GroupPaths,
     identity: Option<Identity>,
+    expected_uuid: Option<Uuid>,
     /// The node has indexed the identity.
     announced: bool,
     epoch: u64,
@@ -35,15 +38,30 @@ pub(crate) struct GroupInfo {
 
 impl GroupInfo {
     pub(super) fn new(number: GroupNumber, name: String) -> Self {
-        Self { number, paths: GroupPaths::new(&name), name, identity: None, announced: false, epoch: 0 }
+        Self {
+            number,
+            paths: GroupPaths::new(&name),
+            name,
+            identity: None,
+            expected_uuid: None,
+            announced: false,
+            epoch: 0,
+        }
+    }
+
+    pub(crate) fn expect_uuid(&mut self, uuid: Uuid) {
+        self.expected_uuid = Some(uuid);
     }
 
     /// Decodes the metadata, and checks that it fits this node and its disk (I6).
+    ///
+    /// Unless the genesis `is_original`, members may have been added, and only the ballot can exclude this node.
     pub(crate) fn identify(
         &mut self,
         cx: &Context<'_>,
         bytes: &Bytes,
         czxid: i64,
+        is_original: bool,
         local: Option<&LocalGroup>,
     ) -> Result<(), GroupError> {
         let path = || self.paths.genesis().to_owned();
@@ -52,25 +70,40 @@ impl GroupInfo {
         let (Some(uuid), 1..=NODES_MAX) = (Uuid::from_slice(&genesis.uuid), voters.len()) else {
             return Err(GroupError::Damaged { path: path(), index: 0, what: format!("voters={voters:?}") });
         };
+        if let Some(local) = local.map(|local| local.uuid).or(self.expected_uuid).filter(|local| *local != uuid) {
+            return Err(GroupError::OtherGroup { name: self.name.clone(), local, found: uuid });
+        }
         if let Some(local) = local {
-            if local.uuid != uuid {
-                return Err(GroupError::OtherGroup { name: self.name.clone(), local: local.uuid, found: uuid });
-            }
             check_czxid("genesis", local.genesis_czxid, czxid)?;
         }
-        if !voters.contains(&cx.config.node) {
+        if is_original && !voters.contains(&cx.config.node) {
             return Err(GroupError::NotAVoter { node: cx.config.node.0, voters: genesis.voters });
         }
-        self.identity = Some(Identity { uuid, voters, czxid, limits: genesis.limits.unwrap_or_else(default_limits) });
+        // A repeated read must not undo what a ballot has configured.
+        if self.level() == 1 {
+            let limits = genesis.limits.unwrap_or_else(default_limits);
+            self.identity = Some(Identity { uuid, czxid, level: 1, voters, limits });
+            self.announced = false;
+        }
         Ok(())
+    }
+
+    /// Takes the level, members and limits from the newest ballot.
+    pub(super) fn configure(&mut self, ballot: &StoredBallot) {
+        self.expected_uuid = Some(self.uuid());
+        let (Some(identity), Some(config)) = (&mut self.identity, &ballot.config) else { return };
+        let voters: Vec<_> = config.members.iter().copied().map(NodeId).collect();
+        self.announced &= voters == identity.voters;
+        *identity = Identity { level: ballot.level(), voters, limits: config.limits.clone(), ..*identity };
     }
 
     pub(crate) fn is_identified(&self) -> bool {
         self.identity.is_some()
     }
 
-    pub(crate) fn take_new_identity(&mut self) -> Option<&Identity> {
-        self.identity.as_ref().filter(|_| !std::mem::replace(&mut self.announced, true))
+    pub(crate) fn take_new_identity(&mut self) -> Option<(Uuid, &[NodeId])> {
+        let identity = self.identity.as_ref().filter(|_| !std::mem::replace(&mut self.announced, true))?;
+        Some((identity.uuid, &identity.voters))
     }
 
     pub(crate) fn number(&self) -> GroupNumber {
@@ -92,6 +125,14 @@ impl GroupInfo {
     /// The ZooKeeper transaction that created the group.
     pub(super) fn czxid(&self) -> i64 {
         self.identity().czxid
+    }
+
+    pub(crate) fn level(&self) -> u32 {
+        self.identity.as_ref().map_or(1, |identity| identity.level)
+    }
+
+    pub(crate) fn is_member(&self, cx: &Context<'_>) -> bool {
+        self.voters().contains(&cx.config.node)
     }
 
     pub(crate) fn limits(&self) -> &Limits {

@@ -188,7 +188,10 @@ impl LocalLog {
             State::Stored(local) => (local.entries, local.term, local.commit),
             State::Running(engine) => {
                 let (term, commit, handed) = (engine.term(), engine.commit(), engine.handed());
-                return LogParts { log: engine.into_log(), term, commit, handed };
+                let mut log = engine.into_log();
+                // Only a leader uses the voters, and a replay precedes every campaign.
+                log.set_voters(conf_state(info.voters()));
+                return LogParts { log, term, commit, handed };
             }
         };
         LogParts { log: Log::new(entries, conf_state(info.voters())), term, commit, handed: apply.baseline() }

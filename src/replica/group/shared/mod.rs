@@ -35,7 +35,6 @@ use forward::Forwarder;
 pub(super) use forward::Tag;
 use hints::RecoveryHints;
 use info::GroupInfo;
-pub(super) use info::Identity;
 use local_log::LocalLog;
 pub(super) use local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
 pub(super) use reporter::RoleStatus;
@@ -98,12 +97,29 @@ impl Shared {
 
     /// Records a ballot, unless a version at least as new has been seen.
     pub(super) fn observe_ballot(&mut self, cx: &Context<'_>, ballot: VersionedBallot) {
+        let is_reconfigured = self.ballot.get().is_some_and(|old| old.revision() != ballot.revision());
         if self.ballot.observe(ballot) {
+            if is_reconfigured {
+                // An administrator deposed the leader. That is no flap, and no reason to back off.
+                self.detector = FailureDetector::default();
+            }
             self.log.saw_term(self.ballot.current().term);
+            // This ends the challenges of the old members, so it comes before the new ones are set.
             self.detector.ballot_changed(cx, &self.info);
+            self.info.configure(self.ballot.current());
             if planted!(RetryOnANewBallot) {
                 self.forwarder.writes.retry_all();
             }
+        }
+    }
+
+    /// The error for a node that is confirmed not to be a member.
+    pub(super) fn not_a_member(&self, cx: &Context<'_>) -> GroupError {
+        let (node, members) = (cx.config.node.0, self.info.voters().iter().map(|voter| voter.0).collect());
+        if self.log.is_running() || self.log.stored().is_some() {
+            GroupError::Removed { node, members }
+        } else {
+            GroupError::NotAVoter { node, voters: members }
         }
     }
 
@@ -163,8 +179,9 @@ impl Shared {
         self.forwarding_term().is_some() && self.log.last_index() < self.apply.applied() + CAUGHT_UP_ENTRIES
     }
 
+    /// Only members seal. The seal compares the version of the ballot that the members were read from.
     pub(super) fn may_lead(&self, cx: &Context<'_>) -> bool {
-        self.apply.ready_to_lead() && !cx.facts.shutting_down
+        self.info.is_member(cx) && self.apply.ready_to_lead() && !cx.facts.shutting_down
     }
 
     /// The stalled component because of which this node leaves the group to a linked peer, if any (I8).

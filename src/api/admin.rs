@@ -1,0 +1,203 @@
+//! Creates, inspects, reconfigures and deletes groups. This needs only ZooKeeper: no member has to be running.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let admin = bequest::admin::Admin::connect("zk://zoo1:2181/shop").await?;
+//! admin.create_group("orders", &[1, 2], bequest::default_limits()).await?;
+//! admin.add_member("orders", 3).await?;
+//! // Start node 3, and wait for its `join` to return.
+//! admin.remove_member("orders", 1).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Only a group at *level* 2 can be changed or deleted. [`create_group`] creates such a group.
+//! [`bootstrap`](crate::bootstrap) creates one at level 1, which every release can join, and [`Admin::upgrade`] raises it.
+
+use std::sync::Arc;
+
+use bequest_recovery::address::Address;
+use bequest_recovery::admin::{self, Change};
+#[doc(inline)]
+pub use bequest_recovery::admin::{AdminError, MemberInfo};
+use bequest_recovery::record::{Limits, Uuid};
+
+use super::bootstrap::{BootstrapError, Bootstrapped, Level, NewGroup};
+use super::connection::{Connection, TIMEOUT};
+
+/// Like [`bootstrap`](crate::bootstrap), but a new group is at level 2. An existing group keeps its level.
+///
+/// # Errors
+/// See [`BootstrapError`].
+pub async fn create_group(
+    address: &str,
+    name: &str,
+    members: &[u64],
+    limits: Limits,
+) -> Result<Bootstrapped, BootstrapError> {
+    super::bootstrap::create_at(address, name, members, limits, Level::Two).await
+}
+
+/// A group's identity and current configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupInfo {
+    /// The group's name.
+    pub name: String,
+    /// Distinguishes the group from earlier and later ones of the same name.
+    pub uuid: Uuid,
+    /// The group's level: 1 or 2.
+    pub level: u32,
+    /// The number of changes since the group was created.
+    pub revision: u64,
+    /// The members' node ids, ascending.
+    pub members: Vec<u64>,
+    /// The group's limits.
+    pub limits: Limits,
+    /// The node that holds the ballot. After a crash, it does so until another node takes over.
+    pub leader: Option<u64>,
+    /// Whether the group has been deleted.
+    pub is_deleted: bool,
+}
+
+/// Administers the groups of one cluster. Clones share one ZooKeeper session.
+///
+/// Each change is atomic and costs the group one failover. It returns `false`, and does nothing, if it was already in
+/// force. Any call can fail because the group does not exist, or because ZooKeeper refuses it or does not answer for 30
+/// seconds. After [`AdminError::NoAnswer`], or if the future is dropped, a change may still take effect: repeat it.
+#[derive(Clone, Debug)]
+pub struct Admin {
+    connection: Arc<Connection>,
+    /// `None` for an in-process ZooKeeper.
+    address: Option<Address>,
+}
+
+impl Admin {
+    /// Opens a session with the ZooKeeper at `zk://[user:password@]host:port,host:port/path`.
+    ///
+    /// The session connects in the background, on the current Tokio runtime. The cluster need not exist yet.
+    ///
+    /// # Errors
+    /// If the address is malformed or ambiguous.
+    pub async fn connect(address: &str) -> Result<Self, AdminError> {
+        let (legacy, address) = (Address::legacy(address), address.parse()?);
+        let connection = Arc::new(Connection::open(&address));
+        if let Some(legacy) = legacy {
+            let checked = tokio::time::timeout(TIMEOUT, connection.refuse_cluster_at(&legacy)).await;
+            checked.map_err(|_| connection.no_answer())??;
+        }
+        Ok(Self { connection, address: Some(address) })
+    }
+
+    /// Uses the keeper that `start` returns. Its root must be an existing cluster.
+    pub(crate) fn on_keeper<K: bequest_recovery::keeper::Keeper + 'static>(
+        start: impl FnOnce(super::connection::Sink) -> K,
+    ) -> Self {
+        Self { connection: Arc::new(Connection::on_keeper(start)), address: None }
+    }
+
+    /// Creates a group at level 2, and the cluster if it does not exist. See [`create_group`].
+    ///
+    /// # Errors
+    /// See [`BootstrapError`].
+    pub async fn create_group(
+        &self,
+        name: &str,
+        members: &[u64],
+        limits: Limits,
+    ) -> Result<Bootstrapped, BootstrapError> {
+        NewGroup::new(name, members, limits, Level::Two)?.create(&self.connection, self.address.as_ref(), None).await
+    }
+
+    /// Returns the group of this name, even if it has been deleted.
+    ///
+    /// # Errors
+    /// If it has never existed or cannot be read.
+    pub async fn group(&self, name: &str) -> Result<GroupInfo, AdminError> {
+        let view = admin::read(&self.connection.operation(), name).await?;
+        Ok(GroupInfo {
+            uuid: view.uuid,
+            level: view.ballot.level(),
+            revision: view.ballot.revision(),
+            members: view.members().to_vec(),
+            limits: view.limits(),
+            leader: view.holder(),
+            is_deleted: view.ballot.is_deleted(),
+            name: view.name,
+        })
+    }
+
+    /// Returns the groups that have not been deleted, sorted by name.
+    ///
+    /// # Errors
+    /// If the cluster does not exist, or a group cannot be read.
+    pub async fn groups(&self) -> Result<Vec<GroupInfo>, AdminError> {
+        let mut groups = Vec::new();
+        for name in admin::group_names(&self.connection.operation()).await? {
+            groups.push(self.group(&name).await?);
+        }
+        groups.retain(|group| !group.is_deleted);
+        Ok(groups)
+    }
+
+    /// Returns a group's members, sorted by id.
+    ///
+    /// # Errors
+    /// If the group has been deleted, or a registration cannot be read.
+    pub async fn members(&self, name: &str) -> Result<Vec<MemberInfo>, AdminError> {
+        admin::members(&self.connection.operation(), name).await
+    }
+
+    /// Adds a member. The node can then [`join`](crate::Node::join); it catches up and becomes a candidate by itself.
+    ///
+    /// # Errors
+    /// If the group is at level 1 or is full, the id is invalid, or the node was last started with an older release.
+    pub async fn add_member(&self, name: &str, node: u64) -> Result<bool, AdminError> {
+        self.change(name, Change::Add(node)).await
+    }
+
+    /// Removes a member, which can no longer lead once this returns.
+    ///
+    /// Its replica stops with [`GroupError::Removed`](crate::GroupError::Removed) and keeps its data. No write is lost
+    /// even if no other member is running, but the group is then unavailable.
+    ///
+    /// # Errors
+    /// If the group is at level 1, the id is invalid, or the node is the last member.
+    pub async fn remove_member(&self, name: &str, node: u64) -> Result<bool, AdminError> {
+        self.change(name, Change::Remove(node)).await
+    }
+
+    /// Replaces the limits for every write that starts after this returns. Lowering a limit deletes no data.
+    ///
+    /// Check [`zookeeper_heap_bytes`](crate::zookeeper_heap_bytes) before raising a limit.
+    ///
+    /// # Errors
+    /// If the group is at level 1, or a limit is out of range.
+    pub async fn set_limits(&self, name: &str, limits: Limits) -> Result<bool, AdminError> {
+        self.change(name, Change::SetLimits(limits)).await
+    }
+
+    /// Raises a group to level 2. This is irreversible: older releases can no longer join it.
+    ///
+    /// # Errors
+    /// If a member was last started with an older release. A member that has never been started is no obstacle.
+    pub async fn upgrade(&self, name: &str) -> Result<bool, AdminError> {
+        self.change(name, Change::Upgrade).await
+    }
+
+    /// Deletes a group and its data, irreversibly. Repeat the call to finish an interrupted deletion.
+    ///
+    /// Take `uuid` from [`group`](Self::group); it keeps a retry from deleting a new group of the same name. Replicas
+    /// stop with [`GroupError::Deleted`](crate::GroupError::Deleted), and each node erases its copy when it is next shut
+    /// down or opened. Data that your own state machine stores is yours to delete.
+    ///
+    /// # Errors
+    /// If the group is at level 1 or has another UUID.
+    pub async fn delete_group(&self, name: &str, uuid: Uuid) -> Result<bool, AdminError> {
+        self.change(name, Change::Delete(uuid)).await
+    }
+
+    async fn change(&self, name: &str, change: Change) -> Result<bool, AdminError> {
+        admin::change(&self.connection.operation(), name, &change, rand::random()).await
+    }
+}
