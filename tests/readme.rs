@@ -29,11 +29,11 @@ fn anchor(line: &str) -> Option<String> {
 #[test]
 fn the_readme_example_is_an_excerpt_of_compiled_code() {
     let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
-    let example = unindented(include_str!("../examples/embed.rs"));
+    let example = unindented(include_str!("../examples/counter.rs"));
     let blocks: Vec<&str> = README.split("```").filter_map(|block| block.strip_prefix("rust\n")).collect();
     assert!(!blocks.is_empty(), "the README has no example");
     for block in blocks {
-        assert!(example.contains(&unindented(block)), "not in examples/embed.rs:\n{block}");
+        assert!(example.contains(&unindented(block)), "not in examples/counter.rs:\n{block}");
     }
 }
 
