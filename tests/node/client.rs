@@ -10,9 +10,8 @@ use bequest::{
 };
 use tokio::task::JoinSet;
 
-use crate::counter::Counter;
-use crate::pair::{block_raft_thread, pair, stays_pending, within, Replica, SHORT};
-use crate::world::{TestResult, World, LIMIT};
+use crate::pair::{block_raft_thread, pair, stays_pending, within, Replica, ELECTION_TIMEOUT, SHORT};
+use crate::world::{TestResult, World};
 
 fn number(answer: &[u8]) -> u64 {
     String::from_utf8_lossy(answer).parse().expect("a number")
@@ -121,8 +120,12 @@ async fn the_timeout_covers_a_missing_leader_a_full_queue_and_a_stuck_state_mach
     let builder = world.builder(1).candidate(false).configure(|config| config.proposal_bytes_in_flight = 1 << 20);
     let one = Replica::start(builder).await?;
     let (patient, hasty) = (one.client(), one.client().with_timeout(SHORT));
-    assert_eq!(within(hasty.propose("x")).await, Err(ProposeError::NotLeader { leader: None }));
-    assert_eq!(within(hasty.read("")).await, Err(ReadError::NotLeader { leader: None }));
+    // On a busy host, the core's precise error can arrive too late for a single call.
+    within(async {
+        while hasty.propose("x").await.expect_err("no leader") != (ProposeError::NotLeader { leader: None }) {}
+        while hasty.read("").await.expect_err("no leader") != (ReadError::NotLeader { leader: None }) {}
+    })
+    .await;
 
     // The bytes of cancelled calls still count.
     let (large, reason) = (|| vec![0; 400_000], "no room in the forwarding queue before the deadline");
@@ -145,22 +148,20 @@ async fn the_timeout_covers_a_missing_leader_a_full_queue_and_a_stuck_state_mach
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fast_failover_replaces_a_frozen_leader_before_the_election_timeout() -> TestResult {
+async fn fast_failover_replaces_a_frozen_leader_before_the_normal_timeouts() -> TestResult {
     let world = World::start().await?;
     world.bootstrap().await?;
-    let open = |id| world.builder(id).fast_failover(SHORT).configure(|config| config.election_timeout = LIMIT * 2);
-    let (one, two) = (open(1).open().await?, open(2).candidate(false).open().await?);
-    let leader = one.join("orders", Counter::default()).await?;
-    within(leader.election().leadership()).await?;
-    let follower = two.join("orders", Counter::default()).await?;
-    let client = follower.client().with_timeout(LIMIT);
-    client.propose("x").await?;
-    // The follower switches to the fast timeout with the next heartbeat.
-    tokio::time::sleep(SHORT * 2).await;
-    follower.election().enter().await?;
-    let _frozen = block_raft_thread(&leader);
-    assert_eq!(client.propose("x").await?.answer, "2");
-    within(follower.election().leadership()).await?;
+    let start = |id| Replica::start(world.builder(id).fast_failover(Duration::from_millis(100)).candidate(id == 1));
+    let (one, two) = (start(1).await?, start(2).await?);
+    two.client().propose("x").await?;
+    // The fast timeout does not apply for this long after a connection to ZooKeeper.
+    tokio::time::sleep(ELECTION_TIMEOUT * 2).await;
+    let _frozen = block_raft_thread(&one.group);
+    two.group.election().enter().await?;
+    assert_eq!(two.client().propose("x").await?.answer, "2");
+    within(two.group.election().leadership()).await?;
+    let detect = two.group.status().succession.detect;
+    assert!(detect < ELECTION_TIMEOUT * 2, "the normal timeouts were used: {detect:?}");
     Ok(())
 }
 

@@ -12,6 +12,8 @@ use crossbeam_channel::{bounded, Receiver, Sender};
 use crate::counter::Counter;
 use crate::world::{World, LIMIT};
 
+/// Long enough that a busy host causes no failover.
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const SHORT: Duration = Duration::from_millis(300);
 
 pub(crate) struct Replica {
@@ -21,9 +23,8 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// The long election timeout keeps a busy host from causing a failover.
     pub(crate) async fn start(builder: NodeBuilder) -> Result<Self, Box<dyn Error>> {
-        let node = builder.configure(|config| config.election_timeout = Duration::from_secs(2)).open().await?;
+        let node = builder.configure(|config| config.election_timeout = ELECTION_TIMEOUT).open().await?;
         let counter = Counter::default();
         let group = within(node.join("orders", counter.clone())).await?;
         Ok(Self { node, group, counter })
