@@ -109,6 +109,7 @@ pub use {
     api::changes::{Change, Changes, ChangesError},
     api::client::{Client, Committed},
     api::config::{ConfigError, NodeConfig},
+    api::detect::{DetectError, DetectedLeader, LeaderDetector},
     api::election::{Election, ElectionError, Leadership, Member},
     api::error::{HandOverError, JoinError, OpenError},
     api::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},

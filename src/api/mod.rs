@@ -7,6 +7,7 @@ pub(crate) mod client;
 mod cluster;
 pub(crate) mod config;
 mod connection;
+pub(crate) mod detect;
 pub(crate) mod election;
 mod erase;
 pub(crate) mod error;

@@ -1,0 +1,91 @@
+//! Derives the leader from the ballot, its holder's `live` znode and its holder's registration.
+
+use bequest_recovery::ballot::StoredBallot;
+use bequest_recovery::path::{self, GroupPaths};
+use bequest_recovery::record::{self, Addresses, Ballot, RecordError, Registration};
+
+use super::error::DetectError;
+use super::session::{Failure, Session};
+use crate::node_id::NodeId;
+
+/// A leader, as a [`LeaderDetector`](crate::LeaderDetector) reports it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DetectedLeader {
+    /// The node.
+    pub node: NodeId,
+    /// The Raft term. It increases with each election, even if the same node wins.
+    pub term: u64,
+    /// The addresses that the node advertises.
+    pub addresses: Addresses,
+}
+
+pub(super) struct Lookup {
+    name: String,
+    newest: Option<Ballot>,
+    is_rolled_back: bool,
+}
+
+impl Lookup {
+    pub(super) fn new(name: &str) -> Self {
+        Self { name: name.to_owned(), newest: None, is_rolled_back: false }
+    }
+
+    /// Returns the leader, and watches every znode on which the result depends.
+    pub(super) async fn leader(&mut self, session: &Session) -> Result<Option<DetectedLeader>, Failure> {
+        let path = GroupPaths::new(&self.name).ballot();
+        let data = session.get(&path).await?.ok_or_else(|| DetectError::NoSuchGroup { name: self.name.clone() })?;
+        let stored = StoredBallot::decode(&data, None).map_err(|error| unreadable(path, &error))?;
+        // Another UUID means that the name was reused before this detector saw the tombstone.
+        if stored.is_deleted() || self.newest.as_ref().is_some_and(|newest| newest.uuid != stored.uuid) {
+            return Err(DetectError::Deleted { name: self.name.clone() }.into());
+        }
+        let ballot = stored.record;
+        if !self.advance(&ballot) || ballot.vacant || !holder_is_live(session, &ballot).await? {
+            return Ok(None);
+        }
+        let addresses = ballot.addresses.unwrap_or_default();
+        Ok(Some(DetectedLeader { node: NodeId(ballot.node), term: ballot.term, addresses }))
+    }
+
+    /// Records `ballot` as the newest. Returns false if it cannot have followed the newest one so far.
+    fn advance(&mut self, ballot: &Ballot) -> bool {
+        match &self.newest {
+            Some(newest) if !may_follow(newest, ballot) => {
+                if !std::mem::replace(&mut self.is_rolled_back, true) {
+                    tracing::warn!(
+                        group = self.name,
+                        seen_term = newest.term,
+                        found_term = ballot.term,
+                        "ZooKeeper went backwards, reporting no leader; restore its data, or restart the detector"
+                    );
+                }
+                false
+            }
+            _ => {
+                (self.newest, self.is_rolled_back) = (Some(ballot.clone()), false);
+                true
+            }
+        }
+    }
+}
+
+/// A term has one holder, and its ballot stays vacant once it is.
+fn may_follow(old: &Ballot, new: &Ballot) -> bool {
+    new.term > old.term || (new.term == old.term && (new.vacant || new == old))
+}
+
+async fn holder_is_live(session: &Session, ballot: &Ballot) -> Result<bool, Failure> {
+    if !session.exists(&path::live(ballot.node)).await? {
+        return Ok(false);
+    }
+    // A restarted node registers before it creates `live`, so this second read shows whose znode that was.
+    let path = path::node(ballot.node);
+    let Some(data) = session.get(&path).await? else { return Ok(false) };
+    let registration: Registration = record::open(&data, None).map_err(|error| unreadable(path, &error))?;
+    Ok(registration.incarnation == ballot.incarnation)
+}
+
+fn unreadable(path: String, error: &RecordError) -> DetectError {
+    DetectError::Record { path, what: error.to_string() }
+}
