@@ -1,11 +1,14 @@
 //! The programs, as a user meets them: real processes on a real ZooKeeper.
 
+mod admin;
+mod command;
 mod conditional;
 mod dev;
 mod exchange;
 mod forward;
 mod health;
 mod interface;
+mod leader;
 mod logging;
 mod pair;
 mod refusals;

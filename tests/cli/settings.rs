@@ -1,16 +1,8 @@
 //! Flags and environment variables, as people type them.
 
-use bequest_harness::ProcessBuilder;
-
+use crate::command::check;
 use crate::exchange::get_until;
 use crate::pair::{address, bequest, init, run, zookeeper, PATIENCE};
-
-/// Runs a command, and checks its exit code and a part of its output.
-async fn check(command: ProcessBuilder, code: i32, part: &str) -> String {
-    let (actual, output) = run(command).await;
-    assert!(actual == Some(code) && output.contains(part), "expected {code} and {part:?}, got {actual:?}: {output}");
-    output
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_variable_of_an_env_file_with_quotes_and_crlf_takes_effect() {
@@ -104,6 +96,11 @@ async fn no_usage_error_or_help_shows_a_password() {
     let mut commands = vec![
         bequest().arg(URL),
         bequest().args(["help", URL]),
+        bequest().args(["member", URL]),
+        bequest().args(["member", "add", URL]),
+        bequest().args(["member", "add", "--help"]).env("BEQUEST_ZK", URL),
+        bequest().args(["group", "delete", URL]),
+        bequest().args(["leader", &format!("--watch={URL}")]),
         bequest().args(["init", URL]),
         bequest().args(["init", "--", URL]),
         bequest().args(["init", &format!("--zk {URL}")]),

@@ -1,13 +1,18 @@
-//! `bequest`: creates a key-value group, and runs its nodes.
+//! `bequest`: administers groups, and runs the nodes of a key-value group.
 #![forbid(unsafe_code)]
 
 mod dev;
+mod group;
 mod host;
 mod http;
 mod init;
+mod leader;
+mod limits;
 mod listener;
 mod logging;
+mod member;
 mod options;
+mod output;
 mod serve;
 mod signals;
 
@@ -31,7 +36,7 @@ fn main() -> ExitCode {
         }
     };
     match Options::read().map(|options| run(options, &log)) {
-        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Ok(code)) => code,
         Ok(Err(error)) => {
             log.fail(&format!("bequest: {error:#}"));
             ExitCode::FAILURE
@@ -47,7 +52,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(options: Options, log: &Log) -> Result<()> {
+fn run(options: Options, log: &Log) -> Result<ExitCode> {
     log.subscribe(EnvFilter::try_new(&options.log.directives)?, options.log_format);
     for warning in &options.warnings {
         tracing::warn!("{warning}");
@@ -58,5 +63,10 @@ fn run(options: Options, log: &Log) -> Result<()> {
         Command::Init(options) => runtime.block_on(init::init(options)),
         Command::Serve(options) => runtime.block_on(serve::serve(options, connections, log.dropped_lines())),
         Command::Dev(options) => runtime.block_on(dev::dev(options)),
-    }
+        Command::Leader(options) => return runtime.block_on(leader::leader(options)),
+        Command::Member(command) => runtime.block_on(member::member(command)),
+        Command::Group(command) => runtime.block_on(group::group(command)),
+        Command::Upgrade(place) => runtime.block_on(group::upgrade(place)),
+    }?;
+    Ok(ExitCode::SUCCESS)
 }

@@ -1,7 +1,9 @@
 //! The command line and its environment variables.
 
+mod admin;
 mod environment;
 mod errors;
+mod place;
 mod values;
 
 use std::ffi::OsString;
@@ -11,6 +13,9 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+pub(crate) use admin::{Format, Group, Init, Leader, Level, LimitOptions, Member, MemberChange};
+pub(crate) use place::{Cluster, Place};
+use values::duration;
 pub(crate) use values::{format_size, LogFormat};
 
 const VALUES_HELP: &str = "\
@@ -53,49 +58,24 @@ pub(crate) enum Command {
     Serve(Serve),
     /// Run a temporary ZooKeeper and two nodes on this host, until Ctrl-C.
     Dev(Dev),
-}
-
-#[derive(Args)]
-pub(crate) struct Place {
-    /// ZooKeeper address, such as zk://zk1:2181,zk2:2181/prod. For authentication, put user:password@ before the hosts.
-    // Passed on as typed: the library needs the exact text to find a cluster that was created under a misread path.
-    #[arg(long, value_name = "URL", env = "BEQUEST_ZK")]
-    pub(crate) zk: String,
-    /// Group name, case-sensitive.
-    #[arg(long, value_name = "NAME", default_value = "kv", value_parser = values::text, env = "BEQUEST_GROUP")]
-    pub(crate) group: String,
-}
-
-#[derive(Args)]
-pub(crate) struct Init {
-    #[command(flatten)]
-    pub(crate) place: Place,
-    /// IDs of the group's nodes, such as 1,2.
-    #[arg(long, value_name = "IDS", required = true, value_parser = values::node_ids, env = "BEQUEST_VOTERS")]
-    pub(crate) voters: Vec<values::NodeIds>,
-    /// Heap (-Xmx) of each ZooKeeper server. Derives the limits that are not given, and rejects limits that do not fit.
-    #[arg(long, value_name = "SIZE", value_parser = values::size, env = "BEQUEST_ZK_HEAP")]
-    pub(crate) zk_heap: Option<u64>,
-    #[arg(long, value_name = "SIZE", value_parser = values::size, env = "BEQUEST_WAL_BYTES")]
-    #[arg(help = limit_help("Maximum size of the WAL in ZooKeeper", format_size(bequest::default_limits().wal_bytes)))]
-    pub(crate) wal_bytes: Option<u64>,
-    #[arg(long, value_name = "COUNT", value_parser = values::count, env = "BEQUEST_WAL_SEGMENTS")]
-    #[arg(help = limit_help("Maximum number of WAL segments", bequest::default_limits().wal_segments))]
-    pub(crate) wal_segments: Option<u64>,
-    #[arg(long, value_name = "SIZE", value_parser = values::size, env = "BEQUEST_STATE_BYTES")]
-    #[arg(help = limit_help("Maximum size of all keys and values", format_size(bequest::default_limits().state_bytes)))]
-    pub(crate) state_bytes: Option<u64>,
-}
-
-fn limit_help(summary: &str, default: impl std::fmt::Display) -> String {
-    format!("{summary}. Cannot be changed later [default: {default}]")
+    /// Print the group's leader. Without --watch, exits with status 3 if there is none.
+    Leader(Leader),
+    /// Add, remove or list the group's nodes. A change causes one failover.
+    #[command(subcommand)]
+    Member(Member),
+    /// List or delete groups, or change their limits.
+    #[command(subcommand)]
+    Group(Group),
+    /// Raise the group to level 2, so that its members and limits can change. Cannot be undone, and is refused while a
+    /// member runs an older release.
+    Upgrade(Place),
 }
 
 #[derive(Args)]
 pub(crate) struct Serve {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// This node's ID: one of the group's voters.
+    /// This node's ID: one of the group's members.
     #[arg(long, value_name = "ID", value_parser = values::node_id, env = "BEQUEST_NODE")]
     pub(crate) node: u64,
     /// Address to listen on for peers.
@@ -183,7 +163,7 @@ fn normalize(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
             text.split('=').next().unwrap_or_default().clone_into(&mut flag);
         }
         let continues_list = ["--voters", "--zk"].contains(&flag.as_str()) && !text.starts_with('-');
-        let is_name = text == flag || normalized.len() == 1;
+        let is_name = text == flag || flag.is_empty();
         match normalized.last_mut() {
             Some(last) if continues_list && last.as_encoded_bytes().ends_with(b",") => {
                 last.push(" ");
@@ -194,10 +174,6 @@ fn normalize(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
         }
     }
     normalized
-}
-
-fn duration(text: &str) -> Result<Duration, String> {
-    bequest_harness::parse_duration(&values::text(text)?)
 }
 
 fn fast_failover(text: &str) -> Result<TimeOrOff, String> {
@@ -228,7 +204,7 @@ mod tests {
                 panic!("init")
             };
             assert_eq!((init.voters.concat(), init.place.group.as_str()), (vec![1, 2], "kv"), "{voters}");
-            assert_eq!(init.place.zk, "zk://a:1, b:1/p");
+            assert_eq!(init.place.cluster.zk, "zk://a:1, b:1/p");
         }
     }
 

@@ -5,9 +5,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
-use bequest::{DiskSync, Node};
-use bequest_recovery::address::Address;
+use anyhow::{anyhow, ensure, Context, Result};
+use bequest::{DiskSync, Group, GroupError, JoinError, Node};
 use tokio::net::TcpListener;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
@@ -27,12 +26,12 @@ const RESPONSES_TIMEOUT: Duration = Duration::from_millis(500);
 /// Runs a node until SIGTERM or SIGINT, with at most `connections` client connections.
 ///
 /// # Errors
-/// If the node cannot start, or fails.
+/// If the node cannot start, fails, or is no longer a member.
 pub(crate) async fn serve(options: Serve, connections: usize, log_lines_dropped: Arc<AtomicU64>) -> Result<()> {
     let (listener, http) = listen(&options).await?;
     let mut shutdown = signals::first_of(&[SignalKind::terminate(), SignalKind::interrupt()])?;
     let listener = Bounded::new(listener, connections, IDLE_MAX);
-    let keeper = without_credentials(&options.place.zk);
+    let keeper = options.place.cluster.without_credentials();
     let service = Arc::new(Service::new(&options, keeper, log_lines_dropped));
     let (end, mut ended) = watch::channel(false);
     let router = http::router(Arc::clone(&service));
@@ -42,7 +41,7 @@ pub(crate) async fn serve(options: Serve, connections: usize, log_lines_dropped:
         axum::serve(listener, router).with_graceful_shutdown(over).await
     });
 
-    let node = tokio::select! {
+    let (node, group) = tokio::select! {
         started = start(&options, &http, &service) => started?,
         // Whatever was begun ends with the future.
         () = &mut shutdown => {
@@ -52,14 +51,14 @@ pub(crate) async fn serve(options: Serve, connections: usize, log_lines_dropped:
     };
     tracing::info!(node = options.node, group = options.place.group, %http, "serving");
     let outcome = tokio::select! {
-        () = &mut shutdown => {
-            tracing::info!("shutting down");
-            tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await.unwrap_or_else(|_| {
-                tracing::warn!(limit = ?SHUTDOWN_TIMEOUT, "graceful shutdown timed out, exiting");
-                Ok(())
-            })
+        () = &mut shutdown => shut_down(node).await,
+        Some(error) = membership_ended(&group, &options.place.group) => {
+            if let Err(error) = shut_down(node).await {
+                tracing::warn!(%error, "graceful shutdown failed");
+            }
+            Err(error)
         }
-        ended = node.ended() => ended,
+        ended = node.ended() => ended.map_err(Into::into),
     };
     end.send_replace(true);
     if tokio::time::timeout(RESPONSES_TIMEOUT, server).await.is_err() {
@@ -103,10 +102,11 @@ fn is_loopback(address: &str) -> bool {
         || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
-async fn start(options: &Serve, http: &str, service: &Service) -> Result<Node> {
+async fn start(options: &Serve, http: &str, service: &Service) -> Result<(Node, Group)> {
     let Serve { place, node, listen, advertise, data_dir, election_timeout, beat, session_timeout, sync_disk, .. } =
         options;
-    let mut builder = Node::builder(*node).keeper(&place.zk).listen(listen).client_address(http).data_dir(data_dir);
+    let mut builder =
+        Node::builder(*node).keeper(&place.cluster.zk).listen(listen).client_address(http).data_dir(data_dir);
     if let Some(advertise) = advertise {
         builder = builder.advertise(advertise);
     }
@@ -125,18 +125,43 @@ async fn start(options: &Serve, http: &str, service: &Service) -> Result<Node> {
         .open()
         .await?;
     service.connected();
-    let joined = node.join_key_value(&place.group).await;
-    let refused = || format!("cannot join group={} at {}", place.group, without_credentials(&place.zk));
+    let joined = node.join_key_value(&place.group).await.map_err(|error| match error {
+        JoinError::Group(error) => with_remedy(error, &place.group),
+        other => other.into(),
+    });
+    let refused = || format!("cannot join group={} at {}", place.group, place.cluster.without_credentials());
     let group = joined.with_context(refused)?;
-    let limit = group.health().state_bytes_limit;
+    let limit = group.limits().state_bytes;
     if options::state_bytes_variable().is_some_and(|wanted| wanted != limit) {
         let limit = format_size(limit);
-        tracing::warn!(%limit, "ignoring BEQUEST_STATE_BYTES: the group's limit was fixed by `bequest init`");
+        tracing::warn!(%limit, "ignoring BEQUEST_STATE_BYTES: change the group's limit with `bequest group limits`");
     }
-    service.joined(group);
-    Ok(node)
+    service.joined(group.clone());
+    Ok((node, group))
 }
 
-fn without_credentials(zk: &str) -> String {
-    zk.parse::<Address>().map_or_else(|_| String::new(), |address| address.to_string())
+async fn shut_down(node: Node) -> Result<()> {
+    tracing::info!("shutting down");
+    match tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await {
+        Ok(outcome) => outcome?,
+        Err(_) => tracing::warn!(limit = ?SHUTDOWN_TIMEOUT, "graceful shutdown timed out, exiting"),
+    }
+    Ok(())
+}
+
+/// Waits until the group stops. Returns the cause if the node was removed or the group was deleted.
+async fn membership_ended(group: &Group, name: &str) -> Option<anyhow::Error> {
+    let error = group.watch_status().wait_for(|status| status.stopped.is_some()).await?.stopped?;
+    matches!(error, GroupError::NotAVoter { .. } | GroupError::Removed { .. } | GroupError::Deleted { .. })
+        .then(|| with_remedy(error, name))
+}
+
+fn with_remedy(error: GroupError, group: &str) -> anyhow::Error {
+    match error {
+        GroupError::NotAVoter { node, .. } => anyhow!(
+            "{error}. To make this node a member, run `bequest member add {node} --group {group} --zk URL`, then \
+             start it again"
+        ),
+        other => other.into(),
+    }
 }

@@ -25,14 +25,15 @@ pub(super) fn prepare(command: Command) -> Command {
 /// Returns a warning for each variable that looks like a setting and is not one.
 ///
 /// # Errors
-/// If `init` would use a default in place of a misspelt variable, because its result is permanent. A node starts
-/// regardless: the variable may belong to the operator's scripts, or to another release.
+/// If a command would use a default in place of a misspelt variable, because it could change the wrong group. A node
+/// starts regardless: the variable may belong to the operator's scripts, or to another release.
 pub(super) fn check_names(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
     let unknown = unknown_variables(command);
-    if let (Some(init), Some(matches)) = (command.find_subcommand("init"), matches.subcommand_matches("init")) {
+    if matches.subcommand_name() != Some("serve") {
+        let (command, matches) = innermost(command, matches);
         let is_default =
             |arg: &&Arg| matches!(matches.value_source(arg.get_id().as_str()), None | Some(ValueSource::DefaultValue));
-        for meant in init.get_arguments().filter(is_default).filter_map(variable) {
+        for meant in command.get_arguments().filter(is_default).filter_map(variable) {
             if let Some(Unknown { name, .. }) = unknown.iter().find(|unknown| is_typo(&unknown.name, meant)) {
                 let message = format!("unknown environment variable {name:?}; rename it to {meant}, or unset it\n");
                 return Err(clap::Error::raw(ErrorKind::UnknownArgument, message));
@@ -40,6 +41,11 @@ pub(super) fn check_names(command: &Command, matches: &ArgMatches) -> Result<Vec
         }
     }
     Ok(unknown.iter().map(Unknown::warning).collect())
+}
+
+fn innermost<'a>(command: &'a Command, matches: &'a ArgMatches) -> (&'a Command, &'a ArgMatches) {
+    let inner = matches.subcommand().and_then(|(name, matches)| Some((command.find_subcommand(name)?, matches)));
+    inner.map_or((command, matches), |(command, matches)| innermost(command, matches))
 }
 
 /// A variable that is set and has no effect.

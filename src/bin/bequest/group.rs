@@ -1,0 +1,87 @@
+//! `bequest group` and `bequest upgrade`: list, resize, delete and upgrade groups.
+
+use anyhow::{bail, ensure, Result};
+use bequest::admin::{Admin, GroupInfo};
+use bequest::zookeeper_heap_bytes;
+
+use crate::limits;
+use crate::logging::print;
+use crate::options::{Cluster, Format, Group, LimitOptions, Place};
+use crate::output::{print_list, Row};
+
+pub(crate) async fn group(command: Group) -> Result<()> {
+    match command {
+        Group::List { cluster, format } => list(cluster, format).await,
+        Group::Limits { place, limits } => set_limits(place, limits).await,
+        Group::Delete { name, cluster, confirm } => delete(cluster, &name, confirm).await,
+    }
+}
+
+pub(crate) async fn upgrade(Place { cluster, group }: Place) -> Result<()> {
+    print(&if Admin::connect(&cluster.zk).await?.upgrade(&group).await? {
+        format!("upgraded group {group} to level 2")
+    } else {
+        format!("group {group} is already at level 2; nothing changed")
+    });
+    Ok(())
+}
+
+async fn list(cluster: Cluster, format: Format) -> Result<()> {
+    let groups = Admin::connect(&cluster.zk).await?.groups().await?;
+    print_list("groups", groups.into_iter().map(row), format.json);
+    Ok(())
+}
+
+fn row(group: GroupInfo) -> Row {
+    Row(vec![
+        ("name", group.name.into()),
+        ("level", group.level.into()),
+        ("members", group.members.into()),
+        ("state_bytes", group.limits.state_bytes.into()),
+        ("wal_bytes", group.limits.wal_bytes.into()),
+        ("wal_segments", group.limits.wal_segments.into()),
+        ("uuid", group.uuid.to_string().into()),
+    ])
+}
+
+async fn set_limits(Place { cluster, group }: Place, options: LimitOptions) -> Result<()> {
+    let admin = Admin::connect(&cluster.zk).await?;
+    let GroupInfo { limits: old, is_deleted, .. } = admin.group(&group).await?;
+    ensure!(!is_deleted, "group was deleted: name={group}");
+    let new = limits::choose(&options, old.clone())?;
+    print(&if new != old && admin.set_limits(&group, new.clone()).await? {
+        format!("changed the limits of group {group} from {}", limits::as_flags(&old))
+    } else {
+        format!("group {group} has these limits; nothing changed")
+    });
+    limits::report(&new);
+    if zookeeper_heap_bytes(&new) < zookeeper_heap_bytes(&old) {
+        print("Lower limits delete no data. Keep the current heap until the group has shrunk to them.");
+    }
+    Ok(())
+}
+
+/// The confirmation is the UUID, so that a repeated command cannot delete another group of the same name.
+async fn delete(cluster: Cluster, name: &str, confirm: Option<String>) -> Result<()> {
+    let admin = Admin::connect(&cluster.zk).await?;
+    let GroupInfo { uuid, members, is_deleted, .. } = admin.group(name).await?;
+    let address = cluster.without_credentials();
+    match confirm {
+        Some(given) => ensure!(
+            given.eq_ignore_ascii_case(&uuid.to_string()),
+            "nothing was deleted: {given:?} is not the UUID of group {name} at {address}; check the name and the \
+             address, and see `bequest group list`"
+        ),
+        None if is_deleted => {}
+        None => bail!(
+            "nothing was deleted: this would permanently erase group {name} at {address}, in ZooKeeper and on nodes \
+             {members:?}; to do so, add --confirm {uuid}"
+        ),
+    }
+    print(&if admin.delete_group(name, uuid).await? {
+        format!("deleted group {name}")
+    } else {
+        format!("group {name} is already deleted")
+    });
+    Ok(())
+}

@@ -1,0 +1,57 @@
+//! `bequest member`: adds, removes and lists a group's nodes.
+
+use anyhow::Result;
+use bequest::admin::{Admin, MemberInfo};
+
+use crate::logging::print;
+use crate::options::{Format, Member, MemberChange, Place};
+use crate::output::{print_list, Row};
+
+pub(crate) async fn member(command: Member) -> Result<()> {
+    match command {
+        Member::Add(change) => add(change).await,
+        Member::Remove(change) => remove(change).await,
+        Member::List { place, format } => list(place, format).await,
+    }
+}
+
+async fn add(MemberChange { node, place: Place { cluster, group } }: MemberChange) -> Result<()> {
+    print(&if Admin::connect(&cluster.zk).await?.add_member(&group, node).await? {
+        format!("added node {node} to group {group}; start it with `bequest serve --node {node}`")
+    } else {
+        format!("node {node} is already a member of group {group}; nothing changed")
+    });
+    Ok(())
+}
+
+async fn remove(MemberChange { node, place: Place { cluster, group } }: MemberChange) -> Result<()> {
+    let admin = Admin::connect(&cluster.zk).await?;
+    print(&if admin.remove_member(&group, node).await? {
+        format!("removed node {node} from group {group}")
+    } else {
+        format!("node {node} is not a member of group {group}; nothing changed")
+    });
+    // The change is durable, so a failure of this check must not fail the command.
+    if admin.members(&group).await.is_ok_and(|members| !members.iter().any(|member| member.is_live)) {
+        tracing::warn!(group, "no remaining member is running; the group is unavailable until one starts");
+    }
+    Ok(())
+}
+
+async fn list(place: Place, format: Format) -> Result<()> {
+    let members = Admin::connect(&place.cluster.zk).await?.members(&place.group).await?;
+    print_list("members", members.into_iter().map(row), format.json);
+    Ok(())
+}
+
+fn row(member: MemberInfo) -> Row {
+    let (client, peer) = member.addresses.map(|addresses| (addresses.client, addresses.peer)).unzip();
+    Row(vec![
+        ("node", member.node.into()),
+        ("leader", member.is_leader.into()),
+        ("live", member.is_live.into()),
+        ("level", member.level.into()),
+        ("client", client.into()),
+        ("peer", peer.into()),
+    ])
+}

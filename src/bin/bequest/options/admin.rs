@@ -1,0 +1,143 @@
+//! Options of the commands that create, inspect and change groups.
+
+use std::time::Duration;
+
+use clap::{Arg, Args, Subcommand};
+
+use super::place::{Cluster, Place};
+use super::values::{self, format_size};
+
+#[derive(Args)]
+#[command(mut_args(with_init_defaults))]
+pub(crate) struct Init {
+    #[command(flatten)]
+    pub(crate) place: Place,
+    /// IDs of the group's nodes, such as 1,2.
+    #[arg(long, value_name = "IDS", required = true, value_parser = values::node_ids, env = "BEQUEST_VOTERS")]
+    pub(crate) voters: Vec<values::NodeIds>,
+    #[command(flatten)]
+    pub(crate) limits: LimitOptions,
+    /// Format level of a new group. At level 2, members and limits can change. Nodes of the first release need level 1.
+    #[arg(long, value_name = "LEVEL", default_value = "2", value_parser = level, env = "BEQUEST_LEVEL")]
+    pub(crate) level: Level,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Level {
+    One,
+    Two,
+}
+
+#[derive(Args)]
+pub(crate) struct LimitOptions {
+    /// Heap (-Xmx) of each ZooKeeper server. Derives the limits that are not given, and rejects limits that do not fit.
+    #[arg(long, value_name = "SIZE", value_parser = values::size)]
+    pub(crate) zk_heap: Option<u64>,
+    /// Maximum size of the WAL in ZooKeeper.
+    #[arg(long, value_name = "SIZE", value_parser = values::size)]
+    pub(crate) wal_bytes: Option<u64>,
+    /// Maximum number of WAL segments.
+    #[arg(long, value_name = "COUNT", value_parser = values::count)]
+    pub(crate) wal_segments: Option<u64>,
+    /// Maximum size of all keys and values.
+    #[arg(long, value_name = "SIZE", value_parser = values::size)]
+    pub(crate) state_bytes: Option<u64>,
+}
+
+#[derive(Args)]
+pub(crate) struct Leader {
+    #[command(flatten)]
+    pub(crate) place: Place,
+    /// Print a line at every change, until interrupted.
+    #[arg(long)]
+    pub(crate) watch: bool,
+    #[command(flatten)]
+    pub(crate) format: Format,
+    /// ZooKeeper session timeout to request. After this long without an answer, --watch prints "no leader".
+    #[arg(long, value_name = "TIME", default_value = "6s", value_parser = values::duration)]
+    #[arg(env = "BEQUEST_SESSION_TIMEOUT")]
+    pub(crate) session_timeout: Duration,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Member {
+    /// Add a node. Once started, it catches up and can become the leader. Safe to repeat.
+    Add(MemberChange),
+    /// Remove a node, whether it runs or not. The last member cannot be removed. Safe to repeat.
+    Remove(MemberChange),
+    /// List the nodes with their liveness, the highest level that they support, and their addresses.
+    List {
+        #[command(flatten)]
+        place: Place,
+        #[command(flatten)]
+        format: Format,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct MemberChange {
+    /// The node's ID.
+    #[arg(value_name = "ID", value_parser = values::node_id)]
+    pub(crate) node: u64,
+    #[command(flatten)]
+    pub(crate) place: Place,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Group {
+    /// List the cluster's groups.
+    List {
+        #[command(flatten)]
+        cluster: Cluster,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Change the given limits, if any, then print all limits and the heap that ZooKeeper needs for them.
+    #[command(after_help = "SIZE is a number of bytes, or has a unit, as in 64MiB. A change causes one failover.")]
+    Limits {
+        #[command(flatten)]
+        place: Place,
+        #[command(flatten)]
+        limits: LimitOptions,
+    },
+    /// Permanently erase a group, in ZooKeeper and on its nodes. Repeat the command if it was interrupted.
+    Delete {
+        /// Group name, case-sensitive.
+        #[arg(value_parser = values::text)]
+        name: String,
+        #[command(flatten)]
+        cluster: Cluster,
+        /// The group's UUID. Without it, the command only prints the UUID.
+        #[arg(long, value_name = "UUID", value_parser = values::text)]
+        confirm: Option<String>,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct Format {
+    /// Print JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+/// Only `init` reads limits from the environment. In `group limits`, an old variable would undo earlier changes.
+fn with_init_defaults(arg: Arg) -> Arg {
+    let defaults = bequest::default_limits();
+    let (variable, default) = match arg.get_id().as_str() {
+        "wal_bytes" => ("BEQUEST_WAL_BYTES", format_size(defaults.wal_bytes)),
+        "wal_segments" => ("BEQUEST_WAL_SEGMENTS", defaults.wal_segments.to_string()),
+        "state_bytes" => ("BEQUEST_STATE_BYTES", format_size(defaults.state_bytes)),
+        "zk_heap" => return arg.env("BEQUEST_ZK_HEAP"),
+        _ => return arg,
+    };
+    let help = format!("{} [default: {default}]", arg.get_help().cloned().unwrap_or_default());
+    arg.env(variable).help(help)
+}
+
+fn level(text: &str) -> Result<Level, String> {
+    match values::text(text)?.as_str() {
+        "1" => Ok(Level::One),
+        "2" => Ok(Level::Two),
+        _ => Err("expected 1 or 2".to_owned()),
+    }
+}
