@@ -100,7 +100,7 @@ fn entry(index: u64, command: &[u8]) -> Apply {
 }
 
 /// Has a machine apply a command; and where its answer comes.
-fn job(index: u64, command: &[u8]) -> (MachineJob, oneshot::Receiver<super::ProposeResult>) {
+fn job(index: u64, command: &[u8]) -> (MachineJob, oneshot::Receiver<ProposeResult>) {
     let (sender, answer) = oneshot::channel();
     (MachineJob::Apply { entries: vec![entry(index, command)], answers: vec![Some(sender)] }, answer)
 }
@@ -168,7 +168,7 @@ impl Bench {
         self.next_within(LIMIT).expect("an event")
     }
 
-    fn apply(&self, index: u64, command: &'static [u8]) -> oneshot::Receiver<super::ProposeResult> {
+    fn apply(&self, index: u64, command: &'static [u8]) -> oneshot::Receiver<ProposeResult> {
         let (job, answer) = job(index, command);
         self.machine.submit(job);
         answer

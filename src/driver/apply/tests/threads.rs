@@ -140,7 +140,10 @@ fn jobs_are_done_in_their_order_whoever_gives_them_and_however_many_groups_there
             let before = |index: u64| if index == 0 { Bytes::new() } else { Bytes::from(index.to_string()) };
             for (answers, index) in [(first, index - 1), (second, index)] {
                 for answer in answers {
-                    assert_eq!(answer.blocking_recv().expect("applied"), Ok((index, Answer::Machine(before(index)))));
+                    assert_eq!(
+                        answer.blocking_recv().expect("applied"),
+                        Ok((index + 1, Answer::Machine(before(index))))
+                    );
                 }
             }
         }
