@@ -72,6 +72,8 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod replica;
 mod state_machine;
+#[cfg(feature = "node-lite")]
+pub mod testkit;
 #[cfg(any(feature = "node-lite", test, fuzzing))]
 #[cfg_attr(not(feature = "node-lite"), allow(dead_code, reason = "without sockets only what judges bytes is used"))]
 mod wire;

@@ -90,8 +90,8 @@ impl Admin {
     }
 
     /// Uses the keeper that `start` returns. Its root must be an existing cluster.
-    pub(crate) fn on_keeper<K: bequest_recovery::keeper::Keeper + 'static>(
-        start: impl FnOnce(super::connection::Sink) -> K,
+    pub(crate) fn on_keeper(
+        start: impl FnOnce(crate::driver::sandbox::Sink) -> Arc<dyn bequest_recovery::keeper::Keeper>,
     ) -> Self {
         Self { connection: Arc::new(Connection::on_keeper(start)), address: None }
     }

@@ -12,14 +12,12 @@ use tokio::runtime::Handle;
 use tokio::time::{timeout_at, Instant};
 
 use crate::driver::requester::{Requester, Waiting};
+use crate::driver::sandbox::Sink;
 use crate::driver::sync::lock;
 
 /// How long to wait while ZooKeeper does not answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// Receives a keeper's events.
-pub(crate) type Sink = Box<dyn Fn(KeeperEvent) + Send + Sync>;
 
 /// The session has no chroot, so that it can create the parents of the cluster's path.
 pub(super) struct Connection {
@@ -42,11 +40,11 @@ struct Failures {
 impl Connection {
     pub(super) fn open(address: &Address) -> Self {
         let config = zookeeper::Config::new(Address { chroot: "/".to_owned(), ..address.clone() });
-        let connection = Self::on_keeper(|sink| ZooKeeper::start(config, sink, &Handle::current()));
+        let connection = Self::on_keeper(|sink| Arc::new(ZooKeeper::start(config, sink, &Handle::current())));
         Self { address: address.to_string(), root: address.chroot.trim_end_matches('/').to_owned(), ..connection }
     }
 
-    pub(super) fn on_keeper<K: Keeper + 'static>(start: impl FnOnce(Sink) -> K) -> Self {
+    pub(super) fn on_keeper(start: impl FnOnce(Sink) -> Arc<dyn Keeper>) -> Self {
         let (waiting, failures) = (Arc::<Waiting>::default(), Arc::<Mutex<Failures>>::default());
         let sink = {
             let (waiting, failures) = (waiting.clone(), failures.clone());
@@ -56,7 +54,7 @@ impl Connection {
                 _ => {}
             }
         };
-        let keeper = Arc::new(start(Box::new(sink)));
+        let keeper = start(Box::new(sink));
         let requester = Requester::new(&keeper, waiting);
         Self { requester, _keeper: keeper, address: "in-process".to_owned(), root: String::new(), failures }
     }

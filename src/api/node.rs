@@ -32,6 +32,7 @@ use crate::driver::inbox::Inbox;
 use crate::driver::monitor::publisher::Publisher;
 use crate::driver::net::counters::{Counters, PeerCounters};
 use crate::driver::requester::Requester;
+use crate::driver::sandbox::Sandbox;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
 use crate::replica::event::{default_limits, GroupNumber, LocalGroup};
@@ -97,6 +98,12 @@ pub struct NodeBuilder {
 }
 
 impl NodeBuilder {
+    /// Runs the node in the test kit. The address only appears in messages.
+    pub(crate) fn sandbox(mut self, sandbox: Arc<dyn Sandbox>) -> Self {
+        self.settings.sandbox = Some(sandbox);
+        self.keeper("zk://in-process.invalid:2181/test")
+    }
+
     /// Sets the ZooKeeper address: `zk://[user:password@]host:port,host:port/path`.
     #[must_use]
     pub fn keeper(mut self, address: impl Into<String>) -> Self {

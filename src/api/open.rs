@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bequest_lifeline::Lifeline;
+use bequest_recovery::address::Address;
+use bequest_recovery::keeper::Keeper;
 use bequest_recovery::record::{Addresses, Uuid};
 use bequest_recovery::zookeeper::{Config as KeeperConfig, ZooKeeper};
 use bequest_storage::{GroupUuid, Store};
@@ -27,6 +29,7 @@ use crate::driver::inbox::{Inbox, Input};
 use crate::driver::monitor::watchdog::Watchdog;
 use crate::driver::net::{self, counters::Counters, peers::Peers, runtime::IoRuntime};
 use crate::driver::requester::{Requester, Waiting};
+use crate::driver::sandbox::Sink;
 use crate::error::NodeError;
 use crate::replica::event::{Config, Event, NodeId};
 
@@ -55,23 +58,10 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
     let raft_thread = RaftThread::start(runtime.handle().clone()).map_err(OpenError::Thread)?;
     let (inbox, calls, receiver) = channels();
     let waiting = Arc::<Waiting>::default();
-    let keeper = {
-        let (failure, inbox, waiting) = (StopNodeOnPanic(inbox.clone()), inbox.clone(), waiting.clone());
-        let mut keeper = KeeperConfig::new(address.clone()).session_timeout(config.session_timeout);
-        // A single group must be able to fill its window.
-        keeper.window_shared = keeper.window_shared.max(config.segments_in_flight);
-        // Events for the core wait in the inbox, in order, until it starts.
-        let sink = move |event| {
-            if let Some(event) = waiting.sift(event) {
-                inbox.event(Event::Keeper(event));
-            }
-        };
-        let (keeper, work) = ZooKeeper::new(keeper, sink);
-        raft_thread.spawn(async move {
-            let _failure = failure;
-            work.await;
-        });
-        Arc::new(keeper)
+    let sink = event_sink(inbox.clone(), waiting.clone());
+    let (keeper, close_session) = match &settings.sandbox {
+        Some(sandbox) => (sandbox.connect(NodeId(config.id), sink), Box::pin(async {}) as CloseSession),
+        None => connect(config, &address, &raft_thread, inbox.clone(), sink),
     };
     let requester = Requester::new(&keeper, waiting);
     let open_local = async {
@@ -106,24 +96,56 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
         config: core_config(config, peer_address.clone(), nonce, cluster),
         fast_timeout: settings.fast_failover,
         inbox: receiver,
-        keeper: keeper.clone(),
+        keeper,
+        sandbox: settings.sandbox.clone(),
         peers,
         disk,
         watchdog: Watchdog::start().map_err(no_thread)?,
         state: state_sender,
-        close_session: close_session(keeper),
+        close_session,
         runtime,
         lifeline,
     };
     let mut threads = Threads { pool: Some(pool), ..Threads::default() };
     if exists {
-        handle.spawn(warn_if_unprotected(address));
+        if settings.sandbox.is_none() {
+            handle.spawn(warn_if_unprotected(address));
+        }
         threads.raft = Some(raft_thread.begin(driver).map_err(no_thread)?);
     } else {
         tracing::warn!(%address, "no cluster at this address yet");
         threads.waiting = Some((raft_thread, driver));
     }
     Ok(Components { inbox, calls, counters, requester, state, store, local, threads, peer_address })
+}
+
+/// Events for the core wait in the inbox, in order, until it starts.
+fn event_sink(inbox: Inbox, waiting: Arc<Waiting>) -> Sink {
+    Box::new(move |event| {
+        if let Some(event) = waiting.sift(event) {
+            inbox.event(Event::Keeper(event));
+        }
+    })
+}
+
+/// Starts the ZooKeeper client on the raft thread.
+fn connect(
+    config: &NodeConfig,
+    address: &Address,
+    raft_thread: &RaftThread,
+    inbox: Inbox,
+    sink: Sink,
+) -> (Arc<dyn Keeper>, CloseSession) {
+    let mut keeper = KeeperConfig::new(address.clone()).session_timeout(config.session_timeout);
+    // A single group must be able to fill its window.
+    keeper.window_shared = keeper.window_shared.max(config.segments_in_flight);
+    let (keeper, work) = ZooKeeper::new(keeper, sink);
+    raft_thread.spawn(async move {
+        let _failure = StopNodeOnPanic(inbox);
+        work.await;
+    });
+    let keeper = Arc::new(keeper);
+    (keeper.clone(), close_session(keeper))
 }
 
 /// Stops the node if the ZooKeeper client panics. The node would otherwise wait forever.

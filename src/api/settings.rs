@@ -1,10 +1,12 @@
 //! The settings that only a [`NodeBuilder`](crate::NodeBuilder) has. [`NodeConfig`] is exhaustive and cannot grow.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bequest_storage::Options;
 
 use super::config::{check_storage, ConfigError, NodeConfig};
+use crate::driver::sandbox::Sandbox;
 
 /// Three heartbeats at the shortest interval.
 const FAST_FAILOVER_MIN: Duration = Duration::from_millis(15);
@@ -15,11 +17,18 @@ pub(crate) struct Settings {
     pub(crate) is_candidate: bool,
     pub(crate) change_history_bytes: usize,
     pub(crate) storage: Options,
+    pub(crate) sandbox: Option<Arc<dyn Sandbox>>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { fast_failover: None, is_candidate: true, change_history_bytes: 4 << 20, storage: Options::default() }
+        Self {
+            fast_failover: None,
+            is_candidate: true,
+            change_history_bytes: 4 << 20,
+            storage: Options::default(),
+            sandbox: None,
+        }
     }
 }
 

@@ -62,7 +62,7 @@ impl<M: TypedStateMachine> TypedClient<M> {
         }
     }
 
-    pub(super) fn unchecked(client: Client) -> Self {
+    pub(crate) fn unchecked(client: Client) -> Self {
         Self { client, machine: PhantomData }
     }
 

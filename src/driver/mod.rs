@@ -19,4 +19,5 @@ pub(crate) mod monitor;
 pub(crate) mod net;
 mod queue;
 pub(crate) mod requester;
+pub(crate) mod sandbox;
 pub(crate) mod sync;

@@ -46,8 +46,8 @@ impl Waiting {
 
 impl Requester {
     /// Requests are answered as unknown once the keeper is gone.
-    pub(crate) fn new<K: Keeper + 'static>(keeper: &Arc<K>, waiting: Arc<Waiting>) -> Self {
-        let keeper: Weak<K> = Arc::downgrade(keeper);
+    pub(crate) fn new(keeper: &Arc<dyn Keeper>, waiting: Arc<Waiting>) -> Self {
+        let keeper = Arc::downgrade(keeper);
         Self { keeper, waiting, next: AtomicU64::new(1) }
     }
 

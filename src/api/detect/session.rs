@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bequest_recovery::address::Address;
-use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reason, Reply, Request};
+use bequest_recovery::keeper::{Keeper, KeeperEvent, Op, Outcome, Reason, Reply, Request};
 use bequest_recovery::path::GROUPS;
 use bequest_recovery::zookeeper::{Config, ZooKeeper};
 use bytes::Bytes;
@@ -29,7 +29,7 @@ impl From<DetectError> for Failure {
 }
 
 pub(super) struct Session {
-    _keeper: Arc<ZooKeeper>,
+    _keeper: Arc<dyn Keeper>,
     requester: Requester,
     shared: Arc<Shared>,
 }
@@ -56,7 +56,7 @@ impl Session {
             move |event| waiting.sift(event).into_iter().for_each(|event| shared.handle(event))
         };
         let config = Config::new(address).session_timeout(timeout);
-        let keeper = Arc::new(ZooKeeper::start(config, sink, &Handle::current()));
+        let keeper: Arc<dyn Keeper> = Arc::new(ZooKeeper::start(config, sink, &Handle::current()));
         Self { requester: Requester::new(&keeper, waiting), _keeper: keeper, shared }
     }
 

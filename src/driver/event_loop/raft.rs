@@ -27,9 +27,10 @@ use crate::driver::monitor::publisher::Publisher;
 use crate::driver::monitor::watchdog::{Watchdog, RESET_INTERVAL};
 use crate::driver::net::peers::Peers;
 use crate::driver::net::runtime::IoRuntime;
+use crate::driver::sandbox::Sandbox;
 use crate::error::{GroupError, NodeError, ProposeError, ReadError};
 use crate::replica::event::{
-    Config, Effect, Effects, Event, GroupNumber, LinkEvent, MachineEvent, Now, Persist, Token,
+    Config, Effect, Effects, Event, GroupNumber, LinkEvent, MachineEvent, NodeId, Now, Persist, Token,
 };
 use crate::replica::input::{GroupInput, Input as CoreInput};
 use crate::replica::status::{GroupStatus, ReasonCode};
@@ -65,6 +66,7 @@ pub(crate) struct Driver {
     pub(crate) inbox: Inputs,
     pub(crate) keeper: Arc<dyn Keeper>,
     pub(crate) peers: Peers,
+    pub(crate) sandbox: Option<Arc<dyn Sandbox>>,
     pub(crate) disk: Disk,
     pub(crate) watchdog: Watchdog,
     pub(crate) state: watch::Sender<NodeState>,
@@ -112,14 +114,29 @@ enum Waiter {
 
 /// Runs the core until the node ends.
 pub(super) async fn run(driver: Driver) {
-    let Driver { config, fast_timeout, inbox, keeper, peers, disk, watchdog, state, runtime, lifeline, close_session } =
-        driver;
+    let Driver {
+        config,
+        fast_timeout,
+        inbox,
+        keeper,
+        peers,
+        sandbox,
+        disk,
+        watchdog,
+        state,
+        runtime,
+        lifeline,
+        close_session,
+    } = driver;
+    let node = config.node;
     let mut raft = EventLoop {
         core: Core::new(config),
         inbox,
         alarm: Alarm::default(),
         keeper,
         peers,
+        node,
+        sandbox,
         disk: &disk,
         watchdog,
         state: &state,
@@ -161,6 +178,8 @@ struct EventLoop<'a> {
     alarm: Alarm,
     keeper: Arc<dyn Keeper>,
     peers: Peers,
+    node: NodeId,
+    sandbox: Option<Arc<dyn Sandbox>>,
     disk: &'a Disk,
     watchdog: Watchdog,
     state: &'a watch::Sender<NodeState>,
@@ -371,6 +390,8 @@ impl EventLoop<'_> {
                 Effect::Keeper { id, urgency, request } => self.keeper.submit(id, urgency, request),
                 Effect::Dial { peer, incarnation, address } => self.peers.dial(peer, incarnation, address),
                 Effect::Probe { address } => self.peers.probe(address),
+                Effect::Send { peer, .. }
+                    if self.sandbox.as_ref().is_some_and(|net| !net.delivers(self.node, peer)) => {}
                 Effect::Send { peer, message } => self.peers.send(peer, message),
                 Effect::PersistIdentity { cluster } => self.writes.push(DiskJob::Identity(cluster)),
                 Effect::Persist(group, persist) => self.writes.push(DiskJob::Persist(group, persist)),
