@@ -45,33 +45,15 @@ fn create_group(name: &str, uuid: Uuid, genesis: Bytes, config: Option<Configura
     Request::Multi(ops)
 }
 
-/// The transaction that replaces the deleted and purged group `old`, whose ballot has this `version`.
-pub(crate) fn replace_group(paths: &GroupPaths, old: Uuid, version: i32, uuid: Uuid, config: Configuration) -> Vec<Op> {
-    let genesis = genesis_record(uuid, &config.members, config.limits.clone());
-    let mut ops = vec![
-        Op::Set { path: paths.ballot(), data: first_ballot(uuid, Some(config)), version },
-        rewrite_genesis(paths, genesis),
-        Op::Delete { path: paths.anchor(old), version: None },
-        create(paths.anchor(uuid), Bytes::new()),
-    ];
-    ops.extend(create_empty_log(paths, uuid));
-    ops
-}
-
-/// Overwrites any version of the genesis. The transaction must be fenced by the ballot.
-pub(crate) fn rewrite_genesis(paths: &GroupPaths, data: Bytes) -> Op {
-    Op::Set { path: paths.genesis().to_owned(), data, version: -1 }
-}
-
-fn genesis_record(uuid: Uuid, voters: &[u64], limits: Limits) -> Bytes {
+pub(crate) fn genesis_record(uuid: Uuid, voters: &[u64], limits: Limits) -> Bytes {
     record::seal(&Genesis { format: FORMAT, uuid: uuid.to_bytes(), voters: voters.to_vec(), limits: Some(limits) })
 }
 
-fn first_ballot(uuid: Uuid, config: Option<Configuration>) -> Bytes {
+pub(crate) fn first_ballot(uuid: Uuid, config: Option<Configuration>) -> Bytes {
     StoredBallot::new(Ballot { uuid: uuid.to_bytes(), vacant: true, ..Ballot::default() }, config).encode()
 }
 
-fn create_empty_log(paths: &GroupPaths, uuid: Uuid) -> [Op; 6] {
+pub(crate) fn create_empty_log(paths: &GroupPaths, uuid: Uuid) -> [Op; 6] {
     let header = WalHeader { format: FORMAT, uuid: uuid.to_bytes(), ..WalHeader::default() };
     let pointer = Pointer { format: FORMAT, uuid: uuid.to_bytes(), ..Pointer::default() };
     [

@@ -43,6 +43,7 @@ impl Zoo {
     fn at_level(level: u32) -> Self {
         let mut model = ZooModel::new(1);
         let zoo = Self { session: model.connect(0), model: model.into(), last_id: Cell::new(1) };
+        zoo.put("/".into(), Bytes::new());
         zoo.write(Request::Multi(cluster_parents()));
         let found = if level == 1 { found_group } else { admin::found_group };
         zoo.write(found("g", UUID, &[1, 2], DEFAULT_LIMITS));

@@ -3,12 +3,14 @@
 //! Every transaction is fenced by the tombstone's version, so anyone can resume after a crash, and a late request
 //! cannot harm the next group. The ballot is never removed: its version would restart, and old fences would pass again.
 
+use bytes::Bytes;
+
 use super::error::AdminError;
 use super::transport::{children, refused_path, transact, Transport};
 use super::view::GroupView;
 use crate::format::level::Configuration;
 use crate::format::record::{Limits, Uuid};
-use crate::genesis::replace_group;
+use crate::genesis::{create_empty_log, first_ballot, genesis_record};
 use crate::planted;
 use crate::zk::keeper::{Op, Reason, Refusal};
 
@@ -31,9 +33,16 @@ pub async fn reuse_name(
 ) -> Result<bool, AdminError> {
     let Some(old) = view.ballot.config.as_ref().filter(|_| view.ballot.is_deleted()) else { return Ok(false) };
     purge(zk, view).await?;
+    let (paths, genesis) = (view.paths(), genesis_record(uuid, members, limits.clone()));
     // A node that was down during the deletion still needs its tombstone.
     let config = Configuration { tombstones: old.tombstones.clone(), ..Configuration::new(members, limits) };
-    let ops = replace_group(&view.paths(), view.uuid, view.version, uuid, config);
+    let mut ops = vec![
+        Op::Set { path: paths.ballot(), data: first_ballot(uuid, Some(config)), version: view.version },
+        view.rewrite_genesis(genesis),
+        Op::Delete { path: paths.anchor(view.uuid), version: None },
+        Op::Create { path: paths.anchor(uuid), data: Bytes::new(), ephemeral: false },
+    ];
+    ops.extend(create_empty_log(&paths, uuid));
     match transact(zk, &ops).await? {
         Ok(()) => Ok(true),
         Err(Refusal { op: 0, .. }) => Ok(false),

@@ -10,7 +10,7 @@ use super::view::{read, registration, GroupView, ATTEMPTS_MAX};
 use crate::format::level::{Configuration, StoredBallot};
 use crate::format::path;
 use crate::format::record::{self, Ballot, Genesis};
-use crate::genesis::{create_anchor, rewrite_genesis};
+use crate::genesis::create_anchor;
 use crate::planted;
 use crate::zk::keeper::{Op, Outcome, Request};
 
@@ -82,7 +82,7 @@ async fn transaction(
     let paths = view.paths();
     if planted!(MembersInUncheckedZnode) && matches!(change, Change::Add(_) | Change::Remove(_)) {
         let genesis = Genesis { voters: config.members, ..view.genesis.clone() };
-        return Ok(vec![rewrite_genesis(&paths, record::seal(&genesis))]);
+        return Ok(vec![view.rewrite_genesis(record::seal(&genesis))]);
     }
     // Members take a vacant ballot without delay if it is marked as served.
     let ballot = StoredBallot::new(Ballot { vacant: true, served: true, ..view.ballot.record.clone() }, Some(config));
@@ -92,7 +92,7 @@ async fn transaction(
     }
     if matches!(change, Change::Add(_)) {
         // A genesis at version 0 lists every node that has ever been a member. Other nodes need not read the ballot.
-        ops.push(rewrite_genesis(&paths, record::seal(&view.genesis)));
+        ops.push(view.rewrite_genesis(record::seal(&view.genesis)));
     }
     // Either fails if the group has been replaced by one with its own anchor.
     if view.has_anchor {

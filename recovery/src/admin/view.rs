@@ -1,5 +1,7 @@
 //! Reads groups and their members.
 
+use bytes::Bytes;
+
 use super::error::AdminError;
 use super::transport::{children, exists, get, transact, Transport};
 use crate::format::level::{decode_registration, StoredBallot};
@@ -25,6 +27,7 @@ pub struct GroupView {
     pub ballot: StoredBallot,
     /// The version of the ballot's znode.
     pub version: i32,
+    genesis_version: i32,
     /// A group lacks its anchor until a node of a release that uses anchors has joined it.
     pub(super) has_anchor: bool,
 }
@@ -48,6 +51,10 @@ impl GroupView {
 
     pub(super) fn paths(&self) -> GroupPaths {
         GroupPaths::new(&self.name)
+    }
+
+    pub(super) fn rewrite_genesis(&self, data: Bytes) -> Op {
+        Op::Set { path: self.paths().genesis().to_owned(), data, version: self.genesis_version }
     }
 
     pub(super) fn check_ballot(&self) -> Op {
@@ -92,8 +99,9 @@ pub async fn read(zk: &impl Transport, name: &str) -> Result<GroupView, AdminErr
     let paths = GroupPaths::new(name);
     for _ in 0..ATTEMPTS_MAX {
         while let Some(view) = read_unconfirmed(zk, name, &paths).await? {
-            match transact(zk, &[view.check_ballot(), view.check_anchor()]).await? {
-                Err(Refusal { op: 0, .. }) => {}
+            let check_genesis = Op::Check { path: paths.genesis().to_owned(), version: view.genesis_version };
+            match transact(zk, &[view.check_ballot(), check_genesis, view.check_anchor()]).await? {
+                Err(Refusal { op: 0 | 1, .. }) => {}
                 checked => return Ok(GroupView { has_anchor: checked.is_ok(), ..view }),
             }
         }
@@ -111,13 +119,13 @@ async fn read_unconfirmed(
     name: &str,
     paths: &GroupPaths,
 ) -> Result<Option<GroupView>, AdminError> {
-    let Some((bytes, _)) = get(zk, paths.genesis()).await? else { return Ok(None) };
+    let Some((bytes, genesis_stat)) = get(zk, paths.genesis()).await? else { return Ok(None) };
     let genesis: Genesis = record::open(&bytes, None).map_err(unreadable(paths.genesis().to_owned()))?;
     let Some((bytes, stat)) = get(zk, &paths.ballot()).await? else { return Ok(None) };
     let ballot = StoredBallot::decode(&bytes, None).map_err(unreadable(paths.ballot()))?;
     let uuid = Uuid::from_slice(&genesis.uuid).filter(|_| genesis.uuid == ballot.uuid);
-    let (name, version) = (name.to_owned(), stat.version);
-    Ok(uuid.map(|uuid| GroupView { name, uuid, genesis, ballot, version, has_anchor: false }))
+    let (name, version, genesis_version) = (name.to_owned(), stat.version, genesis_stat.version);
+    Ok(uuid.map(|uuid| GroupView { name, uuid, genesis, ballot, version, genesis_version, has_anchor: false }))
 }
 
 /// Returns the names of the cluster's groups in ascending order, including deleted ones.
