@@ -35,7 +35,6 @@ use axum::Router;
 use bequest::{Group, Mode, ReasonCode, PROPOSAL_BYTES_MAX};
 use tokio::sync::Semaphore;
 
-use crate::options::Serve;
 use refusal::Refusal;
 use room::Room;
 
@@ -63,11 +62,14 @@ pub(crate) struct Service {
 
 impl Service {
     /// A service of a group that is not joined yet, of a node that waits for ZooKeeper at this address.
-    pub(crate) fn new(options: &Serve, keeper: String, log_lines_dropped: Arc<AtomicU64>) -> Self {
+    pub(crate) fn new(node: u64, name: String, keeper: String, log_lines_dropped: Arc<AtomicU64>) -> Self {
         let (awaited, group) = (Mutex::new(Some(keeper)), OnceLock::new());
         let (requests, answers) = (Semaphore::new(REQUESTS_MAX), Room::new(ANSWERS_BYTES_MAX));
-        let (node, name, forward) = (options.node, options.place.group.clone(), options.forward);
-        Self { node, name, forward, awaited, group, requests, answers, log_lines_dropped }
+        Self { node, name, forward: false, awaited, group, requests, answers, log_lines_dropped }
+    }
+
+    pub(crate) fn with_forwarding(self, forward: bool) -> Self {
+        Self { forward, ..self }
     }
 
     /// ZooKeeper has answered.

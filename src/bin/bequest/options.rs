@@ -4,6 +4,7 @@ mod admin;
 mod environment;
 mod errors;
 mod place;
+mod time;
 mod values;
 
 use std::ffi::OsString;
@@ -15,18 +16,13 @@ use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub(crate) use admin::{Format, Group, Init, Leader, Level, LimitOptions, Member, MemberChange};
 pub(crate) use place::{Cluster, Place};
-use values::duration;
+use time::{duration, fast_failover, TimeOrOff};
 pub(crate) use values::{format_size, LogFormat};
 
 const VALUES_HELP: &str = "\
 A flag overrides its environment variable.
 SIZE is a number of bytes, or has a unit: 64MiB and 64M are powers of 1024, 64MB is a power of 1000.
 TIME needs a unit: 150ms, 1.5s, 2min.";
-
-const FAST_FAILOVER_DEFAULT: Duration = Duration::from_millis(30);
-
-/// An alias, so that clap treats `None` as a value.
-type TimeOrOff = Option<Duration>;
 
 /// A replicated key-value store for two nodes: Raft with its write-ahead log (WAL) in ZooKeeper.
 // The options do not implement `Debug`, because `--zk` may contain a password.
@@ -174,10 +170,6 @@ fn normalize(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
         }
     }
     normalized
-}
-
-fn fast_failover(text: &str) -> Result<TimeOrOff, String> {
-    values::boolean(text).map(|on| on.then_some(FAST_FAILOVER_DEFAULT)).or_else(|_| duration(text).map(Some))
 }
 
 fn directory() -> impl TypedValueParser<Value = PathBuf> {

@@ -32,7 +32,8 @@ pub(crate) async fn serve(options: Serve, connections: usize, log_lines_dropped:
     let mut shutdown = signals::first_of(&[SignalKind::terminate(), SignalKind::interrupt()])?;
     let listener = Bounded::new(listener, connections, IDLE_MAX);
     let keeper = options.place.cluster.without_credentials();
-    let service = Arc::new(Service::new(&options, keeper, log_lines_dropped));
+    let service = Service::new(options.node, options.place.group.clone(), keeper, log_lines_dropped);
+    let service = Arc::new(service.with_forwarding(options.forward));
     let (end, mut ended) = watch::channel(false);
     let router = http::router(Arc::clone(&service));
     // Listens before the node is ready, and says so: a supervisor sees a node that waits for ZooKeeper as alive.

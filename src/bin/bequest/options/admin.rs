@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Arg, Args, Subcommand};
 
 use super::place::{Cluster, Place};
+use super::time::duration;
 use super::values::{self, format_size};
 
 #[derive(Args)]
@@ -54,7 +55,7 @@ pub(crate) struct Leader {
     #[command(flatten)]
     pub(crate) format: Format,
     /// ZooKeeper session timeout to request. After this long without an answer, --watch prints "no leader".
-    #[arg(long, value_name = "TIME", default_value = "6s", value_parser = values::duration)]
+    #[arg(long, value_name = "TIME", default_value = "6s", value_parser = duration)]
     #[arg(env = "BEQUEST_SESSION_TIMEOUT")]
     pub(crate) session_timeout: Duration,
 }

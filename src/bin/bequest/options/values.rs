@@ -8,7 +8,6 @@ mod log;
 mod number;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use bequest::endpoint::clean;
 
@@ -33,10 +32,6 @@ pub(crate) fn text(text: &str) -> Result<String, String> {
         return Err("only --zk takes a ZooKeeper address or credentials".to_owned());
     }
     Ok(text.to_owned())
-}
-
-pub(crate) fn duration(input: &str) -> Result<Duration, String> {
-    bequest_harness::parse_duration(&text(input)?)
 }
 
 pub(crate) fn boolean(text: &str) -> Result<bool, String> {
