@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bequest_recovery::planted;
+use bytes::Bytes;
 
-use crate::command::Command;
+use crate::command::{Control, Payload};
 use crate::error::ProposeError;
 use crate::replica::context::Context;
 use crate::replica::group::shared::{Caller, Shared, Tag, PROPOSAL_BYTES_MAX};
@@ -48,7 +49,7 @@ pub(super) fn admit_remote(
     let end = first + commands.len() as u64;
     for (number, data) in (first..end).zip(commands) {
         // No correct peer sends this, and it would stop every replica that applied it.
-        if data.len() > PROPOSAL_BYTES_MAX || Command::decode(&data).is_err() {
+        if data.len() > PROPOSAL_BYTES_MAX || !may_be_forwarded(&data, shared.info.level()) {
             continue;
         }
         match check(shared, data.len() + Tag::BYTES).map_err(without_tag) {
@@ -85,7 +86,16 @@ pub(super) fn admit_local(
     }
 }
 
-fn admit(shared: &mut Shared, tag: Tag, data: bytes::Bytes) {
+/// Whether every replica at `level` can apply this. Only the leader itself sets the state limit.
+fn may_be_forwarded(data: &Bytes, level: u32) -> bool {
+    match Payload::decode(data) {
+        Ok(Payload::Command(_)) => true,
+        Ok(Payload::Control(Control::CloseSession(_))) => level >= 2,
+        Ok(Payload::Control(Control::SetStateLimit(_))) | Err(_) => false,
+    }
+}
+
+fn admit(shared: &mut Shared, tag: Tag, data: Bytes) {
     shared.batch.push(Caller::Forwarded(tag), data);
     shared.status.count_proposal();
 }
@@ -97,5 +107,20 @@ fn without_tag(error: ProposeError) -> ProposeError {
             ProposeError::ProposalTooLarge { size: size - Tag::BYTES, limit: limit.saturating_sub(Tag::BYTES) }
         }
         error => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Command;
+
+    #[test]
+    fn peers_may_forward_only_what_the_level_allows() {
+        let by_level = |data: Bytes| [1, 2].map(|level| may_be_forwarded(&data, level));
+        assert_eq!(by_level(Command::OpenSession.encode()), [true, true]);
+        assert_eq!(by_level(Control::CloseSession(1).encode()), [false, true]);
+        assert_eq!(by_level(Control::SetStateLimit(1).encode()), [false, false]);
+        assert_eq!(by_level(Bytes::from_static(&[0xff])), [false, false]);
     }
 }

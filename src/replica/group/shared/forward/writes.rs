@@ -193,6 +193,9 @@ impl ForwardedWrites {
         };
         self.sent.retain(|attempt| keep(&attempt.write, &mut self.sent_bytes, &ProposeError::Unknown));
         self.unsent.retain(|write| keep(write, &mut self.unsent_bytes, &unsent_error));
+        // These timers must not outlive their calls, or a later call would get a needless probe or the wrong error.
+        self.probe_at.take_if(|_| self.sent.is_empty());
+        self.retry_at.take_if(|_| self.unsent.is_empty());
         self.sent.iter().map(|attempt| &attempt.write).chain(&self.unsent).map(|write| write.deadline).min()
     }
 
@@ -217,5 +220,28 @@ impl ForwardedWrites {
     fn next_tag(&mut self) -> Tag {
         self.last_number += 1;
         Tag { origin: self.origin, number: self.last_number }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::context::Environment;
+    use crate::replica::event::test_config;
+
+    #[test]
+    fn a_busy_leader_is_not_blamed_for_the_timeout_of_a_later_call() {
+        let (mut env, mut writes) = (Environment::new(test_config()), ForwardedWrites::new(1));
+        let cx = &mut env.context();
+        writes.leader_is_busy(cx);
+        for token in [1, 2] {
+            writes.push(cx, Token(token), Bytes::new(), cx.now).expect("the queue is empty");
+            writes.expire(cx, None);
+        }
+        let [Effect::RefuseProposal(_, first), Effect::RefuseProposal(_, second)] = &env.effects[..] else {
+            panic!("{:?}", env.effects)
+        };
+        assert!(matches!(first, ProposeError::Busy { .. }), "{first}");
+        assert_eq!(*second, ProposeError::NotLeader { leader: None });
     }
 }
