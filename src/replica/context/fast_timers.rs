@@ -11,6 +11,7 @@ use crate::replica::event::{Config, NodeId, Now};
 const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 /// The timeout grows by its base value for each this many groups, since every heartbeat lists them all.
 const GROUPS_PER_STEP: u32 = 32;
+/// This many mistakes restore the normal timeouts.
 const MISTAKES_MAX: u32 = 3;
 /// One mistake is forgotten after this long without another.
 const CALM: Duration = Duration::from_secs(600);
@@ -33,7 +34,7 @@ impl FastTimers {
     /// The timeout, if it is enabled and shorter than the election timeout.
     pub(crate) fn timeout(&self, config: &Config, groups: u32) -> Option<Duration> {
         let timeout = self.base?.saturating_mul((1 + groups / GROUPS_PER_STEP) << self.mistakes);
-        (timeout < config.election_timeout).then_some(timeout)
+        (timeout < config.election_timeout && self.mistakes < MISTAKES_MAX).then_some(timeout)
     }
 
     pub(crate) fn heartbeat_interval(&self, config: &Config, groups: u32) -> Duration {
@@ -51,7 +52,9 @@ impl FastTimers {
 
     /// Counts a mistake if the peer was presumed dead during a pause that the normal timeouts would have tolerated.
     pub(crate) fn heard(&mut self, now: Now, config: &Config, peer: NodeId) {
-        if self.presumed_dead.remove(&peer).is_some_and(|since| now.since(since) < config.election_timeout * 2) {
+        // A peer that never fell silent has missed the challenge for another reason, such as a lost connection.
+        let pauses = self.base.unwrap_or(Duration::MAX)..config.election_timeout * 2;
+        if self.presumed_dead.remove(&peer).is_some_and(|since| pauses.contains(&now.since(since))) {
             self.mistakes = MISTAKES_MAX.min(self.mistakes + 1);
             self.forgive_at = now + CALM;
         } else if self.mistakes > 0 && now >= self.forgive_at {
@@ -76,10 +79,17 @@ mod tests {
             timers.timeout(&config, 1).map(|timeout| timeout.as_millis())
         };
         assert_eq!(pause(0, 400), Some(30), "the normal timeouts would have failed over too");
+        assert_eq!(pause(500, 510), Some(30), "the peer kept sending heartbeats");
         assert_eq!(pause(1_000, 1_100), Some(60));
         assert_eq!(pause(2_000, 2_200), Some(120));
         assert_eq!(pause(3_000, 3_290), None);
         assert_eq!(pause(603_000, 604_000), Some(120));
+    }
+
+    #[test]
+    fn three_mistakes_disable_even_the_shortest_timeout() {
+        let timers = FastTimers { base: Some(Duration::from_millis(5)), mistakes: 3, ..FastTimers::default() };
+        assert_eq!(timers.timeout(&test_config(), 1), None);
     }
 
     #[test]
