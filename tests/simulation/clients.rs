@@ -14,6 +14,7 @@ use crate::history::Known;
 use crate::host::Output;
 use crate::ledger::{between, transfer, ACCOUNTS};
 use crate::machine::{answered_index, command, KEYS};
+use crate::mix::Forwarding;
 use crate::pairs::strike::Outcome;
 use crate::process::{number, Process};
 use crate::steps::Step;
@@ -97,6 +98,9 @@ impl World {
         let mut roll = self.roll(Part::Client(group, client));
         let think = self.lasts(&mut roll, self.mix.think);
         self.after(think, Happening::Client(group, client));
+        if self.mix.forwarding != Forwarding::Off && roll.random_ratio(3, 4) {
+            return self.call_any_node(&mut roll, group);
+        }
         let act = roll.random_range(0..100);
         let Some(pid) = self.somebody(&mut roll, group) else { return };
         match act {
@@ -133,11 +137,16 @@ impl World {
 
     /// A write without a session.
     pub fn write(&mut self, group: usize, pid: Pid) {
+        let (token, data) = self.new_write(group, pid);
+        self.tell(pid, Event::Propose { group: number(group), token, data });
+    }
+
+    /// Records a write in the history, and returns its token and command.
+    pub fn new_write(&mut self, group: usize, pid: Pid) -> (Token, bytes::Bytes) {
         let (key, value) = self.new_value(group);
         self.groups[group].history.attempt(key, value);
         let data = Command::Plain(self.padded(key, value)).encode();
-        let token = self.ask(group, pid, Purpose::Write { value });
-        self.tell(pid, Event::Propose { group: number(group), token, data });
+        (self.ask(group, pid, Purpose::Write { value }), data)
     }
 
     fn new_value(&mut self, group: usize) -> (u64, u64) {
@@ -220,7 +229,7 @@ impl World {
         true
     }
 
-    fn ask(&mut self, group: usize, pid: Pid, purpose: Purpose) -> Token {
+    pub fn ask(&mut self, group: usize, pid: Pid, purpose: Purpose) -> Token {
         let token = self.fresh_token();
         if let Some(tale) = &mut self.tale {
             tale.asked(token, &purpose);

@@ -63,6 +63,20 @@ pub const IMPORTANT: &[&str] = &[
     "suffix adopted",
     "zookeeper elects",
     "zookeeper server down",
+    "forwarded read",
+    "forwarded read rejected",
+    "forwarded write abandoned",
+    "forwarded write committed",
+    "forwarded write rejected",
+    "forwarded write timed out",
+    "candidacy withdrawn",
+    "leadership transfer requested",
+    "admin: crashed",
+    "admin: reply lost",
+    "configuration changed",
+    "name reused",
+    "stopped: deleted",
+    "stopped: removed",
 ];
 
 impl Counts {

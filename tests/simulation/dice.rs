@@ -78,6 +78,8 @@ pub enum Part {
     Aim(usize),
     /// What goes wrong with a place's disk.
     Trouble(Place),
+    /// An administrator.
+    Admin(usize),
 }
 
 impl fmt::Display for Life {
@@ -120,6 +122,7 @@ impl fmt::Display for Part {
             Self::Sockets => f.write_str("sockets"),
             Self::Client(group, client) => write!(f, "g{group}/client{client}"),
             Self::Keys(group) => write!(f, "g{group}/keys"),
+            Self::Admin(admin) => write!(f, "admin{admin}"),
             Self::Aim(aim) => write!(f, "aim{aim}"),
             Self::Trouble(place) => write!(f, "{place}/trouble"),
         }

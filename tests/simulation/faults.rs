@@ -79,6 +79,9 @@ impl World {
         let mut roll = self.roll(Part::Faults);
         let calm = self.lasts(&mut roll, self.mix.calm);
         self.after(calm, Happening::Fault);
+        if self.mix.steers_elections {
+            self.steer_election();
+        }
         let weights = self.mix.weights.list();
         let total: u32 = weights.iter().map(|(_, weight)| weight).sum();
         if total == 0 {

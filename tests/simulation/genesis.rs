@@ -5,7 +5,7 @@ use bequest_recovery::keeper::{Op, Outcome, Request};
 use bequest_recovery::model::ZooModel;
 use bequest_recovery::record::{Limits, Uuid};
 
-use crate::mix::Mix;
+use crate::mix::{Administration, Mix};
 
 /// The cluster's uuid.
 pub const CLUSTER: Uuid = Uuid([0xc1; 16]);
@@ -28,7 +28,8 @@ pub fn create(zoo: &mut ZooModel, mix: &Mix) {
 /// Founds cluster and groups, which get these uuids.
 pub fn create_as(zoo: &mut ZooModel, mix: &Mix, uuid: impl Fn(usize) -> Uuid) {
     let limits = Limits { wal_bytes: mix.wal_bytes, wal_segments: mix.wal_segments, state_bytes: 1 << 20 };
-    let voters: Vec<u64> = (1..=mix.nodes).collect();
+    let founders = if mix.administration == Administration::Off { mix.nodes } else { 2 };
+    let voters: Vec<u64> = (1..=founders).collect();
     let mut cluster = vec![Op::Create { path: "/".to_owned(), data: cluster_record(CLUSTER), ephemeral: false }];
     cluster.extend(cluster_parents());
     let session = zoo.connect(0);

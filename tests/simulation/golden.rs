@@ -171,7 +171,7 @@ fn every_command_is_read_as_it_is_written() {
         hold n1 replies; release n1 messages; release n1 messages 2; delete ballot; delete genesis; delete pointer; \
         damage manifest; damage segment 3; found anew; pass 3us; pass 3ms; pass 3s; until n1 leads; until n1 follows; \
         until n1 succeeds; until n1 stops; until n1 ends; until n1 expired; until n1 applied 3; \
-        until zookeeper holds 3; until snapshot 3; until answered; until quiet";
+        until zookeeper holds 3; until snapshot 3; until answered; until quiet; submit n1; query n1";
     for text in written.split(';').map(str::trim) {
         let command: script::Command = text.parse().unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(command.to_string(), text);

@@ -28,6 +28,9 @@ impl World {
     fn live_and_heal(&mut self, steps: u64, until: Micros) {
         self.run(steps, until, |_| false);
         self.heal();
+        if self.groups[0].mirror.is_deleted {
+            self.move_to_new_group();
+        }
         self.groups.iter_mut().for_each(|group| group.clients.stop());
         let began = self.now;
         self.must_serve();
@@ -71,9 +74,10 @@ impl World {
 
     pub fn must_converge(&mut self) {
         let until = self.now + CONVERGES_WITHIN;
-        let nodes = self.mix.nodes as usize;
+        let nodes = self.groups[0].mirror.configurations.current().members.len();
         self.run(u64::MAX, until, |world| {
             world.processes.len() == nodes
+                && world.processes.values().all(|process| world.is_member(process.place.node))
                 && world.groups.iter().enumerate().all(|(number, group)| {
                     let end = group.mirror.end().index;
                     group.clients.waiting() == 0
@@ -86,6 +90,7 @@ impl World {
             }
             let end = group.mirror.end().index;
             for process in self.processes.values() {
+                assert!(self.is_member(process.place.node), "a removed node still runs: {}", self.situation());
                 let applied = process.replicas[number].host.applied();
                 assert_eq!(applied, end, "{:?} does not catch up: {}", process.pid, self.situation());
                 self.check_state(process.pid, number);

@@ -31,6 +31,13 @@ pub struct Known {
     told: [usize; KEYS as usize],
 }
 
+impl Known {
+    /// What a read with a minimum index must not miss.
+    pub fn up_to(floor: u64) -> Self {
+        Self { floor, told: [0; KEYS as usize] }
+    }
+}
+
 /// Everything clients did, and what became of it.
 #[derive(Debug, Default)]
 pub struct History {

@@ -15,6 +15,7 @@
 #[cfg(planted)]
 extern crate bequest_planted as bequest;
 
+mod admin;
 mod aim;
 mod backwards;
 mod blows;
@@ -26,6 +27,7 @@ mod decisions;
 mod dice;
 mod disk;
 mod faults;
+mod forwarding;
 mod genesis;
 mod golden;
 mod healing;
@@ -67,7 +69,7 @@ use std::sync::Once;
 use decisions::Allowed;
 use shrink::{class, Ended, Trial};
 
-const SEEDS: u64 = 500;
+const SEEDS: u64 = mix::BASE_SEEDS + mix::EXTENSION_SEEDS;
 const STEPS: u64 = 5_000;
 const THREADS: usize = 2;
 // So many failures, each of its own kind, are shrunk.
@@ -167,7 +169,7 @@ fn one_seed() {
 
 #[cfg_attr(not(planted), test)]
 fn the_same_seed_gives_the_same_run() {
-    for seed in 0..mix::MIXES.len() as u64 * 3 {
+    for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10) {
         // Whether its trace is kept makes no difference either.
         let (first, second) = (of_seed(seed).run(false), of_seed(seed).run(true));
         assert_eq!(first.hash, second.hash, "seed {seed}");

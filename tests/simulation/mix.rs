@@ -4,6 +4,7 @@ mod fault;
 mod kinds;
 
 pub use fault::Fault;
+use kinds::EXTENSIONS;
 pub use kinds::{MIXES, QUIET};
 
 /// Microseconds of simulated time.
@@ -30,6 +31,26 @@ pub enum Machines {
     Durable,
     /// Drawn per run.
     Any,
+}
+
+/// Whether clients use the calls that work on any node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Forwarding {
+    Off,
+    /// With any timeout, and regardless of the queues' limits.
+    MayFail,
+    /// No fault of the mix may cause an error on a surviving node.
+    MustSucceed,
+}
+
+/// What administrators do. Unless they are off, the group starts with nodes 1 and 2 only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Administration {
+    Off,
+    /// They upgrade the group, and change its members and limits.
+    Membership,
+    /// Later they also delete it and reuse its name.
+    Deletion,
 }
 
 /// How often each fault is drawn, relative to each other.
@@ -115,6 +136,11 @@ pub struct Mix {
     pub servers: usize,
     pub machines: Machines,
     pub clients: u64,
+    pub forwarding: Forwarding,
+    pub administration: Administration,
+    /// Whether nodes withdraw their candidacy and transfer the leadership to chosen nodes.
+    pub steers_elections: bool,
+    pub fast_timeout: Option<Micros>,
     /// Pause of a client between two operations.
     pub think: Delay,
     /// From node to ZooKeeper, one way, the server's work included.
@@ -162,17 +188,23 @@ pub struct Mix {
 
 /// A mix by its name.
 pub fn named(name: &str) -> Option<&'static Mix> {
-    MIXES.iter().find(|mix| mix.name == name)
+    MIXES.iter().chain(EXTENSIONS).find(|mix| mix.name == name)
 }
 
-/// The mix of a seed: each gets its share of any run of consecutive seeds.
+/// Blocks of seeds alternate between the two lists of mixes. The planted bugs depend on the first block, which a new
+/// extension does not change.
+pub const BASE_SEEDS: u64 = 500;
+pub const EXTENSION_SEEDS: u64 = 150;
+
+/// The mix of a seed. Within a block, each mix gets its share.
 pub fn of_seed(seed: u64) -> &'static Mix {
     if let Some(mix) = std::env::var("BEQUEST_MIX").ok().and_then(|name| named(&name)) {
         return mix;
     }
-    let total: u64 = MIXES.iter().map(|mix| u64::from(mix.share)).sum();
+    let mixes = if seed % (BASE_SEEDS + EXTENSION_SEEDS) < BASE_SEEDS { MIXES } else { EXTENSIONS };
+    let total: u64 = mixes.iter().map(|mix| u64::from(mix.share)).sum();
     let mut place = seed % total;
-    for mix in MIXES {
+    for mix in mixes {
         let share = u64::from(mix.share);
         if place < share {
             return mix;

@@ -1,6 +1,6 @@
 //! Links between processes: handshakes, messages, and the many ways in which they do not arrive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bequest::replica::event::{Event, Incarnation, LinkEvent, NodeId};
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use rand::Rng;
 use crate::blows::Blow;
 use crate::death::Death;
 use crate::dice::{Organ, Part};
+use crate::golden::peers::without_features;
 use crate::mix::{Micros, MILLI, SECOND};
 use crate::world::{Happening, Pid, Place, World};
 
@@ -28,6 +29,8 @@ pub struct Network {
     pub blocked: BTreeMap<(u64, u64), Block>,
     /// Hosts that lost power and answer nothing, not even with a refusal.
     pub dark: BTreeMap<Place, Micros>,
+    /// Nodes that advertise no optional feature, like release 0.1.0.
+    pub without_features: BTreeSet<u64>,
 }
 
 /// One process' side of its links.
@@ -201,6 +204,7 @@ impl World {
         let now = self.now;
         let Some(process) = self.processes.get(&pid) else { return };
         let from = NodeId(process.place.node);
+        let bytes = if self.network.without_features.contains(&from.0) { without_features(&bytes) } else { bytes };
         let befalls = [
             (dropped, Blow::MessageDropped),
             (reordered, Blow::MessageLate),

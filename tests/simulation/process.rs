@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bequest::replica::event::{Config, Effect, Event, GroupNumber, Incarnation, NodeId, Token};
+use bequest::replica::input::Input;
 use bequest::replica::status::{GroupStatus, Role};
 use bequest::replica::Core;
 use bequest_recovery::keeper::KeeperEvent;
@@ -14,6 +15,7 @@ use crate::blows::Blow;
 use crate::clock::Clock;
 use crate::death::Death;
 use crate::dice::{Life, Organ, Part, Roll};
+use crate::forwarding::CallChecker;
 use crate::genesis;
 use crate::host::{Host, Job};
 use crate::keeper::Client;
@@ -42,7 +44,10 @@ pub struct Process {
     pub born: Micros,
     pub clock: Clock,
     pub core: Core,
-    pub inbox: Vec<Event>,
+    pub inbox: Vec<Input>,
+    pub calls: CallChecker,
+    /// The revision of group 0 when the process started.
+    pub first_revision: u64,
     pub step_due: bool,
     pub wake_serial: u64,
     /// Stopped by a signal; what would happen to it is kept for later.
@@ -96,7 +101,7 @@ pub enum DiskJob {
 
 impl World {
     pub fn give_birth(&mut self, place: Place) {
-        if self.at(place).is_some() || (place.host != 0 && self.healing) {
+        if self.at(place).is_some() || (self.healing && (place.host != 0 || !self.is_member(place.node))) {
             return;
         }
         if !self.open_disk(place) {
@@ -111,6 +116,8 @@ impl World {
         let hosts = (0..self.groups.len()).map(|group| Host::new(self.durable, &disk.group(group).machine));
         let replicas: Vec<Replica> = hosts.map(Replica::new).collect();
         let window = [4, 16, 128][roll.random_range(0..3)];
+        let mut core = Core::new(config);
+        core.set_fast_timeout(self.mix.fast_timeout.map(Duration::from_micros));
         let process = Process {
             pid,
             place,
@@ -118,8 +125,10 @@ impl World {
             nonce,
             born: self.now,
             clock: Clock::showing(roll.random_range(0..100 * SECOND), self.now),
-            core: Core::new(config),
+            core,
             inbox: Vec::new(),
+            calls: CallChecker::default(),
+            first_revision: self.groups[0].mirror.configurations.current().revision,
             step_due: false,
             wake_serial: 0,
             paused: false,
@@ -203,11 +212,15 @@ impl World {
 
     /// Puts something into a process' inbox; its core is stepped soon.
     pub fn tell(&mut self, pid: Pid, event: Event) {
+        self.enqueue(pid, event.into());
+    }
+
+    pub fn enqueue(&mut self, pid: Pid, input: Input) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
-        if let Event::Keeper(KeeperEvent::Outcome { id, .. }) = &event {
+        if let Input::Event(Event::Keeper(KeeperEvent::Outcome { id, .. })) = &input {
             process.asked.answered(*id);
         }
-        process.inbox.push(event);
+        process.inbox.push(input);
         if !process.step_due {
             process.step_due = true;
             let delay = self.dice.roll(Part::Process(process.life, Organ::Inbox)).random_range(1..200);
@@ -231,19 +244,21 @@ impl World {
         process.step_due = false;
         process.wake_serial += 1;
         let serial = process.wake_serial;
-        let events = std::mem::take(&mut process.inbox);
+        let inputs = std::mem::take(&mut process.inbox);
         let now = bequest::replica::event::Now(Duration::from_micros(process.clock.reading(self.now)));
         if self.trace.keeps() {
-            for event in &events {
-                let text = crate::words::event(event);
+            for input in &inputs {
+                let text = crate::words::input(input);
                 self.trace.say(self.now, || format!("{pid:?} <- {text}"));
             }
         }
         if let Some(tale) = &mut self.tale {
-            tale.told(self.now, pid, &events);
+            tale.told(self.now, pid, &inputs);
         }
         let process = self.processes.get_mut(&pid).expect("still there");
-        let effects = process.core.step(now, events);
+        process.calls.before_step(now, &inputs);
+        let effects = process.core.step_inputs(now, inputs);
+        process.calls.after_step(now, &effects.list, self.mix.forwarding, &mut self.counts);
         if let Some(tale) = &mut self.tale {
             tale.wants(&effects.list);
         }
@@ -286,6 +301,9 @@ impl World {
     fn carry_out(&mut self, pid: Pid, effect: Effect) {
         if matches!(&effect, Effect::StopGroup(_, bequest::GroupError::Denied { .. })) && self.was_denied(pid) {
             self.started_again(pid);
+            return;
+        }
+        if matches!(&effect, Effect::StopGroup(_, error) if self.exit_if_excluded(pid, error)) {
             return;
         }
         let Some(process) = self.processes.get_mut(&pid) else { return };

@@ -6,7 +6,10 @@
 
 mod anchors;
 mod append_failures;
+mod elections;
+mod forwarding;
 mod lives;
+mod membership;
 mod passes;
 mod reads;
 mod seals;
@@ -63,6 +66,25 @@ schedules! {
     append_failures::refused_appends_and_seals_back_off_and_report_the_cause,
     append_failures::a_single_lost_connection_causes_no_back_off,
     append_failures::a_disconnected_leader_steps_down_within_the_granted_session_timeout,
+    forwarding::an_attempt_of_an_earlier_term_is_dropped,
+    forwarding::a_duplicate_of_a_refused_attempt_is_dropped,
+    forwarding::forwarded_calls_succeed_whenever_the_leader_dies,
+    forwarding::lost_attempts_and_read_requests_are_repeated,
+    forwarding::an_attempt_that_a_restore_skips_is_unknown,
+    forwarding::a_write_is_not_acknowledged_from_the_wal_tail,
+    forwarding::a_follower_read_does_not_share_an_earlier_request,
+    forwarding::a_follower_read_waits_for_its_index,
+    forwarding::a_leader_without_forwarding_is_named_to_the_caller,
+    forwarding::an_unreachable_leader_is_named_to_the_caller,
+    elections::a_transfer_reaches_the_chosen_node_without_failing_a_call,
+    elections::a_group_without_candidates_waits_for_one,
+    elections::fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link,
+    elections::a_needless_fast_failover_slows_both_nodes_down,
+    membership::all_members_are_replaced_without_failing_a_call,
+    membership::dead_members_are_replaced_without_losing_a_write,
+    membership::a_removed_node_does_not_win_with_a_delayed_seal,
+    membership::a_delayed_vacate_does_not_change_a_group_that_reuses_the_name,
+    membership::an_older_release_cannot_erase_the_configuration,
 }
 
 /// A world without chance or faults of its own, as golden scripts have it, in which a stop is a failure.

@@ -5,15 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bequest::command::Command;
+use bequest::command::{Command, Payload};
+use bequest_recovery::ballot::{Configuration, StoredBallot};
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bequest_recovery::keeper::Op;
 use bequest_recovery::model::{Change, Transaction, ZooModel};
 use bequest_recovery::path::{chunk_hash, number, GroupPaths, WalName, GROUPS, NODES};
-use bequest_recovery::record::{self, Ballot, Manifest, Pointer, Registration, Segment, SnapshotName, Uuid};
+use bequest_recovery::record::{self, Ballot, Genesis, Manifest, Pointer, Registration, Segment, SnapshotName, Uuid};
 use bequest_recovery::segment::{decode, Body};
 use bytes::Bytes;
 
+use crate::admin::configurations::Configurations;
 use crate::counts::Counts;
 use crate::genesis;
 use crate::machine::key_and_value;
@@ -41,6 +43,11 @@ pub struct Mirror {
     pub is_damaged: bool,
     /// Whether another group now has this path, so that there is nothing left to follow.
     pub is_replaced: bool,
+    pub configurations: Configurations,
+    /// Whether an administrator has written the tombstone.
+    pub is_deleted: bool,
+    /// Whether a new group has taken the name since.
+    pub is_reused: bool,
     // The process registered last, by node.
     registered: BTreeMap<u64, u64>,
 }
@@ -54,12 +61,16 @@ struct Place {
 
 impl Mirror {
     pub fn new(group: usize, zoo: &ZooModel) -> Self {
-        let (uuid, paths) = (genesis::uuid(group), GroupPaths::new(&genesis::name(group)));
+        let paths = GroupPaths::new(&genesis::name(group));
         let ballot = zoo.head().get(&paths.ballot()).expect("genesis made a ballot");
+        let stored = StoredBallot::decode(&ballot.data, None).expect("ballots are well-formed");
+        let genesis = zoo.head().get(paths.genesis()).expect("the group exists");
+        let genesis: Genesis = record::open(&genesis.data, None).expect("genesis is well-formed");
+        let initial = Configuration::new(&genesis.voters, genesis.limits.unwrap_or_default());
         Self {
-            uuid,
+            uuid: Uuid::from_slice(&genesis.uuid).expect("genesis has a uuid"),
             followed: zoo.log().len(),
-            ballot: (record::open(&ballot.data, Some(uuid)).expect("genesis is well-formed"), ballot.version),
+            ballot: (stored.record, ballot.version),
             paths,
             log: Vec::new(),
             segments: BTreeMap::new(),
@@ -69,6 +80,9 @@ impl Mirror {
             pointer: Pointer::default(),
             is_damaged: false,
             is_replaced: false,
+            configurations: Configurations::new(initial, stored.config),
+            is_deleted: false,
+            is_reused: false,
             registered: BTreeMap::new(),
         }
     }
@@ -94,8 +108,8 @@ impl Mirror {
             // The first entry of a leadership.
             return Some(None);
         }
-        Some(match Command::decode(data).expect("only commands are written") {
-            Command::Plain(command) | Command::InSession(_, command) => key_and_value(&command),
+        Some(match Payload::decode(data).expect("only commands are written") {
+            Payload::Command(Command::Plain(command) | Command::InSession(_, command)) => key_and_value(&command),
             _ => None,
         })
     }
@@ -135,9 +149,26 @@ impl Mirror {
 
     fn take(&mut self, transaction: &Transaction, counts: &mut Counts) {
         let Change::Multi(ops) = &transaction.change else { return };
+        if self.is_deleted {
+            return self.take_after_deletion(ops, counts);
+        }
         // Requests that share a transaction begin with a check of their group's ballot each.
         for request in ops.chunk_by(|_, next| !checks_a_ballot(next)) {
             self.take_request(request, transaction, counts);
+        }
+    }
+
+    /// After the tombstone, nothing is written until the name is reused. The new group's member never runs.
+    fn take_after_deletion(&mut self, ops: &[Op], counts: &mut Counts) {
+        let genesis = self.paths.genesis();
+        if !self.is_reused && ops.iter().any(|op| matches!(op, Op::Set { path, .. } if path == genesis)) {
+            self.is_reused = true;
+            return counts.one("name reused");
+        }
+        for op in ops.iter().filter(|op| !matches!(op, Op::Check { .. }) && op.path().starts_with(genesis)) {
+            assert!(!self.is_reused, "I2: the deleted group changed the new one: {op:?}");
+            let is_harmless = matches!(op, Op::Delete { .. }) || op.path().starts_with(&self.paths.pins());
+            assert!(is_harmless, "I2: a write followed the tombstone: {op:?}");
         }
     }
 
@@ -148,7 +179,8 @@ impl Mirror {
         let fenced = matches!(ops, [Op::Check { path, version }, ..] if *path == ballot && *version == self.ballot.1);
         let anchor_parent = self.paths.anchor_parent();
         // The planted bug must be found by the harm that it does.
-        let anchored = ops.last().is_some_and(checks_an_anchor) || bequest_recovery::planted!(TransactionWithoutAnchor);
+        let anchored = ops.last().is_some_and(checks_an_anchor)
+            || bequest_recovery::planted!(TransactionWithoutAnchor | BallotDeleted);
         let seals = ops.iter().any(|op| matches!(op, Op::Set { path, .. } if *path == ballot));
         let first = ops.iter().find_map(|op| match op {
             Op::Create { path, data, .. } => {
@@ -190,14 +222,18 @@ impl Mirror {
     /// A process registers, where this is a registration.
     fn registers(&mut self, path: &str, data: &Bytes) {
         let node = path.strip_prefix(NODES).and_then(|rest| number(rest.strip_prefix('/')?, 20));
-        if let Some(node) = node {
+        // An administrator creates and deletes an empty znode to check that a node has never registered.
+        if let Some(node) = node.filter(|_| !data.is_empty()) {
             let registration: Registration = record::open(data, None).expect("registrations are well-formed");
             self.registered.insert(node, registration.incarnation);
         }
     }
 
     fn ballot_set(&mut self, data: &Bytes, counts: &mut Counts) {
-        let ballot: Ballot = record::open(data, Some(self.uuid)).expect("ballots are well-formed");
+        let stored = StoredBallot::decode(data, Some(self.uuid)).expect("ballots are well-formed");
+        let is_change = self.configurations.ballot_written(&stored);
+        self.is_deleted = stored.is_deleted();
+        let ballot = stored.record;
         let (before, version) = &self.ballot;
         if ballot.vacant {
             assert_eq!(
@@ -205,8 +241,12 @@ impl Mirror {
                 (before.term, before.node, before.nonce),
                 "a ballot is vacated under its own term"
             );
-            assert!(!before.vacant, "vacated twice");
-            counts.one(if ballot.served { "vacated after serving" } else { "vacated" });
+            assert!(is_change || !before.vacant, "vacated twice");
+            counts.one(match (is_change, ballot.served) {
+                (true, _) => "configuration changed",
+                (false, true) => "vacated after serving",
+                (false, false) => "vacated",
+            });
         } else {
             assert!(ballot.term > before.term, "terms ascend: {before:?} -> {ballot:?}");
             assert!(ballot.node != 0, "nobody's ballot: {ballot:?}");

@@ -1,6 +1,7 @@
 //! Events and effects in a line each, for a trace that a person reads.
 
 use bequest::replica::event::{Effect, Event, LinkEvent, MachineEvent};
+use bequest::replica::input::Input;
 use bequest_recovery::keeper::{KeeperEvent, Op, Request};
 
 const WIDTH: usize = 260;
@@ -74,5 +75,13 @@ pub fn effect(effect: &Effect) -> String {
         }
         Effect::RestoreChunk { restore, chunk, .. } => format!("restore {restore} chunk, {} bytes", chunk.len()),
         other => short(format!("{other:?}")),
+    }
+}
+
+/// Describes any input of a core.
+pub fn input(input: &Input) -> String {
+    match input {
+        Input::Event(inner) => event(inner),
+        other => format!("{other:?}"),
     }
 }

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use bequest::replica::event::{Event, NodeId, Token};
-use bequest_recovery::keeper::RequestId;
+use bequest::replica::input::GroupInput;
+use bequest_recovery::keeper::{Request, RequestId};
 use bequest_recovery::model::{Delivery, SessionId, ZooModel};
 use bytes::Bytes;
 use rand::Rng;
 
+use crate::admin::{Operations, ADMINS};
 use crate::aim::Waiting;
 use crate::backwards::Fork;
 use crate::clients::Clients;
@@ -20,7 +22,7 @@ use crate::genesis;
 use crate::golden::hold::Held;
 use crate::golden::tale::Tale;
 use crate::history::History;
-use crate::mix::{Machines, Micros, Mix, MILLI};
+use crate::mix::{Administration, Machines, Micros, Mix, MILLI};
 use crate::network::Network;
 use crate::pairs::strike::{Aftermath, Strikes};
 use crate::process::Process;
@@ -66,6 +68,12 @@ pub enum Happening {
     Wake(Pid, u64),
     /// Something comes to a process' inbox.
     Tell(Pid, Event),
+    /// An application calls one of a process's groups.
+    TellGroup(Pid, usize, GroupInput),
+    /// An administrator sends a request.
+    Admin(usize),
+    /// A request is served after its administrator has given up on it.
+    LateAdminRequest(SessionId, Request),
     /// The oldest write of a process reaches its disk.
     DiskWrite(Pid, usize),
     /// A disk is synced.
@@ -124,7 +132,7 @@ pub struct Group {
 }
 
 impl Group {
-    fn new(group: usize, mix: &Mix, zoo: &ZooModel) -> Self {
+    pub fn new(group: usize, mix: &Mix, zoo: &ZooModel) -> Self {
         Self { mirror: Mirror::new(group, zoo), clients: Clients::new(mix.clients), history: History::default() }
     }
 }
@@ -148,6 +156,7 @@ pub struct World {
     pub network: Network,
     pub keepers: crate::keeper::Keepers,
     pub groups: Vec<Group>,
+    pub operations: Operations,
     pub counts: Counts,
     pub trace: Trace,
     /// Faults are over.
@@ -195,6 +204,9 @@ impl World {
                 world.after(100 * MILLI, Happening::Client(group, client));
             }
         }
+        if mix.administration != Administration::Off {
+            (0..ADMINS).for_each(|admin| world.after(150 * MILLI, Happening::Admin(admin)));
+        }
         let mut roll = world.roll(Part::Faults);
         let calm = world.lasts(&mut roll, mix.calm);
         world.after(200 * MILLI + calm, Happening::Fault);
@@ -222,6 +234,7 @@ impl World {
             processes: BTreeMap::new(),
             network: Network::default(),
             keepers: crate::keeper::Keepers::default(),
+            operations: Operations::new(),
             counts: Counts::default(),
             trace: Trace::new(keep_trace),
             healing: false,
@@ -291,6 +304,9 @@ impl World {
             Happening::Step(pid) => self.step(pid),
             Happening::Wake(pid, serial) => self.wake(pid, serial),
             Happening::Tell(pid, event) => self.tell(pid, event),
+            Happening::TellGroup(pid, group, input) => self.tell_group(pid, group, input),
+            Happening::Admin(admin) => self.admin_acts(admin),
+            Happening::LateAdminRequest(session, request) => self.late_admin_request(session, &request),
             Happening::DiskWrite(pid, group) => self.disk_write(pid, group),
             Happening::DiskSync(place) => self.disk_sync(place),
             Happening::MachineJob(pid, group) => self.machine_job(pid, group),

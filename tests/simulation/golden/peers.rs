@@ -15,7 +15,7 @@ struct Envelope {
     from: u64,
     #[prost(uint64, tag = "2")]
     to: u64,
-    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7")]
+    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8")]
     body: Option<Body>,
 }
 
@@ -31,6 +31,36 @@ enum Body {
     HandOver(Vec<u8>),
     #[prost(bytes = "vec", tag = "7")]
     Fetch(Vec<u8>),
+    #[prost(message, tag = "8")]
+    Forward(Forward),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Forward {
+    #[prost(message, optional, tag = "2")]
+    attempts: Option<Attempts>,
+    #[prost(message, optional, tag = "4")]
+    read_request: Option<ReadIndex>,
+    #[prost(message, optional, tag = "5")]
+    read_reply: Option<ReadIndex>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Attempts {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(uint64, tag = "3")]
+    first: u64,
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    commands: Vec<Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ReadIndex {
+    #[prost(uint64, tag = "2")]
+    number: u64,
+    #[prost(uint64, tag = "3")]
+    index: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -55,6 +85,7 @@ pub fn message(bytes: &Bytes) -> (String, bool) {
         Body::Hello(_) => ("hello".to_owned(), false),
         Body::HandOver(_) => ("hand-over".to_owned(), false),
         Body::Fetch(_) => ("fetch from the archive".to_owned(), false),
+        Body::Forward(forward) => (forward_message(forward), false),
     }
 }
 
@@ -66,6 +97,23 @@ pub fn of_term(bytes: &Bytes, term: u64) -> Option<Bytes> {
     message.term = term;
     raft.message = message.write_to_bytes().ok()?;
     (message.get_msg_type() == MessageType::MsgHeartbeat).then(|| envelope.encode_to_vec().into())
+}
+
+/// Clears a message's feature bits. In protobuf, the last value of a field wins.
+pub fn without_features(bytes: &Bytes) -> Bytes {
+    const FEATURES_KEY: u8 = 15 << 3;
+    [&bytes[..], &[FEATURES_KEY, 0]].concat().into()
+}
+
+fn forward_message(forward: Forward) -> String {
+    match forward {
+        Forward { attempts: Some(Attempts { term, first, commands }), .. } => {
+            format!("attempt {} of term {term}", span(first, first + commands.len() as u64 - 1))
+        }
+        Forward { read_request: Some(request), .. } => format!("read request {}", request.number),
+        Forward { read_reply: Some(reply), .. } => format!("read index {} for request {}", reply.index, reply.number),
+        _ => "attempts refused".to_owned(),
+    }
 }
 
 fn raft_message(message: &Message) -> (String, bool) {

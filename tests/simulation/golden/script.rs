@@ -88,6 +88,10 @@ pub enum Command {
     /// Once more, the oldest request that was not answered.
     Retry(u64),
     Read(u64),
+    /// A write that works on any node.
+    Submit(u64),
+    /// A linearizable read that works on any node.
+    Query(u64),
     /// Packets vanish.
     Cut(u64, End),
     /// Connections are refused.
@@ -220,6 +224,8 @@ fn command(words: &[&str]) -> Option<Command> {
         ["open", "session", one] => Command::OpenSession(node(one)?),
         ["retry", one] => Command::Retry(node(one)?),
         ["read", one] => Command::Read(node(one)?),
+        ["submit", one] => Command::Submit(node(one)?),
+        ["query", one] => Command::Query(node(one)?),
         ["cut", one, other] => Command::Cut(node(one)?, end(other)?),
         ["refuse", one, other] => Command::Refuse(node(one)?, node(other)?),
         ["heal", one, other] => Command::Heal(node(one)?, end(other)?),
@@ -317,6 +323,8 @@ impl fmt::Display for Command {
             Self::ProposeInSession(node) => write!(f, "propose n{node} in session"),
             Self::Retry(node) => write!(f, "retry n{node}"),
             Self::Read(node) => write!(f, "read n{node}"),
+            Self::Submit(node) => write!(f, "submit n{node}"),
+            Self::Query(node) => write!(f, "query n{node}"),
             Self::Cut(node, other) => write!(f, "cut n{node} {other}"),
             Self::Refuse(node, other) => write!(f, "refuse n{node} n{other}"),
             Self::Heal(node, other) => write!(f, "heal n{node} {other}"),

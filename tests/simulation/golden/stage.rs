@@ -10,6 +10,7 @@ use super::script::{Command, Condition, End, Failure, Script, Step, Target};
 use super::tale::Tale;
 use crate::death::Death;
 use crate::dice::Dice;
+use crate::forwarding::LONG_TIMEOUT;
 use crate::genesis;
 use crate::keeper::Silence;
 use crate::mix::{Delay, Micros, Mix, MILLI, QUIET, SECOND};
@@ -102,6 +103,7 @@ impl Stage {
             "segments_in_flight" => self.mix.segments_in_flight = value as usize,
             "log_cache_bytes" => self.mix.log_cache_bytes = value,
             "nodes" => self.mix.nodes = value,
+            "fast_timeout_ms" => self.mix.fast_timeout = Some(value * MILLI),
             _ => return Err(format!("nothing to set: {what:?}")),
         }
         Ok(())
@@ -191,6 +193,8 @@ impl World {
                 }
             }
             Command::Read(node) => self.read(0, self.of(*node)?),
+            Command::Submit(node) => self.forward_write(0, self.of(*node)?, LONG_TIMEOUT),
+            Command::Query(node) => self.forward_read(0, self.of(*node)?, None, LONG_TIMEOUT),
             command => return self.obey_fault(command),
         }
         Ok(())

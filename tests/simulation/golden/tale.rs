@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use bequest::replica::event::{Effect, Event, LinkEvent, MachineEvent, Persist, Token};
+use bequest::replica::input::{GroupInput, Input};
 use bequest::replica::status::{GroupStatus, Mode, Role};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, RequestId};
 use bequest_recovery::model::{Change, ZooModel};
@@ -104,12 +105,12 @@ impl Tale {
     }
 
     /// A core is told something.
-    pub fn told(&mut self, now: Micros, pid: Pid, events: &[Event]) {
+    pub fn told(&mut self, now: Micros, pid: Pid, inputs: &[Input]) {
         self.now = now;
         self.current = Some(pid);
         let mut causes = Vec::new();
-        for event in events {
-            if let Some(cause) = self.cause(pid, event) {
+        for input in inputs {
+            if let Some(cause) = self.input_cause(pid, input) {
                 push_once(&mut causes, cause);
             }
         }
@@ -144,6 +145,16 @@ impl Tale {
         if line.is_some_and(|line| line.text().is_some() && !line.only_reads()) {
             self.last_at = self.now;
         }
+    }
+
+    fn input_cause(&mut self, pid: Pid, input: &Input) -> Option<(Weight, String)> {
+        let words = match input {
+            Input::Event(event) => return self.cause(pid, event),
+            Input::Group(_, GroupInput::Submit { token, .. }) => format!("submit {}", self.token(*token)),
+            Input::Group(_, GroupInput::Query { token, .. }) => self.token(*token),
+            other => format!("{other:?}"),
+        };
+        Some((Weight::Loud, words))
     }
 
     fn cause(&mut self, pid: Pid, event: &Event) -> Option<(Weight, String)> {

@@ -1,6 +1,6 @@
 //! Every kind of run there is.
 
-use super::{delay, Machines, Mix, Weights, MILLI, SECOND};
+use super::{delay, Administration, Forwarding, Machines, Mix, Weights, MILLI, SECOND};
 
 const ROUGH: Weights = Weights {
     kill: 10,
@@ -82,6 +82,10 @@ const TWO: Mix = Mix {
     servers: 3,
     machines: Machines::Any,
     clients: 3,
+    forwarding: Forwarding::Off,
+    administration: Administration::Off,
+    steers_elections: false,
+    fast_timeout: None,
     think: delay(0, 50 * MILLI),
     keeper: delay(200, 2 * MILLI),
     behind: delay(100, 30 * MILLI),
@@ -109,7 +113,7 @@ const TWO: Mix = Mix {
     log_cache_bytes: 2 * 1024,
 };
 
-/// Every kind of run there is.
+/// The runs in which clients call the leader and the members never change.
 pub const MIXES: &[Mix] = &[
     TWO,
     // Deaths of whole machines and disks, one after the other, and little else.
@@ -325,6 +329,56 @@ pub const MIXES: &[Mix] = &[
         wal_segments: 200,
         ..TWO
     },
+];
+
+const FORWARDING: Mix = Mix { name: "forwarding", share: 1, forwarding: Forwarding::MayFail, clients: 4, ..TWO };
+
+/// The runs with forwarding, fast timers, steered elections and administrators.
+pub const EXTENSIONS: &[Mix] = &[
+    Mix { share: 2, ..FORWARDING },
+    // A busy leader refuses attempts, and the links lose, repeat and reorder them.
+    Mix {
+        name: "forwarding-links",
+        nodes: 3,
+        think: delay(0, 8 * MILLI),
+        weights: Weights { partition: 4, one_way: 8, unlink: 8, hand_over: 10, pause: 3, ..NOTHING },
+        calm: delay(2 * MILLI, 150 * MILLI),
+        dropped: 500,
+        duplicated: 1_000,
+        reordered: 1_000,
+        stale: 1_000,
+        killed_in_step: 0,
+        ..FORWARDING
+    },
+    // The WAL is never trimmed, so no restore skips an attempt.
+    Mix {
+        name: "failover",
+        forwarding: Forwarding::MustSucceed,
+        weights: Weights { kill: 10, power: 3, hand_over: 3, election: 2, ..NOTHING },
+        wal_bytes: 4 << 20,
+        wal_segments: 100_000,
+        ..FORWARDING
+    },
+    Mix {
+        name: "fast",
+        fast_timeout: Some(30 * MILLI),
+        weights: Weights { pause: 40, power: 20, partition: 20, ..ROUGH },
+        spell: delay(20 * MILLI, 300 * MILLI),
+        calm: delay(100 * MILLI, SECOND),
+        killed_in_step: 2,
+        ..FORWARDING
+    },
+    Mix {
+        name: "elections",
+        nodes: 3,
+        groups: 2,
+        clients: 2,
+        steers_elections: true,
+        calm: delay(5 * MILLI, 300 * MILLI),
+        ..FORWARDING
+    },
+    Mix { name: "membership", share: 3, nodes: 4, administration: Administration::Membership, ..FORWARDING },
+    Mix { name: "deletion", nodes: 3, administration: Administration::Deletion, ..FORWARDING },
 ];
 
 /// Two nodes, no fault and no client: what happens is what a scenario does.

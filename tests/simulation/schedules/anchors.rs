@@ -20,7 +20,7 @@ fn paths() -> GroupPaths {
 
 impl Stage {
     /// Returns the path, content and version of each of the group's znodes.
-    fn znodes(&self) -> Vec<(String, Bytes, i32)> {
+    pub(super) fn znodes(&self) -> Vec<(String, Bytes, i32)> {
         let paths = paths();
         let znodes = self.0.zoo.head().below(paths.genesis());
         znodes.map(|(path, znode)| (path.to_owned(), znode.data.clone(), znode.version)).collect()

@@ -1,6 +1,7 @@
 //! What is said to, and by, a node's earlier lives.
 
 use bequest::replica::event::{Event, LinkEvent, NodeId};
+use bequest::replica::input::Input;
 use bequest_recovery::planted;
 
 use super::{stage, Stage};
@@ -77,7 +78,7 @@ pub fn a_heartbeat_due_as_a_new_life_is_met_commits_nothing() {
         }
         stage.play("pass 5ms; hold n2 core; heal n1 n2");
         stage.until("the handshake is complete", |stage| {
-            let met = |event: &Event| matches!(event, Event::Link(_, LinkEvent::Up { .. }));
+            let met = |input: &Input| matches!(input, Input::Event(Event::Link(_, LinkEvent::Up { .. })));
             stage.process(2).inbox.iter().any(met)
         });
         stage.play("pass 130ms; release n2 core; pass 5ms");

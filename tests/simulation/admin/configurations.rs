@@ -1,0 +1,66 @@
+//! The configurations that a group's ballot has had, and the rules for changing them.
+
+use bequest_recovery::admin::Change;
+use bequest_recovery::ballot::{Configuration, StoredBallot};
+
+#[derive(Debug)]
+pub struct Configurations {
+    /// Oldest first. At level 1, the first one comes from the genesis.
+    all: Vec<Configuration>,
+    /// What the ballot holds now.
+    stored: Option<Configuration>,
+}
+
+impl Configurations {
+    pub fn new(genesis: Configuration, stored: Option<Configuration>) -> Self {
+        Self { all: vec![stored.clone().unwrap_or(genesis)], stored }
+    }
+
+    pub fn current(&self) -> &Configuration {
+        self.all.last().expect("there is always a configuration")
+    }
+
+    pub fn is_upgraded(&self) -> bool {
+        self.stored.is_some()
+    }
+
+    /// Returns the configurations from this revision on.
+    pub fn since(&self, revision: u64) -> impl Iterator<Item = &Configuration> {
+        self.all.iter().filter(move |config| config.revision >= revision)
+    }
+
+    /// Checks a new ballot. Returns whether it changes the configuration.
+    pub fn ballot_written(&mut self, ballot: &StoredBallot) -> bool {
+        if ballot.config == self.stored {
+            assert!(ballot.vacant || self.current().members.contains(&ballot.node), "a non-member sealed: {ballot:?}");
+            return false;
+        }
+        assert!(ballot.vacant, "a seal changed the configuration: {ballot:?}");
+        let new = ballot.config.clone().expect("the level never falls");
+        assert_eq!(new.revision, self.current().revision + 1, "a change was based on an old revision");
+        assert!(self.all.iter().all(|old| old.change_id != new.change_id), "a change took effect twice: {new:?}");
+        self.all.push(new.clone());
+        self.stored = Some(new);
+        true
+    }
+
+    /// Checks a change that was reported as successful. `revision` was current when the call started.
+    pub fn check_success(&self, change: &Change, id: u64, revision: u64) {
+        let settings = |config: &Configuration| (config.members.clone(), config.limits.clone());
+        let apply = |config: &Configuration| {
+            let (mut members, mut limits) = settings(config);
+            match change {
+                Change::Add(node) if !members.contains(node) => members.push(*node),
+                Change::Remove(node) => members.retain(|member| member != node),
+                Change::SetLimits(new) => limits = new.clone(),
+                _ => {}
+            }
+            members.sort_unstable();
+            (members, limits)
+        };
+        assert!(self.since(revision).any(|config| apply(config) == settings(config)), "a change was lost: {change:?}");
+        if let Some([old, new]) = self.all.windows(2).find(|pair| pair[1].change_id == id) {
+            assert_eq!(apply(old), settings(new), "a change overwrote another: {change:?}");
+        }
+    }
+}
