@@ -13,7 +13,7 @@ use crate::replica::raft::log::Log;
 
 /// Restarts raft-rs on the merged log. Takes the entries out of `tail`.
 ///
-/// I1: the WAL wins every conflict. Local entries beyond its end are kept if they continue it.
+/// I1: the WAL wins every conflict. Local entries beyond its end may be kept if they continue it.
 pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Authority, tail: &mut Tail) {
     shared.log.saw_in_zookeeper(tail.end);
     shared.snapshots.reset(tail.pointer.0.clone(), tail.pointer.1);
@@ -37,6 +37,12 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
     }
     merge(&mut log, std::mem::take(&mut tail.entries), &mut persist);
     assert!(log.position(tail.end.index) == Some(tail.end), "log does not hold the WAL's end: {:?}", tail.end);
+    // A fenced leader may have accepted these entries after the state limit changed, so they must not precede the new
+    // limit. They are in no WAL, hence uncommitted, and any other candidate would discard them too.
+    if authority.is_holder() && shared.ballot.current().logged_state_limit().is_some() && log.last() != tail.end {
+        persist.truncate_from = Some(tail.end.index + 1);
+        log.truncate(tail.end.index + 1);
+    }
 
     // I5: an observer must not apply ahead of the leader, which may not know yet that the end is committed.
     let knows_commit = authority.is_holder() && !planted!(SuccessorKnowsNoCommit);

@@ -100,8 +100,8 @@ pub(super) fn propose_no_op(shared: &mut Shared) {
 /// The state machine enforces the limit as it applies entries, so every replay must see the change at the same index.
 /// Repeating it in each term is simpler than finding out whether an earlier leader's entry survived.
 pub(super) fn propose_state_limit(shared: &mut Shared, ballot: &VersionedBallot) {
-    if let Some(config) = ballot.config.as_ref().filter(|config| config.logs_state_limit) {
-        shared.log.engine_mut().propose([Control::SetStateLimit(config.limits.state_bytes).encode()]);
+    if let Some(bytes) = ballot.logged_state_limit() {
+        shared.log.engine_mut().propose([Control::SetStateLimit(bytes).encode()]);
     }
 }
 

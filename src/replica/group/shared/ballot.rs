@@ -20,6 +20,11 @@ pub(crate) struct VersionedBallot {
 }
 
 impl VersionedBallot {
+    /// The state limit that each leader writes to the log, if it has ever been changed.
+    pub(crate) fn logged_state_limit(&self) -> Option<u64> {
+        self.config.as_ref().filter(|config| config.logs_state_limit).map(|config| config.limits.state_bytes)
+    }
+
     /// The WAL that the holder writes.
     pub(crate) fn wal(&self) -> WalName {
         WalName { term: self.term, node: self.node }
