@@ -185,8 +185,11 @@ fn message(source: &mut Source<'_>, engine: &Engine, holder: Holder, peer: NodeI
 #[cfg(test)]
 mod tests {
     use super::super::event::Incarnation;
-    use super::super::message::{Beat, GroupLast, GroupVersion, Hello, RaftBytes, WalEnd};
+    use super::super::message::{
+        Attempts, Beat, Forward, ForwardBody, GroupLast, GroupVersion, Hello, RaftBytes, ReadIndex, Refused, WalEnd,
+    };
     use super::*;
+    use crate::command::Command;
     use crate::fuzzing::source::replay;
 
     #[test]
@@ -196,9 +199,11 @@ mod tests {
         let (engine, holder) = engine(&mut Source::new(&[]));
         let append = message(&mut Source::new(&[0, 9, 9, 9, 1]), &engine, holder, NodeId(2));
         let message = encode_raft(&append).expect("encodes");
+        let forward = |body| Body::Forward(Forward { group: group.clone(), body: Some(body) });
+        let commands = vec![Command::Internal.encode(), Bytes::new()];
         let bodies = [
             Body::Beat(Beat {
-                fast_timeout_micros: None,
+                fast_timeout_micros: Some(30_000),
                 leading: vec![version.clone()],
                 succeeding: vec![version.clone()],
             }),
@@ -216,10 +221,14 @@ mod tests {
             }),
             Body::Hello(Hello {
                 groups: vec![GroupLast { group: group.clone(), last: u64::MAX }],
-                newborns: vec![GroupLast { group, last: u64::MAX }],
+                newborns: vec![GroupLast { group: group.clone(), last: u64::MAX }],
             }),
             Body::HandOver(version.clone()),
             Body::Fetch(version),
+            forward(ForwardBody::Attempts(Attempts { term: 2, origin: 9, first: u64::MAX, commands })),
+            forward(ForwardBody::Refused(Refused { origin: 9, first: 5, last: 4, size_limit: Some(100) })),
+            forward(ForwardBody::ReadRequest(ReadIndex { origin: 9, number: 1, index: 0 })),
+            forward(ForwardBody::ReadReply(ReadIndex { origin: 9, number: 1, index: u64::MAX })),
         ];
         let seeds = bodies.map(|body| Envelope::new(Incarnation(3), Incarnation(4), body).encoded().to_vec());
         replay("envelopes", envelopes, &seeds);
