@@ -92,13 +92,15 @@ pub fn an_attempt_that_a_restore_skips_is_unknown() {
     });
 }
 
-/// The origin finds its write in the WAL while the leader, whose disk is slow, still answers reads without it.
+/// The origin finds its write in the WAL while the leader, which lost ZooKeeper's reply, answers a read without it.
 pub fn a_write_is_not_acknowledged_from_the_wal_tail() {
     stage(&NO_ERRORS, |stage| {
         stage.play(START);
-        stage.play("hold n2 messages; pass 500ms; hold n1 disk; submit n2; pass 1ms; hold n1 messages; pass 20ms");
+        stage.play("hold n2 messages; pass 500ms; mute n1 replies; submit n2; pass 10ms");
         assert_eq!(stage.on_disk(2), (1, 3), "the follower has tailed the write");
-        stage.play("read n1; pass 10ms");
+        stage.play("break n1");
+        stage.until("the leader reconnects", |stage| stage.process(1).keeper.connection.is_some());
+        stage.play("pass 200us; read n1; pass 10ms");
         stage.must_recover();
     });
 }
