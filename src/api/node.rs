@@ -161,11 +161,12 @@ impl NodeBuilder {
 
     /// Sets the bytes of recent commands and answers that each group retains for [`Group::changes`].
     ///
-    /// The default is 4 MiB. While a stream is open, the limit is at least 32 MiB. The history is in memory, and starts
-    /// after the state that the state machine last recovered or restored.
+    /// The default is 4 MiB for the first 16 groups that the node joins, and nothing for the others. While a stream is
+    /// open, the limit is at least 32 MiB. The history is in memory, and starts after the state that the state machine
+    /// last recovered or restored.
     #[must_use]
     pub fn change_history(mut self, bytes: usize) -> Self {
-        self.settings.change_history_bytes = bytes;
+        self.settings.change_history_bytes = Some(bytes);
         self
     }
 
@@ -373,7 +374,7 @@ impl Node {
         let Started { machine, ended, recovered } =
             started.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         self.groups().threads.machines.push(ended);
-        machine.retain_changes(self.settings.change_history_bytes);
+        machine.retain_changes(self.settings.change_history_of(number));
         let Recovery { applied, audit } = match recovered.await {
             Ok(recovered) => recovered?,
             Err(_) => {

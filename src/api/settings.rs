@@ -7,15 +7,19 @@ use bequest_storage::Options;
 
 use super::config::{check_storage, ConfigError, NodeConfig};
 use crate::driver::sandbox::Sandbox;
+use crate::replica::event::GroupNumber;
 
 /// Three heartbeats at the shortest interval.
 const FAST_FAILOVER_MIN: Duration = Duration::from_millis(15);
+const HISTORY_BYTES: usize = 4 << 20;
+/// Only this many groups have a history by default, so that a node with thousands does not pay for it unasked.
+const HISTORY_GROUPS: u32 = 16;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) fast_failover: Option<Duration>,
     pub(crate) is_candidate: bool,
-    pub(crate) change_history_bytes: usize,
+    pub(crate) change_history_bytes: Option<usize>,
     pub(crate) storage: Options,
     pub(crate) sandbox: Option<Arc<dyn Sandbox>>,
 }
@@ -25,7 +29,7 @@ impl Default for Settings {
         Self {
             fast_failover: None,
             is_candidate: true,
-            change_history_bytes: 4 << 20,
+            change_history_bytes: None,
             storage: Options::default(),
             sandbox: None,
         }
@@ -33,6 +37,10 @@ impl Default for Settings {
 }
 
 impl Settings {
+    pub(super) fn change_history_of(&self, group: GroupNumber) -> usize {
+        self.change_history_bytes.unwrap_or(if group.0 <= HISTORY_GROUPS { HISTORY_BYTES } else { 0 })
+    }
+
     pub(super) fn check(&self, config: &NodeConfig) -> Result<(), ConfigError> {
         check_storage(&self.storage)?;
         let limit = config.election_timeout;
