@@ -1,4 +1,4 @@
-//! The processes of our own side: two nodes, and the load, made on the leader through the library.
+//! The processes of our own side: two nodes, and the load, made on either through the library.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest::{DiskSync, Group, Mode, Node, Role};
+use bequest::{Client, DiskSync, Group, Mode, Node, Role};
 use bequest_harness::free_port;
 use bequest_storage::{kv_answer, kv_response, KvAnswer, KvCommand, KvQuery, KvResponse};
 use prost::Message;
@@ -23,11 +23,13 @@ use crate::values::{keys, Values, READ_BYTES};
 pub(crate) const GROUP: &str = "bench";
 /// What a node accepts at once: the most that is ever in flight here, which is above its default in bytes.
 pub(crate) const PROPOSAL_BYTES_IN_FLIGHT: usize = IN_FLIGHT_MAX * (64 * 1024 + 1024);
+/// The default of `serve --fast-failover`.
+pub(crate) const FAST_FAILOVER: Duration = Duration::from_millis(30);
 
 const START_LIMIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
 
-/// What the leader's process is told to do.
+/// What a node's process is told to do.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Order {
     /// Wait until both nodes are linked.
@@ -50,6 +52,7 @@ pub(crate) async fn open(id: u64, place: &Place) -> Result<(Node, Group)> {
         config.disk_sync = synced;
         config.proposal_bytes_in_flight = PROPOSAL_BYTES_IN_FLIGHT;
     });
+    let builder = if place.fast_failover { builder.fast_failover(FAST_FAILOVER) } else { builder };
     let node = builder.open().await?;
     let group = node.join_key_value(GROUP).await?;
     Ok((node, group))
@@ -58,29 +61,45 @@ pub(crate) async fn open(id: u64, place: &Place) -> Result<(Node, Group)> {
 /// The leader's process: does what it is told over the connection it makes, and ends with it.
 pub(crate) async fn lead(place: &Place) -> Result<()> {
     let (node, group) = open(1, place).await?;
-    wait_for(&group, |group| group.status().role == Role::Leader).await.context("the node did not become leader")?;
-    let (orders, mut answers) = TcpStream::connect(place.control).await?.into_split();
+    take_orders(group, Role::Leader, place).await?;
+    Ok(node.shutdown().await?)
+}
+
+/// Executes orders while in `role`, until the control connection closes.
+async fn take_orders(group: Group, role: Role, place: &Place) -> Result<()> {
+    let Some(control) = place.control else { return std::future::pending().await };
+    wait_for(&group, |group| group.status().role == role).await.with_context(|| format!("no role {role:?}"))?;
+    let (orders, mut answers) = TcpStream::connect(control).await?.into_split();
     let mut orders = BufReader::new(orders).lines();
-    let target = Arc::new(Library { group, values: Values::new(place.seed) });
+    let client = (role == Role::Follower).then(|| group.client());
+    let target = Arc::new(Library { group, client, values: Values::new(place.seed) });
     let numbers = Arc::<AtomicU64>::default();
     while let Some(line) = orders.next_line().await? {
-        let outcome = obey(&target, &numbers, serde_json::from_str(&line)?).await;
+        let outcome = obey(&target, role, &numbers, serde_json::from_str(&line)?).await;
         let mut line = serde_json::to_string::<Report>(&outcome.map_err(|error| format!("{error:#}")))?;
         line.push('\n');
         answers.write_all(line.as_bytes()).await?;
     }
-    node.shutdown().await?;
     Ok(())
 }
 
-async fn obey(target: &Arc<Library>, numbers: &Arc<AtomicU64>, order: Order) -> Result<Measured> {
+async fn obey(target: &Arc<Library>, role: Role, numbers: &Arc<AtomicU64>, order: Order) -> Result<Measured> {
     // Also after a leadership that the other node gives back.
-    let full = |group: &Group| group.status().role == Role::Leader && group.status().mode == Mode::Full;
+    let full = |group: &Group| group.status().role == role && group.status().mode == Mode::Full;
     wait_for(&target.group, full).await.context("the nodes did not connect")?;
     match order {
         Order::Pair => {}
         Order::Fill => load::fill(target, numbers, keys(READ_BYTES), READ_BYTES).await?,
-        Order::Measure(case, timing) => return load::measure(target, numbers, case, timing).await,
+        Order::Measure(case, timing) => {
+            let term = target.group.status().term;
+            let mut measured = load::measure(target, numbers, case, timing).await?;
+            // A client handle hides failovers, but a follower that led for a while has not measured forwarding.
+            let changes = target.group.status().term - term;
+            if target.client.is_some() && changes > 0 {
+                measured.errors.insert("the leader changed".to_owned(), changes);
+            }
+            return Ok(measured);
+        }
     }
     Ok(Measured::default())
 }
@@ -96,10 +115,18 @@ async fn wait_for(group: &Group, holds: impl Fn(&Group) -> bool) -> Result<()> {
     tokio::time::timeout(START_LIMIT, held).await?
 }
 
-/// The follower's process: gives back any leadership while the other node is there to take it. It ends with the one
-/// that started it.
+/// The follower's process. It exits with its parent or its control connection.
 pub(crate) async fn follow(place: &Place) -> Result<()> {
     let (node, group) = open(2, place).await?;
+    tokio::select! {
+        result = take_orders(group.clone(), Role::Follower, place) => result?,
+        () = stay_follower(&group) => {}
+    }
+    Ok(node.shutdown().await?)
+}
+
+/// Transfers any leadership back to the other node, until the parent process exits.
+async fn stay_follower(group: &Group) {
     let parent = rustix::process::getppid();
     while rustix::process::getppid() == parent {
         tokio::time::sleep(POLL).await;
@@ -109,21 +136,25 @@ pub(crate) async fn follow(place: &Place) -> Result<()> {
             let _ = group.hand_over().await;
         }
     }
-    node.shutdown().await?;
-    Ok(())
 }
 
 /// The library, used as any service would.
 #[derive(Debug)]
 struct Library {
     group: Group,
+    /// Present on the follower.
+    client: Option<Client>,
     values: Values,
 }
 
 impl Target for Library {
     async fn write(&self, _worker: usize, number: u64, bytes: usize) -> Result<(), String> {
         let command = KvCommand::put(Values::key(number, bytes), self.values.value(number, bytes)).encode_to_vec();
-        let answer = self.group.propose(command).await.map_err(|error| error.to_string())?;
+        let answer = match &self.client {
+            Some(client) => client.propose(command).await.map(|committed| committed.answer),
+            None => self.group.propose(command).await,
+        };
+        let answer = answer.map_err(|error| error.to_string())?;
         match KvResponse::decode(answer).map(|response| response.response) {
             Ok(Some(kv_response::Response::Done(_))) => Ok(()),
             other => Err(format!("not done: {other:?}")),
@@ -132,7 +163,11 @@ impl Target for Library {
 
     async fn read(&self, _worker: usize, number: u64) -> Result<(), String> {
         let query = KvQuery::get(Values::key(number, READ_BYTES)).encode_to_vec();
-        let answer = self.group.read(query).await.map_err(|error| error.to_string())?;
+        let answer = match &self.client {
+            Some(client) => client.read(query).await,
+            None => self.group.read(query).await,
+        };
+        let answer = answer.map_err(|error| error.to_string())?;
         match KvAnswer::decode(answer).map(|answer| answer.answer) {
             Ok(Some(kv_answer::Answer::Value(found)))
                 if found.value.as_ref().is_some_and(|value| value.len() == READ_BYTES) =>
@@ -153,11 +188,13 @@ pub(crate) fn arguments(which: &str, place: &Place) -> Vec<std::ffi::OsString> {
         (&place.keeper).into(),
         "--disk".into(),
         disk.into(),
-        "--control".into(),
-        place.control.to_string().into(),
         "--seed".into(),
         place.seed.to_string().into(),
     ];
+    words.extend(place.control.map(|control| format!("--control={control}").into()));
+    if place.fast_failover {
+        words.push("--fast-failover".into());
+    }
     if place.synced {
         words.push("--synced".into());
     }

@@ -137,7 +137,9 @@ impl Measure {
     pub(crate) fn connections(&self, contender: Contender) -> Vec<usize> {
         let usual: &[usize] = match contender {
             // One session is part of what it is.
-            Contender::Bequest | Contender::BequestSynced | Contender::Threads => return vec![1],
+            Contender::Bequest | Contender::BequestSynced | Contender::BequestFollower | Contender::Threads => {
+                return vec![1]
+            }
             _ if self.common.quick => &[1],
             Contender::Etcd | Contender::ZooKeeper | Contender::Segments => &[1, 4, 16],
         };
@@ -157,9 +159,12 @@ pub(crate) struct Place {
     /// Whether its log is synced before anything is acknowledged.
     #[arg(long)]
     pub(crate) synced: bool,
-    /// Who tells it what to do.
+    /// Whether it uses the fast failover timers.
     #[arg(long)]
-    pub(crate) control: SocketAddr,
+    pub(crate) fast_failover: bool,
+    /// Where it connects for orders. Without this, it only replicates.
+    #[arg(long)]
+    pub(crate) control: Option<SocketAddr>,
     /// Seeds the values.
     #[arg(long)]
     pub(crate) seed: u64,

@@ -20,9 +20,8 @@ const START_LIMIT: Duration = Duration::from_secs(90);
 /// A leader and a follower. Dropping it kills both.
 #[derive(Debug)]
 pub(crate) struct Pair {
-    leader: Process,
-    _follower: Process,
-    control: BufReader<TcpStream>,
+    pub(crate) leader: Worker,
+    pub(crate) follower: Worker,
 }
 
 impl Pair {
@@ -30,38 +29,56 @@ impl Pair {
     pub(crate) async fn start(keeper: String, synced: bool, dir: &Path, seed: u64) -> Result<Self> {
         let limits = Limits { wal_bytes: WAL_BYTES, ..default_limits() };
         bootstrap(&keeper, GROUP, &[1, 2], limits).await?;
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
-        let control = listener.local_addr()?;
-        let start = |which: &str| -> Result<Process> {
-            let place = Place { keeper: keeper.clone(), disk: dir.join(which), synced, control, seed };
-            let program = std::env::current_exe().context("cannot find this program")?;
-            let builder = Process::builder(program).name(which).args(arguments(which, &place));
-            Ok(builder.log(dir.join(format!("{which}.log"))).spawn()?)
+        let place = |name: &str| Place {
+            keeper: keeper.clone(),
+            disk: dir.join(name),
+            synced,
+            fast_failover: false,
+            control: None,
+            seed,
         };
-        let leader = start("lead")?;
-        // It connects when it leads.
+        let mut leader = Worker::start("lead", place("lead")).await?;
+        let follower = Worker::start("follow", place("follow")).await?;
+        leader.order(Order::Pair).await?;
+        Ok(Self { leader, follower })
+    }
+}
+
+/// A node's process and its control connection.
+#[derive(Debug)]
+pub(crate) struct Worker {
+    process: Process,
+    control: BufReader<TcpStream>,
+}
+
+impl Worker {
+    /// Runs `subcommand` of this program, which connects once its node has the intended role.
+    async fn start(subcommand: &str, place: Place) -> Result<Self> {
+        let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
+        let place = Place { control: Some(listener.local_addr()?), ..place };
+        let program = std::env::current_exe().context("cannot find this program")?;
+        let builder = Process::builder(program).name(subcommand).args(arguments(subcommand, &place));
+        let process = builder.log(place.disk.with_extension("log")).spawn()?;
         let connection = tokio::select! {
             connection = tokio::time::timeout(START_LIMIT, listener.accept()) => connection,
-            status = leader.wait() => {
-                anyhow::bail!("the leader's process exited, {status}; the end of its log:\n{}", leader.log_tail())
+            status = process.wait() => {
+                anyhow::bail!("a node's process exited, {status}; the end of its log:\n{}", process.log_tail())
             }
         };
-        let (connection, _) = connection.map_err(|_| leader.not_ready("it to lead", START_LIMIT))??;
+        let (connection, _) = connection.map_err(|_| process.not_ready("its control connection", START_LIMIT))??;
         connection.set_nodelay(true)?;
-        let mut pair = Self { leader, _follower: start("follow")?, control: BufReader::new(connection) };
-        pair.order(Order::Pair).await?;
-        Ok(pair)
+        Ok(Self { process, control: BufReader::new(connection) })
     }
 
-    /// Tells the leader's process what to do, and waits until it is done.
+    /// Sends an order and waits for its result.
     pub(crate) async fn order(&mut self, order: Order) -> Result<Measured> {
         let mut line = serde_json::to_string(&order)?;
         line.push('\n');
         self.control.write_all(line.as_bytes()).await?;
         let mut answer = String::new();
         if self.control.read_line(&mut answer).await? == 0 {
-            self.leader.check_running()?;
-            anyhow::bail!("the leader's process hung up; the end of its log:\n{}", self.leader.log_tail());
+            self.process.check_running()?;
+            anyhow::bail!("a node's process hung up; the end of its log:\n{}", self.process.log_tail());
         }
         serde_json::from_str::<Report>(&answer)?.map_err(anyhow::Error::msg)
     }

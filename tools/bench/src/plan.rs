@@ -39,6 +39,8 @@ pub(crate) enum Contender {
     Bequest,
     /// The same with the local log synced before anything is acknowledged.
     BequestSynced,
+    /// The same two nodes as bequest, through the follower's client handle.
+    BequestFollower,
     /// One transaction for each write or read, by the client library that bequest uses.
     #[value(name = "zookeeper")]
     #[serde(rename = "zookeeper")]
@@ -55,10 +57,16 @@ impl Contender {
     /// Who takes part.
     pub(crate) fn of(kind: Kind) -> &'static [Self] {
         match kind {
-            Kind::Append => {
-                &[Self::Bequest, Self::BequestSynced, Self::ZooKeeper, Self::Threads, Self::Segments, Self::Etcd]
-            }
-            Kind::Read => &[Self::Bequest, Self::ZooKeeper, Self::Threads, Self::Etcd],
+            Kind::Append => &[
+                Self::Bequest,
+                Self::BequestSynced,
+                Self::BequestFollower,
+                Self::ZooKeeper,
+                Self::Threads,
+                Self::Segments,
+                Self::Etcd,
+            ],
+            Kind::Read => &[Self::Bequest, Self::BequestFollower, Self::ZooKeeper, Self::Threads, Self::Etcd],
         }
     }
 
@@ -67,6 +75,7 @@ impl Contender {
         match self {
             Self::Bequest => "bequest",
             Self::BequestSynced => "bequest-synced",
+            Self::BequestFollower => "bequest-follower",
             Self::ZooKeeper => "zookeeper",
             Self::Threads => "threads",
             Self::Segments => "segments",

@@ -122,7 +122,20 @@ impl Results {
             Kind::Append => self.append_ratios(row),
             Kind::Read => self.read_ratios(row),
         })
+        .chain(self.rows.iter().filter_map(|row| self.follower_ratio(row)))
         .collect()
+    }
+
+    /// Compares a follower's row with the leader's under the same load.
+    fn follower_ratio(&self, follower: &Row) -> Option<Ratio> {
+        let Entry { case, contender: Contender::BequestFollower, .. } = follower.entry else { return None };
+        let leader = self.best(|entry| *entry == Entry { contender: Contender::Bequest, ..follower.entry });
+        let has_goal = case.kind == Kind::Append && case.bytes <= 100;
+        if case.in_flight == 1 {
+            return ratio(follower, leader, "p50", |run| run.millis(0.5), has_goal.then_some(Bound::AtMost(1.6)));
+        }
+        let goal = (has_goal && case.in_flight == 4096).then_some(Bound::AtLeast(0.6));
+        ratio(follower, leader, "requests/s", Measured::per_second, goal)
     }
 
     fn append_ratios(&self, ours: &Row) -> Vec<Ratio> {
@@ -280,7 +293,7 @@ pub(crate) fn title(entry: &Entry) -> String {
 /// A contender and its connections.
 pub(crate) fn who(contender: Contender, connections: usize) -> String {
     match contender {
-        Contender::Bequest | Contender::BequestSynced => contender.name().to_owned(),
+        Contender::Bequest | Contender::BequestSynced | Contender::BequestFollower => contender.name().to_owned(),
         _ => format!("{} ({connections} conn.)", contender.name()),
     }
 }
@@ -347,6 +360,18 @@ mod tests {
         assert_eq!(ratios.len(), 1);
         assert_eq!(ratios[0].spread.median, 0.5);
         assert!(ratios[0].name.contains("bytes/s"), "{ratios:?}");
+    }
+
+    #[test]
+    fn a_follower_is_compared_with_the_leader_under_the_same_load() {
+        let results = results(&[
+            (Contender::Bequest, 100, 1, &[measured(10, 1000, 1)]),
+            (Contender::Bequest, 100, 4096, &[measured(100, 1, 1)]),
+            (Contender::BequestFollower, 100, 1, &[measured(7, 1500, 1)]),
+            (Contender::BequestFollower, 100, 4096, &[measured(50, 1, 1)]),
+        ]);
+        let found: Vec<_> = results.ratios().iter().map(|ratio| (ratio.spread.median, ratio.verdict())).collect();
+        assert_eq!(found, [(1.5, "met: at most 1.6".to_owned()), (0.5, "missed: at least 0.6".to_owned())]);
     }
 
     #[test]

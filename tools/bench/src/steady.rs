@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use crate::machine::resident_mib;
 use crate::memory::Memory;
-use crate::node::{self, arguments, GROUP};
+use crate::node::{self, arguments, FAST_FAILOVER, GROUP};
 use crate::options::{Common, Place};
 use crate::warm::start_warm;
 use crate::world::forget;
@@ -211,6 +211,16 @@ async fn sample(
 
 // ---- the run ------------------------------------------------------------------------------------------------------
 
+/// How stable the leadership was.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Elections {
+    fast_failover: bool,
+    /// Elections that the leader's node won, including the first.
+    successions: u64,
+    /// How often it lost the leadership under load. No fault is injected, so each time was needless.
+    pub(crate) needless_failovers: u64,
+}
+
 /// What writing at full speed for a while came to.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Steady {
@@ -227,7 +237,8 @@ pub(crate) struct Steady {
     /// Refused for other reasons.
     failed: u64,
     reasons: BTreeMap<String, u64>,
-    successions: u64,
+    #[serde(flatten)]
+    pub(crate) elections: Elections,
     snapshots: u64,
     /// Bytes of new chunks, and all bytes that ZooKeeper got, for each byte that was written.
     uploaded: f64,
@@ -264,7 +275,11 @@ impl Steady {
             ("busy: share of attempts", format!("{:.4} % ({} rejections)", self.busy_attempts, self.busy)),
             ("busy: share of time", format!("{:.3} %", self.busy_time)),
             ("other rejections", self.failed.to_string()),
-            ("failovers", self.successions.to_string()),
+            (
+                "fast failover",
+                if self.elections.fast_failover { format!("{FAST_FAILOVER:?}") } else { "off".to_owned() },
+            ),
+            ("needless failovers", self.elections.needless_failovers.to_string()),
             ("snapshots", self.snapshots.to_string()),
             ("chunk bytes uploaded per byte written", format!("{:.2}", self.uploaded)),
             ("all bytes to ZooKeeper per byte written", format!("{:.2}", self.received)),
@@ -305,7 +320,13 @@ impl Steady {
 }
 
 /// Fills a state of so many bytes, then writes for so long.
-pub(crate) async fn measure(state: u64, length: Duration, options: &Common, dir: &Path) -> Result<Steady> {
+pub(crate) async fn measure(
+    state: u64,
+    length: Duration,
+    fast_failover: bool,
+    options: &Common,
+    dir: &Path,
+) -> Result<Steady> {
     let server = start_warm(options, dir).await?;
     let zk = format!("zk://{}{CHROOT}", server.address());
     bootstrap(&zk, GROUP, &[1, 2], default_limits()).await?;
@@ -313,8 +334,8 @@ pub(crate) async fn measure(state: u64, length: Duration, options: &Common, dir:
         keeper: zk.clone(),
         disk: dir.join(disk),
         synced: false,
-        // Nobody tells these nodes what to do.
-        control: server.address(),
+        fast_failover,
+        control: None,
         seed: 0,
     };
     let (node, group) = node::open(1, &place("leader")).await?;
@@ -327,10 +348,15 @@ pub(crate) async fn measure(state: u64, length: Duration, options: &Common, dir:
     tokio::time::timeout(START_LIMIT, full).await.context("the nodes did not connect")?;
 
     let keys = (state / (KEY_BYTES + VALUE_BYTES)).max(1);
+    // A failover during the fill counts, because it lengthens the fast timers for the rest of the run.
+    let won_before = group.status().successions;
     fill(&group, keys).await?;
     let (samples, uploads, counts) = load(length, &group, &server, &follower, keys).await?;
     let status = group.status();
-    let steady = sum(state, keys, length.as_secs_f64(), &samples, &uploads, &counts, status.successions);
+    // The follower transfers the leadership back, so this node wins one election for each loss.
+    let needless_failovers = status.successions - won_before + u64::from(status.role != Role::Leader);
+    let elections = Elections { fast_failover, successions: status.successions, needless_failovers };
+    let steady = sum(state, keys, length.as_secs_f64(), &samples, &uploads, &counts, elections);
     if status.role == Role::Leader {
         node.shutdown().await?;
     }
@@ -386,7 +412,7 @@ fn sum(
     samples: &[Sample],
     uploads: &Uploads,
     counts: &Counts,
-    successions: u64,
+    elections: Elections,
 ) -> Steady {
     let (written, busy) = (counts.acknowledged.load(Relaxed), counts.busy.load(Relaxed));
     let payload = (written * (KEY_BYTES + VALUE_BYTES)).max(1) as f64;
@@ -406,7 +432,7 @@ fn sum(
         busy_time: held(&counts.busy_slots).len() as f64 * SLOT.as_secs_f64() / seconds * 100.0,
         failed: counts.failed.load(Relaxed),
         reasons: held(&counts.reasons).clone(),
-        successions,
+        elections,
         snapshots: uploads.snapshots,
         uploaded: uploads.chunk_bytes as f64 / payload,
         received: last.received.saturating_sub(first.received) as f64 / payload,

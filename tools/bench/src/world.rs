@@ -79,11 +79,14 @@ impl World {
             let address = server.address();
             world.bare = Some(Bare::prepare(address.to_string(), values).await?);
             for contender in contenders.iter().copied() {
-                let synced = match contender {
-                    Contender::Bequest => false,
-                    Contender::BequestSynced => true,
+                let (contender, synced) = match contender {
+                    Contender::Bequest | Contender::BequestFollower => (Contender::Bequest, false),
+                    Contender::BequestSynced => (contender, true),
                     _ => continue,
                 };
+                if world.pairs.contains_key(&contender) {
+                    continue;
+                }
                 let dir = dir.join(contender.name());
                 std::fs::create_dir_all(&dir).context("cannot make a folder for the nodes")?;
                 let pair = Pair::start(format!("zk://{address}/{}", contender.name()), synced, &dir, seed).await;
@@ -99,7 +102,7 @@ impl World {
 
     async fn fill(&mut self) -> Result<()> {
         for pair in self.pairs.values_mut() {
-            pair.order(Order::Fill).await?;
+            pair.leader.order(Order::Fill).await?;
         }
         match &self.peer {
             Some(peer) => peer.fill().await,
@@ -130,7 +133,11 @@ impl World {
         match contender {
             Contender::Bequest | Contender::BequestSynced => {
                 let pair = self.pairs.get_mut(&contender).context(absent)?;
-                pair.order(Order::Measure(case, timing)).await
+                pair.leader.order(Order::Measure(case, timing)).await
+            }
+            Contender::BequestFollower => {
+                let pair = self.pairs.get_mut(&Contender::Bequest).context(absent)?;
+                pair.follower.order(Order::Measure(case, timing)).await
             }
             Contender::ZooKeeper | Contender::Threads | Contender::Segments => {
                 let by_threads = contender == Contender::Threads;

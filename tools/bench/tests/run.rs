@@ -71,7 +71,7 @@ fn wrong_answers(json: &Value) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn append_measures_everybody_who_takes_part_and_compares_them() {
-    let contenders = contenders(&["bequest", "bequest-synced", "zookeeper", "segments", "etcd"]);
+    let contenders = contenders(&["bequest", "bequest-synced", "bequest-follower", "zookeeper", "segments", "etcd"]);
     let (output, json) = load("append", &contenders, &["--bytes", "100,65536"]).await;
     for contender in &contenders {
         assert!(answered(&json, contender) > 0, "nothing was acknowledged to {contender}");
@@ -82,12 +82,13 @@ async fn append_measures_everybody_who_takes_part_and_compares_them() {
     assert_eq!(rows, (contenders.len() - 1) * 4 + 1);
     let ratios = json["ratios"].as_array().expect("ratios");
     assert!(ratios.iter().any(|ratio| ratio["bound"]["at_most"] == 1.25), "{ratios:?}");
+    assert!(output.contains("p50 of bequest-follower / bequest"), "{output}");
     assert_eq!(wrong_answers(&json), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn read_measures_alone_and_with_writes_on_an_ensemble_too() {
-    let contenders = contenders(&["bequest", "zookeeper", "etcd"]);
+    let contenders = contenders(&["bequest", "bequest-follower", "zookeeper", "etcd"]);
     let (_, json) = load("read", &contenders, &["--servers", "3"]).await;
     for contender in &contenders {
         assert!(answered(&json, contender) > 0, "nothing was read by {contender}");
@@ -113,7 +114,8 @@ fn measured(json: &Value, names: [&str; 2]) -> Vec<[String; 2]> {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts() {
     let contenders = contenders(&["bequest", "etcd", "etcd-fast", "zookeeper"]);
-    let (output, json) = bench(&["failover", "--only", &contenders.join(","), "--program", &node_program()]).await;
+    let (output, json) =
+        bench(&["failover", "--fast-failover", "--only", &contenders.join(","), "--program", &node_program()]).await;
     let rows = measured(&json, ["death", "contender"]);
     for death in ["kill", "stop", "hand-over", "keeper"] {
         assert!(rows.contains(&[death.to_owned(), "bequest".to_owned()]), "{death}: {rows:?}");
@@ -137,7 +139,7 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rebirth_is_measured_from_log_and_snapshot_and_beside_writers_that_never_pause() {
-    let (output, json) = bench(&["rebirth", "--program", &node_program()]).await;
+    let (output, json) = bench(&["rebirth", "--fast-failover", "--program", &node_program()]).await;
     for told in ["tail of 1 entries", "tail of 1 MiB", "snapshot of 1 MiB", "busy: share of attempts"] {
         assert!(output.contains(told), "{told}: {output}");
     }
@@ -147,6 +149,7 @@ async fn rebirth_is_measured_from_log_and_snapshot_and_beside_writers_that_never
     assert!((1 << 20..3 << 19).contains(&fetched(1)), "{json}");
     assert!(fetched(2) > 1 << 20, "{json}");
     assert!(json["steady"][0]["written"].as_u64().is_some_and(|written| written > 0), "{json}");
+    assert!(json["steady"][0]["needless_failovers"].is_u64() && json["steady"][0]["fast_failover"] == true, "{json}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

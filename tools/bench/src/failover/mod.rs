@@ -53,6 +53,9 @@ pub(crate) struct Options {
     /// Election timeout of etcd-fast, whose heartbeat interval is 10 ms. etcd requires at least five intervals.
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(50..=1000))]
     etcd_timeout: u32,
+    /// Runs the nodes with --fast-failover, and applies its goals to the faults stop and link.
+    #[arg(long)]
+    fast_failover: bool,
     /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -162,12 +165,12 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
     rows.retain(|row| !row.downtimes.is_empty());
     let ended = worth_telling(ended, !rows.is_empty())?;
     let version = |at: usize| scene.versions[at].clone().unwrap_or_else(|| "not measured".to_owned());
+    let settings = if options.fast_failover { "--fast-failover" } else { "its defaults" };
     let mut about = vec![
         format!("{deaths} faults of each kind, each after {:?} of load", options.rest()),
         format!("load: {} writers of 100 bytes, each with a millisecond between its writes", options.writers),
         format!("ZooKeeper {} with {} servers; etcd {} with three members", version(0), options.servers, version(1)),
-        "bequest: two nodes, `bequest serve` with its defaults, over HTTP; etcd: gRPC, every member is asked"
-            .to_owned(),
+        format!("bequest: two nodes, `bequest serve` with {settings}, over HTTP; etcd: gRPC, every member is asked"),
         format!("etcd-fast: {}", options.fast_timers().join(" ")),
         "zookeeper: multi[check, setData] by a bare client with the nodes' session timeout".to_owned(),
         "downtime: the longest time between two acknowledged writes around a fault, over all writers".to_owned(),
@@ -179,7 +182,7 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
         about,
         text: results::text(&rows),
         html: results::html(&rows),
-        ratios: results::ratios(&rows),
+        ratios: results::ratios(&rows, options.fast_failover),
         json: serde_json::json!({ "deaths": deaths, "measurements": results::json(&rows) }),
         ended,
     })

@@ -81,12 +81,13 @@ fn find(rows: &[Row], death: Death, contender: Contender) -> Option<&Row> {
 }
 
 /// Goals, and rivals beside ours.
-pub(crate) fn ratios(rows: &[Row]) -> Vec<Ratio> {
+pub(crate) fn ratios(rows: &[Row], fast_failover: bool) -> Vec<Ratio> {
     let mut ratios = Vec::new();
     for ours in rows.iter().filter(|row| row.contender == Contender::Bequest) {
+        let fast = fast_failover && matches!(ours.death, Death::Link | Death::Stop);
         let goal = match ours.death {
             Death::Kill => Some(15.0),
-            Death::Link | Death::Stop => Some(350.0),
+            Death::Link | Death::Stop => Some(if fast { 80.0 } else { 350.0 }),
             Death::HandOver => Some(10.0),
             Death::Keeper => None,
         };
@@ -102,7 +103,10 @@ pub(crate) fn ratios(rows: &[Row]) -> Vec<Ratio> {
         }
         for (rival, bound) in [
             (Contender::Etcd, (ours.death == Death::Kill).then_some(Bound::AtLeast(50.0))),
-            (Contender::EtcdFast, (ours.death == Death::Kill).then_some(Bound::AtLeast(10.0))),
+            (
+                Contender::EtcdFast,
+                (ours.death == Death::Kill).then_some(Bound::AtLeast(10.0)).or(fast.then_some(Bound::AtLeast(1.0))),
+            ),
         ] {
             let pairs = find(rows, ours.death, rival).map(|theirs| theirs.downtimes.iter().zip(&ours.downtimes));
             let spread = pairs.and_then(|pairs| Spread::of(pairs.map(|(theirs, ours)| theirs / ours)));
@@ -239,7 +243,7 @@ mod tests {
             row(Death::Keeper, Contender::Bequest, &[500.0]),
             row(Death::Keeper, Contender::ZooKeeper, &[250.0]),
         ];
-        let ratios = ratios(&rows);
+        let ratios = ratios(&rows, false);
         let told = |word: &str| {
             let found = ratios.iter().find(|ratio| ratio.name.contains(word));
             found.map(|ratio| (ratio.spread.median, ratio.verdict())).unwrap_or_else(|| panic!("{word}: {ratios:?}"))
@@ -247,6 +251,14 @@ mod tests {
         assert_eq!(told("etcd / bequest"), (85.0, "met: at least 50".to_owned()));
         assert_eq!(told("bequest / bare client"), (2.0, "missed: at most 1.1".to_owned()));
         assert_eq!(told("p99").0, 20.0);
+    }
+
+    #[test]
+    fn fast_failover_has_stricter_goals_for_a_silent_leader() {
+        let rows = [row(Death::Stop, Contender::Bequest, &[90.0]), row(Death::Stop, Contender::EtcdFast, &[130.0])];
+        let verdicts = |fast| ratios(&rows, fast).iter().map(Ratio::verdict).collect::<Vec<_>>();
+        assert_eq!(verdicts(false), ["met: at most 350", "-"]);
+        assert_eq!(verdicts(true), ["missed: at most 80", "met: at least 1"]);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::warm::{keeper, warm_up};
 use crate::writers::{Ack, Service, Writers};
 
 /// After the first write that follows a death, so that a second outage of the same death counts too; and as long before it, when
-/// nothing dies.
+/// nothing dies. It also keeps a silent leader away long enough that its return does not lengthen the fast timers.
 const WATCH: Duration = Duration::from_millis(300);
 const MEMBERS: usize = 3;
 const LEADER_LIMIT: Duration = Duration::from_secs(60);
@@ -249,9 +249,11 @@ impl Scene {
 
     async fn bequest(&mut self, death: Death) -> Result<Felt> {
         let (served, service) = self.nodes.as_ref().context("our nodes were not started")?;
-        let victim = served.wait_until_settled(SETTLE_TIMEOUT).await?;
+        served.wait_until_settled(SETTLE_TIMEOUT).await?;
         let load = self.load(service);
         load.rest(self.rest).await?;
+        // Leadership may have moved under load, and a fault on the follower would show no downtime.
+        let victim = served.wait_until_settled(SETTLE_TIMEOUT).await?;
         let (served, _) = self.nodes.as_mut().context("our nodes were not started")?;
         let from = Instant::now();
         match death {
@@ -353,6 +355,9 @@ async fn start_nodes(
             node.set_http(SocketAddr::new(ip, 8080));
             node.prefix = prefix;
         }
+    }
+    if options.fast_failover {
+        served.nodes.iter_mut().for_each(|node| node.options.push("--fast-failover".to_owned()));
     }
     launch(&mut served, default_limits()).await?;
     let service = Arc::new(Nodes::new(served.addresses(), values));

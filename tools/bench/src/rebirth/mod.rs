@@ -124,6 +124,9 @@ pub(crate) struct Options {
     /// Minutes of writing at each of these sizes; 10 by default.
     #[arg(long, value_name = "MINUTES", value_parser = minutes)]
     minutes: Option<f64>,
+    /// Uses the 30 ms failover timers during sustained writes, to count the needless failovers that they cause.
+    #[arg(long)]
+    fast_failover: bool,
     /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -238,7 +241,8 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
         for (at, state) in options.states().into_iter().enumerate() {
             println!("writing for {:.1?} to {} MiB of state", options.minutes(), state >> 20);
             let dir = dir.join(format!("steady-{at}"));
-            steadies.push(steady::measure(state, options.minutes(), &options.common, &dir).await?);
+            steadies
+                .push(steady::measure(state, options.minutes(), options.fast_failover, &options.common, &dir).await?);
             options.common.discard(&dir);
         }
         Ok(())

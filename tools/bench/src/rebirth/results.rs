@@ -73,6 +73,9 @@ pub(super) fn ratios(rows: &[Row], steadies: &[Steady]) -> Vec<Ratio> {
             let bound = Some(Bound::AtMost(GROWTH_MAX));
             ratios.extend(Spread::of([memory.growth()]).map(|spread| Ratio { name, spread, bound }));
         }
+        let name = format!("steady, {} MiB of state: needless failovers", steady.state >> 20);
+        let spread = Spread::single(steady.elections.needless_failovers as f64);
+        ratios.push(Ratio { name, spread, bound: Some(Bound::AtMost(0.0)) });
     }
     ratios
 }
