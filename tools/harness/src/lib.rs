@@ -59,5 +59,5 @@ pub use port::free_port;
 pub use process::{Process, ProcessBuilder};
 pub use program::{data_folder, html_escaped, interruption};
 pub use proxy::{Close, Framing, Proxy};
-pub use served::{init, node_program, serve};
+pub use served::{init, node_program, serve, subcommand};
 pub use server::{four_letter_word, Mode, ServerInfo, ZooKeeperServer, ZooKeeperServerBuilder};

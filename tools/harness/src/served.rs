@@ -29,23 +29,24 @@ pub fn node_program(given: Option<&Path>) -> Result<PathBuf, Error> {
 
 /// `bequest init` for `group`. `voters` are node ids separated by commas.
 pub fn init(program: &Path, zk: &str, group: &str, voters: &str) -> ProcessBuilder {
-    subcommand(program, "init", zk, group).name("bequest init").args(["--voters", voters])
+    subcommand(program, &["init"], zk, group).name("bequest init").args(["--voters", voters])
 }
 
 /// `bequest serve` for `group`. The caller adds the data directory and the log file.
 pub fn serve(program: &Path, id: u64, zk: &str, group: &str, listen: SocketAddr, http: SocketAddr) -> ProcessBuilder {
-    subcommand(program, "serve", zk, group)
+    subcommand(program, &["serve"], zk, group)
         .name(format!("node {id}"))
         .args(["--node", &id.to_string()])
         .args(["--listen", &listen.to_string()])
         .args(["--http", &http.to_string()])
 }
 
-fn subcommand(program: &Path, name: &str, zk: &str, group: &str) -> ProcessBuilder {
+/// Any subcommand that takes `--zk` and `--group`, such as `["member", "add", "3"]`.
+pub fn subcommand(program: &Path, arguments: &[&str], zk: &str, group: &str) -> ProcessBuilder {
     let command = std::env::vars_os()
         .filter_map(|(key, _)| key.into_string().ok())
         .filter(|key| key.strip_prefix("BEQUEST_").is_some_and(|setting| !INHERITED.contains(&setting)))
-        .fold(Process::builder(program).args([name, "--group", group]), ProcessBuilder::without_env);
+        .fold(Process::builder(program).args(arguments).args(["--group", group]), ProcessBuilder::without_env);
     // Every user of the host can read a process's arguments, so credentials go through the environment.
     if zk.contains('@') {
         command.env("BEQUEST_ZK", zk)

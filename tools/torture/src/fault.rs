@@ -81,6 +81,12 @@ pub(crate) enum Kind {
     KeeperDown,
     /// Upgrade one ZooKeeper server, in random order; roll back when all are upgraded. Needs two releases.
     MemberUpgrade,
+    /// Add a member to the group that never starts, then remove it.
+    NodeAdd,
+    /// Remove a running node from the group, then add it again with its disk.
+    NodeRemove,
+    /// Remove a running node from the group, then add one with a new id and an empty disk at its address.
+    NodeReplace,
 }
 
 /// What a machine must permit.
@@ -150,6 +156,9 @@ impl Kind {
         Kind::MemberPause,
         Kind::KeeperDown,
         Kind::MemberUpgrade,
+        Kind::NodeAdd,
+        Kind::NodeRemove,
+        Kind::NodeReplace,
     ];
 
     /// What it is called on the command line and in reports.
@@ -193,6 +202,9 @@ impl Kind {
             Kind::MemberPause => "member-pause",
             Kind::KeeperDown => "keeper-down",
             Kind::MemberUpgrade => "member-upgrade",
+            Kind::NodeAdd => "node-add",
+            Kind::NodeRemove => "node-remove",
+            Kind::NodeReplace => "node-replace",
         }
     }
 
@@ -253,6 +265,9 @@ impl Kind {
             | Kind::MemberPause
             | Kind::KeeperDown
             | Kind::MemberUpgrade => MEMBERS,
+            // The nemesis waits for a membership change, which needs ZooKeeper.
+            Kind::NodeAdd => MEMBERS,
+            Kind::NodeRemove | Kind::NodeReplace => of(NODES) | MEMBERS,
         }
     }
 
@@ -304,7 +319,7 @@ impl Fault {
     /// In words.
     pub(crate) fn describe(&self) -> String {
         let aim = match self.parts() {
-            MEMBERS if matches!(self.kind, Kind::KeeperDown | Kind::MemberLeaderKill) => String::new(),
+            MEMBERS if matches!(self.kind, Kind::KeeperDown | Kind::MemberLeaderKill | Kind::NodeAdd) => String::new(),
             MEMBERS => format!(" server {}", self.target + 1),
             NODES => String::new(),
             PEERS if matches!(self.kind, Kind::LinkPeers | Kind::FlapPeers) => String::new(),

@@ -1,5 +1,6 @@
 //! Clients that write and read through the public HTTP interface, and note what they were told.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,6 +41,8 @@ const SET_KEYS_MAX: u64 = 24;
 /// How long a client goes on trying what was refused, before it counts as refused.
 const REFUSED_LIMIT: Duration = Duration::from_secs(2);
 const REFUSED_PAUSE_MS: u64 = 40;
+/// The chance that a client picks a random node for a request. Otherwise faults would drive all clients to the leader.
+const MOVE_PROBABILITY: f64 = 0.05;
 
 /// How clients behave.
 #[derive(Clone, Debug)]
@@ -67,6 +70,14 @@ pub(crate) struct Shared {
     registers: Mutex<Vec<Register>>,
     set: Mutex<Set>,
     wrong: Mutex<Vec<String>>,
+    served: Mutex<BTreeMap<SocketAddr, Served>>,
+}
+
+/// The requests that one node has completed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Served {
+    pub(crate) writes: u64,
+    pub(crate) reads: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -97,6 +108,7 @@ impl Shared {
             registers: Mutex::new(vec![Register::default(); REGISTERS_COUNT]),
             set: Mutex::new(Set::default()),
             wrong: Mutex::new(Vec::new()),
+            served: Mutex::default(),
         })
     }
 
@@ -108,6 +120,17 @@ impl Shared {
     /// Answers that no node must ever give.
     pub(crate) fn wrong(&self) -> Vec<String> {
         lock(&self.wrong).clone()
+    }
+
+    pub(crate) fn served_by(&self, node: SocketAddr) -> Served {
+        lock(&self.served).get(&node).copied().unwrap_or_default()
+    }
+
+    fn count_served(&self, node: SocketAddr, is_write: bool) {
+        let mut all = lock(&self.served);
+        let served = all.entry(node).or_default();
+        served.writes += u64::from(is_write);
+        served.reads += u64::from(!is_write);
     }
 
     fn value(&self) -> u64 {
@@ -161,6 +184,7 @@ impl Load {
 pub(crate) struct Client {
     process: u64,
     http: client::Client,
+    nodes: Vec<SocketAddr>,
     router: Router,
     random: StdRng,
     pause: Duration,
@@ -174,6 +198,7 @@ impl Client {
         Self {
             process: shared.process(),
             http: client::Client::new(manner.timeout),
+            nodes: manner.nodes.clone(),
             router: Router::new(&manner.nodes, 0),
             random: StdRng::seed_from_u64(seed),
             pause: manner.pause,
@@ -292,10 +317,16 @@ impl Client {
         let start = self.shared.clock.now();
         let changes = matches!(request, Request::Write(_) | Request::Swap { .. });
         let began = std::time::Instant::now();
+        if self.random.random_bool(MOVE_PROBABILITY) {
+            self.router = Router::new(&self.nodes, self.random.random_range(0..self.nodes.len()));
+        }
         self.router.begin_request();
         let outcome = loop {
             let failure = match http::execute(&self.http, self.router.node(), key, request).await {
-                Ok(outcome) => break outcome,
+                Ok(outcome) => {
+                    self.shared.count_served(self.router.node(), changes);
+                    break outcome;
+                }
                 Err(failure) => failure,
             };
             if self.router.reroute(&failure) {

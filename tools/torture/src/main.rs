@@ -12,6 +12,7 @@ mod http;
 mod limits;
 mod linear;
 mod load;
+mod membership;
 mod nemesis;
 mod network;
 mod options;
@@ -189,6 +190,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         println!("FAILED: {text}");
     }
     tell_kinds(&kinds, &nemesis);
+    println!("checks in which a follower served writes and reads: {}", nemesis.follower_checks);
     println!("report: {}   to repeat: torture --seed {seed}", options.report.display());
     println!("{last_line}");
     Ok(if clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })

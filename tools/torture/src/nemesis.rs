@@ -11,6 +11,7 @@ use super::fault::{Fault, Kind};
 use super::history::{Clock, Moment};
 use super::limits::{self, Group};
 use super::load::Shared;
+use super::membership::{self, ABSENT_NODE};
 use super::network::{self, Cable};
 use super::world::World;
 
@@ -52,6 +53,8 @@ pub(crate) struct Nemesis {
     pub(crate) rounds: Vec<Round>,
     /// Whether the group served again after the last round.
     pub(crate) served: bool,
+    /// Recoveries after which the follower was seen to serve both writes and reads.
+    pub(crate) follower_checks: u32,
 }
 
 /// A step of a fault.
@@ -67,7 +70,7 @@ impl Nemesis {
     /// It has done nothing yet.
     pub(crate) fn new(clock: Clock) -> Self {
         let (tracers, groups) = ([None, None], [None, None]);
-        Self { clock, tracers, groups, spans: Vec::new(), rounds: Vec::new(), served: false }
+        Self { clock, tracers, groups, spans: Vec::new(), rounds: Vec::new(), served: false, follower_checks: 0 }
     }
 
     /// Brings about a round of faults, and ends it.
@@ -126,7 +129,7 @@ impl Nemesis {
             if served && round.served == over {
                 round.served = self.clock.now();
             }
-            let settled = world.is_settled().await;
+            let settled = world.settled_leader().await.map(drop);
             match settled {
                 Ok(()) if served => break self.served = true,
                 Ok(()) if began.elapsed() > patience => {
@@ -141,7 +144,33 @@ impl Nemesis {
             }
         }
         self.rounds.push(round);
+        if self.served {
+            self.check_follower(world, load, patience).await;
+        }
         Ok(())
+    }
+
+    /// Requires a forwarding follower to serve writes and reads. Clients would otherwise just avoid a broken one.
+    async fn check_follower(&mut self, world: &mut World, load: &Shared, timeout: Duration) {
+        let Ok(leader) = world.settled_leader().await else { return };
+        let follower = 1 - leader;
+        let address = world.addresses()[follower];
+        let (began, before) = (Instant::now(), load.served_by(address));
+        while world.nodes[follower].forwards() {
+            tokio::time::sleep(SUPERVISE).await;
+            let now = load.served_by(address);
+            if world.settled_leader().await != Ok(leader) {
+                return;
+            }
+            if now.writes > before.writes && now.reads > before.reads {
+                self.follower_checks += 1;
+                return;
+            }
+            if began.elapsed() > timeout {
+                return world
+                    .fail(format!("node {} follows but served no write or no read in {timeout:?}", follower + 1));
+            }
+        }
     }
 
     async fn begin(&mut self, world: &mut World, fault: &Fault) -> Result<()> {
@@ -226,6 +255,8 @@ impl Nemesis {
                 world.down = [true; 3];
                 world.ensemble.kill_all().await?;
             }
+            Kind::NodeAdd => membership::add(world, ABSENT_NODE).await?,
+            Kind::NodeRemove | Kind::NodeReplace => membership::evict(world, target).await?,
             _ => proxies(world, fault, &mut random).await,
         }
         Ok(())
@@ -267,6 +298,15 @@ impl Nemesis {
             Kind::MemberKill | Kind::MemberLeaderKill | Kind::KeeperDown | Kind::MemberUpgrade => {
                 world.down = [false; 3];
                 world.supervise()?;
+            }
+            Kind::NodeAdd => membership::remove(world, ABSENT_NODE).await?,
+            Kind::NodeRemove | Kind::NodeReplace => {
+                membership::finish_eviction(world, target).await?;
+                if fault.kind == Kind::NodeReplace {
+                    world.nodes[target].replace()?;
+                    world.note(format!("node {} now has id {}", target + 1, world.nodes[target].id()));
+                }
+                membership::admit(world, target).await?;
             }
             _ => mend(world, fault).await,
         }

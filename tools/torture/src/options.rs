@@ -25,6 +25,12 @@ pub(crate) struct Options {
     /// Only these faults, separated by commas.
     #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
     pub(crate) faults: Vec<Kind>,
+    /// Never runs the nodes with --forward. By default, three of every four starts use it.
+    #[arg(long)]
+    pub(crate) no_forward: bool,
+    /// Runs the nodes with --fast-failover.
+    #[arg(long)]
+    pub(crate) fast_failover: bool,
     /// How many clients write and read.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u64).range(1..=24))]
     pub(crate) clients: u64,

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use bequest_harness::client::Client;
 use bequest_harness::{
-    confine, free_address, node_program, Cluster, Ensemble, Error, Framing, Process, Proxy, ZooKeeperServer,
+    confine, free_address, node_program, subcommand, Cluster, Ensemble, Error, Framing, Process, ProcessBuilder, Proxy,
+    ZooKeeperServer,
 };
 
 use super::fault::Kind;
@@ -26,6 +27,9 @@ const WAL_SEGMENTS: u32 = 3000;
 const DISK_MEGABYTES: u32 = 48;
 /// What a supervisor waits before it starts again what has ended.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// One in this many incarnations redirects instead of forwarding, so that both paths meet faults.
+const REDIRECT_EVERY: u32 = 4;
+const FORWARD: &str = "--forward";
 const SIGTERM: i32 = 15;
 const STATUS_LIMIT: Duration = Duration::from_secs(2);
 /// Words in a node's log that tell of a defect.
@@ -56,6 +60,9 @@ pub(crate) struct Node {
     /// The disk's root; the node's files are in a folder of it.
     pub(crate) disk: PathBuf,
     logs: PathBuf,
+    /// Its first id, which names its logs even after a replacement.
+    first_id: u64,
+    may_forward: bool,
     /// How often it was started.
     pub(crate) life: u32,
     /// Whether a supervisor would start it.
@@ -125,7 +132,7 @@ impl World {
             if permitted.links {
                 inner.prefix = network::on_node(id);
             }
-            nodes.push(Node::new(inner, &place, disk, dir.join("logs")));
+            nodes.push(Node::new(inner, options, &place, disk, dir.join("logs")));
         }
         let (Ok(nodes), Ok(peers)) = (nodes.try_into(), peers.try_into()) else {
             unreachable!("two of each were made")
@@ -207,9 +214,15 @@ impl World {
         Ok(())
     }
 
-    /// Whether one node leads and the other follows it, both with everything they need.
-    pub(crate) async fn is_settled(&self) -> Result<(), String> {
-        self.http.settled_leader(self.addresses()).await.map(drop)
+    /// The leader's position, if the other node follows it and both are healthy.
+    pub(crate) async fn settled_leader(&self) -> Result<usize, String> {
+        self.http.settled_leader(self.addresses()).await
+    }
+
+    /// An administrative command, which reaches ZooKeeper without the nodes' proxies.
+    pub(crate) fn admin_command(&self, arguments: &[&str]) -> ProcessBuilder {
+        let node = &self.nodes[0].inner;
+        subcommand(&node.program, arguments, &format!("zk://{}/torture", self.ensemble.addresses()), &node.group)
     }
 
     /// What logs tell of defects, but for lives that had no memory.
@@ -237,18 +250,51 @@ impl World {
 
 impl Node {
     /// Routes the node's traffic through the proxies at `place`.
-    fn new(mut inner: bequest_harness::Node, place: &Place, disk: PathBuf, logs: PathBuf) -> Self {
+    fn new(mut inner: bequest_harness::Node, options: &Options, place: &Place, disk: PathBuf, logs: PathBuf) -> Self {
         inner.zk = format!("zk://{}/torture", place.keepers.map(|proxy| proxy.to_string()).join(","));
         inner.listen = place.listen;
         inner.set_http(place.http);
         inner.data_dir = disk.join("data");
         inner.options = vec![format!("--advertise={}", place.advertise), "--session-timeout=2s".to_owned()];
         inner.environment.push(("RUST_BACKTRACE".to_owned(), "1".to_owned()));
-        Self { inner, disk, logs, life: 0, wanted: false, ended: None, excuse: None, excused: None }
+        inner.options.extend(options.fast_failover.then(|| "--fast-failover".to_owned()));
+        let (first_id, may_forward) = (inner.id, !options.no_forward);
+        Self {
+            inner,
+            disk,
+            logs,
+            first_id,
+            may_forward,
+            life: 0,
+            wanted: false,
+            ended: None,
+            excuse: None,
+            excused: None,
+        }
     }
 
     fn log(&self, life: u32) -> PathBuf {
-        self.logs.join(format!("node-{}-{life:04}.log", self.inner.id))
+        self.logs.join(format!("node-{}-{life:04}.log", self.first_id))
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.inner.id
+    }
+
+    /// Gives a stopped node an unused id and an empty disk.
+    pub(crate) fn replace(&mut self) -> Result<()> {
+        self.inner.id += 2;
+        self.wipe()
+    }
+
+    /// Lets it exit without a failure or a restart, until the next [`Node::start`].
+    pub(crate) fn expect_exit(&mut self) {
+        self.wanted = false;
+    }
+
+    /// Whether this incarnation runs with `--forward`.
+    pub(crate) fn forwards(&self) -> bool {
+        self.may_forward && !self.life.is_multiple_of(REDIRECT_EVERY)
     }
 
     /// Starts it, if it does not run.
@@ -260,6 +306,10 @@ impl Node {
         }
         self.life += 1;
         self.excused = self.excuse;
+        self.inner.options.retain(|option| option != FORWARD);
+        if self.forwards() {
+            self.inner.options.push(FORWARD.to_owned());
+        }
         self.inner.log_file = Some(self.log(self.life));
         Ok(self.inner.start()?)
     }

@@ -41,6 +41,10 @@ async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
         println!("{line}");
     }
 
+    let checks =
+        output.lines().find_map(|line| line.strip_prefix("checks in which a follower served writes and reads: "));
+    assert!(checks.is_some_and(|checks| checks != "0"), "{output}");
+
     let last = output.lines().last().unwrap_or_default();
     println!("{last}");
     let fields = fields(last);
@@ -90,4 +94,14 @@ async fn rolling_zookeeper_upgrades_lose_nothing() {
     for member in 1..=3 {
         assert!(output.contains(&format!("server {member}: upgrade to ZooKeeper")), "{output}");
     }
+}
+
+#[tokio::test]
+#[ignore = "a minute of membership changes"]
+async fn membership_changes_with_fast_failover_lose_nothing() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let command = torture(dir.path(), "node-add,node-remove,node-replace,kill,wipe,pause,peer-reset,keeper-swallow");
+    let ran = command.args(["--minutes", "1", "--fast-failover"]).run(PATIENCE).await;
+    let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+    assert!(status.success() && !output.contains("not injected"), "{status}:\n{output}");
 }
