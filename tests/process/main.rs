@@ -4,12 +4,15 @@
 
 mod acl;
 mod append_failures;
+mod audit;
 mod backwards;
+mod callers;
 mod disk;
 mod ensemble;
 #[allow(dead_code, reason = "shared with the tests of the interface, which need all of it")]
 #[path = "../cli/exchange.rs"]
 mod exchange;
+mod forwarding;
 mod identity;
 mod large;
 mod legacy_path;
@@ -21,6 +24,7 @@ mod operator;
 mod peer_port;
 mod proposal;
 mod recreated;
+mod replacement;
 mod shortage;
 mod snapshots;
 mod wal;

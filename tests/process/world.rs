@@ -117,6 +117,12 @@ impl Member {
         self.0.start().expect("the program starts");
     }
 
+    /// Starts it with `--forward`, which also applies to later starts.
+    pub(crate) fn start_forwarding(&mut self) {
+        self.options.push("--forward".to_owned());
+        self.start();
+    }
+
     /// Its process.
     pub(crate) fn process(&self) -> &Process {
         self.0.process().expect("it was started")
