@@ -156,6 +156,9 @@ impl Command {
 }
 
 impl Control {
+    /// The lowest level of a group that may log these commands.
+    pub const LEVEL: u32 = 2;
+
     /// Returns the data of an entry, which is never empty.
     pub fn encode(self) -> Bytes {
         let kind = match self {

@@ -41,7 +41,7 @@ pub enum ProposeError {
     /// session, whose retries take effect once.
     #[error("outcome unknown: the leadership ended before the proposal was answered")]
     Unknown,
-    /// The client session was evicted or never opened. This attempt was not applied; earlier ones are unknown.
+    /// The client session was closed, evicted or never opened. This attempt was not applied; earlier ones are unknown.
     #[error("client session gone: session={session}; open a new one")]
     SessionGone {
         /// The session.
@@ -86,6 +86,14 @@ pub enum ProposeError {
         expected: Uuid,
         /// The UUID of the group that the request was addressed to.
         found: Uuid,
+    },
+    /// The group's level does not allow this operation, because older nodes could not apply it. Nothing was done.
+    #[error("group level too low: level={level} required={required}; upgrade every node, then run `bequest upgrade`")]
+    LevelTooLow {
+        /// The group's level, as this node last saw it.
+        level: u32,
+        /// The level that the operation needs.
+        required: u32,
     },
 }
 

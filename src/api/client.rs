@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::group::{encode, Group, Session};
-use crate::command::{Command, SessionRequest};
+use crate::command::{Command, Control, SessionRequest};
 use crate::driver::event_loop::call::Call;
 use crate::error::{ProposeError, ReadError};
 use crate::state_machine::applier::Answer;
@@ -98,6 +98,22 @@ impl Client {
     /// Like [`Group::resume_session`], but the session's requests are forwarded.
     pub fn resume_session(&self, session: u64, next_sequence: u64) -> Session {
         self.group.resume_session(session, next_sequence).forwarded(self.timeout)
+    }
+
+    /// Closes a session and frees its stored responses. Succeeds also if the session is already gone.
+    ///
+    /// Its later requests and retries fail with `SessionGone`, so wait for those in flight first.
+    ///
+    /// # Errors
+    /// `LevelTooLow` at [level](Group::level) 1, where sessions end only by eviction. Otherwise as for
+    /// [`propose`](Self::propose). It is always safe to retry.
+    pub async fn close_session(&self, session: u64) -> Result<(), ProposeError> {
+        // A level never decreases, and raising it fences the leader. So the entry cannot commit in a term of level 1.
+        let level = self.group.level();
+        if level < Control::LEVEL {
+            return Err(ProposeError::LevelTooLow { level, required: Control::LEVEL });
+        }
+        self.submit_encoded(Control::CloseSession(session).encode()).await.map(drop)
     }
 
     /// Like [`Group::propose_in_session`], on any node. A retry returns the original answer with a later index.

@@ -322,6 +322,18 @@ impl Session {
         Ok(Request { session: self.clone(), sequence, command: command.into() })
     }
 
+    /// Closes the session, also for this handle's clones. Works on any node. Dropping a handle does not close it.
+    ///
+    /// # Errors
+    /// As for [`Client::close_session`].
+    pub async fn close(&self) -> Result<(), ProposeError> {
+        let mut client = self.group.client();
+        if let Some(timeout) = self.forward_timeout {
+            client = client.with_timeout(timeout);
+        }
+        client.close_session(self.id).await
+    }
+
     fn numbers(&self) -> MutexGuard<'_, Sequences> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
