@@ -1,4 +1,4 @@
-//! A replicated counter: a node, a group, and a state machine in memory. Run it with a ZooKeeper address like
+//! `counter.rs` with the byte-level `StateMachine` trait. Run it with a ZooKeeper address like
 //! `zk://127.0.0.1:2181/demo`, an address for the peer port like `127.0.0.1:7001`, and a directory.
 use bequest::{MachineError, Node, Restore, Role, Snapshot, StateMachine};
 use bytes::Bytes;
@@ -47,8 +47,12 @@ impl Restore for Restored<'_> {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [zookeeper, listen, dir] = &arguments[..] else { return Err("usage: embed ZOOKEEPER LISTEN DIR".into()) };
+    // For a first try only. A service creates its group once, at installation: creating it at startup would turn a
+    // mistyped ZooKeeper path into a new, empty group.
+    if std::fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none()) {
+        bequest::bootstrap(zookeeper, "counter", &[1, 2], bequest::default_limits()).await?;
+    }
     let node = Node::builder(1).keeper(zookeeper).listen(listen).data_dir(dir).open().await?;
-    node.bootstrap("counter", &[1, 2]).await?;
     let group = node.join("counter", Counter::default()).await?;
     // Only the leader serves proposals, so a follower waits here until it takes over.
     group.watch_status().wait_for(|status| matches!(status.role, Role::Leader | Role::Stopped)).await;

@@ -1,4 +1,4 @@
-//! The README's first example, run as it stands.
+//! Runs `examples/embed.rs`.
 
 use std::process::Command;
 
