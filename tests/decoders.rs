@@ -22,6 +22,9 @@ mod records;
 mod settings;
 #[path = "../tools/fuzz/src/source.rs"]
 mod source;
+#[cfg(feature = "programs")]
+#[path = "../tools/fuzz/src/typed.rs"]
+mod typed;
 
 use source::replay;
 
@@ -65,6 +68,12 @@ fn commands_questions_and_chunks_of_values_are_judged_without_a_panic() {
 #[test]
 fn requests_over_http_are_judged_without_a_panic() {
     replay("requests", http::requests, &http::request_seeds());
+}
+
+#[cfg(feature = "programs")]
+#[test]
+fn typed_commands_survive_a_snapshot() {
+    replay("typed", typed::typed, &typed::typed_seeds());
 }
 
 #[test]

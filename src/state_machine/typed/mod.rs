@@ -180,3 +180,6 @@ impl<M: TypedStateMachine> Restore for TypedRestore<'_, M> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -14,3 +14,5 @@ pub mod records;
 #[cfg(feature = "node")]
 pub mod settings;
 pub mod source;
+#[cfg(feature = "node")]
+pub mod typed;

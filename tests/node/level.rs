@@ -1,0 +1,54 @@
+//! The entries that need level 2: closing a session and changing the state limit.
+
+use bequest::admin::Admin;
+use bequest::storage::KvCommand;
+use bequest::{default_limits, KvClient, KvClientError, Limits, ProposeError};
+
+use crate::world::{leads, TestResult, World, LIMIT};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_is_closed_on_any_node_but_only_at_level_2() -> TestResult {
+    let world = World::start().await?;
+    world.bootstrap().await?;
+    let (_first, leader) = world.node(1).await?;
+    leads(&leader).await;
+    let (_second, follower) = world.node(2).await?;
+    let clients = [leader, follower].map(|group| group.client().with_timeout(LIMIT));
+    let sessions = [clients[0].open_session().await?, clients[1].open_session().await?];
+    assert_eq!(sessions[1].close().await, Err(ProposeError::LevelTooLow { level: 1, required: 2 }));
+    sessions[1].propose(KvCommand::put("key", "open")).await?;
+
+    Admin::connect(&world.address()).await?.upgrade("orders").await?;
+    for session in sessions {
+        session.propose(KvCommand::put("key", "open")).await?;
+        session.close().await?;
+        session.close().await?;
+        let late = session.propose(KvCommand::put("key", "closed")).await;
+        assert_eq!(late, Err(ProposeError::SessionGone { session: session.id() }));
+    }
+    assert_eq!(KvClient::new(clients[0].clone()).get("key").await?, Some("open".into()));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_applies_each_write_under_the_state_limit_of_its_time() -> TestResult {
+    let world = World::start().await?;
+    let limits = |state_bytes| Limits { state_bytes, ..default_limits() };
+    let admin = Admin::connect(&world.address()).await?;
+    admin.create_group("orders", &[1, 2], limits(5)).await?;
+    let (first, group) = world.node(1).await?;
+    let store = KvClient::new(group.client().with_timeout(LIMIT));
+    assert_eq!(store.put("a", "value").await, Err(KvClientError::StateFull { bytes: 0, limit: 5 }));
+    admin.set_limits("orders", limits(100)).await?;
+    store.put("b", "value").await?;
+    admin.set_limits("orders", limits(5)).await?;
+    assert_eq!(store.put("c", "value").await, Err(KvClientError::StateFull { bytes: 6, limit: 5 }));
+    admin.set_limits("orders", limits(200)).await?;
+    drop(first);
+
+    let (_second, group) = world.node(2).await?;
+    let page = KvClient::new(group.client().with_timeout(LIMIT)).scan("", None, 0).await?;
+    assert_eq!(page.pairs.into_iter().map(|pair| pair.key).collect::<Vec<_>>(), ["b"]);
+    assert_eq!(group.health().state_bytes_limit, 200);
+    Ok(())
+}
