@@ -75,7 +75,7 @@ impl Nemesis {
 
     /// Brings about a round of faults, and ends it.
     pub(crate) async fn torment(&mut self, world: &mut World, round: &[Fault]) -> Result<()> {
-        let began = Instant::now();
+        let mut began = Instant::now();
         let mut steps: Vec<(Duration, Step, usize)> = Vec::new();
         for (at, fault) in round.iter().enumerate() {
             steps.push((fault.begin, Step::Begin, at));
@@ -93,7 +93,7 @@ impl Nemesis {
                 }
                 tokio::time::sleep(left.min(SUPERVISE)).await;
             }
-            let fault = &round[at];
+            let (fault, step_began) = (&round[at], Instant::now());
             match step {
                 Step::Begin => {
                     world.note(format!("{} for {:.1} s", fault.describe(), fault.length.as_secs_f64()));
@@ -106,6 +106,10 @@ impl Nemesis {
                     world.note(format!("{} ended", fault.describe()));
                     self.spans.push(Span { fault: *fault, from: from[at], to: self.clock.now() });
                 }
+            }
+            // A command may wait for ZooKeeper. That must not shorten later faults, such as the time for a shutdown.
+            if matches!(fault.kind, Kind::NodeAdd | Kind::NodeRemove | Kind::NodeReplace) {
+                began += step_began.elapsed();
             }
         }
         Ok(())
