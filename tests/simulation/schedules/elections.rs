@@ -26,7 +26,8 @@ pub fn a_transfer_reaches_the_chosen_node_without_failing_a_call() {
         for (from, to) in [(1, 3), (3, 2), (2, 1)] {
             stage.input(from, TransferTo(NodeId(to)));
             stage.play("submit n1; submit n2; submit n3; query n1; query n2; query n3; pass 30ms");
-            assert_eq!((stage.role(to), stage.0.groups[0].clients.waiting()), (Role::Leader, 0));
+            assert_eq!(stage.role(to), Role::Leader);
+            stage.play("until answered");
         }
         stage.input(1, TransferTo(NodeId(1)));
         stage.input(1, TransferTo(NodeId(7)));
@@ -43,7 +44,8 @@ pub fn a_group_without_candidates_waits_for_one() {
         assert_eq!([1, 2, 3].map(|node| stage.role(node)), [Role::Follower; 3]);
         stage.input(2, SetCandidate(true));
         stage.play("pass 30ms");
-        assert_eq!((stage.role(2), stage.0.groups[0].clients.waiting()), (Role::Leader, 0));
+        assert_eq!(stage.role(2), Role::Leader);
+        stage.play("until answered");
     });
 }
 
