@@ -39,7 +39,7 @@ pub enum ProposeError {
     },
     /// It may take effect, may have taken effect, or never will. Find out by reading, or propose through a client
     /// session, whose retries take effect once.
-    #[error("outcome unknown: the leadership ended before the proposal was answered")]
+    #[error("outcome unknown: the proposal may or may not take effect")]
     Unknown,
     /// The client session was closed, evicted or never opened. This attempt was not applied; earlier ones are unknown.
     #[error("client session gone: session={session}; open a new one")]

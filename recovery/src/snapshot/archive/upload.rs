@@ -103,14 +103,14 @@ impl Archive {
                 self.events.push(ArchiveEvent::Credit(1));
                 self.seal_manifest();
             }
-            // Damaged by another hand, under a name that says what it should be: put the right bytes there.
+            // Damaged by another client, under a name that says what it should be: put the right bytes there.
             Some(_) => {
                 let path = self.paths.chunk(&hash);
                 let delete = Op::Delete { path: path.clone(), version: None };
                 let create = Op::Create { path, data: bytes, ephemeral: false };
                 self.fenced(Kind::CreateChunk(hash), vec![delete, create]);
             }
-            // Deleted by another hand, or read on another session, which lags: creating it tells, and is looked at again.
+            // Deleted by another client, or read on another session, which lags: creating it tells, and is looked at again.
             None => {
                 let create = Op::Create { path: self.paths.chunk(&hash), data: bytes, ephemeral: false };
                 self.fenced(Kind::CreateChunk(hash), vec![create]);
@@ -210,7 +210,7 @@ impl Archive {
             }
             // A session that lags: another upload looks again.
             Some((_, version)) if version <= self.pointer.1 => self.give_up("the pointer is read as it was".to_owned()),
-            found => self.give_up(format!("pointer changed by another hand: {found:?}")),
+            found => self.give_up(format!("pointer changed by another client: {found:?}")),
         }
     }
 

@@ -126,7 +126,7 @@ impl Appender {
             WriterEvent::BallotMissing => Err(Exit::Fail(shared.info.ballot_missing())),
             WriterEvent::Conflict { path } => Err(Exit::Fail(GroupError::WalConflict { path })),
             WriterEvent::Vanished { path, index } => {
-                let what = "deleted or changed by another hand".to_owned();
+                let what = "deleted or changed by another client".to_owned();
                 Err(Exit::Fail(GroupError::Damaged { path, index, what }))
             }
             WriterEvent::ReadShort { path } => Err(Exit::Resign(Condition::ReadShort { path })),

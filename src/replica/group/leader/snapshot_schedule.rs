@@ -71,7 +71,7 @@ impl Schedule {
     /// What keeps the WAL from being trimmed, if anything.
     pub(super) fn problem(&self, now: Now) -> Option<&str> {
         let is_stalled = self.progressed_at.is_some_and(|at| now.since(at) >= STALL_TIMEOUT);
-        is_stalled.then_some("the snapshot under way does not get on").or(self.last_error.as_deref())
+        is_stalled.then_some("the snapshot is making no progress").or(self.last_error.as_deref())
     }
 
     pub(super) fn segment_appended(&mut self, bytes: u64) {

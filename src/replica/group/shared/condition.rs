@@ -8,9 +8,9 @@ use crate::error::GroupError;
 /// Why a node seals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(crate) enum Cause {
-    #[error("the ballot names an earlier life of this node")]
+    #[error("the ballot names an earlier incarnation of this node")]
     FormerSelf,
-    #[error("nobody holds the ballot")]
+    #[error("the ballot is vacant")]
     Vacant,
     #[error("the leader's process was replaced")]
     HolderSuperseded,
@@ -69,9 +69,9 @@ pub(crate) enum Condition {
     Stalled(Stall),
     #[error("handed over")]
     HandedOver,
-    #[error("handed over, and nobody took it")]
+    #[error("the leadership transfer timed out")]
     TransferTimedOut,
-    #[error("ballot cannot be given back: reason={0:?}")]
+    #[error("cannot vacate the ballot: reason={0:?}")]
     VacateRefused(Reason),
     #[error(transparent)]
     Failed(GroupError),
