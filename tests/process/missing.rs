@@ -1,6 +1,6 @@
 //! ZooKeeper absent, or there without cluster or group.
 
-use crate::world::{init, init_command, run, Member, World};
+use crate::world::{eventually, init, init_command, run, Member, World};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_starts_without_zookeeper_waits_and_says_why_and_serves_once_it_is_there() {
@@ -32,7 +32,12 @@ async fn running_nodes_say_that_zookeeper_is_gone_and_go_on_by_themselves_when_i
     let why = format!("{why}{}", world.zk);
     for node in &world.nodes {
         node.says("mode", "no-keeper").await;
-        node.says("reason", &why).await;
+        // The last connection error follows.
+        eventually(&why, || async {
+            let status = node.status().await;
+            status["reason"].as_str().filter(|reason| reason.starts_with(&why)).map(drop).ok_or(status.to_string())
+        })
+        .await;
     }
     let write = world.nodes[0].ask("PUT", "/kv/x", b"1").await;
     assert!(write.as_ref().is_none_or(|answer| answer.status != 200), "nothing is acknowledged: {write:?}");
