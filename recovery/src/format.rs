@@ -1,9 +1,11 @@
 //! The stored format: znode names and contents. Every later release must be able to read it.
 
 pub mod api;
+pub mod catalog;
 pub mod entry;
 pub mod epoch;
 pub mod level;
+pub mod pack;
 pub mod path;
 pub mod record;
 pub mod replay;

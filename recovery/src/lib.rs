@@ -30,12 +30,14 @@
 //! | `snapshot/` | [`archive`] | Snapshot upload and WAL trimming |
 //! | `wal/` | [`writer`], [`reader`] | Appending and recovery |
 //! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
+//! | `store/` | `store` | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], `level`, `api`, [`segment`], [`entry`] | Znode names and contents |
+//! | `format/` | [`path`], [`record`], `level`, `api`, [`segment`], [`entry`], `catalog`, `pack` | Names and contents of znodes and objects |
 //!
 //! # Features
 //!
-//! `zookeeper` enables the module of that name, the client for a real ensemble.
+//! `zookeeper` enables the module of that name, the client for a real ensemble. `object-store` enables the client for
+//! S3 and shared directories.
 
 #[doc(hidden)]
 pub mod admin;
@@ -49,11 +51,13 @@ pub mod genesis;
 #[doc(hidden)]
 pub mod planted;
 mod snapshot;
+#[doc(hidden)]
+pub mod store;
 mod wal;
 mod zk;
 
 #[doc(hidden)]
-pub use format::{api, epoch, level, replay};
+pub use format::{api, catalog, epoch, level, pack, replay};
 pub use format::{entry, path, record, segment};
 pub use snapshot::archive;
 pub use wal::{reader, writer};

@@ -151,7 +151,7 @@ fn an_invalid_or_newer_ballot_is_refused() {
     }
     let bare = |format| StoredBallot::decode(&record::seal(&Ballot { format, ..ballot(&[1], &[]).record }), None);
     assert_eq!(bare(2), malformed("configuration"));
-    assert_eq!(bare(3), Err(RecordError::UnsupportedFormat { kind: "ballot", found: 3, max: 2 }));
+    assert_eq!(bare(4), Err(RecordError::UnsupportedFormat { kind: "ballot", found: 4, max: 3 }));
 }
 
 /// Returns a fixture with three random bytes and a valid checksum.

@@ -3,6 +3,8 @@
 //! At level 1, the members and limits are those of the genesis. At level 2, the ballot holds them. A release that
 //! knows only level 1 stops when it reads such a ballot, and it cannot seal without reading it. Each registration
 //! advertises the highest level that its process supports.
+//!
+//! A level-2 group with a snapshot store has a ballot of format 3, so no seal can drop the store.
 
 use std::ops::Deref;
 
@@ -14,6 +16,8 @@ use crate::planted;
 
 /// The highest level that this release supports.
 pub const LEVEL_MAX: u32 = 2;
+/// The format of a ballot that names a snapshot store.
+pub const STORE_BALLOT_FORMAT: u32 = 3;
 /// The maximum number of members of a group.
 pub const MEMBERS_MAX: usize = 7;
 
@@ -55,6 +59,9 @@ pub struct Configuration {
     /// The uuids of the last deleted groups of this name, oldest first. They may include the ballot's own.
     #[prost(bytes = "bytes", repeated, tag = "6")]
     pub tombstones: Vec<Bytes>,
+    /// The URL of the object store for snapshots and older log, or empty. Once set, it never changes.
+    #[prost(string, tag = "7")]
+    pub snapshot_store: String,
     /// Identifies the restore that created the group. Empty for any other group.
     #[prost(bytes = "bytes", tag = "20")]
     pub restore_id: Bytes,
@@ -101,8 +108,12 @@ impl StoredBallot {
     /// Combines the parts, and sets the format that they require.
     pub fn new(record: Ballot, config: Option<Configuration>) -> Self {
         let mut ballot = Self { record, config };
-        ballot.record.format = if planted!(LevelInFormatOne) { FORMAT } else { ballot.level() };
+        ballot.record.format = if planted!(LevelInFormatOne) { FORMAT } else { ballot.required_format() };
         ballot
+    }
+
+    fn required_format(&self) -> u32 {
+        self.snapshot_store().map_or(self.level(), |_| STORE_BALLOT_FORMAT)
     }
 
     /// Checks and decodes a ballot. `uuid` is the group that it must belong to, if that is known.
@@ -110,13 +121,16 @@ impl StoredBallot {
     /// # Errors
     /// As for [`record::open`], and if the configuration is missing or invalid.
     pub fn decode(bytes: &Bytes, uuid: Option<Uuid>) -> Result<Self, RecordError> {
-        let record: Ballot = record::open_up_to(bytes, uuid, LEVEL_MAX)?;
+        let record: Ballot = record::open_up_to(bytes, uuid, STORE_BALLOT_FORMAT)?;
         if record.format == FORMAT && !planted!(LevelInFormatOne) {
             return Ok(Self { record, config: None });
         }
         let malformed = |field| RecordError::Field { kind: Ballot::KIND, field };
         let BallotExtension { config } = Message::decode(bytes.clone()).map_err(|_| malformed("protobuf"))?;
         let invalid = match &config {
+            Some(config) if config.snapshot_store.is_empty() == (record.format == STORE_BALLOT_FORMAT) => {
+                Some("snapshot_store").filter(|_| !planted!(LevelInFormatOne))
+            }
             Some(config) => config.invalid_field(),
             None => (record.format > FORMAT).then_some("configuration"),
         };
@@ -131,6 +145,11 @@ impl StoredBallot {
     /// The group's level.
     pub fn level(&self) -> u32 {
         self.config.as_ref().map_or(1, |_| 2)
+    }
+
+    /// The URL of the group's snapshot store, if it has one.
+    pub fn snapshot_store(&self) -> Option<&str> {
+        self.config.as_ref().map(|config| config.snapshot_store.as_str()).filter(|url| !url.is_empty())
     }
 
     /// The number of changes since the group was created.
@@ -168,11 +187,23 @@ impl Deref for StoredBallot {
 struct RegistrationExtension {
     #[prost(uint32, tag = "6")]
     level: u32,
+    #[prost(bool, tag = "7")]
+    has_store_client: bool,
 }
 
 /// Encodes a registration that advertises [`LEVEL_MAX`].
 pub fn encode_registration(registration: &Registration) -> Bytes {
-    record::seal_extended(registration, &RegistrationExtension { level: LEVEL_MAX })
+    encode_registration_with(registration, false)
+}
+
+/// Like [`encode_registration`], and also advertises whether the node can use a snapshot store.
+pub fn encode_registration_with(registration: &Registration, has_store_client: bool) -> Bytes {
+    record::seal_extended(registration, &RegistrationExtension { level: LEVEL_MAX, has_store_client })
+}
+
+/// Returns whether a registration that [`decode_registration`] accepts says that its node can use a snapshot store.
+pub fn has_store_client(registration: &Bytes) -> bool {
+    RegistrationExtension::decode(registration.clone()).is_ok_and(|extension| extension.has_store_client)
 }
 
 /// Decodes a registration and the level that it advertises.

@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use crate::format::catalog::{self, Catalog};
 use crate::format::entry::{Entry, EntryHash, Position};
 use crate::format::path::{self, WalName};
 use crate::format::record::{self, Manifest, Pointer, SnapshotName};
@@ -56,6 +57,7 @@ pub struct Reader {
     ahead: Vec<(Request, SessionNumber, Outcome)>,
     base: Position,
     snapshot: Option<Manifest>,
+    catalog: Option<Catalog>,
     plan: Vec<Item>,
     unread: usize,
     /// What the plan's first items make up, how many of them that is, and why it can be no more.
@@ -116,6 +118,7 @@ impl Reader {
             listing: None,
             ahead: Vec::new(),
             snapshot: None,
+            catalog: None,
             plan: Vec::new(),
             unread: 0,
             chain: Chain::new(Position::START),
@@ -178,6 +181,12 @@ impl Reader {
     /// The snapshot that the entries follow, once it has been chosen.
     pub(crate) fn snapshot(&self) -> Option<(Position, &Manifest)> {
         self.snapshot.as_ref().map(|manifest| (self.base, manifest))
+    }
+
+    /// The catalog of the chosen snapshot, if that is in an object store. It is still available after the pass has ended.
+    #[doc(hidden)]
+    pub fn catalog(&self) -> Option<&Catalog> {
+        self.catalog.as_ref()
     }
 
     /// A number that moves while the pass does.
@@ -395,14 +404,14 @@ impl Reader {
         let name = self.snapshot_name().unwrap_or_default();
         let path = self.pass.paths.manifest(name.index, name.term);
         let Some(bytes) = data else { return self.damaged(path, name.index, "manifest missing", true) };
-        let manifest: Manifest = match record::open(&bytes, Some(self.pass.uuid)) {
-            Ok(manifest) => manifest,
+        let (manifest, catalog) = match catalog::open_manifest(&bytes, Some(self.pass.uuid)) {
+            Ok(opened) => opened,
             Err(error) => return self.damaged(path, name.index, error, true),
         };
         match EntryHash::from_slice(&manifest.hash) {
             Some(hash) if (manifest.index, manifest.term) == (name.index, name.term) => {
                 self.base = Position { index: name.index, term: name.term, hash };
-                self.snapshot = Some(manifest);
+                (self.snapshot, self.catalog) = (Some(manifest), catalog);
                 self.choose();
             }
             _ => self.damaged(path, name.index, "manifest does not fit its name", true),

@@ -1,0 +1,197 @@
+//! Manifests of format 2, which name objects in a snapshot store instead of chunks in ZooKeeper.
+//!
+//! Like any manifest, one stands for the state at its index. That state is rebuilt from either of up to two snapshots,
+//! and the log from there to the index.
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::entry::Position;
+use super::pack::{ObjectName, StoredPosition, UploadId};
+use super::record::{self, Manifest, Record, RecordError, Uuid, COUNT_MAX};
+
+/// The format of a manifest with a catalog.
+pub const CATALOG_FORMAT: u32 = 2;
+/// The number of log extents that a catalog may hold, so that its manifest fits one znode.
+pub const LOGS_MAX: usize = 4_000;
+
+/// A finished upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Extent {
+    /// Names its objects.
+    pub upload: UploadId,
+    /// The number of its objects.
+    pub packs: u32,
+    /// The sum of [`Pack::bytes`](super::pack::Pack::bytes).
+    pub bytes: u64,
+    /// For a log extent, the index before its first entry. For a snapshot, 0.
+    pub after: u64,
+    /// The last entry that it holds or covers.
+    pub end: Position,
+}
+
+impl Extent {
+    /// The names of its objects, in order.
+    pub fn objects(&self, group: Uuid) -> impl Iterator<Item = ObjectName> {
+        let upload = self.upload;
+        (0..self.packs).map(move |pack| ObjectName { group, upload, pack })
+    }
+}
+
+/// The objects from which a manifest's state can be rebuilt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Catalog {
+    /// One or two snapshots, oldest first.
+    pub snapshots: Vec<Extent>,
+    /// The log without a gap, from the oldest snapshot or earlier.
+    pub logs: Vec<Extent>,
+}
+
+impl Catalog {
+    /// A catalog of one snapshot.
+    pub fn new(snapshot: Extent) -> Self {
+        Self { snapshots: vec![snapshot], logs: Vec::new() }
+    }
+
+    /// The newest snapshot.
+    ///
+    /// # Panics
+    /// If there is none. A decoded catalog has one.
+    pub fn snapshot(&self) -> &Extent {
+        self.snapshots.last().expect("a catalog has a snapshot")
+    }
+
+    /// The position of the state that the catalog stands for.
+    pub fn end(&self) -> Position {
+        self.logs.last().unwrap_or(self.snapshot()).end
+    }
+
+    /// All extents.
+    pub fn extents(&self) -> impl Iterator<Item = &Extent> {
+        self.snapshots.iter().chain(&self.logs)
+    }
+
+    /// The log extents that hold the entries after `index`, or `None` if the log does not reach back that far.
+    ///
+    /// The first may also hold earlier entries.
+    pub fn logs_after(&self, index: u64) -> Option<&[Extent]> {
+        let start = self.logs.first().map_or(self.end().index, |log| log.after);
+        (start <= index).then(|| &self.logs[self.logs.partition_point(|log| log.end.index <= index)..])
+    }
+
+    /// The log extents to apply after one of this catalog's snapshots.
+    pub fn route(&self, snapshot: &Extent) -> &[Extent] {
+        self.logs_after(snapshot.end.index).unwrap_or_default()
+    }
+
+    /// The size of the log extents after the newest snapshot.
+    pub fn log_bytes(&self) -> u64 {
+        total_bytes(self.route(self.snapshot()))
+    }
+
+    /// The size of what a rebirth reads.
+    pub fn bytes(&self) -> u64 {
+        self.snapshot().bytes.saturating_add(self.log_bytes())
+    }
+
+    /// Adds a snapshot that the log reaches, and drops what is no longer needed.
+    ///
+    /// One older snapshot stays as the fallback: the newest from which every extent `is_readable`.
+    pub fn add_snapshot(&mut self, snapshot: Extent, is_readable: impl Fn(&Extent) -> bool) {
+        let is_usable = |older: &&Extent| {
+            let logs = self.route(older).iter().filter(|log| log.after < snapshot.end.index);
+            older.end.index < snapshot.end.index && logs.chain([*older]).all(&is_readable)
+        };
+        self.snapshots = self.snapshots.iter().rfind(is_usable).into_iter().copied().chain([snapshot]).collect();
+        self.drop_unneeded_logs();
+    }
+
+    /// Drops the older snapshot, if there is one, and the log that only it needs.
+    pub fn drop_fallback(&mut self) {
+        self.snapshots = vec![*self.snapshot()];
+        self.drop_unneeded_logs();
+    }
+
+    fn drop_unneeded_logs(&mut self) {
+        let oldest = self.snapshots[0].end.index;
+        self.logs.retain(|log| log.end.index > oldest);
+    }
+
+    fn is_valid(&self) -> bool {
+        let (Some(oldest), 1..=2) = (self.snapshots.first(), self.snapshots.len()) else { return false };
+        self.extents().all(|extent| extent.packs > 0 && extent.bytes <= COUNT_MAX && extent.after < extent.end.index)
+            && self.snapshots.is_sorted_by(|a, b| a.end.index < b.end.index)
+            && self.logs.is_sorted_by(|a, b| a.end.index == b.after)
+            && self.logs_after(oldest.end.index).is_some()
+            && self.snapshot().end.index <= self.end().index
+    }
+}
+
+/// The sum of the extents' sizes.
+pub fn total_bytes<'a>(extents: impl IntoIterator<Item = &'a Extent>) -> u64 {
+    extents.into_iter().fold(0, |sum, extent| sum.saturating_add(extent.bytes))
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StoredExtent {
+    #[prost(message, required, tag = "1")]
+    upload: UploadId,
+    #[prost(uint32, tag = "2")]
+    packs: u32,
+    #[prost(uint64, tag = "3")]
+    bytes: u64,
+    #[prost(uint64, tag = "4")]
+    after: u64,
+    #[prost(message, required, tag = "5")]
+    end: StoredPosition,
+}
+
+#[derive(Message)]
+struct ManifestExtension {
+    #[prost(message, repeated, tag = "9")]
+    snapshots: Vec<StoredExtent>,
+    #[prost(message, repeated, tag = "10")]
+    logs: Vec<StoredExtent>,
+}
+
+/// Encodes the manifest of a catalog.
+pub fn seal_manifest(uuid: Uuid, voters: Vec<u64>, catalog: &Catalog) -> Bytes {
+    let Position { index, term, hash } = catalog.end();
+    let (uuid, hash, bytes) = (uuid.to_bytes(), hash.to_bytes(), catalog.bytes());
+    let manifest = Manifest { format: CATALOG_FORMAT, uuid, index, term, hash, voters, chunks: Vec::new(), bytes };
+    let store = |&Extent { upload, packs, bytes, after, end }| StoredExtent {
+        upload,
+        packs,
+        bytes,
+        after,
+        end: StoredPosition::new(end),
+    };
+    let (snapshots, logs) = (catalog.snapshots.iter().map(store).collect(), catalog.logs.iter().map(store).collect());
+    record::seal_extended(&manifest, &ManifestExtension { snapshots, logs })
+}
+
+/// Checks and decodes a manifest of any format. One of format 2 has a catalog and no chunks.
+///
+/// # Errors
+/// As for [`record::open`], and if the catalog is inconsistent.
+pub fn open_manifest(bytes: &Bytes, uuid: Option<Uuid>) -> Result<(Manifest, Option<Catalog>), RecordError> {
+    let manifest: Manifest = record::open_up_to(bytes, uuid, CATALOG_FORMAT)?;
+    if manifest.format < CATALOG_FORMAT {
+        return Ok((manifest, None));
+    }
+    let load = |StoredExtent { upload, packs, bytes, after, end }| {
+        Some(Extent { upload, packs, bytes, after, end: end.get()? })
+    };
+    let load_all = |stored: Vec<StoredExtent>| stored.into_iter().map(load).collect::<Option<_>>();
+    let fits = |catalog: &Catalog| {
+        let Position { index, term, hash } = catalog.end();
+        (index, term, &hash.0[..]) == (manifest.index, manifest.term, &manifest.hash[..]) && manifest.chunks.is_empty()
+    };
+    let catalog = ManifestExtension::decode(bytes.clone())
+        .ok()
+        .and_then(|stored| Some(Catalog { snapshots: load_all(stored.snapshots)?, logs: load_all(stored.logs)? }))
+        .filter(|catalog| catalog.is_valid() && fits(catalog))
+        .ok_or(RecordError::Field { kind: Manifest::KIND, field: "catalog" })?;
+    Ok((manifest, Some(catalog)))
+}
