@@ -25,6 +25,16 @@ conda_tool() {
     present "$1" || conda_install "$cache/$1" "$1"
 }
 
+# seaweedfs_present: whether the harness will find SeaweedFS's S3 server.
+seaweedfs_present() {
+    present weed || [[ -x $cache/seaweedfs/bin/weed ]]
+}
+
+# seaweedfs_install: installs it if it is missing. Fails if that is impossible.
+seaweedfs_install() {
+    seaweedfs_present || { conda_install "$cache/seaweedfs" seaweedfs && seaweedfs_present; }
+}
+
 # cargo_tool NAME [VERSION]: puts a program on PATH, compiling it if it is missing. Exits if that is impossible.
 cargo_tool() {
     export PATH="$PATH:$cache/tools/bin"

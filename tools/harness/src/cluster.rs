@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::client::Client;
-use crate::{init, Error, Node, Process};
+use crate::{init, Error, Node, Process, TestStore};
 
 const INIT_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,13 +42,21 @@ impl Cluster {
         Ok(Self { nodes: [node(1)?, node(2)?] })
     }
 
-    /// Creates the group by running `bequest init` with these extra arguments.
+    /// Gives both nodes and [`init`](Self::init) access to `store`. The caller passes `--snapshot-store` to `init`.
+    pub fn use_store(&mut self, store: &TestStore) {
+        for node in &mut self.nodes {
+            node.environment.extend(store.environment());
+        }
+    }
+
+    /// Creates the group by running `bequest init` with these extra arguments, in the first node's environment.
     ///
     /// # Errors
     /// [`Error::Ended`] or [`Error::NotReady`], with the command's output.
     pub async fn init(&self, arguments: &[&str]) -> Result<(), Error> {
         let [first, second] = &self.nodes;
         let command = init(&first.program, &first.zk, &first.group, &format!("{},{}", first.id, second.id));
+        let command = first.environment.iter().fold(command, |command, (key, value)| command.env(key, value));
         match command.args(arguments).run(INIT_TIMEOUT).await? {
             (status, _) if status.success() => Ok(()),
             (status, log_tail) => Err(Error::Ended { name: "bequest init".to_owned(), status, log_tail }),

@@ -1,7 +1,7 @@
 //! What can go wrong while starting or tormenting a process.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -33,6 +33,18 @@ pub enum Error {
     /// etcd is not installed.
     #[error("no etcd in PATH: run `scripts/install bench` or `apt-get install etcd-server`, or measure without it")]
     NoEtcd,
+    /// SeaweedFS is not installed.
+    #[error(
+        "SeaweedFS (weed) is not installed: install seaweedfs from conda-forge, as `scripts/install test` does, or use \
+         a file store"
+    )]
+    NoSeaweed,
+    /// `BEQUEST_TEST_STORE` has an unknown value.
+    #[error("invalid BEQUEST_TEST_STORE={value:?}: use s3 or file, or unset it")]
+    StoreKind {
+        /// The value.
+        value: String,
+    },
     /// The node program is not where it should be.
     #[error("no bequest executable at {}: install or build it next to this program, or pass --program", .program.display())]
     NoNodeProgram {
@@ -131,4 +143,10 @@ pub enum Error {
         /// What each server said.
         modes: String,
     },
+}
+
+/// Turns an I/O error into an [`Error::File`].
+pub(crate) fn file_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+    let path = path.to_owned();
+    move |source| Error::File { action, path, source }
 }

@@ -7,7 +7,7 @@ use bequest_security::ClientCredentials;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::header::LOCATION;
+use hyper::header::{HeaderValue, ACCEPT, LOCATION};
 use hyper::{Method, StatusCode};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -41,6 +41,7 @@ pub struct HttpAnswer {
 pub struct HttpClient {
     client: Client<Connector, Full<Bytes>>,
     timeout: Duration,
+    accept: Option<HeaderValue>,
 }
 
 impl HttpClient {
@@ -58,7 +59,12 @@ impl HttpClient {
             .pool_timer(TokioTimer::new())
             .retry_canceled_requests(false)
             .build(connector);
-        Self { client, timeout }
+        Self { client, timeout, accept: None }
+    }
+
+    /// Asks for JSON in every request.
+    pub(crate) fn accepting_json(self) -> Self {
+        Self { accept: Some(HeaderValue::from_static("application/json")), ..self }
     }
 
     /// Asks a node once. Dropping the future leaves open what becomes of the request.
@@ -72,6 +78,17 @@ impl HttpClient {
         path: &str,
         body: String,
     ) -> Result<HttpAnswer, HttpFailure> {
+        self.exchange_bytes(method, node, path, body.into()).await
+    }
+
+    /// Like [`exchange`](Self::exchange), with a binary body.
+    pub(crate) async fn exchange_bytes(
+        &self,
+        method: Method,
+        node: SocketAddr,
+        path: &str,
+        body: Bytes,
+    ) -> Result<HttpAnswer, HttpFailure> {
         let answer = async {
             let response = self.send(method, node, path, body).await?;
             let status = response.status();
@@ -84,7 +101,7 @@ impl HttpClient {
 
     /// Posts a request, and returns the response's body as it arrives.
     pub(crate) async fn stream(&self, node: SocketAddr, path: &str, body: String) -> Result<Lines, HttpFailure> {
-        let response = tokio::time::timeout(self.timeout, self.send(Method::POST, node, path, body)).await;
+        let response = tokio::time::timeout(self.timeout, self.send(Method::POST, node, path, body.into())).await;
         Ok(Lines { body: response.map_err(|_| timed_out())??.into_body(), buffer: Vec::new() })
     }
 
@@ -93,13 +110,14 @@ impl HttpClient {
         method: Method,
         node: SocketAddr,
         path: &str,
-        body: String,
+        body: Bytes,
     ) -> Result<hyper::Response<Incoming>, HttpFailure> {
-        let request = hyper::Request::builder()
+        let mut request = hyper::Request::builder()
             .method(method)
             .uri(format!("http://{node}{path}"))
             .body(Full::from(body))
             .map_err(|error| HttpFailure::Invalid(format!("invalid request path {path}: {error}")))?;
+        request.headers_mut().extend(self.accept.clone().map(|accept| (ACCEPT, accept)));
         self.client.request(request).await.map_err(|error| {
             if error.is_connect() {
                 HttpFailure::NotConnected

@@ -1,6 +1,7 @@
 //! Shared infrastructure for the demo, the nemesis, the benchmarks and the process tests.
 //!
 //! - Processes: [`Cluster`] and [`Node`] for bequest, [`ZooKeeperServer`], [`Ensemble`], [`Etcd`] and [`Process`].
+//! - Object stores: a [`TestStore`] on SeaweedFS or in a directory.
 //! - Faults: a TCP [`Proxy`] and [`network`] namespaces.
 //! - Observation: an HTTP [`client`], one for etcd's JSON [`gateway`], [`stats`] and a [`report`] writer.
 //!
@@ -48,6 +49,7 @@ pub mod report;
 mod served;
 mod server;
 pub mod stats;
+mod store;
 
 #[cfg(feature = "certificates")]
 pub use authority::{Authority, Issued};
@@ -67,3 +69,4 @@ pub use program::{data_folder, html_escaped, interruption};
 pub use proxy::{Close, Framing, Proxy};
 pub use served::{init, node_program, serve, subcommand};
 pub use server::{four_letter_word, Mode, ServerInfo, ZooKeeperServer, ZooKeeperServerBuilder};
+pub use store::{StoreKind, StoredObject, TestStore};

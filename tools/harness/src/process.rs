@@ -69,10 +69,11 @@ impl ProcessBuilder {
         self
     }
 
-    /// Keeps the process from inheriting an environment variable.
+    /// Keeps the process from inheriting the environment variables whose names match.
     #[must_use]
-    pub(crate) fn without_env(mut self, key: String) -> Self {
-        self.not_inherited.push(key);
+    pub(crate) fn without_env_where(mut self, matches: impl Fn(&str) -> bool) -> Self {
+        let keys = std::env::vars_os().filter_map(|(key, _)| key.into_string().ok());
+        self.not_inherited.extend(keys.filter(|key| matches(key)));
         self
     }
 

@@ -42,11 +42,12 @@ pub fn serve(program: &Path, id: u64, zk: &str, group: &str, listen: SocketAddr,
 }
 
 /// Any subcommand that takes `--zk` and `--group`, such as `["member", "add", "3"]`.
+///
+/// It inherits no `AWS_*` variable, so that it cannot reach the user's own object store by accident.
 pub fn subcommand(program: &Path, arguments: &[&str], zk: &str, group: &str) -> ProcessBuilder {
-    let command = std::env::vars_os()
-        .filter_map(|(key, _)| key.into_string().ok())
-        .filter(|key| key.strip_prefix("BEQUEST_").is_some_and(|setting| !INHERITED.contains(&setting)))
-        .fold(Process::builder(program).args(arguments).args(["--group", group]), ProcessBuilder::without_env);
+    let command = Process::builder(program).args(arguments).args(["--group", group]).without_env_where(|key| {
+        key.starts_with("AWS_") || key.strip_prefix("BEQUEST_").is_some_and(|setting| !INHERITED.contains(&setting))
+    });
     // Every user of the host can read a process's arguments, so credentials go through the environment.
     if zk.contains('@') {
         command.env("BEQUEST_ZK", zk)
