@@ -96,6 +96,12 @@ pub use bequest_recovery::record::{Addresses, Uuid};
 pub use api::config::endpoint;
 #[cfg(feature = "node")]
 pub use api::kv_client::{KvClient, KvClientError};
+#[cfg(feature = "object-store")]
+#[doc(inline)]
+pub use bequest_recovery::store::Settings as StoreSettings;
+#[cfg(feature = "node-lite")]
+#[doc(inline)]
+pub use bequest_recovery::store::{Location as StoreLocation, LocationError as StoreLocationError};
 #[cfg(feature = "node-lite")]
 pub use bequest_recovery::{
     address::{Address, AddressError},

@@ -3,6 +3,13 @@
 //! The protocol code only returns [`Request`]s and receives [`Reply`]s. It assumes that a stored object can be read at
 //! once, and nothing about order: a request that failed may still take effect at any later time.
 
+#[cfg(feature = "object-store")]
+mod client;
+mod location;
+
+#[cfg(feature = "object-store")]
+pub use self::client::{Client, ClientError, Settings, Traffic};
+pub use self::location::{Location, LocationError, URL_BYTES_MAX};
 use crate::format::pack::{ObjectName, Pack};
 use crate::format::record::Uuid;
 

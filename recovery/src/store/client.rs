@@ -1,0 +1,256 @@
+//! The client that carries out [`Request`]s on S3 or in a shared directory.
+//!
+//! All work, including encoding and checksums, runs on threads that the clients of a process share. They exist only
+//! while a client does.
+
+mod activity;
+mod bucket;
+mod directory;
+mod error;
+mod runtime;
+mod settings;
+mod transport;
+
+use std::fmt;
+use std::future::Future;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use self::activity::Activity;
+pub use self::activity::Traffic;
+use self::bucket::Bucket;
+use self::directory::Directory;
+pub use self::error::ClientError;
+use self::error::Fault;
+use self::runtime::Runtime;
+pub use self::settings::Settings;
+use super::{Location, Reply, Request};
+use crate::format::pack::{self, ObjectName, Pack, UploadId, OBJECT_BYTES_MAX};
+use crate::format::record::Uuid;
+
+/// Requests that one client has in flight. Each can hold an object in memory.
+const IN_FLIGHT_MAX: usize = 16;
+/// Ends a request that makes progress, but too little. A pack needs about 30 KB/s to be written and read back in time.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
+
+/// A client for one store. Clones share their connections and their limit of 16 requests in flight.
+///
+/// Its futures can be awaited on any executor. Dropping one abandons the request, which may still take effect.
+/// Dropping the client never blocks.
+#[derive(Clone)]
+pub struct Client {
+    shared: Arc<Shared>,
+    runtime: Arc<Runtime>,
+}
+
+struct Shared {
+    location: Location,
+    backend: Backend,
+    slots: Arc<Semaphore>,
+    activity: Arc<Activity>,
+}
+
+enum Backend {
+    Bucket(Bucket),
+    Directory(Directory),
+}
+
+impl Client {
+    /// Creates a client with the [settings that apply](Settings::of) to `location`. Contacts nothing and reads no file.
+    ///
+    /// # Errors
+    /// If the settings are invalid, or S3 has no credentials.
+    pub fn open(location: &Location) -> Result<Self, ClientError> {
+        Self::open_with(location, &Settings::of(location))
+    }
+
+    /// Like [`open`](Self::open), with these settings.
+    ///
+    /// # Errors
+    /// If the settings are invalid, or S3 has no credentials.
+    pub fn open_with(location: &Location, settings: &Settings) -> Result<Self, ClientError> {
+        let activity = Arc::new(Activity::new(settings.timeout()));
+        let backend = match location.bucket() {
+            Some(name) => Bucket::new(name, location.prefix(), settings, &activity).map(Backend::Bucket),
+            None => Directory::new(location.prefix(), &activity).map(Backend::Directory),
+        };
+        let unusable = |reason| ClientError::Open { url: location.to_string(), reason };
+        let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+        let shared = Shared { location: location.clone(), backend: backend.map_err(unusable)?, slots, activity };
+        let runtime = Runtime::shared().map_err(|error| unusable(format!("cannot start threads: {error}")))?;
+        Ok(Self { shared: Arc::new(shared), runtime })
+    }
+
+    /// Returns the store's location.
+    pub fn location(&self) -> &Location {
+        &self.shared.location
+    }
+
+    /// Returns the bytes that this client and its clones have transferred.
+    pub fn traffic(&self) -> Traffic {
+        self.shared.activity.traffic()
+    }
+
+    /// Carries out a request.
+    ///
+    /// The reply is [`Reply::Failed`] once the store has been silent for the [timeout](Settings::with_timeout).
+    /// [`Reply::Missing`] means that the store itself was found.
+    pub async fn execute(&self, request: Request) -> Reply {
+        let reply = self.run(|shared| async move { shared.backend.execute(request).await }).await;
+        reply.unwrap_or_else(|fault| Reply::Failed(fault.to_string()))
+    }
+
+    /// Prepares the store for a group, and [checks](Self::check) it.
+    ///
+    /// A directory is created and marked as a store. Call this only when an operator names the store: on a host where the
+    /// file system is not mounted, it would mark the empty mount point.
+    ///
+    /// # Errors
+    /// The first step that failed.
+    pub async fn probe(&self) -> Result<(), ClientError> {
+        let created = self.run(|shared| async move {
+            match &shared.backend {
+                Backend::Bucket(_) => Ok(()),
+                Backend::Directory(directory) => directory.create().await,
+            }
+        });
+        created.await.map_err(|fault| self.failed("create", fault.to_string()))?;
+        self.check().await
+    }
+
+    /// Writes, reads, lists and deletes a scratch object, which takes every permission that a node needs.
+    ///
+    /// # Errors
+    /// The first step that failed.
+    pub async fn check(&self) -> Result<(), ClientError> {
+        let random = || u128::from(RandomState::new().hash_one(()));
+        let group = Uuid((random() << 64 | random()).to_be_bytes());
+        let name = ObjectName { group, upload: UploadId::default(), pack: 0 };
+        let pack = Pack::Chunks(vec![Bytes::from_static(b"scratch")]);
+        self.expect("write", Request::Put(name, pack), Reply::Done).await?;
+        let listed = self.expect("list", Request::List(group), Reply::Names(vec![name])).await;
+        let deleted = self.expect("delete", Request::Delete(vec![name]), Reply::Done).await;
+        listed.and(deleted)?;
+        self.expect("read of a deleted object", Request::Get(name), Reply::Missing).await
+    }
+
+    async fn expect(&self, step: &'static str, request: Request, expected: Reply) -> Result<(), ClientError> {
+        match self.execute(request).await {
+            reply if reply == expected => Ok(()),
+            Reply::Failed(reason) => Err(self.failed(step, reason)),
+            _ => Err(self.failed(step, "the result is out of date; use a strongly consistent store".to_owned())),
+        }
+    }
+
+    fn failed(&self, step: &'static str, reason: String) -> ClientError {
+        ClientError::Check { url: self.location().to_string(), step, reason }
+    }
+
+    async fn run<T, F>(&self, work: impl FnOnce(Arc<Shared>) -> F) -> Result<T, Fault>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Fault>> + Send + 'static,
+    {
+        let (shared, work) = (self.shared.clone(), Box::pin(work(self.shared.clone())));
+        let supervised = async move {
+            let slot = shared.slot().await?;
+            tokio::time::timeout(REQUEST_TIME_MAX, shared.supervise(slot, work))
+                .await
+                .unwrap_or(Err(Fault::TooSlow(REQUEST_TIME_MAX)))
+        };
+        self.runtime.run(supervised).await?
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Client").field(self.location()).finish()
+    }
+}
+
+impl Shared {
+    /// Waits for a free slot while the requests ahead make progress. Otherwise a queue would time out one batch at a time.
+    async fn slot(&self) -> Result<OwnedSemaphorePermit, Fault> {
+        tokio::select! {
+            biased;
+            fault = self.activity.stall_reported() => Err(fault),
+            slot = self.slots.clone().acquire_owned() => Ok(slot.expect("the semaphore is never closed")),
+            fault = self.activity.progress().stalled() => Err(fault),
+        }
+    }
+
+    async fn supervise<T: Send + 'static>(
+        &self,
+        slot: OwnedSemaphorePermit,
+        work: impl Future<Output = Result<T, Fault>> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let work = async move {
+            let _slot = slot;
+            work.await
+        };
+        match self.backend {
+            Backend::Bucket(_) => work.await,
+            // A system call cannot be interrupted. It keeps its slot in a task of its own, so that a hung file system
+            // blocks a bounded number of threads.
+            Backend::Directory(_) => tokio::select! {
+                result = tokio::spawn(work) => result?,
+                fault = self.activity.progress().stalled() => Err(fault),
+            },
+        }
+    }
+}
+
+impl Backend {
+    async fn execute(&self, request: Request) -> Result<Reply, Fault> {
+        match (request, self) {
+            (Request::Put(name, pack), _) => self.put(name, pack).await.map(|()| Reply::Done),
+            (Request::Get(name), _) => self.get(name).await,
+            (Request::List(group), Self::Bucket(bucket)) => bucket.list(group).await.map(names),
+            (Request::List(group), Self::Directory(directory)) => directory.list(group).await.map(names),
+            (Request::Delete(names), Self::Bucket(bucket)) => bucket.delete(names).await.map(|()| Reply::Done),
+            (Request::Delete(names), Self::Directory(directory)) => directory.delete(names).await.map(|()| Reply::Done),
+        }
+    }
+
+    async fn put(&self, name: ObjectName, pack: Pack) -> Result<(), Fault> {
+        let bytes = pack::encode(name, &pack);
+        drop(pack);
+        if bytes.len() as u64 > OBJECT_BYTES_MAX {
+            return Err(Fault::TooLarge(bytes.len() as u64));
+        }
+        match self {
+            Self::Bucket(bucket) => bucket.write(name, bytes).await?,
+            Self::Directory(directory) => directory.write(name, bytes).await?,
+        }
+        match self.get(name).await? {
+            Reply::Pack(_) => Ok(()),
+            Reply::Corrupt(why) => Err(Fault::Other(format!("{name} is corrupt right after it was written: {why}"))),
+            _ => Err(Fault::Other(format!("{name} is missing right after it was written"))),
+        }
+    }
+
+    async fn get(&self, name: ObjectName) -> Result<Reply, Fault> {
+        let bytes = match self {
+            Self::Bucket(bucket) => bucket.read(name).await,
+            Self::Directory(directory) => directory.read(name).await,
+        };
+        match bytes {
+            Ok(Some(bytes)) => {
+                Ok(pack::decode(name, bytes).map_or_else(|e| Reply::Corrupt(e.to_string()), Reply::Pack))
+            }
+            Ok(None) => Ok(Reply::Missing),
+            Err(fault @ Fault::TooLarge(_)) => Ok(Reply::Corrupt(fault.to_string())),
+            Err(fault) => Err(fault),
+        }
+    }
+}
+
+fn names(mut names: Vec<ObjectName>) -> Reply {
+    names.sort_unstable();
+    names.dedup();
+    Reply::Names(names)
+}

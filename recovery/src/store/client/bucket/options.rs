@@ -1,0 +1,111 @@
+//! Checks the settings and passes them to `object_store`, which panics on values that do not fit in a header or URL.
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use reqwest::Url;
+
+use crate::store::client::Settings;
+
+#[derive(Clone, Copy)]
+enum Form {
+    Any,
+    Token,
+    Region,
+    Url,
+    Path,
+    Flag,
+}
+
+/// Variables, with the name of `object_store`'s option. Of several variables for one option, the last that is set wins.
+const VARIABLES: [(&str, &str, Form); 22] = [
+    ("AWS_ACCESS_KEY_ID", "access_key_id", Form::Token),
+    ("AWS_SECRET_ACCESS_KEY", "secret_access_key", Form::Any),
+    ("AWS_SESSION_TOKEN", "session_token", Form::Token),
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", "web_identity_token_file", Form::Any),
+    ("AWS_ROLE_ARN", "role_arn", Form::Token),
+    ("AWS_ROLE_SESSION_NAME", "role_session_name", Form::Token),
+    ("AWS_ENDPOINT_URL_STS", "endpoint_url_sts", Form::Url),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "container_credentials_relative_uri", Form::Path),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "container_credentials_full_uri", Form::Url),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "container_authorization_token_file", Form::Any),
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "metadata_endpoint", Form::Url),
+    ("AWS_DEFAULT_REGION", "region", Form::Region),
+    ("AWS_REGION", "region", Form::Region),
+    ("AWS_ENDPOINT", "endpoint", Form::Url),
+    ("AWS_ENDPOINT_URL", "endpoint", Form::Url),
+    ("AWS_ENDPOINT_URL_S3", "endpoint", Form::Url),
+    ("AWS_SERVER_SIDE_ENCRYPTION", "server_side_encryption", Form::Token),
+    ("AWS_SSE_KMS_KEY_ID", "sse_kms_key_id", Form::Token),
+    ("AWS_SSE_BUCKET_KEY_ENABLED", "sse_bucket_key_enabled", Form::Flag),
+    ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "virtual_hosted_style_request", Form::Flag),
+    ("AWS_DISABLE_BULK_DELETE", "disable_bulk_delete", Form::Flag),
+    ("AWS_UNSIGNED_PAYLOAD", "unsigned_payload", Form::Flag),
+];
+
+/// Returns a builder with these settings. An error names the variable, never its value.
+pub(super) fn builder(settings: &Settings) -> Result<AmazonS3Builder, String> {
+    require_credentials(settings)?;
+    let mut builder = AmazonS3Builder::new().with_allow_http(true);
+    for (name, option, form) in VARIABLES {
+        if let Some(value) = read(settings, name, form)? {
+            builder = builder.with_config(option.parse().expect("an option of object_store"), value);
+        }
+    }
+    if settings.get("AWS_UNSIGNED_PAYLOAD").is_none() {
+        // TLS already protects the body, and SHA-256 would be most of the CPU time of an upload.
+        let plain = builder.get_config_value(&Key::Endpoint).is_some_and(|url| url.starts_with("http:"));
+        builder = builder.with_unsigned_payload(!plain);
+    }
+    Ok(builder)
+}
+
+/// `object_store` asks the instance metadata service unless one of these sources is complete.
+fn require_credentials(settings: &Settings) -> Result<(), String> {
+    let set = |name| settings.get(name).is_some();
+    match (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
+        (true, true) => return Ok(()),
+        (true, false) => return Err("AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not".to_owned()),
+        (false, true) => return Err("AWS_SECRET_ACCESS_KEY is set, but AWS_ACCESS_KEY_ID is not".to_owned()),
+        (false, false) => {}
+    }
+    let found = (set("AWS_WEB_IDENTITY_TOKEN_FILE") && set("AWS_ROLE_ARN"))
+        || set("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
+        || (set("AWS_CONTAINER_CREDENTIALS_FULL_URI") && set("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"))
+        || read(settings, "AWS_EC2_METADATA_DISABLED", Form::Flag)?.is_some_and(|disabled| disabled == "false");
+    found.then_some(()).ok_or_else(|| {
+        "no S3 credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_EC2_METADATA_DISABLED=false to use \
+         the role of an EC2 instance (profiles in ~/.aws are not read)"
+            .to_owned()
+    })
+}
+
+fn read(settings: &Settings, name: &str, form: Form) -> Result<Option<String>, String> {
+    let Some(value) = settings.get(name) else { return Ok(None) };
+    let only = |others: &str| value.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c));
+    let same_if = |valid: bool| valid.then(|| value.to_owned());
+    let (checked, expected) = match form {
+        Form::Any => (same_if(true), ""),
+        Form::Token => (same_if(value.bytes().all(|b| b.is_ascii_graphic())), "ASCII without spaces"),
+        Form::Region => (same_if(only("-_")), "a region such as eu-west-1"),
+        Form::Path => (same_if(value.starts_with('/') && only("/-_.~?=&%")), "a path that starts with a slash"),
+        Form::Url => (url(value), "https://HOST[:PORT] or http://HOST[:PORT], without credentials or a query"),
+        Form::Flag => (flag(value).map(|flag| flag.to_string()), "true or false"),
+    };
+    checked.map(Some).ok_or_else(|| format!("{name} is invalid; expected {expected}"))
+}
+
+fn url(text: &str) -> Option<String> {
+    // `Url` repairs text such as `http:/host`, which would then be contacted on a guess.
+    let (scheme, rest) = text.split_once("://")?;
+    let plain = !rest.starts_with('/') && rest.chars().all(|c| c.is_ascii_alphanumeric() || "-._~:/[]".contains(c));
+    let known = scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
+    let url = Url::parse(text).ok().filter(|_| plain && known)?;
+    Some(url.as_str().trim_end_matches('/').to_owned())
+}
+
+fn flag(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Some(true),
+        "false" | "no" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}

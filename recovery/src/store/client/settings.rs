@@ -1,0 +1,132 @@
+//! Credentials and connection settings, and the process-wide table of which stores they apply to.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::store::Location;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+static TABLE: Mutex<Table> = Mutex::new(Table { by_location: BTreeMap::new(), default: None });
+
+struct Table {
+    by_location: BTreeMap<Location, Settings>,
+    default: Option<Settings>,
+}
+
+/// How this process reaches a snapshot store.
+///
+/// By default the settings come from the environment. Registered settings replace the environment entirely. Register
+/// them before a node first uses the store. `Debug` shows no values.
+///
+/// | Variable | Meaning |
+/// |---|---|
+/// | `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN` | Fixed credentials |
+/// | `AWS_WEB_IDENTITY_TOKEN_FILE`, `AWS_ROLE_ARN`, `AWS_ROLE_SESSION_NAME`, `AWS_ENDPOINT_URL_STS` | A role for a Kubernetes service account |
+/// | `AWS_CONTAINER_CREDENTIALS_RELATIVE_URI` | The role of an ECS task |
+/// | `AWS_CONTAINER_CREDENTIALS_FULL_URI`, `AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE` | EKS Pod Identity |
+/// | `AWS_EC2_METADATA_DISABLED=false`, `AWS_EC2_METADATA_SERVICE_ENDPOINT` | The role of an EC2 instance. Without the first, the instance metadata service is never asked |
+/// | `AWS_REGION`, `AWS_DEFAULT_REGION` | The region; `us-east-1` by default |
+/// | `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, `AWS_ENDPOINT` | A server other than Amazon's, as `https://host:port` or `http://host:port` |
+/// | `AWS_CA_BUNDLE` | A PEM file of certificate authorities to trust instead of the system's |
+/// | `AWS_SERVER_SIDE_ENCRYPTION`, `AWS_SSE_KMS_KEY_ID`, `AWS_SSE_BUCKET_KEY_ENABLED` | Server-side encryption |
+/// | `AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true` | The bucket is part of the host name, not of the path |
+/// | `AWS_DISABLE_BULK_DELETE=true` | For servers without `DeleteObjects` |
+/// | `AWS_UNSIGNED_PAYLOAD` | Whether to leave uploads out of the signature; by default only with TLS |
+///
+/// The first source of credentials in this table is used. Profiles in `~/.aws` are not read.
+#[derive(Clone, Default)]
+pub struct Settings {
+    variables: BTreeMap<String, String>,
+    timeout: Option<Duration>,
+}
+
+impl Settings {
+    /// Returns empty settings, which take nothing from the environment.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Returns the settings in the environment.
+    pub fn from_env() -> Self {
+        let variables = std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_"));
+        variables.fold(Self::new(), |settings, (name, value)| {
+            settings.with_variable(name.to_string_lossy(), value.to_string_lossy())
+        })
+    }
+
+    /// Returns the settings that apply to a store: those registered closest to it, or the default, or the environment's.
+    pub fn of(location: &Location) -> Self {
+        let table = table();
+        // A location sorts after those that contain it.
+        let registered = table.by_location.iter().rev().find(|(outer, _)| outer.contains(location));
+        registered.map(|(_, settings)| settings).or(table.default.as_ref()).cloned().unwrap_or_else(Self::from_env)
+    }
+
+    /// Uses a fixed access key.
+    #[must_use]
+    pub fn with_credentials(self, access_key_id: impl AsRef<str>, secret_access_key: impl AsRef<str>) -> Self {
+        self.with_variable("AWS_ACCESS_KEY_ID", access_key_id)
+            .with_variable("AWS_SECRET_ACCESS_KEY", secret_access_key)
+            .with_variable("AWS_SESSION_TOKEN", "")
+    }
+
+    /// Uses a server other than Amazon's, such as `https://minio.example:9000`.
+    #[must_use]
+    pub fn with_endpoint(self, url: impl AsRef<str>) -> Self {
+        self.with_variable("AWS_ENDPOINT_URL_S3", url)
+    }
+
+    /// Sets the bucket's region.
+    #[must_use]
+    pub fn with_region(self, region: impl AsRef<str>) -> Self {
+        self.with_variable("AWS_REGION", region)
+    }
+
+    /// Sets any variable in the table above, without changing the environment. An empty value unsets it.
+    #[must_use]
+    pub fn with_variable(mut self, name: impl Into<String>, value: impl AsRef<str>) -> Self {
+        // A value that was read from a file often ends in a newline.
+        match value.as_ref().trim() {
+            "" => self.variables.remove(&name.into()),
+            value => self.variables.insert(name.into(), value.to_owned()),
+        };
+        self
+    }
+
+    /// Sets how long a store may make no progress before a request fails. The default is 20 s, the minimum 1 ms.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout.max(Duration::from_millis(1))), ..self }
+    }
+
+    /// Applies these settings to `location` and to every store below it.
+    pub fn register(&self, location: &Location) {
+        table().by_location.insert(location.clone(), self.clone());
+    }
+
+    /// Applies these settings to every store for which none are [registered](Self::register).
+    pub fn register_default(&self) {
+        table().default = Some(self.clone());
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(TIMEOUT)
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.variables.get(name).map(String::as_str)
+    }
+}
+
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Settings").field("set", &self.variables.keys()).field("timeout", &self.timeout()).finish()
+    }
+}
+
+fn table() -> MutexGuard<'static, Table> {
+    TABLE.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,3 @@
+//! Store URLs and the store client.
+
+mod location;
