@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::draft::Draft;
 use super::error::{Failure, Fault, StoreError};
 use super::index::Change;
-use super::limits::HISTORY_DIVISOR;
+use super::limits::history_bytes_max;
 use super::rows::{Meta, Version};
 use super::state::State;
 use crate::placement::{self, Placer};
@@ -123,7 +123,7 @@ impl Keyspace {
     fn trim_history(&mut self) {
         let index = self.state.index();
         let room = self.state_bytes_max.saturating_sub(index.live_bytes());
-        let allowed = room.min(self.state_bytes_max / HISTORY_DIVISOR);
+        let allowed = room.min(history_bytes_max(self.state_bytes_max));
         if index.history_bytes(self.meta.compacted) > allowed {
             let revision = index.revision_that_keeps(allowed - allowed / 4).min(self.meta.revision - 1);
             self.meta.compacted = self.meta.compacted.max(revision);

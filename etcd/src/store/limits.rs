@@ -25,6 +25,24 @@ pub(super) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 /// Added to the size of each version of a key. It ties the memory of the index to the state limit.
 pub(super) const VERSION_OVERHEAD_BYTES: u64 = 128;
 /// Superseded versions may take the state limit divided by this. Snapshots carry them into ZooKeeper's heap.
-pub(super) const HISTORY_DIVISOR: u64 = 8;
+const HISTORY_DIVISOR: u64 = 8;
+/// Each superseded version stays in the index, so an eighth of a limit of 100 GiB would exhaust a node's memory. Only
+/// groups with a snapshot store reach this bound.
+const HISTORY_BYTES_MAX: u64 = 256 << 20;
 /// Longest pause of lease grants after a restored backup. Kubernetes has leases of an hour, and needs one to start.
 pub(super) const GRANT_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// The size that superseded versions may take under a state limit.
+pub(super) fn history_bytes_max(state_bytes_max: u64) -> u64 {
+    (state_bytes_max / HISTORY_DIVISOR).min(HISTORY_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_is_an_eighth_of_any_limit_without_a_snapshot_store_and_bounded_above() {
+        assert_eq!([8, 1 << 30, 100 << 30, 1 << 40].map(history_bytes_max), [1, 128 << 20, 256 << 20, 256 << 20]);
+    }
+}
