@@ -1,4 +1,4 @@
-//! Changes the members, limits and level of a group, and deletes it.
+//! Changes the members, limits, level and snapshot store of a group, and deletes it.
 //!
 //! A change is one compare-and-set that writes a vacant ballot with the new configuration. It fences the leader, so the
 //! configuration is constant within a term, and there is no intermediate state to crash in. Every quorum contains
@@ -9,6 +9,7 @@
 
 mod deletion;
 mod error;
+mod migration;
 mod reconfigure;
 mod rules;
 pub(crate) mod transport;
@@ -17,10 +18,11 @@ mod view;
 
 pub use crate::genesis::found_configured_group as found_group;
 pub(crate) use deletion::replace_deleted;
-pub use deletion::reuse_name;
-pub use error::AdminError;
+pub use deletion::{release_store, reuse_name};
+pub use error::{limit_remedy, AdminError};
+pub use migration::{move_progress, MoveProgress};
 pub use reconfigure::change;
-pub use rules::{check_limits, BadLimit, Change};
+pub use rules::{check_limits, check_limits_with_store, BadLimit, Change};
 pub use transport::Transport;
 pub use usage::{last_listed_index, snapshots, wal_usage, SnapshotInfo, WalUsage};
 pub use view::{group_names, members, read, GroupView, MemberInfo};

@@ -6,11 +6,16 @@ use crate::format::api::encode_genesis;
 use crate::format::level::{Configuration, StoredBallot};
 use crate::format::path::{self, GroupPaths, WalName};
 use crate::format::record::{self, Ballot, Genesis, Limits, Pointer, Uuid, WalHeader, FORMAT};
+use crate::store::Location;
 use crate::zk::keeper::{Op, Request};
 
 /// The limits of a group whose genesis has none, and the default for new groups.
 #[doc(hidden)]
 pub const DEFAULT_LIMITS: Limits = Limits { wal_bytes: 256 << 20, wal_segments: 100_000, state_bytes: 512 << 20 };
+
+/// The default for new groups with a snapshot store.
+#[doc(hidden)]
+pub const DEFAULT_LIMITS_WITH_STORE: Limits = Limits { state_bytes: 100 << 30, ..DEFAULT_LIMITS };
 
 fn create(path: impl Into<String>, data: Bytes) -> Op {
     Op::Create { path: path.into(), data, ephemeral: false }
@@ -43,6 +48,25 @@ pub fn found_configured_group(name: &str, uuid: Uuid, members: &[u64], limits: L
 pub fn found_labelled_group(name: &str, uuid: Uuid, members: &[u64], limits: Limits, api: Option<&str>) -> Request {
     let genesis = genesis_record(uuid, members, limits.clone(), api);
     create_group(name, uuid, genesis, Some(Configuration::new(members, limits)))
+}
+
+/// Like [`found_labelled_group`], for a group whose snapshots and older log are in `store`.
+#[doc(hidden)]
+pub fn found_group_with_store(
+    name: &str,
+    uuid: Uuid,
+    members: &[u64],
+    limits: Limits,
+    api: Option<&str>,
+    store: &Location,
+) -> Request {
+    let genesis = genesis_record(uuid, members, limits.clone(), api);
+    create_group(name, uuid, genesis, Some(first_configuration(members, limits, Some(store))))
+}
+
+pub(crate) fn first_configuration(members: &[u64], limits: Limits, store: Option<&Location>) -> Configuration {
+    let snapshot_store = store.map(Location::to_string).unwrap_or_default();
+    Configuration { snapshot_store, ..Configuration::new(members, limits) }
 }
 
 fn create_group(name: &str, uuid: Uuid, genesis: Bytes, config: Option<Configuration>) -> Request {

@@ -4,21 +4,30 @@ use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::task::{Context, Poll, Waker};
 
-use bequest_recovery::admin::{self, AdminError, Change, GroupView, Transport};
+use bequest_recovery::admin::{self, AdminError, Change, GroupView, MoveProgress, Transport};
 use bequest_recovery::api;
 use bequest_recovery::ballot::vacate_stored;
-use bequest_recovery::genesis::{cluster_parents, found_group, DEFAULT_LIMITS};
+use bequest_recovery::catalog::{seal_manifest, Catalog, Extent};
+use bequest_recovery::entry::{EntryHash, Position};
+use bequest_recovery::genesis::{cluster_parents, found_group, found_group_with_store, DEFAULT_LIMITS};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
-use bequest_recovery::level::{decode_registration, encode_registration, Configuration, StoredBallot};
+use bequest_recovery::level::{
+    decode_registration, encode_registration, encode_registration_with, has_store_client, Configuration, StoredBallot,
+};
 use bequest_recovery::model::{SessionId, ZooModel};
+use bequest_recovery::pack::UploadId;
 use bequest_recovery::path::{self, GroupPaths, WalName};
-use bequest_recovery::record::{self, Ballot, Limits, RecordError, Registration, Uuid};
+use bequest_recovery::record::{
+    self, Ballot, Limits, Manifest, Pointer, RecordError, Registration, SnapshotName, Uuid,
+};
+use bequest_recovery::store::Location;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 const UUID: Uuid = Uuid(*b"0123456789abcdef");
 const OTHER: Uuid = Uuid([9; 16]);
+const STORE: &str = "s3://bucket/prefix";
 
 struct Zoo {
     model: RefCell<ZooModel>,
@@ -42,12 +51,20 @@ impl Transport for Zoo {
 
 impl Zoo {
     fn at_level(level: u32) -> Self {
+        let found = if level == 1 { found_group } else { admin::found_group };
+        Self::with_group(found("g", UUID, &[1, 2], DEFAULT_LIMITS))
+    }
+
+    fn with_store() -> Self {
+        Self::with_group(found_group_with_store("g", UUID, &[1, 2], DEFAULT_LIMITS, None, &location(STORE)))
+    }
+
+    fn with_group(creation: Request) -> Self {
         let mut model = ZooModel::new(1);
         let zoo = Self { session: model.connect(0), model: model.into(), last_id: Cell::new(1) };
         zoo.put("/".into(), Bytes::new());
         zoo.write(Request::Multi(cluster_parents()));
-        let found = if level == 1 { found_group } else { admin::found_group };
-        zoo.write(found("g", UUID, &[1, 2], DEFAULT_LIMITS));
+        zoo.write(creation);
         zoo
     }
 
@@ -96,6 +113,14 @@ fn ready<T>(future: impl Future<Output = T>) -> T {
         Poll::Ready(output) => output,
         Poll::Pending => panic!("the model answers immediately"),
     }
+}
+
+fn location(url: &str) -> Location {
+    Location::parse(url).expect("a URL")
+}
+
+fn move_to(url: &str) -> Change {
+    Change::MoveToStore(location(url))
 }
 
 fn registration() -> Registration {
@@ -177,8 +202,8 @@ fn mutated_metadata_is_refused_or_survives_a_round_trip() {
 #[test]
 fn a_mutated_ballot_is_refused_or_survives_a_round_trip() {
     let (mut random, mut accepted) = (StdRng::seed_from_u64(1), 0);
-    for _ in 0..5000 {
-        if let Ok(found) = StoredBallot::decode(&mutated("tombstone", &mut random), None) {
+    for name in ["tombstone", "released store"].into_iter().cycle().take(5000) {
+        if let Ok(found) = StoredBallot::decode(&mutated(name, &mut random), None) {
             assert_eq!(StoredBallot::decode(&found.encode(), None), Ok(found));
             accepted += 1;
         }
@@ -268,7 +293,7 @@ fn a_deletion_resumes_after_any_crash_and_its_late_requests_spare_the_next_group
         zoo.change(Change::Delete(UUID)).expect("resumed");
         assert_eq!(zoo.group_znodes(), [paths.ballot(), paths.anchor_parent(), paths.anchor(UUID)]);
 
-        assert_eq!(ready(admin::reuse_name(&zoo, &zoo.view(), OTHER, &[5], DEFAULT_LIMITS, None)), Ok(true));
+        assert_eq!(ready(admin::reuse_name(&zoo, &zoo.view(), OTHER, &[5], DEFAULT_LIMITS, None, None)), Ok(true));
         let before = zoo.group_znodes();
         sent.take().iter().for_each(|late| drop(zoo.execute(late)));
         let view = zoo.view();
@@ -276,6 +301,138 @@ fn a_deletion_resumes_after_any_crash_and_its_late_requests_spare_the_next_group
             (zoo.group_znodes(), view.uuid, view.version, view.ballot.has_tombstone(UUID)),
             (before, OTHER, 2, true)
         );
+        if finished {
+            break;
+        }
+    }
+}
+
+#[test]
+fn records_with_a_store_match_their_fixtures() {
+    for (name, tombstones) in [("store ballot", &[OTHER][..]), ("released store", &[OTHER, UUID])] {
+        let StoredBallot { record, config, .. } = ballot(&[3, 4], tombstones);
+        let mut config = config.expect("level 2");
+        (config.snapshot_store, config.is_store_released) = (STORE.to_owned(), name == "released store");
+        let ballot = StoredBallot::new(record, Some(config));
+        assert_eq!((ballot.format, ballot.level(), ballot.encode()), (3, 2, fixture(name)));
+        assert_eq!(StoredBallot::decode(&fixture(name), Some(UUID)), Ok(ballot));
+        let refusal = RecordError::UnsupportedFormat { kind: "ballot", found: 3, max: 1 };
+        assert_eq!(record::open::<Ballot>(&fixture(name), None), Err(refusal));
+    }
+    assert_eq!(encode_registration_with(&registration(), true), fixture("store registration"));
+    assert_eq!(record::open(&fixture("store registration"), None), Ok(registration()));
+    assert_eq!(["store registration", "registration"].map(|name| has_store_client(&fixture(name))), [true, false]);
+}
+
+#[test]
+fn a_store_is_set_once_and_survives_other_changes() {
+    assert_eq!(Zoo::at_level(1).change(move_to(STORE)), Err(AdminError::UpgradeRequired { name: "g".into() }));
+    let moved = Zoo::at_level(2);
+    assert_eq!(moved.change(move_to(STORE)), Ok(true));
+    for zoo in [moved, Zoo::with_store()] {
+        let version = zoo.view().version;
+        assert_eq!(zoo.change(move_to("S3://bucket//prefix/")), Ok(false));
+        let refused = zoo.change(move_to("s3://bucket/other"));
+        assert!(matches!(&refused, Err(AdminError::OtherStore { found, .. }) if found == STORE), "{refused:?}");
+        assert_eq!(zoo.view().version, version);
+        assert_eq!(zoo.change(Change::Add(3)), Ok(true));
+        zoo.write(vacate_stored(&GroupPaths::new("g"), &zoo.view().ballot, zoo.view().version, true));
+        assert_eq!((zoo.view().snapshot_store(), zoo.view().ballot.format), (Some(STORE), 3));
+    }
+}
+
+#[test]
+fn a_node_without_a_store_client_blocks_a_move_and_its_addition_even_if_it_registers_meanwhile() {
+    for (is_move, node) in [(true, 1), (true, 2), (false, 3)] {
+        let (zoo, change) =
+            if is_move { (Zoo::at_level(2), move_to(STORE)) } else { (Zoo::with_store(), Change::Add(3)) };
+        zoo.put(path::node(1), encode_registration_with(&registration(), true));
+        let refused = zoo.change_with(change.clone(), |request| {
+            zoo.put(path::node(node), encode_registration(&registration()));
+            zoo.execute(request)
+        });
+        assert!(matches!(refused, Err(AdminError::NoStoreClient { node: found, .. }) if found == node), "{refused:?}");
+        assert_eq!(zoo.view().version, 0);
+        zoo.put(path::node(node), encode_registration_with(&registration(), true));
+        assert_eq!(zoo.change(change), Ok(true));
+    }
+}
+
+#[test]
+fn of_two_concurrent_moves_one_wins() {
+    let zoo = Zoo::at_level(2);
+    let lost = zoo.change_with(move_to("s3://bucket/other"), |_| {
+        assert_eq!(zoo.change(move_to(STORE)), Ok(true));
+        Outcome::Unknown("lost".into())
+    });
+    assert!(matches!(&lost, Err(AdminError::OtherStore { found, .. }) if found == STORE), "{lost:?}");
+    assert_eq!(zoo.view().snapshot_store(), Some(STORE));
+}
+
+#[test]
+fn a_store_raises_the_largest_state_limit_to_one_tib() {
+    let zoo = Zoo::at_level(2);
+    let set = |state_bytes| zoo.change(Change::SetLimits(Limits { state_bytes, ..DEFAULT_LIMITS }));
+    let refusal = |max: u64| AdminError::Limit { what: "state_bytes", given: max + 1, min: 1, max };
+    assert_eq!((set(1 << 30), set((1 << 30) + 1)), (Ok(true), Err(refusal(1 << 30))));
+    assert_eq!(zoo.change(move_to(STORE)), Ok(true));
+    assert_eq!((set(1 << 40), set((1 << 40) + 1)), (Ok(true), Err(refusal(1 << 40))));
+    assert_eq!([1 << 30, 1 << 40].map(|max| refusal(max).to_string().contains("--snapshot-store")), [true, false]);
+}
+
+#[test]
+fn a_move_is_complete_when_both_snapshots_are_in_the_store() {
+    let (zoo, paths) = (Zoo::with_store(), GroupPaths::new("g"));
+    let progress = || ready(admin::move_progress(&zoo, &zoo.view()));
+    let name = |index| (index > 0).then_some(SnapshotName { index, term: 1 });
+    let point_at = |index| {
+        let pointer = Pointer { format: 1, uuid: UUID.to_bytes(), newest: name(index), previous: name(index - 1) };
+        zoo.put(paths.pointer(), record::seal(&pointer));
+    };
+    assert_eq!(progress(), Ok(MoveProgress::NoSnapshot));
+    let old = Manifest { format: 1, uuid: UUID.to_bytes(), index: 1, term: 1, bytes: 500, ..Manifest::default() };
+    zoo.put(paths.manifest(1, 1), record::seal(&old));
+    for index in [2, 3] {
+        let end = Position { index, term: 1, hash: EntryHash([1; 16]) };
+        let snapshot = Extent { upload: UploadId::default(), packs: 1, bytes: 700, after: 0, end };
+        zoo.put(paths.manifest(index, 1), seal_manifest(UUID, vec![1, 2], &Catalog::new(snapshot)));
+    }
+    point_at(1);
+    assert!(matches!(progress(), Ok(MoveProgress::Pending { zookeeper_bytes: 500, .. })), "{:?}", progress());
+    point_at(2);
+    assert!(matches!(progress(), Ok(MoveProgress::Stored { zookeeper_bytes: 500, .. })), "{:?}", progress());
+    point_at(3);
+    assert_eq!(progress(), Ok(MoveProgress::Complete));
+    point_at(4);
+    assert_eq!(progress(), Err(AdminError::Inconsistent { path: paths.manifest(4, 1) }));
+}
+
+#[test]
+fn a_name_is_reused_only_after_its_store_is_released_and_a_late_release_spares_the_next_group() {
+    for crash_at in 0.. {
+        let zoo = Zoo::with_store();
+        let store = location("file:///next");
+        let reuse = |uuid| ready(admin::reuse_name(&zoo, &zoo.view(), uuid, &[5], DEFAULT_LIMITS, None, Some(&store)));
+        assert_eq!(ready(admin::release_store(&zoo, "g", UUID)), Err(AdminError::Conflict { name: "g".into() }));
+        assert_eq!(zoo.change(Change::Delete(UUID)), Ok(true));
+        let refused = reuse(OTHER);
+        assert!(matches!(&refused, Err(AdminError::ObjectsRemain { url, uuid: UUID, .. }) if url == STORE));
+
+        let sent = RefCell::new(Vec::new());
+        let crashing = Via(|request: Request| {
+            sent.borrow_mut().push(request.clone());
+            let crash = AdminError::NoAnswer { address: String::new(), last: String::new() };
+            (sent.borrow().len() <= crash_at).then(|| zoo.execute(&request)).ok_or(crash)
+        });
+        let finished = ready(admin::release_store(&crashing, "g", UUID)).is_ok();
+        assert_eq!(ready(admin::release_store(&zoo, "g", UUID)), Ok(()));
+        assert_eq!((zoo.view().snapshot_store(), reuse(OTHER)), (Some(STORE), Ok(true)));
+
+        assert_eq!(zoo.change(Change::Delete(OTHER)), Ok(true));
+        sent.take().iter().for_each(|late| drop(zoo.execute(late)));
+        assert_eq!(ready(admin::release_store(&zoo, "g", UUID)), Ok(()));
+        let refused = reuse(Uuid([3; 16]));
+        assert!(matches!(&refused, Err(AdminError::ObjectsRemain { url, uuid: OTHER, .. }) if url == "file:///next"));
         if finished {
             break;
         }

@@ -19,11 +19,14 @@ use std::sync::Arc;
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, Change};
 #[doc(inline)]
-pub use bequest_recovery::admin::{AdminError, MemberInfo};
+pub use bequest_recovery::admin::{AdminError, MemberInfo, MoveProgress};
 use bequest_recovery::record::{Limits, Uuid};
+use bequest_recovery::store::Location;
 
 use super::bootstrap::{BootstrapError, Bootstrapped, Level, NewGroup};
 use super::connection::{Connection, TIMEOUT};
+pub use super::group_builder::GroupBuilder;
+use super::store_admin;
 
 /// Like [`bootstrap`](crate::bootstrap), but a new group is at level 2. An existing group keeps its level.
 ///
@@ -73,6 +76,8 @@ pub struct GroupInfo {
     pub members: Vec<u64>,
     /// The group's limits.
     pub limits: Limits,
+    /// The URL of the group's [snapshot store](GroupBuilder::snapshot_store), if it has one.
+    pub snapshot_store: Option<String>,
     /// The node that holds the ballot. After a crash, it does so until another node takes over.
     pub leader: Option<u64>,
     /// Whether the group has been deleted.
@@ -145,6 +150,16 @@ impl Admin {
         group.create(&self.connection, self.address.as_ref(), None).await
     }
 
+    /// Creates the described group, and the cluster if it does not exist. Safe to repeat.
+    ///
+    /// A new group's snapshot store is tested first: a scratch object is written, read, listed and deleted.
+    ///
+    /// # Errors
+    /// See [`BootstrapError`].
+    pub async fn create(&self, group: GroupBuilder) -> Result<Bootstrapped, BootstrapError> {
+        group.validate()?.create(&self.connection, self.address.as_ref(), None).await
+    }
+
     /// Returns the group of this name, even if it has been deleted.
     ///
     /// # Errors
@@ -157,6 +172,7 @@ impl Admin {
             revision: view.ballot.revision(),
             members: view.members().to_vec(),
             limits: view.limits(),
+            snapshot_store: view.snapshot_store().map(str::to_owned),
             leader: view.holder(),
             is_deleted: view.ballot.is_deleted(),
             is_restoring: view.ballot.is_restoring(),
@@ -190,6 +206,7 @@ impl Admin {
     ///
     /// # Errors
     /// If the group is at level 1 or is full, the id is invalid, or the node was last started with an older release.
+    /// For a group with a snapshot store, also if it was last started without the feature `object-store`.
     pub async fn add_member(&self, name: &str, node: u64) -> Result<bool, AdminError> {
         self.change(name, Change::Add(node)).await
     }
@@ -207,12 +224,45 @@ impl Admin {
 
     /// Replaces the limits for every write that starts after this returns. Lowering a limit deletes no data.
     ///
-    /// Check [`zookeeper_heap_bytes`](crate::zookeeper_heap_bytes) before raising a limit.
+    /// Check [`zookeeper_heap_bytes`](crate::zookeeper_heap_bytes) before raising a limit. The state limit can be up to
+    /// 1 GiB, or 1 TiB with a snapshot store.
     ///
     /// # Errors
     /// If the group is at level 1, or a limit is out of range.
     pub async fn set_limits(&self, name: &str, limits: Limits) -> Result<bool, AdminError> {
         self.change(name, Change::SetLimits(limits)).await
+    }
+
+    /// Moves a group's snapshots and older WAL to a [snapshot store](GroupBuilder::snapshot_store), irreversibly.
+    ///
+    /// The store is tested first, from this process only. The group keeps serving and keeps its limits. Its leader
+    /// then uploads a snapshot to the store, which [`move_progress`](Self::move_progress) shows.
+    ///
+    /// # Errors
+    /// If the URL is malformed, the store fails the test, the group is at level 1 or has another store, or a member was
+    /// last started without the feature `object-store`.
+    pub async fn move_to_store(&self, name: &str, url: &str) -> Result<bool, AdminError> {
+        let store = Location::parse(url)?;
+        let change = Change::MoveToStore(store.clone());
+        if !change.is_needed(&admin::read(&self.connection.operation(), name).await?)? {
+            return Ok(false);
+        }
+        let unusable = |cause| AdminError::StoreUnusable { url: store.to_string(), cause };
+        Box::pin(store_admin::probe(&store)).await.map_err(unusable)?;
+        self.change(name, change).await
+    }
+
+    /// Returns whether a group's snapshots have reached its store, or `None` if it has no store.
+    ///
+    /// # Errors
+    /// If the group has been deleted, or a manifest cannot be read.
+    pub async fn move_progress(&self, name: &str) -> Result<Option<MoveProgress>, AdminError> {
+        let zk = self.connection.operation();
+        let view = admin::read(&zk, name).await?;
+        if view.snapshot_store().is_none() {
+            return Ok(None);
+        }
+        admin::move_progress(&zk, &view).await.map(Some)
     }
 
     /// Raises a group to level 2. This is irreversible: older releases can no longer join it.
@@ -230,10 +280,34 @@ impl Admin {
     /// down or opened. Data that your own state machine stores outside its
     /// [directory](crate::JoinContext::dir) is yours to delete.
     ///
+    /// The group's objects in its snapshot store are deleted last. Its name cannot be reused before that has succeeded.
+    ///
+    /// # Errors
+    /// If the group is at level 1 or has another UUID. After [`AdminError::ObjectsRemain`] the group is deleted: repeat
+    /// the call, or use [`delete_group_keeping_objects`](Self::delete_group_keeping_objects).
+    pub async fn delete_group(&self, name: &str, uuid: Uuid) -> Result<bool, AdminError> {
+        let is_changed = self.change(name, Change::Delete(uuid)).await?;
+        let view = admin::read(&self.connection.operation(), name).await?;
+        let Some(url) = view.snapshot_store().filter(|_| view.uuid == uuid) else { return Ok(is_changed) };
+        if is_changed {
+            tokio::time::sleep(store_admin::UPLOAD_GRACE).await;
+        }
+        let remain = |cause| AdminError::ObjectsRemain { name: name.to_owned(), url: url.to_owned(), uuid, cause };
+        Box::pin(store_admin::remove_objects(url, uuid)).await.map_err(remain)?;
+        admin::release_store(&self.connection.operation(), name, uuid).await?;
+        Ok(is_changed)
+    }
+
+    /// Like [`delete_group`](Self::delete_group), without contacting the snapshot store. Use it if the store is gone.
+    ///
+    /// Whatever is below `<store>/<uuid>` is yours to delete. It cannot be restored from.
+    ///
     /// # Errors
     /// If the group is at level 1 or has another UUID.
-    pub async fn delete_group(&self, name: &str, uuid: Uuid) -> Result<bool, AdminError> {
-        self.change(name, Change::Delete(uuid)).await
+    pub async fn delete_group_keeping_objects(&self, name: &str, uuid: Uuid) -> Result<bool, AdminError> {
+        let is_changed = self.change(name, Change::Delete(uuid)).await?;
+        admin::release_store(&self.connection.operation(), name, uuid).await?;
+        Ok(is_changed)
     }
 
     pub(super) fn connection(&self) -> &Connection {

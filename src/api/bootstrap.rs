@@ -5,18 +5,22 @@
 use std::time::Duration;
 
 use bequest_recovery::address::{Address, AddressError};
-use bequest_recovery::admin::{self, AdminError, BadLimit};
+use bequest_recovery::admin::{self, limit_remedy, AdminError, BadLimit, GroupView};
 use bequest_recovery::api::{decode_genesis, is_valid_api};
-use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group, found_labelled_group};
+use bequest_recovery::genesis::{
+    cluster_parents, cluster_record, found_group, found_group_with_store, found_labelled_group,
+};
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::path::{valid_group_name, GroupPaths};
 use bequest_recovery::record::{open, Cluster, Genesis, Limits, Record, RecordError, Uuid};
+use bequest_recovery::store::{Location, LocationError};
 use bequest_recovery::zookeeper::{acl, Security};
 use bytes::Bytes;
 
 use super::config::valid_node_id;
 use super::connection::{Connection, TIMEOUT};
 use super::error::api_name;
+use super::store_admin;
 
 /// The maximum number of nodes in a group.
 ///
@@ -54,7 +58,7 @@ pub enum BootstrapError {
         voters: Vec<u64>,
     },
     /// A limit that no group could live with.
-    #[error("bad limit: {what}={given}; {min} to {max}")]
+    #[error("bad limit: {what}={given}; {min} to {max}{}", limit_remedy(what, *.given, *.max))]
     Limit {
         /// Which one, as in [`Limits`].
         what: &'static str,
@@ -109,6 +113,38 @@ pub enum BootstrapError {
         /// The label it has.
         found: Option<String>,
     },
+    /// The URL of the snapshot store is malformed.
+    #[error(transparent)]
+    StoreUrl(LocationError),
+    /// The snapshot store failed a test. Nothing was created.
+    #[error("no group was created: {cause}")]
+    #[non_exhaustive]
+    StoreUnusable {
+        /// The store.
+        url: String,
+        /// What failed, and the remedy.
+        cause: String,
+    },
+    /// The group exists, with another snapshot store or without one.
+    #[error(
+        "group has another snapshot store: name={name} given={} found={}; {}",
+        .given.as_deref().unwrap_or("none"),
+        .found.as_deref().unwrap_or("none"),
+        if .found.is_some() {
+            "pass the existing one, or choose another name. A store cannot be changed or removed"
+        } else {
+            "omit it, or move the group with `bequest group store`"
+        }
+    )]
+    #[non_exhaustive]
+    OtherStore {
+        /// The name.
+        name: String,
+        /// The store asked for.
+        given: Option<String>,
+        /// The store it has.
+        found: Option<String>,
+    },
     /// The path holds something that is not a cluster of ours.
     #[error("path is in use: path={path} {error}; choose another path")]
     Foreign {
@@ -150,7 +186,7 @@ pub enum BootstrapError {
         /// An unambiguous address of the path as it is read now, without the password.
         intended: String,
     },
-    /// The remains of a deleted group of this name are corrupt.
+    /// The remains of a deleted group of this name are corrupt, or its objects have not been removed.
     #[error("cannot replace the deleted group: {0}")]
     Replace(AdminError),
 }
@@ -225,12 +261,11 @@ pub(super) async fn create_cluster(zk: &Connection, address: &Address) -> Result
 }
 
 pub(super) fn check_limits(limits: &Limits) -> Result<(), BootstrapError> {
-    admin::check_limits(limits).map_err(|BadLimit { what, given, min, max, .. }| BootstrapError::Limit {
-        what,
-        given,
-        min,
-        max,
-    })
+    admin::check_limits(limits).map_err(bad_limit)
+}
+
+fn bad_limit(BadLimit { what, given, min, max, .. }: BadLimit) -> BootstrapError {
+    BootstrapError::Limit { what, given, min, max }
 }
 
 fn check_voters(voters: &[u64]) -> Result<Vec<u64>, BootstrapError> {
@@ -271,10 +306,22 @@ pub(super) struct NewGroup<'a> {
     voters: Vec<u64>,
     limits: Limits,
     level: Level<'a>,
+    store: Option<Location>,
 }
 
 impl<'a> NewGroup<'a> {
     pub(super) fn new(name: &'a str, voters: &[u64], limits: Limits, level: Level<'a>) -> Result<Self, BootstrapError> {
+        Self::with_store(name, voters, limits, level, None)
+    }
+
+    /// A group with a store is at level 2.
+    pub(super) fn with_store(
+        name: &'a str,
+        voters: &[u64],
+        limits: Limits,
+        level: Level<'a>,
+        store: Option<Location>,
+    ) -> Result<Self, BootstrapError> {
         if !valid_group_name(name) {
             return Err(BootstrapError::Name { name: name.to_owned() });
         }
@@ -282,8 +329,11 @@ impl<'a> NewGroup<'a> {
             return Err(BootstrapError::Api { api: api.to_owned() });
         }
         let voters = check_voters(voters)?;
-        check_limits(&limits)?;
-        Ok(Self { name, uuid: random_uuid(), voters, limits, level })
+        match store {
+            Some(_) => admin::check_limits_with_store(&limits).map_err(bad_limit)?,
+            None => check_limits(&limits)?,
+        }
+        Ok(Self { name, uuid: random_uuid(), voters, limits, level, store })
     }
 
     /// Creates the group, and the cluster if its `address` is given. Refuses if a cluster exists at `legacy`.
@@ -293,6 +343,7 @@ impl<'a> NewGroup<'a> {
         address: Option<&Address>,
         legacy: Option<&Address>,
     ) -> Result<Bootstrapped, BootstrapError> {
+        Box::pin(self.probe_store(zk)).await?;
         let create = Box::pin(async {
             if let Some(legacy) = legacy {
                 zk.refuse_cluster_at(legacy).await.map_err(|error| from_admin(zk, error))?;
@@ -307,6 +358,19 @@ impl<'a> NewGroup<'a> {
             warn_if_unprotected(address.clone()).await;
         }
         Ok(done)
+    }
+
+    /// An existing group needs no probe. A startup script that repeats the call must work while the store is down.
+    async fn probe_store(&self, zk: &Connection) -> Result<(), BootstrapError> {
+        let Some(store) = &self.store else { return Ok(()) };
+        match admin::read(&zk.operation(), self.name).await {
+            Ok(view) if !view.ballot.is_deleted() => Ok(()),
+            Err(error @ AdminError::NoAnswer { .. }) => Err(from_admin(zk, error)),
+            _ => {
+                let unusable = |cause| BootstrapError::StoreUnusable { url: store.to_string(), cause };
+                store_admin::probe(store).await.map_err(unusable)
+            }
+        }
     }
 
     async fn create_in_cluster(&self, zk: &Connection) -> Result<Bootstrapped, BootstrapError> {
@@ -325,12 +389,13 @@ impl<'a> NewGroup<'a> {
                 // This call created it, by an attempt whose reply was lost or by reusing the name.
                 Ok(view) if view.uuid == self.uuid => return Ok(Bootstrapped::Created),
                 Ok(view) if view.ballot.is_deleted() => {
-                    let (limits, api) = (self.limits.clone(), self.level.api());
-                    let reused = admin::reuse_name(&operation, &view, self.uuid, &self.voters, limits, api);
+                    let (limits, api, store) = (self.limits.clone(), self.level.api(), self.store.as_ref());
+                    let reused = admin::reuse_name(&operation, &view, self.uuid, &self.voters, limits, api, store);
                     reused.await.map_err(|error| from_admin(zk, error))?;
                 }
                 Ok(view) => {
-                    return self.compare(&view.genesis, view.api.as_deref(), view.members(), Some(view.limits()))
+                    self.compare_store(&view)?;
+                    return self.compare(&view.genesis, view.api.as_deref(), view.members(), Some(view.limits()));
                 }
                 Err(error @ AdminError::NoAnswer { .. }) => return Err(from_admin(zk, error)),
                 // The group exists. A join reports what is wrong with its ballot.
@@ -340,14 +405,26 @@ impl<'a> NewGroup<'a> {
     }
 
     fn transaction(&self) -> Vec<Op> {
-        let request = match self.level {
-            Level::One => found_group(self.name, self.uuid, &self.voters, self.limits.clone()),
-            level => found_labelled_group(self.name, self.uuid, &self.voters, self.limits.clone(), level.api()),
+        let (name, uuid, voters, limits) = (self.name, self.uuid, &self.voters, self.limits.clone());
+        let request = match (self.level, &self.store) {
+            (level, Some(store)) => found_group_with_store(name, uuid, voters, limits, level.api(), store),
+            (Level::One, None) => found_group(name, uuid, voters, limits),
+            (level, None) => found_labelled_group(name, uuid, voters, limits, level.api()),
         };
         match request {
             Request::Multi(ops) => ops,
             other => unreachable!("one transaction creates a group: {other:?}"),
         }
+    }
+
+    /// Accepts a request without a store if the group can have been created without one, and moved since.
+    fn compare_store(&self, view: &GroupView) -> Result<(), BootstrapError> {
+        let (given, found) = (self.store.as_ref().map(Location::to_string), view.snapshot_store().map(str::to_owned));
+        let fitted_zookeeper = view.genesis.limits.iter().all(|limits| check_limits(limits).is_ok());
+        if given == found || (given.is_none() && view.ballot.revision() > 0 && fitted_zookeeper) {
+            return Ok(());
+        }
+        Err(BootstrapError::OtherStore { name: self.name.to_owned(), given, found })
     }
 
     /// Accepts the original values as well as the current ones, so that a reconfiguration breaks no startup script.

@@ -4,6 +4,7 @@
 //! never crosses a region boundary, so znodes occupy more than their length: 1.5 times when just over a third of a
 //! region, and twice from half a region on (a humongous object).
 
+use bequest_recovery::genesis::DEFAULT_LIMITS_WITH_STORE;
 use bequest_recovery::record::Limits;
 
 const MIB: u64 = 1 << 20;
@@ -19,9 +20,13 @@ const WAL_FACTOR: u64 = 3;
 const STATE_FACTOR: u64 = 8;
 /// A znode's path, metadata and record header.
 const SEGMENT_OVERHEAD_BYTES: u64 = 1024;
+/// With a snapshot store, a manifest takes the place of each snapshot. It fits one znode, whatever the state's size.
+const MANIFEST_BYTES: u64 = MIB;
 
 /// From a group with room for a few of the largest proposals to the largest state that `bootstrap` accepts.
 const STATE_MIB: std::ops::RangeInclusive<u64> = 4..=1024;
+/// With a snapshot store: from the same smallest WAL to the default one.
+const WAL_MIB: std::ops::RangeInclusive<u64> = 4..=DEFAULT_LIMITS_WITH_STORE.wal_bytes / MIB;
 
 /// No useful limits fit the heap given to [`limits_for_zookeeper_heap`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,11 +79,38 @@ pub fn limits_for_zookeeper_heap(heap_bytes: u64) -> Result<Limits, HeapTooSmall
     STATE_MIB.rev().map(limits_for_state).find(fits).ok_or(HeapTooSmall { heap_bytes, min_bytes })
 }
 
+/// Like [`zookeeper_heap_bytes`], for a group with a snapshot store. The state limit does not matter.
+///
+/// The rule is 648 MiB + 3 × `wal_bytes` + 1 KiB × `wal_segments`, of which groups on one ensemble share 640 MiB. A
+/// group that has moved to a store needs its former heap until the [move](crate::admin::MoveProgress) is complete.
+pub fn zookeeper_heap_bytes_with_store(limits: &Limits) -> u64 {
+    zookeeper_heap_bytes(&zookeeper_share(limits, 0))
+}
+
+/// Like [`limits_for_zookeeper_heap`], for a group with a snapshot store. Only the WAL's limits depend on the heap.
+///
+/// # Errors
+/// [`HeapTooSmall`] if not even a WAL of 4 MiB fits.
+pub fn limits_for_zookeeper_heap_with_store(heap_bytes: u64) -> Result<Limits, HeapTooSmall> {
+    let limits = |wal_mib| limits_for_wal(wal_mib * MIB, DEFAULT_LIMITS_WITH_STORE.state_bytes);
+    let min_bytes = zookeeper_heap_bytes_with_store(&limits(*WAL_MIB.start()));
+    let fits = |limits: &Limits| zookeeper_heap_bytes_with_store(limits) <= heap_bytes;
+    WAL_MIB.rev().map(limits).find(fits).ok_or(HeapTooSmall { heap_bytes, min_bytes })
+}
+
+/// The limits of what ZooKeeper holds for a group with a store. `unmoved_bytes` is a snapshot from before its move.
+pub(super) fn zookeeper_share(limits: &Limits, unmoved_bytes: u64) -> Limits {
+    Limits { state_bytes: MANIFEST_BYTES.max(unmoved_bytes), ..limits.clone() }
+}
+
 /// A WAL much smaller than the state would cause a snapshot upload for every few writes.
 fn limits_for_state(state_mib: u64) -> Limits {
-    let defaults = crate::default_limits();
     let state_bytes = state_mib * MIB;
-    let wal_bytes = state_bytes.min(defaults.wal_bytes);
+    limits_for_wal(state_bytes.min(crate::default_limits().wal_bytes), state_bytes)
+}
+
+fn limits_for_wal(wal_bytes: u64, state_bytes: u64) -> Limits {
+    let defaults = crate::default_limits();
     Limits { wal_bytes, wal_segments: defaults.wal_segments * wal_bytes / defaults.wal_bytes, state_bytes }
 }
 
@@ -89,6 +121,24 @@ mod tests {
     #[test]
     fn default_limits_need_the_documented_heap() {
         assert_eq!(zookeeper_heap_bytes(&crate::default_limits()), 5602 * MIB);
+    }
+
+    #[test]
+    fn with_a_store_only_the_wal_decides_the_heap() {
+        for state_bytes in [1, 100 << 30, 1 << 40] {
+            assert_eq!(
+                zookeeper_heap_bytes_with_store(&Limits { state_bytes, ..DEFAULT_LIMITS_WITH_STORE }),
+                1514 * MIB
+            );
+        }
+        assert_eq!(limits_for_zookeeper_heap_with_store(1536 * MIB), Ok(DEFAULT_LIMITS_WITH_STORE));
+        for heap in (662..1514).map(|mib| mib * MIB) {
+            let limits = limits_for_zookeeper_heap_with_store(heap).expect("limits");
+            assert!((heap - 4 * MIB..=heap).contains(&zookeeper_heap_bytes_with_store(&limits)), "{limits:?}");
+            assert_eq!(limits.state_bytes, 100 << 30);
+        }
+        let too_small = HeapTooSmall { heap_bytes: 661 * MIB, min_bytes: 662 * MIB };
+        assert_eq!(limits_for_zookeeper_heap_with_store(661 * MIB), Err(too_small));
     }
 
     #[test]

@@ -49,7 +49,8 @@ async fn apply(zk: &Mailbox, change: Change, id: u64) -> Result<bool, AdminError
     let name = genesis::name(0);
     let changed = admin::change(zk, &name, &change, id).await?;
     if matches!(change, Change::Delete(_)) {
-        admin::reuse_name(zk, &admin::read(zk, &name).await?, NEW_UUID, &[NEW_MEMBER], default_limits(), None).await?;
+        let view = admin::read(zk, &name).await?;
+        admin::reuse_name(zk, &view, NEW_UUID, &[NEW_MEMBER], default_limits(), None, None).await?;
     }
     Ok(changed)
 }

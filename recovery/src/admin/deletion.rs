@@ -2,16 +2,20 @@
 //!
 //! Every transaction is fenced by the tombstone's version, so anyone can resume after a crash, and a late request
 //! cannot harm the next group. The ballot is never removed: its version would restart, and old fences would pass again.
+//!
+//! Only the tombstone records where a deleted group's objects are. Its name therefore cannot be reused until
+//! [`release_store`] has marked them as dealt with.
 
 use bytes::Bytes;
 
 use super::error::AdminError;
 use super::transport::{children, refused_path, transact, Transport};
-use super::view::GroupView;
-use crate::format::level::Configuration;
+use super::view::{read, GroupView};
+use crate::format::level::{Configuration, StoredBallot};
 use crate::format::record::{Limits, Uuid};
-use crate::genesis::{create_empty_log, first_ballot, genesis_record};
+use crate::genesis::{create_empty_log, first_ballot, first_configuration, genesis_record};
 use crate::planted;
+use crate::store::Location;
 use crate::zk::keeper::{Op, Reason, Refusal};
 
 /// Deletions per transaction. This stays far below ZooKeeper's request size limit.
@@ -23,7 +27,7 @@ const BATCH_MAX: usize = 128;
 /// this `uuid`.
 ///
 /// # Errors
-/// If ZooKeeper refuses or does not answer.
+/// If the deleted group's store has not been released, or ZooKeeper refuses or does not answer.
 pub async fn reuse_name(
     zk: &impl Transport,
     view: &GroupView,
@@ -31,9 +35,10 @@ pub async fn reuse_name(
     members: &[u64],
     limits: Limits,
     api: Option<&str>,
+    store: Option<&Location>,
 ) -> Result<bool, AdminError> {
     let genesis = genesis_record(uuid, members, limits.clone(), api);
-    replace_deleted(zk, view, uuid, genesis, Configuration::new(members, limits), 0).await
+    replace_deleted(zk, view, uuid, genesis, first_configuration(members, limits, store), 0).await
 }
 
 /// As [`reuse_name`], with any genesis, configuration and first term.
@@ -46,6 +51,10 @@ pub(crate) async fn replace_deleted(
     term: u64,
 ) -> Result<bool, AdminError> {
     let Some(old) = view.ballot.config.as_ref().filter(|_| view.ballot.is_deleted()) else { return Ok(false) };
+    if let Some(url) = view.snapshot_store().filter(|_| !old.is_store_released) {
+        let (name, url, cause) = (view.name.clone(), url.to_owned(), "its deletion is unfinished".to_owned());
+        return Err(AdminError::ObjectsRemain { name, url, uuid: view.uuid, cause });
+    }
     purge(zk, view).await?;
     let paths = view.paths();
     // A node that was down during the deletion still needs its tombstone.
@@ -61,6 +70,32 @@ pub(crate) async fn replace_deleted(
         Ok(()) => Ok(true),
         Err(Refusal { op: 0, .. }) => Ok(false),
         Err(refusal) => Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) }),
+    }
+}
+
+/// Records that the objects of the deleted group `uuid` have been removed, or are left behind on purpose.
+///
+/// Does nothing if the group had no store, or its name has been reused.
+///
+/// # Errors
+/// If the group has not been deleted, or ZooKeeper refuses or does not answer.
+pub async fn release_store(zk: &impl Transport, name: &str, uuid: Uuid) -> Result<(), AdminError> {
+    loop {
+        let view = read(zk, name).await?;
+        let is_held = view.uuid == uuid && view.snapshot_store().is_some();
+        let Some(old) = view.ballot.config.clone().filter(|old| is_held && !old.is_store_released) else {
+            return Ok(());
+        };
+        // The write below fences concurrent purges, which take that as proof that nothing is left.
+        purge(zk, &view).await?;
+        let config = Configuration { is_store_released: true, ..old };
+        let data = StoredBallot::new(view.ballot.record.clone(), Some(config)).encode();
+        let ops = [Op::Set { path: view.paths().ballot(), data, version: view.version }, view.check_anchor()];
+        match transact(zk, &ops).await? {
+            Ok(()) => return Ok(()),
+            Err(Refusal { op: 0, .. }) => {}
+            Err(refusal) => return Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) }),
+        }
     }
 }
 
@@ -81,7 +116,7 @@ pub(super) async fn purge(zk: &impl Transport, view: &GroupView) -> Result<(), A
             Progress::HasChildren(path) if path != *parent => stack.push(path),
             // The listing was stale.
             Progress::Missing(_) | Progress::HasChildren(_) => {}
-            // The name has been reused, which requires a complete purge.
+            // The store has been released or the name reused. Both require a complete purge.
             Progress::Fenced => return Ok(()),
         }
     }

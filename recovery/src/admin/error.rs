@@ -1,7 +1,8 @@
 //! Errors from administering groups.
 
-use crate::format::level::MEMBERS_MAX;
+use crate::format::level::{MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::record::{RecordError, Uuid};
+use crate::store::LocationError;
 use crate::zk::address::AddressError;
 use crate::zk::keeper::Reason;
 
@@ -36,7 +37,7 @@ pub enum AdminError {
         node: u64,
     },
     /// A limit is out of range.
-    #[error("bad limit: {what}={given}; {min} to {max}")]
+    #[error("bad limit: {what}={given}; {min} to {max}{}", limit_remedy(what, *.given, *.max))]
     Limit {
         /// The name of the limit.
         what: &'static str,
@@ -96,6 +97,54 @@ pub enum AdminError {
         /// The level that it must support.
         required: u32,
     },
+    /// A node was last started with a program that cannot use a snapshot store.
+    #[error(
+        "node cannot use a snapshot store: node={node}; start it with this release, built with the feature \
+         `object-store`, then try again"
+    )]
+    #[non_exhaustive]
+    NoStoreClient {
+        /// The node.
+        node: u64,
+    },
+    /// The URL of a snapshot store is malformed.
+    #[error(transparent)]
+    StoreUrl(#[from] LocationError),
+    /// The snapshot store failed a test. Nothing was changed.
+    #[error("group was not moved: {cause}")]
+    StoreUnusable {
+        /// The store.
+        url: String,
+        /// What failed, and the remedy.
+        cause: String,
+    },
+    /// The group already has a different snapshot store.
+    #[error(
+        "group has another snapshot store: name={name} found={found}; a store cannot be changed or removed, so copy \
+         the group with `bequest backup` and `bequest restore`"
+    )]
+    #[non_exhaustive]
+    OtherStore {
+        /// The name.
+        name: String,
+        /// The store that it has.
+        found: String,
+    },
+    /// The group has been deleted, but its objects could not be removed from its snapshot store.
+    #[error(
+        "group is deleted, but its objects remain in {url}/{uuid}: {cause}; repeat `bequest group delete {name}` with \
+         access to the store, or add --keep-objects to leave them there"
+    )]
+    ObjectsRemain {
+        /// The name.
+        name: String,
+        /// The store.
+        url: String,
+        /// The deleted group's UUID, with which the names of its objects begin.
+        uuid: Uuid,
+        /// Why they remain.
+        cause: String,
+    },
     /// The node is the group's only member.
     #[error("cannot remove the last member: node={node}; add another member first, or delete the group")]
     LastMember {
@@ -144,4 +193,14 @@ pub enum AdminError {
         /// The last failure.
         last: String,
     },
+}
+
+/// Returns the end of the message for a limit that is out of range. It is empty unless a snapshot store would help.
+pub fn limit_remedy(what: &str, given: u64, max: u64) -> &'static str {
+    if what == "state_bytes" && given > max && max == STATE_BYTES_MAX {
+        "; a state of up to 1 TiB needs an object store: create the group with --snapshot-store, or move it with \
+         `bequest group store`"
+    } else {
+        ""
+    }
 }

@@ -17,7 +17,8 @@ use crate::zk::keeper::{Op, Outcome, Request};
 
 /// Applies a change to a group. Returns `false` if it was in force before the call.
 ///
-/// `id` must be a fresh random number. A deletion also removes the group's data, or what an earlier call left of it.
+/// `id` must be a fresh random number. A deletion also removes the group's znodes, or what an earlier call left of
+/// them. The caller then removes its objects, if it has a store, and calls [`release_store`](super::release_store).
 ///
 /// # Errors
 /// See [`AdminError`].
@@ -89,7 +90,7 @@ async fn transaction(
     let ballot = StoredBallot::new(Ballot { vacant: true, served: true, ..view.ballot.record.clone() }, Some(config));
     let mut ops = vec![Op::Set { path: paths.ballot(), data: ballot.encode(), version: view.version }];
     for &node in change.new_readers(view) {
-        ops.extend(require_level(zk, node, ballot.level()).await?);
+        ops.extend(require_support(zk, node, &ballot).await?);
     }
     if matches!(change, Change::Add(_)) {
         // A genesis at version 0 lists every node that has ever been a member. Other nodes need not read the ballot.
@@ -104,11 +105,14 @@ async fn transaction(
     Ok(ops)
 }
 
-/// Checks that a node supports a level, and returns operations that fail if it has registered since.
-async fn require_level(zk: &impl Transport, node: u64, required: u32) -> Result<Vec<Op>, AdminError> {
-    let path = path::node(node);
+/// Checks that a node supports a ballot's level and store, and returns operations that fail if it has registered since.
+async fn require_support(zk: &impl Transport, node: u64, ballot: &StoredBallot) -> Result<Vec<Op>, AdminError> {
+    let (path, required) = (path::node(node), ballot.level());
     match registration(zk, node).await? {
         Some(found) if found.level < required => Err(AdminError::OlderRelease { node, level: found.level, required }),
+        Some(found) if ballot.snapshot_store().is_some() && !found.has_store_client => {
+            Err(AdminError::NoStoreClient { node })
+        }
         Some(found) => Ok(vec![Op::Check { path, version: found.version }]),
         // ZooKeeper cannot check that a znode is absent, except by creating it.
         None => Ok(vec![

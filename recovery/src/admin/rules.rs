@@ -2,16 +2,17 @@
 
 use super::error::AdminError;
 use super::view::GroupView;
-use crate::format::level::{is_node_id, Configuration, MEMBERS_MAX};
+use crate::format::level::{is_node_id, Configuration, MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::record::{Limits, Uuid};
+use crate::store::Location;
 
 // With less there would be no room between one snapshot and the next.
 const WAL_BYTES_MIN: u64 = 64 << 10;
 const WAL_SEGMENTS_MIN: u64 = 100;
 /// Far more than any ZooKeeper holds in memory.
 const LIMIT_MAX: u64 = 1 << 40;
-/// A snapshot has a bounded number of chunks, and without snapshots the WAL would stay full.
-const STATE_BYTES_MAX: u64 = 1 << 30;
+/// The leader lists all of a group's objects at once. At this size there are about half a million.
+const STORE_STATE_BYTES_MAX: u64 = 1 << 40;
 /// Bounds the size of the ballot. A node that misses more deletions of one name keeps its data and refuses to join.
 const TOMBSTONES_MAX: usize = 16;
 
@@ -27,6 +28,8 @@ pub enum Change {
     Remove(u64),
     /// Replaces the limits.
     SetLimits(Limits),
+    /// Gives the group a snapshot store, unless it has a different one.
+    MoveToStore(Location),
     /// Deletes the group, if it has this uuid.
     Delete(Uuid),
 }
@@ -35,10 +38,19 @@ impl Change {
     pub(super) fn validate(&self) -> Result<(), AdminError> {
         match *self {
             Self::Add(node) | Self::Remove(node) if !is_node_id(node) => Err(AdminError::NodeId { node }),
-            Self::SetLimits(ref limits) => check_limits(limits)
-                .map_err(|BadLimit { what, given, min, max }| AdminError::Limit { what, given, min, max }),
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether the group lacks this change, without making it.
+    ///
+    /// # Errors
+    /// If the group's configuration does not allow it.
+    pub fn is_needed(&self, view: &GroupView) -> Result<bool, AdminError> {
+        if self.is_in_force(view) {
+            return Ok(false);
+        }
+        self.apply(view, 0).map(|_| true)
     }
 
     pub(super) fn is_in_force(&self, view: &GroupView) -> bool {
@@ -49,6 +61,7 @@ impl Change {
             Self::Add(node) => view.members().contains(node),
             Self::Remove(node) => !view.members().contains(node),
             Self::SetLimits(limits) => view.limits() == *limits,
+            Self::MoveToStore(store) => view.snapshot_store() == Some(&store.to_string()),
         }
     }
 
@@ -73,9 +86,20 @@ impl Change {
             Self::Remove(node) if config.members == [node] => return Err(AdminError::LastMember { node }),
             Self::Remove(node) => config.members.retain(|member| *member != node),
             Self::SetLimits(ref limits) => {
+                let check = if view.snapshot_store().is_some() { check_limits_with_store } else { check_limits };
+                check(limits).map_err(|BadLimit { what, given, min, max }| AdminError::Limit {
+                    what,
+                    given,
+                    min,
+                    max,
+                })?;
                 config.logs_state_limit |= limits.state_bytes != config.limits.state_bytes;
                 config.limits = limits.clone();
             }
+            Self::MoveToStore(_) if view.snapshot_store().is_some() => {
+                return Err(AdminError::OtherStore { name, found: config.snapshot_store });
+            }
+            Self::MoveToStore(ref store) => config.snapshot_store = store.to_string(),
             Self::Delete(expected) if expected != view.uuid => {
                 return Err(AdminError::OtherGroup { name, expected, found: view.uuid });
             }
@@ -88,10 +112,10 @@ impl Change {
         Ok(Configuration { revision: config.revision + 1, change_id, ..config })
     }
 
-    /// The nodes that this change exposes to a format-2 ballot.
+    /// The nodes that this change exposes to a ballot format that they may not know.
     pub(super) fn new_readers<'a>(&'a self, view: &'a GroupView) -> &'a [u64] {
         match self {
-            Self::Upgrade => view.members(),
+            Self::Upgrade | Self::MoveToStore(_) => view.members(),
             Self::Add(node) => std::slice::from_ref(node),
             Self::Remove(_) | Self::SetLimits(_) | Self::Delete(_) => &[],
         }
@@ -112,16 +136,28 @@ pub struct BadLimit {
     pub max: u64,
 }
 
-/// Checks that a group can work with these limits.
+/// Checks that a group without a snapshot store can work with these limits.
 ///
 /// # Errors
 /// The first limit that is out of range.
 pub fn check_limits(limits: &Limits) -> Result<(), BadLimit> {
+    check_limits_up_to(limits, STATE_BYTES_MAX)
+}
+
+/// Like [`check_limits`], for a group with a snapshot store.
+///
+/// # Errors
+/// The first limit that is out of range.
+pub fn check_limits_with_store(limits: &Limits) -> Result<(), BadLimit> {
+    check_limits_up_to(limits, STORE_STATE_BYTES_MAX)
+}
+
+fn check_limits_up_to(limits: &Limits, state_bytes_max: u64) -> Result<(), BadLimit> {
     let Limits { wal_bytes, wal_segments, state_bytes } = *limits;
     for (what, given, min, max) in [
         ("wal_bytes", wal_bytes, WAL_BYTES_MIN, LIMIT_MAX),
         ("wal_segments", wal_segments, WAL_SEGMENTS_MIN, LIMIT_MAX),
-        ("state_bytes", state_bytes, 1, STATE_BYTES_MAX),
+        ("state_bytes", state_bytes, 1, state_bytes_max),
     ] {
         if !(min..=max).contains(&given) {
             return Err(BadLimit { what, given, min, max });

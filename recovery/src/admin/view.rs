@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::error::AdminError;
 use super::transport::{children, exists, get, transact, Transport};
 use crate::format::api::decode_genesis;
-use crate::format::level::{decode_registration, StoredBallot};
+use crate::format::level::{decode_registration, has_store_client, StoredBallot};
 use crate::format::path::{self, valid_group_name, GroupPaths, GROUPS};
 use crate::format::record::{Addresses, Genesis, Limits, RecordError, Uuid};
 use crate::genesis::DEFAULT_LIMITS;
@@ -48,6 +48,11 @@ impl GroupView {
     pub fn limits(&self) -> Limits {
         let configured = self.ballot.config.as_ref().map(|config| &config.limits);
         configured.or(self.genesis.limits.as_ref()).cloned().unwrap_or(DEFAULT_LIMITS)
+    }
+
+    /// The URL of the snapshot store, if the group has one.
+    pub fn snapshot_store(&self) -> Option<&str> {
+        self.ballot.snapshot_store()
     }
 
     /// The node that holds the ballot. It may have failed.
@@ -102,6 +107,7 @@ pub struct MemberInfo {
 pub(super) struct Registered {
     pub(super) version: i32,
     pub(super) level: u32,
+    pub(super) has_store_client: bool,
     addresses: Option<Addresses>,
 }
 
@@ -186,7 +192,8 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
 pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Option<Registered>, AdminError> {
     let Some((bytes, stat)) = get(zk, &path::node(node)).await? else { return Ok(None) };
     let (record, level) = decode_registration(&bytes).map_err(unreadable(path::node(node)))?;
-    Ok(Some(Registered { version: stat.version, level, addresses: record.addresses }))
+    let has_store_client = has_store_client(&bytes);
+    Ok(Some(Registered { version: stat.version, level, has_store_client, addresses: record.addresses }))
 }
 
 async fn require_cluster(zk: &impl Transport) -> Result<(), AdminError> {

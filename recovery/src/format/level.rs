@@ -20,6 +20,9 @@ pub const LEVEL_MAX: u32 = 2;
 pub const STORE_BALLOT_FORMAT: u32 = 3;
 /// The maximum number of members of a group.
 pub const MEMBERS_MAX: usize = 7;
+/// The largest state limit without a snapshot store. A snapshot in ZooKeeper has a bounded number of chunks, and
+/// without snapshots the WAL would stay full.
+pub const STATE_BYTES_MAX: u64 = 1 << 30;
 
 /// Returns whether `node` can be a node's id. The other ids belong to the witnesses.
 pub fn is_node_id(node: u64) -> bool {
@@ -68,6 +71,9 @@ pub struct Configuration {
     /// That restore is unfinished, and nobody may seal.
     #[prost(bool, tag = "21")]
     pub is_restoring: bool,
+    /// The group is deleted, and its objects have been removed or abandoned. Its name can then be reused.
+    #[prost(bool, tag = "22")]
+    pub is_store_released: bool,
 }
 
 impl Configuration {

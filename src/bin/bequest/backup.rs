@@ -38,7 +38,7 @@ pub(crate) async fn backup(options: Backup) -> Result<()> {
 }
 
 async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions) -> Result<BackupInfo> {
-    let limits = limits::choose(limits, bequest::default_limits())?;
+    let limits = limits::choose(limits, bequest::default_limits(), limits::Snapshots::InZooKeeper)?;
     tracing::info!(dir = %dir.display(), "copying the data directory");
     let job = RescueJob::open(dir, group, output).await?.limits(limits).on_progress(log_progress());
     Ok(match job.api() {
@@ -73,7 +73,7 @@ pub(crate) async fn restore(Restore { cluster, input, epoch, group, voters, form
         print(&format!("already restored; nothing changed: {}", row.text()));
     } else {
         print(&format!("restored: {}", row.text()));
-        limits::report(&info.limits);
+        limits::report(&info.limits, limits::Snapshots::InZooKeeper);
         print("Start the nodes with empty data directories. Never start the source group's nodes again.");
     }
     warn_if_rescued(&info, format.json);

@@ -31,12 +31,15 @@ pub(crate) async fn dev(options: Dev) -> Result<()> {
     let outcome = tokio::select! {
         () = &mut shutdown => Ok(()),
         // Ctrl-C also reaches the children, and their exit may be noticed first.
-        failure = Box::pin(run(installation, addresses, &dir, options.api)) => tokio::time::timeout(POLL, shutdown).await.or(failure),
+        failure = Box::pin(run(installation, addresses, &dir, &options)) => tokio::time::timeout(POLL, shutdown).await.or(failure),
     };
     if is_temporary {
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot delete {}", dir.display()))?;
     }
     print(&format!("\nStopped. {} {}", if is_temporary { "Deleted" } else { "Kept" }, dir.display()));
+    if let Some(url) = &options.snapshot_store {
+        print(&format!("Kept the group's objects in {url}"));
+    }
     outcome
 }
 
@@ -55,7 +58,7 @@ fn http_addresses(port: Option<u16>) -> Result<Option<[SocketAddr; 2]>> {
 }
 
 /// Starts the cluster and supervises it. Returns only on failure.
-async fn run(installation: Installation, addresses: Option<[SocketAddr; 2]>, dir: &Path, api: Api) -> Result<()> {
+async fn run(installation: Installation, addresses: Option<[SocketAddr; 2]>, dir: &Path, options: &Dev) -> Result<()> {
     print(&format!("Starting ZooKeeper and two nodes in {}", dir.display()));
     let zookeeper = ZooKeeperServer::builder().installation(installation).heap_mb(HEAP_MIB).dir(dir.join("zookeeper"));
     let mut zookeeper = zookeeper.start().await?;
@@ -64,7 +67,10 @@ async fn run(installation: Installation, addresses: Option<[SocketAddr; 2]>, dir
     for (node, address) in cluster.nodes.iter_mut().zip(addresses.into_iter().flatten()) {
         node.set_http(address);
     }
-    cluster.init(&["--api", api.name(), "--zk-heap", &format!("{HEAP_MIB}MiB")]).await?;
+    let (api, heap) = (options.api, format!("{HEAP_MIB}MiB"));
+    let mut arguments = vec!["--api", api.name(), "--zk-heap", &heap];
+    arguments.extend(options.snapshot_store.iter().flat_map(|url| ["--snapshot-store", url]));
+    cluster.init(&arguments).await?;
     cluster.start()?;
     let leader = cluster.wait_until_settled(START_TIMEOUT).await?;
     print(&instructions(&cluster.nodes[leader], &cluster.nodes[1 - leader], api));

@@ -1,19 +1,20 @@
-//! `bequest group` and `bequest upgrade`: list, resize, delete and upgrade groups.
+//! `bequest group` and `bequest upgrade`: list, resize, move, delete and upgrade groups.
 
 use anyhow::{bail, ensure, Result};
 use bequest::admin::{Admin, GroupInfo};
-use bequest::zookeeper_heap_bytes;
 
-use crate::limits;
+use crate::limits::{self, Snapshots};
 use crate::logging::print;
-use crate::options::{Api, Cluster, Format, Group, LimitOptions, Place};
+use crate::options::{Api, Cluster, Delete, Format, Group, LimitOptions, Place};
 use crate::output::{print_list, Row};
+use crate::store;
 
 pub(crate) async fn group(command: Group) -> Result<()> {
     match command {
         Group::List { cluster, format } => list(cluster, format).await,
         Group::Limits { place, limits } => set_limits(place, limits).await,
-        Group::Delete { name, cluster, confirm } => delete(cluster, &name, confirm).await,
+        Group::Store(options) => store::store(options).await,
+        Group::Delete(options) => delete(options).await,
     }
 }
 
@@ -42,15 +43,17 @@ fn row(group: GroupInfo) -> Row {
         ("wal_segments", group.limits.wal_segments.into()),
         ("uuid", group.uuid.to_string().into()),
         ("api", group.api.as_deref().unwrap_or(Api::KeyValue.name()).into()),
+        ("snapshot_store", group.snapshot_store.into()),
         ("restoring", group.is_restoring.then_some(true).into()),
     ])
 }
 
 async fn set_limits(Place { cluster, group }: Place, options: LimitOptions) -> Result<()> {
     let admin = Admin::connect(&cluster.zk).await?;
-    let GroupInfo { limits: old, is_deleted, api, .. } = admin.group(&group).await?;
+    let GroupInfo { limits: old, is_deleted, api, snapshot_store, .. } = admin.group(&group).await?;
     ensure!(!is_deleted, "group was deleted: name={group}");
-    let new = limits::choose(&options, old.clone())?;
+    let snapshots = Snapshots::of(snapshot_store.as_deref());
+    let new = limits::choose(&options, old.clone(), snapshots)?;
     if api.as_deref() == Some(Api::Etcd.name()) {
         limits::check_for_etcd(&new)?;
     }
@@ -59,17 +62,18 @@ async fn set_limits(Place { cluster, group }: Place, options: LimitOptions) -> R
     } else {
         format!("group {group} has these limits; nothing changed")
     });
-    limits::report(&new);
-    if zookeeper_heap_bytes(&new) < zookeeper_heap_bytes(&old) {
+    store::report(&admin, &group, snapshot_store.as_deref(), &new).await;
+    if snapshots.heap_mib(&new) < snapshots.heap_mib(&old) {
         print("Lower limits delete no data. Keep the current heap until the group has shrunk to them.");
     }
     Ok(())
 }
 
 /// The confirmation is the UUID, so that a repeated command cannot delete another group of the same name.
-async fn delete(cluster: Cluster, name: &str, confirm: Option<String>) -> Result<()> {
+async fn delete(Delete { name, cluster, confirm, keep_objects }: Delete) -> Result<()> {
     let admin = Admin::connect(&cluster.zk).await?;
-    let GroupInfo { uuid, members, is_deleted, .. } = admin.group(name).await?;
+    let GroupInfo { uuid, members, is_deleted, snapshot_store, .. } = admin.group(&name).await?;
+    let objects = snapshot_store.map(|url| format!("{url}/{uuid}"));
     let address = cluster.without_credentials();
     match confirm {
         Some(given) => ensure!(
@@ -79,14 +83,21 @@ async fn delete(cluster: Cluster, name: &str, confirm: Option<String>) -> Result
         ),
         None if is_deleted => {}
         None => bail!(
-            "nothing was deleted: this would permanently erase group {name} at {address}, in ZooKeeper and on nodes \
-             {members:?}; to do so, add --confirm {uuid}"
+            "nothing was deleted: this would permanently erase group {name} at {address}, in ZooKeeper{} and on \
+             nodes {members:?}; to do so, add --confirm {uuid}",
+            objects.filter(|_| !keep_objects).map(|objects| format!(", in {objects}")).unwrap_or_default()
         ),
     }
-    print(&if admin.delete_group(name, uuid).await? {
-        format!("deleted group {name}")
+    let is_changed = if keep_objects {
+        admin.delete_group_keeping_objects(&name, uuid).await?
     } else {
-        format!("group {name} is already deleted")
-    });
+        admin.delete_group(&name, uuid).await?
+    };
+    print(&if is_changed { format!("deleted group {name}") } else { format!("group {name} is already deleted") });
+    match objects {
+        Some(objects) if keep_objects => print(&format!("Its objects were not removed. Delete {objects} yourself.")),
+        Some(objects) => print(&format!("No objects remain in {objects}.")),
+        None => {}
+    }
     Ok(())
 }

@@ -1,33 +1,27 @@
 //! `bequest init`: creates a group.
 
 use anyhow::{bail, Result};
-use bequest::admin::{self, Admin, GroupInfo};
+use bequest::admin::{self, Admin, GroupBuilder, GroupInfo};
 use bequest::{BootstrapError, Bootstrapped, Limits};
 
-use crate::limits::{self, as_flags, heap_mib};
+use crate::limits::{self, as_flags, Snapshots};
 use crate::logging::print;
 use crate::options::{Api, Init, Level};
+use crate::store;
 
 /// What `zkServer.sh` uses unless `ZK_SERVER_HEAP` is set.
 const DEFAULT_HEAP_MIB: u64 = 1000;
 
 pub(crate) async fn init(options: Init) -> Result<()> {
-    let limits = limits::choose(&options.limits, bequest::default_limits())?;
-    let (zk, group, voters) = (&options.place.cluster.zk, &options.place.group, options.voters.concat());
-    let outcome = match (options.level, options.api) {
-        (Level::One, Api::Etcd) => bail!("--api etcd needs a group of level 2; omit --level 1"),
-        (Level::Two, Api::Etcd) => {
-            limits::check_for_etcd(&limits)?;
-            bequest::etcd::create_group(zk, group, &voters, limits.clone()).await
-        }
-        (Level::One, Api::KeyValue) => bequest::bootstrap(zk, group, &voters, limits.clone()).await,
-        (Level::Two, Api::KeyValue) => admin::create_group(zk, group, &voters, limits.clone()).await,
-    };
+    let (group, store) = (&options.place.group, options.snapshot_store.as_deref());
+    let snapshots = Snapshots::of(store);
+    let limits = limits::choose(&options.limits, snapshots.default_limits(), snapshots)?;
     // Scripts distinguish the outcomes by the first line.
-    let limits = match outcome {
+    let heap_mib = match create(&options, limits.clone()).await? {
         Ok(Bootstrapped::Created) => {
-            print(&format!("group {group} is created, with nodes {voters:?}"));
-            limits
+            print(&format!("group {group} is created, with nodes {:?}", options.voters.concat()));
+            store::report_settings(store, &limits);
+            snapshots.heap_mib(&limits)
         }
         Ok(Bootstrapped::AlreadyThere) => report_existing(&options).await?,
         Err(BootstrapError::OtherLimits { found: Some(found), .. }) => bail!(
@@ -35,7 +29,7 @@ pub(crate) async fn init(options: Init) -> Result<()> {
              with `bequest group limits`. The existing group needs a ZooKeeper heap of {} MiB",
             as_flags(&limits),
             as_flags(&found),
-            heap_mib(&found)
+            existing_snapshots(&options).await?.heap_mib(&found)
         ),
         Err(BootstrapError::OtherApi { found, .. }) => bail!(
             "group has another API: name={group} given={} found={}; pass the existing one with --api, or choose another \
@@ -45,8 +39,7 @@ pub(crate) async fn init(options: Init) -> Result<()> {
         ),
         Err(error) => return Err(error.into()),
     };
-    limits::report(&limits);
-    if options.limits.zk_heap.is_none() && heap_mib(&limits) > DEFAULT_HEAP_MIB {
+    if options.limits.zk_heap.is_none() && heap_mib > DEFAULT_HEAP_MIB {
         print(&format!(
             "ZooKeeper's default heap is {DEFAULT_HEAP_MIB} MiB. Raise it, or create a smaller group with --zk-heap SIZE."
         ));
@@ -54,15 +47,42 @@ pub(crate) async fn init(options: Init) -> Result<()> {
     Ok(())
 }
 
-/// Prints the members and returns the limits. Both may have changed since the group was created.
-async fn report_existing(Init { place, level: wanted, .. }: &Init) -> Result<Limits> {
+/// The outer error is that of options which contradict each other, or of the address.
+async fn create(options: &Init, limits: Limits) -> Result<Result<Bootstrapped, BootstrapError>> {
+    let (zk, group, voters) = (&options.place.cluster.zk, &options.place.group, options.voters.concat());
+    if let (Level::Two, Api::Etcd) = (options.level, options.api) {
+        limits::check_for_etcd(&limits)?;
+    }
+    Ok(match (options.level, options.api, &options.snapshot_store) {
+        (Level::One, Api::Etcd, _) => bail!("--api etcd needs a group of level 2; omit --level 1"),
+        (Level::One, _, Some(_)) => bail!("--snapshot-store needs a group of level 2; omit --level 1"),
+        (Level::One, Api::KeyValue, None) => bequest::bootstrap(zk, group, &voters, limits).await,
+        (Level::Two, Api::KeyValue, None) => admin::create_group(zk, group, &voters, limits).await,
+        (Level::Two, Api::Etcd, None) => bequest::etcd::create_group(zk, group, &voters, limits).await,
+        (Level::Two, api, Some(url)) => {
+            let builder = GroupBuilder::new(group, &voters).limits(limits).snapshot_store(url);
+            let builder = if api == Api::Etcd { builder.api(api.name()) } else { builder };
+            Admin::connect(zk).await?.create(builder).await
+        }
+    })
+}
+
+/// A group may have moved to a store that the options do not name.
+async fn existing_snapshots(Init { place, .. }: &Init) -> Result<Snapshots> {
+    let group = Admin::connect(&place.cluster.zk).await?.group(&place.group).await;
+    Ok(Snapshots::of(group.ok().and_then(|group| group.snapshot_store).as_deref()))
+}
+
+/// Prints the settings, which may have changed since the group was created. Returns the heap that they need, in MiB.
+async fn report_existing(Init { place, level: wanted, .. }: &Init) -> Result<u64> {
     let admin = Admin::connect(&place.cluster.zk).await?;
-    let GroupInfo { name, members, level, limits, .. } = admin.group(&place.group).await?;
+    let GroupInfo { name, members, level, limits, snapshot_store, .. } = admin.group(&place.group).await?;
     print(&format!("group {name} is there already, with nodes {members:?}; nothing changed"));
     match (wanted, level) {
         (Level::Two, 1) => print("It stays at level 1. To change its members or limits, run `bequest upgrade` first."),
         (Level::One, 2..) => print(&format!("It stays at level {level}. Nodes that only support level 1 cannot join.")),
         _ => {}
     }
-    Ok(limits)
+    store::report(&admin, &name, snapshot_store.as_deref(), &limits).await;
+    Ok(Snapshots::of(snapshot_store.as_deref()).heap_mib(&limits))
 }

@@ -2,27 +2,72 @@
 
 use anyhow::{ensure, Result};
 use bequest::etcd::WAL_BYTES_MIN;
-use bequest::{zookeeper_heap_bytes, Limits};
+use bequest::{HeapTooSmall, Limits};
 
 use crate::logging::print;
 use crate::options::{format_size, LimitOptions};
 
+/// Where a group's snapshots are. This decides its default limits and what they cost ZooKeeper.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Snapshots {
+    InZooKeeper,
+    InStore,
+}
+
+impl Snapshots {
+    pub(crate) fn of(store: Option<&str>) -> Self {
+        store.map_or(Self::InZooKeeper, |_| Self::InStore)
+    }
+
+    pub(crate) fn default_limits(self) -> Limits {
+        match self {
+            Self::InZooKeeper => bequest::default_limits(),
+            Self::InStore => bequest::default_limits_with_store(),
+        }
+    }
+
+    pub(crate) fn heap_mib(self, limits: &Limits) -> u64 {
+        self.heap_bytes(limits).div_ceil(1 << 20)
+    }
+
+    fn heap_bytes(self, limits: &Limits) -> u64 {
+        match self {
+            Self::InZooKeeper => bequest::zookeeper_heap_bytes(limits),
+            Self::InStore => bequest::zookeeper_heap_bytes_with_store(limits),
+        }
+    }
+
+    /// Replaces those of `limits` that depend on the heap.
+    fn fit(self, limits: &Limits, heap_bytes: u64) -> Result<Limits, HeapTooSmall> {
+        match self {
+            Self::InZooKeeper => bequest::limits_for_zookeeper_heap(heap_bytes),
+            Self::InStore => bequest::limits_for_zookeeper_heap_with_store(heap_bytes)
+                .map(|derived| Limits { state_bytes: limits.state_bytes, ..derived }),
+        }
+    }
+}
+
 /// Takes each limit from its flag, else from the heap size, else from `fallback`.
-pub(crate) fn choose(options: &LimitOptions, fallback: Limits) -> Result<Limits> {
-    let base = options.zk_heap.map_or(Ok(fallback), bequest::limits_for_zookeeper_heap)?;
+pub(crate) fn choose(options: &LimitOptions, fallback: Limits, snapshots: Snapshots) -> Result<Limits> {
+    let base = match options.zk_heap {
+        Some(heap) => snapshots.fit(&fallback, heap)?,
+        None => fallback,
+    };
     let limits = Limits {
         wal_bytes: options.wal_bytes.unwrap_or(base.wal_bytes),
         wal_segments: options.wal_segments.unwrap_or(base.wal_segments),
         state_bytes: options.state_bytes.unwrap_or(base.state_bytes),
     };
     if let Some(heap) = options.zk_heap {
+        let is_state_too_large = snapshots == Snapshots::InZooKeeper && limits.state_bytes > base.state_bytes;
         ensure!(
-            zookeeper_heap_bytes(&limits) <= heap,
-            "limits do not fit in --zk-heap {}: {} need {} MiB; raise the heap or lower a limit. These fit: {}",
+            snapshots.heap_bytes(&limits) <= heap,
+            "limits do not fit in --zk-heap {}: {} need {} MiB; raise the heap or lower a limit. These fit: {}{}",
             format_size(heap),
             as_flags(&limits),
-            heap_mib(&limits),
-            as_flags(&base)
+            snapshots.heap_mib(&limits),
+            as_flags(&base),
+            if is_state_too_large { ". In a group with a --snapshot-store, the state needs no heap" } else { "" }
         );
     }
     Ok(limits)
@@ -39,17 +84,13 @@ pub(crate) fn check_for_etcd(limits: &Limits) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn heap_mib(limits: &Limits) -> u64 {
-    zookeeper_heap_bytes(limits).div_ceil(1 << 20)
-}
-
 pub(crate) fn as_flags(limits: &Limits) -> String {
     let (state, wal) = (format_size(limits.state_bytes), format_size(limits.wal_bytes));
     format!("--state-bytes {state} --wal-bytes {wal} --wal-segments {}", limits.wal_segments)
 }
 
-pub(crate) fn report(limits: &Limits) {
-    let heap = heap_mib(limits);
+pub(crate) fn report(limits: &Limits, snapshots: Snapshots) {
+    let heap = snapshots.heap_mib(limits);
     print(&format!("limits: {}", as_flags(limits)));
     print(&format!("ZooKeeper heap: every server needs {heap} MiB for this group (-Xmx{heap}m)"));
 }

@@ -24,6 +24,7 @@ mod security;
 mod serve;
 mod signals;
 mod status;
+mod store;
 
 use std::io::Write;
 use std::process::ExitCode;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-pub(crate) use admin::{Api, Format, Group, Init, Leader, Level, LimitOptions, Member, MemberChange};
+pub(crate) use admin::{Api, Delete, Format, Group, Init, Leader, Level, LimitOptions, Member, MemberChange, Store};
 pub(crate) use backup::{Backup, Restore};
 pub(crate) use monitor::{Doctor, Drill, Inspect};
 pub(crate) use place::{Cluster, Place};
@@ -76,7 +76,7 @@ pub(crate) enum Command {
     /// Add, remove or list the group's nodes. A change causes one failover.
     #[command(subcommand)]
     Member(Member),
-    /// List or delete groups, or change their limits.
+    /// List or delete groups, change their limits, or move them to an object store.
     #[command(subcommand)]
     Group(Group),
     /// Raise the group to level 2, so that its members and limits can change. Cannot be undone, and is refused while a
@@ -162,6 +162,9 @@ pub(crate) struct Dev {
     /// Empty directory for data and logs, which is kept on exit [default: a temporary directory]
     #[arg(long, value_name = "DIR", value_parser = directory())]
     pub(crate) dir: Option<PathBuf>,
+    /// Object store for snapshots and older WAL: s3://bucket/prefix or file:///dir. Its objects are kept on exit.
+    #[arg(long, value_name = "URL", value_parser = values::store_url)]
+    pub(crate) snapshot_store: Option<String>,
 }
 
 impl Options {
@@ -267,6 +270,22 @@ mod tests {
             assert_eq!(serve.fast_failover, millis.map(Duration::from_millis), "{flag:?}");
         }
         assert!(fast_failover("30").is_err_and(|message| message.contains("ms")));
+    }
+
+    #[test]
+    fn a_refused_store_url_is_not_echoed() {
+        for (url, remedy) in [
+            ("s3://key:hunter2@bucket/p", "AWS_ACCESS_KEY_ID"),
+            ("s3://key:hunter2/p", "AWS_ACCESS_KEY_ID"),
+            ("s3://bucket/p?signature=hunter2", "AWS_*"),
+        ] {
+            for command in ["init --voters 1 --snapshot-store", "group store"] {
+                let arguments: Vec<_> = format!("bequest {command} {url} --zk z").split(' ').map(Into::into).collect();
+                let error = Options::try_parse_from(&arguments).err().expect("a usage error");
+                let message = errors::explain(error, &arguments, &Options::command()).to_string();
+                assert!(message.contains(remedy) && !message.contains("hunter2"), "{message}");
+            }
+        }
     }
 
     #[test]

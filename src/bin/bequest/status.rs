@@ -65,6 +65,7 @@ impl Report {
             ("level", group.level.into()),
             ("state_bytes_limit", group.limits.state_bytes.into()),
             ("uuid", group.uuid.to_string().into()),
+            ("snapshot_store", group.snapshot_store.into()),
             ("restoring", group.is_restoring.then_some(true).into()),
         ]);
         let (members, snapshots) = (members.into_iter().map(member::row), snapshots.iter().map(snapshot));

@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::api::admin::{Admin, AdminError};
+use crate::api::heap::zookeeper_share;
 use crate::{zookeeper_heap_bytes, Limits};
 use report::Check;
 pub use report::{Diagnosis, Finding, Severity};
@@ -109,7 +110,7 @@ async fn check_cluster(
             Ok((_, view)) if view.ballot.is_deleted() && only != Some(name) => {}
             Ok((server, view)) => {
                 // The heap must hold all groups, including those that are not examined.
-                let Limits { wal_bytes, wal_segments, state_bytes } = view.limits();
+                let Limits { wal_bytes, wal_segments, state_bytes } = limits_in_zookeeper(server, &view).await;
                 total.wal_bytes = total.wal_bytes.saturating_add(wal_bytes);
                 total.wal_segments = total.wal_segments.saturating_add(wal_segments);
                 total.state_bytes = total.state_bytes.saturating_add(state_bytes);
@@ -130,6 +131,15 @@ async fn check_cluster(
     let reached = Address { servers: servers.iter().map(|server| server.server.clone()).collect(), ..address.clone() };
     findings.push(cluster::acls(&reached).await);
     demands
+}
+
+async fn limits_in_zookeeper(server: &Reached, view: &GroupView) -> Limits {
+    if view.snapshot_store().is_none() {
+        return view.limits();
+    }
+    // The rebirth check reports an unreadable manifest.
+    let progress = admin::move_progress(&server.connection.operation(), view).await;
+    zookeeper_share(&view.limits(), progress.map_or(0, admin::MoveProgress::zookeeper_bytes))
 }
 
 /// Reads a group's metadata through the first server that has it. `servers` must not be empty.

@@ -24,6 +24,10 @@ pub(crate) struct Init {
     /// API that the group's nodes serve: kv (keys over HTTP) or etcd (etcd's v3 API). It cannot change.
     #[arg(long, value_name = "API", default_value = "kv", value_parser = api, env = "BEQUEST_API")]
     pub(crate) api: Api,
+    /// Object store for snapshots and older WAL: s3://bucket/prefix or file:///shared/dir. It allows a state of up to
+    /// 1TiB, and cannot change. Credentials come from the AWS_* variables [default: ZooKeeper holds everything]
+    #[arg(long, value_name = "URL", value_parser = values::store_url, env = "BEQUEST_SNAPSHOT_STORE")]
+    pub(crate) snapshot_store: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -119,17 +123,42 @@ pub(crate) enum Group {
         #[command(flatten)]
         limits: LimitOptions,
     },
-    /// Permanently erase a group, in ZooKeeper and on its nodes. Repeat the command if it was interrupted.
-    Delete {
-        /// Group name, case-sensitive.
-        #[arg(value_parser = values::text)]
-        name: String,
-        #[command(flatten)]
-        cluster: Cluster,
-        /// The group's UUID. Without it, the command only prints the UUID.
-        #[arg(long, value_name = "UUID", value_parser = values::text)]
-        confirm: Option<String>,
-    },
+    /// Move the group to a snapshot store, if one is given, then print where its snapshots are. Safe to repeat.
+    #[command(
+        after_help = "A move causes one failover and cannot be undone. Give every node access to the store first."
+    )]
+    Store(Store),
+    /// Permanently erase a group, in ZooKeeper, in its snapshot store and on its nodes. Repeat the command if it was
+    /// interrupted.
+    Delete(Delete),
+}
+
+#[derive(Args)]
+pub(crate) struct Store {
+    /// Object store for snapshots and older WAL: s3://bucket/prefix or file:///shared/dir.
+    // No variable: one that is set for `init` must not turn a query into an irreversible change.
+    #[arg(value_name = "URL", value_parser = values::store_url)]
+    pub(crate) url: Option<String>,
+    /// Wait until the leader has put a snapshot in the store.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    #[command(flatten)]
+    pub(crate) place: Place,
+}
+
+#[derive(Args)]
+pub(crate) struct Delete {
+    /// Group name, case-sensitive.
+    #[arg(value_parser = values::text)]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) cluster: Cluster,
+    /// The group's UUID. Without it, the command only prints the UUID.
+    #[arg(long, value_name = "UUID", value_parser = values::text)]
+    pub(crate) confirm: Option<String>,
+    /// Leave the group's objects in its snapshot store. Use it if the store no longer exists.
+    #[arg(long)]
+    pub(crate) keep_objects: bool,
 }
 
 #[derive(Args)]
@@ -145,7 +174,13 @@ fn with_init_defaults(arg: Arg) -> Arg {
     let (variable, default) = match arg.get_id().as_str() {
         "wal_bytes" => ("BEQUEST_WAL_BYTES", format_size(defaults.wal_bytes)),
         "wal_segments" => ("BEQUEST_WAL_SEGMENTS", defaults.wal_segments.to_string()),
-        "state_bytes" => ("BEQUEST_STATE_BYTES", format_size(defaults.state_bytes)),
+        "state_bytes" => {
+            let with_store = format_size(bequest::default_limits_with_store().state_bytes);
+            (
+                "BEQUEST_STATE_BYTES",
+                format!("{}, or {with_store} with --snapshot-store", format_size(defaults.state_bytes)),
+            )
+        }
         "zk_heap" => return arg.env("BEQUEST_ZK_HEAP"),
         _ => return arg,
     };

@@ -1,8 +1,10 @@
 //! Usage errors. Clap quotes the input that it rejects, and that may be a misplaced ZooKeeper address with a password.
 
 use std::borrow::Cow;
+use std::error::Error as _;
 use std::ffi::OsString;
 
+use bequest::StoreLocationError;
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
@@ -24,7 +26,10 @@ pub(super) fn explain(mut error: Error, arguments: &[OsString], command: &Comman
         _ => ContextKind::InvalidValue,
     };
     if let Some(ContextValue::String(input)) = error.get(quoted) {
-        let shown = if may_hold_password(input) || is_in_split_password(input, &arguments) {
+        let shown = if error.source().is_some_and(|cause| cause.is::<StoreLocationError>()) {
+            // The URL of a store may hold a key or a signature. The cause quotes what is safe.
+            "***".to_owned()
+        } else if may_hold_password(input) || is_in_split_password(input, &arguments) {
             tips.push("the input is hidden, as it may contain a password; pass the address as --zk 'URL'".to_owned());
             "***".to_owned()
         } else {

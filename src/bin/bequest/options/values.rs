@@ -10,6 +10,7 @@ mod number;
 use std::path::PathBuf;
 
 use bequest::endpoint::clean;
+use bequest::{StoreLocation, StoreLocationError};
 
 pub(crate) use address::{http_advertised, http_listen, peer_address};
 pub(crate) use log::{log_filter, log_format, LogFilter, LogFormat};
@@ -32,6 +33,11 @@ pub(crate) fn text(text: &str) -> Result<String, String> {
         return Err("only --zk takes a ZooKeeper address or credentials".to_owned());
     }
     Ok(text.to_owned())
+}
+
+/// Parses the URL of a snapshot store, and returns its canonical form.
+pub(crate) fn store_url(text: &str) -> Result<String, StoreLocationError> {
+    StoreLocation::parse(clean(text)).map(|location| location.to_string())
 }
 
 pub(crate) fn boolean(text: &str) -> Result<bool, String> {

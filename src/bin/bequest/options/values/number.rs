@@ -42,7 +42,7 @@ fn unit_bytes(unit: &str) -> Option<u128> {
 
 /// Formats a number of bytes exactly, in a form that [`size`] accepts.
 pub(crate) fn format_size(bytes: u64) -> String {
-    let mut units = [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
+    let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
     let unit = units.find(|(shift, _)| bytes > 0 && bytes.trailing_zeros() >= *shift);
     unit.map_or_else(|| bytes.to_string(), |(shift, name)| format!("{}{name}", bytes >> shift))
 }

@@ -1,0 +1,69 @@
+//! An administrator's requests to a snapshot store. Errors are causes, for the caller's own error type.
+
+use std::time::Duration;
+
+use bequest_recovery::record::Uuid;
+use bequest_recovery::store::{Location, Reply, Request, DELETE_NAMES_MAX};
+
+#[cfg(feature = "object-store")]
+use bequest_recovery::store::Client;
+
+/// Time for a deposed leader to notice the tombstone, and for its last uploads to arrive.
+pub(super) const UPLOAD_GRACE: Duration = Duration::from_secs(1);
+/// Objects that appear after this many listings come from a node that has not seen the tombstone.
+const LISTINGS_MAX: usize = 8;
+
+/// Prepares a store that an operator has named. Writes, reads, lists and deletes a scratch object.
+pub(crate) async fn probe(location: &Location) -> Result<(), String> {
+    open(location)?.probe().await.map_err(|error| error.to_string())
+}
+
+/// Deletes a deleted group's objects until a listing shows none.
+pub(super) async fn remove_objects(url: &str, group: Uuid) -> Result<(), String> {
+    let client = open(&Location::parse(url).map_err(|error| error.to_string())?)?;
+    for _ in 0..LISTINGS_MAX {
+        let names = match client.execute(Request::List(group)).await {
+            Reply::Names(names) if names.is_empty() => return Ok(()),
+            Reply::Names(names) => names,
+            other => return Err(format!("cannot list them: {}", cause(other))),
+        };
+        for (done, batch) in names.chunks(DELETE_NAMES_MAX).enumerate() {
+            let reply = client.execute(Request::Delete(batch.to_vec())).await;
+            if reply != Reply::Done {
+                let left = names.len() - done * DELETE_NAMES_MAX;
+                return Err(format!("cannot delete the last {left} of {}: {}", names.len(), cause(reply)));
+            }
+        }
+    }
+    Err("new objects keep appearing; stop the group's nodes".to_owned())
+}
+
+fn open(location: &Location) -> Result<Client, String> {
+    Client::open(location).map_err(|error| error.to_string())
+}
+
+fn cause(reply: Reply) -> String {
+    match reply {
+        Reply::Failed(cause) => cause,
+        _ => "unexpected reply".to_owned(),
+    }
+}
+
+/// Stands in for the client, and cannot be opened.
+#[cfg(not(feature = "object-store"))]
+enum Client {}
+
+#[cfg(not(feature = "object-store"))]
+impl Client {
+    fn open(_: &Location) -> Result<Self, &'static str> {
+        Err("cannot use a snapshot store: this program was built without the feature `object-store` of the bequest crate")
+    }
+
+    async fn probe(&self) -> Result<(), String> {
+        match *self {}
+    }
+
+    async fn execute(&self, _: Request) -> Reply {
+        match *self {}
+    }
+}
