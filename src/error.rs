@@ -219,6 +219,15 @@ pub enum GroupError {
         /// What is wrong with it.
         what: String,
     },
+    /// An object in the snapshot store is missing or corrupt, and no other snapshot avoids it. It is never skipped.
+    #[error("unreadable in the snapshot store: object={object} {what}; put the object back and restart this node. If another node leads, delete the object and transfer the leadership instead, which uploads a new snapshot")]
+    #[non_exhaustive]
+    ObjectUnreadable {
+        /// The object's URL.
+        object: String,
+        /// What is wrong with it.
+        what: String,
+    },
     /// A record carries a format newer than this release reads.
     #[error("unsupported format: path={path} found={found} max={max}; run a newer release here")]
     UnsupportedFormat {

@@ -84,7 +84,9 @@ mod wire;
 pub use command::{SessionRequest, LARGE_PROPOSAL_BYTES_MAX};
 pub use error::{GroupError, Leader, NodeError, ProposeError, ReadError};
 pub use replica::event::NodeId;
-pub use replica::status::{GroupStatus, Mode, ReasonCode, Role, SuccessionReport};
+pub use replica::status::{
+    GroupStatus, Mode, ReasonCode, RestoreProgress, Role, StoreContents, StoreStatus, SuccessionReport,
+};
 pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 #[doc(hidden)]
 pub use state_machine::{applier as apply, sessions};

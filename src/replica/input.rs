@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bequest_recovery::record::Uuid;
+use bequest_recovery::store;
 use bytes::Bytes;
 
 use super::event::{Event, GroupNumber, NodeId, Token};
@@ -18,6 +19,25 @@ pub enum Input {
     Event(Event),
     /// A call on one group.
     Group(GroupNumber, GroupInput),
+    /// The reply to a [`StoreCall`].
+    Store {
+        /// The call's id.
+        id: u64,
+        /// What the store answered.
+        reply: store::Reply,
+    },
+}
+
+/// A request to a snapshot store. It must be answered exactly once, by [`Input::Store`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct StoreCall {
+    /// Identifies the call.
+    pub id: u64,
+    /// The store.
+    pub url: String,
+    /// The request.
+    pub request: store::Request,
 }
 
 impl From<Event> for Input {

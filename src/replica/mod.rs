@@ -39,6 +39,12 @@
 //! a failover follows. Only a member of that ballot seals it, and its replay gives raft-rs the new voters. Membership is
 //! therefore constant within a term, and the log needs no configuration entries.
 //!
+//! # One offload
+//!
+//! In a group with a snapshot store, the leader uploads older entries and snapshots as packs, and publishes a manifest
+//! that names them (`group/leader/offload`). The WAL is trimmed behind it as behind any snapshot. A replica that is
+//! further behind streams the packs into its state machine (`group/catch_up/store_restore`).
+//!
 //! # Modules
 //!
 //! Each module imports only those below it in this table.

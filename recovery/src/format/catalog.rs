@@ -124,7 +124,7 @@ impl Catalog {
             && self.snapshots.is_sorted_by(|a, b| a.end.index < b.end.index)
             && self.logs.is_sorted_by(|a, b| a.end.index == b.after)
             && self.logs_after(oldest.end.index).is_some()
-            && self.snapshot().end.index <= self.end().index
+            && (self.snapshot().end.index < self.end().index || self.snapshot().end == self.end())
     }
 }
 

@@ -21,6 +21,8 @@ use bytes::Bytes;
 
 use self::upload::Upload;
 pub use self::upload::CHUNKS_MAX;
+use crate::format::catalog::Catalog;
+use crate::format::pack::UploadId;
 use crate::format::path::{self, GroupPaths, WalName};
 use crate::format::record::{ChunkName, Pointer, SnapshotName, Uuid};
 use crate::planted;
@@ -107,6 +109,8 @@ pub struct Archive {
     /// The sweep under way deletes names that may come back.
     collected: bool,
     contents: BTreeMap<(u64, u64), BTreeSet<[u8; 32]>>,
+    /// The catalogs of those manifests in `contents` that have one.
+    catalogs: BTreeMap<(u64, u64), Catalog>,
     upload: Option<Upload>,
     /// What this leadership asked the pointer to be moved to since it last moved. An upload that is given up does not know
     /// what becomes of its attempt.
@@ -145,6 +149,7 @@ impl Archive {
             epoch: 0,
             collected: false,
             contents: BTreeMap::new(),
+            catalogs: BTreeMap::new(),
             upload: None,
             attempts: Vec::new(),
             sweep: None,
@@ -163,6 +168,43 @@ impl Archive {
     /// The pointer as last written or read.
     pub fn pointer(&self) -> &Pointer {
         &self.pointer.0
+    }
+
+    /// The snapshot that the next pointer will name as the previous one. An unreadable one is no fallback.
+    fn predecessor(&self) -> Option<SnapshotName> {
+        let Pointer { newest, previous, .. } = self.pointer.0;
+        if newest == self.damaged {
+            previous
+        } else {
+            newest
+        }
+    }
+
+    /// The catalog of the newest readable manifest, if it has one and has been listed.
+    #[doc(hidden)]
+    pub fn catalog(&self) -> Option<&Catalog> {
+        self.predecessor().and_then(|name| self.catalogs.get(&(name.index, name.term)))
+    }
+
+    /// Whether the previous snapshot is not known to be in an object store.
+    #[doc(hidden)]
+    pub fn keeps_chunks(&self) -> bool {
+        self.pointer.0.previous.is_some_and(|name| !self.catalogs.contains_key(&(name.index, name.term)))
+    }
+
+    /// The uploads of all named and pinned manifests, or `None` if one of them has not been read.
+    #[doc(hidden)]
+    pub fn needed_uploads(&self) -> Option<BTreeSet<UploadId>> {
+        let kept = self.kept();
+        let extents = kept.iter().filter_map(|name| self.catalogs.get(name)).flat_map(Catalog::extents);
+        kept.iter().all(|name| self.contents.contains_key(name)).then(|| extents.map(|extent| extent.upload).collect())
+    }
+
+    /// A transaction that succeeds only if the ballot and the pointer are as this leader knows them.
+    #[doc(hidden)]
+    pub fn confirmation(&self) -> Request {
+        let checks = [(self.paths.ballot(), self.version), (self.paths.pointer(), self.pointer.1)];
+        Request::Multi(checks.map(|(path, version)| Op::Check { path, version }).into())
     }
 
     /// Whether this leadership still deletes what is superfluous; if not, the next one does.

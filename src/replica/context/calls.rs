@@ -6,6 +6,7 @@ use bequest_recovery::keeper::RequestId;
 
 use super::admission::{Turns, Uploads};
 use super::anchor::{Guard, Install};
+use super::store::{PackBudget, StoreCalls};
 use crate::replica::event::{GroupNumber, NodeId, Now};
 
 /// The component that receives a request's outcome.
@@ -110,6 +111,8 @@ pub(crate) enum RoleCall {
     Append(u64),
     ReadFence(u64),
     Archive(u64),
+    /// Confirms the pointer before objects are deleted from the snapshot store.
+    Collect,
     Vacate,
 }
 
@@ -120,6 +123,8 @@ pub(crate) struct Calls {
     waiting: BTreeMap<RequestId, (Owner, Now)>,
     pub(crate) turns: Turns,
     pub(crate) uploads: Uploads,
+    pub(crate) store: StoreCalls,
+    pub(crate) packs: PackBudget,
 }
 
 impl Calls {

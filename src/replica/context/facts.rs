@@ -9,6 +9,7 @@ use bequest_recovery::record::Addresses;
 use super::fast_timers::FastTimers;
 use super::pace::Pace;
 use super::sizes::Sizes;
+use super::store::StoreSettings;
 use crate::replica::event::{Config, GroupNumber, Incarnation, NodeId, Now};
 
 /// Of the time between two looks at a group's ballot, for each group there is.
@@ -94,6 +95,7 @@ pub(crate) struct Facts {
     pub(crate) groups: u32,
     pub(crate) fast: FastTimers,
     pub(crate) sizes: Sizes,
+    pub(crate) store: StoreSettings,
     /// When the current connection to ZooKeeper was established.
     connected_at: Now,
 }

@@ -10,6 +10,7 @@ mod pace;
 pub(crate) mod plan;
 mod random;
 pub(crate) mod sizes;
+mod store;
 
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use calls::Calls;
 pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, Owner, Purpose, RegistryCall, RoleCall};
 pub(crate) use facts::{Facts, Registered};
 pub(crate) use random::Random;
+pub(crate) use store::{StoreOwner, StorePurpose};
 
 /// The shortest delay before a retry.
 pub(crate) const RETRY: Duration = Duration::from_millis(20);

@@ -6,16 +6,17 @@ use bequest_recovery::ballot::{seal_refused, SealRefused};
 use bequest_recovery::keeper::{Outcome, Refusal, SessionNumber};
 use bequest_recovery::planted;
 use bequest_recovery::reader::{Reader, Tail};
+use bequest_recovery::store;
 
 use super::catch_up::{self, CatchUp, Progress};
 use super::failover::Failover;
 use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Cause, Condition, Shared, VersionedBallot};
 use crate::error::{GroupError, NodeError};
-use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::context::{Context, RoleCall, StorePurpose, RETRY};
 use crate::replica::event::{Effect, MachineEvent, Now};
 use crate::replica::liveness::Claim;
-use crate::replica::status::Role;
+use crate::replica::status::{Role, StoreStatus};
 
 #[derive(Debug)]
 pub(super) struct Candidate {
@@ -103,7 +104,7 @@ impl Candidate {
 
     fn lost(&mut self, shared: &mut Shared) -> Step {
         if let Stage::Reading(catch_up) = &mut self.stage {
-            if !catch_up.is_cancellable() {
+            if catch_up.outlives_ballot() {
                 return Break(Transition::FinishRestore(Box::new(catch_up.take_as_observer())));
             }
             if !catch_up.is_restoring() {
@@ -136,6 +137,10 @@ impl RoleState for Candidate {
         Role::Successor
     }
 
+    fn store_status(&self) -> StoreStatus {
+        self.catch_up().map(CatchUp::store_status).unwrap_or_default()
+    }
+
     fn held_ballot(&self) -> Option<&VersionedBallot> {
         self.catch_up().map(|_| self.failover.ballot())
     }
@@ -165,7 +170,7 @@ impl RoleState for Candidate {
         match &self.stage {
             Stage::Sealing { .. } | Stage::CheckingWinner => Timers::default(),
             Stage::Retrying(at) => Timers::at(Some(*at)),
-            Stage::Reading(catch_up) => Timers { at: catch_up.retry_at(), idle: catch_up.idle_timeout(cx) },
+            Stage::Reading(catch_up) => Timers { at: catch_up.retry_at(cx), idle: catch_up.idle_timeout(cx) },
         }
     }
 
@@ -205,11 +210,23 @@ impl RoleState for Candidate {
                 Progress::Denied => Break(Transition::Resign(Condition::AccessDenied { path: None })),
                 Progress::Read(tail) => {
                     self.failover.read_ended(cx, &tail);
-                    let ready = catch_up.restore_if_needed(shared, cx, tail);
+                    let ready = or_fail(catch_up.restore_if_needed(shared, cx, tail))?;
                     ready.map_or(STAY, |tail| self.replay_and_campaign(shared, cx, tail))
                 }
             },
         }
+    }
+
+    fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
+    ) -> Step {
+        let Stage::Reading(catch_up) = &mut self.stage else { return STAY };
+        let restored = or_fail(catch_up.store_reply(shared, cx, purpose, reply))?;
+        restored.map_or(STAY, |tail| self.replay_and_campaign(shared, cx, tail))
     }
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -237,7 +254,7 @@ impl RoleState for Candidate {
         let on_fast_path = match &self.stage {
             Stage::Sealing { .. } => true,
             Stage::Retrying(_) | Stage::CheckingWinner => false,
-            Stage::Reading(catch_up) => !catch_up.is_restoring() && catch_up.retry_at().is_none(),
+            Stage::Reading(catch_up) => !catch_up.is_restoring() && catch_up.retry_at(cx).is_none(),
         };
         on_fast_path && cx.facts.usable() && shared.may_lead(cx) && shared.log.is_running()
     }

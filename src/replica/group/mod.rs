@@ -23,15 +23,16 @@ use std::ops::ControlFlow::Break;
 use bequest_recovery::entry::Entry;
 use bequest_recovery::keeper::{Outcome, Reason, SessionNumber};
 use bequest_recovery::record::{Limits, Uuid};
+use bequest_recovery::store;
 use bytes::Bytes;
 
 use super::context::plan::Plan;
-use super::context::{BallotCall, Context, GroupCall, Purpose};
+use super::context::{BallotCall, Context, GroupCall, Purpose, StoreOwner};
 use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token};
 use super::input::GroupInput;
 use super::liveness::{Claim, SuspicionChange, Verdict};
 use super::message::{Beat, ForwardBody, RaftBytes};
-use super::status::{FailoverCause, ReasonCode, Role};
+use super::status::{FailoverCause, ReasonCode, Role, StoreStatus};
 use crate::error::{GroupError, ProposeError};
 pub(crate) use role::HolderNews;
 use role::{or_fail, RoleState, Step, Transition, STAY};
@@ -122,7 +123,7 @@ impl Replica {
         calls::message(&mut *self.role, &mut self.shared, cx, peer, body);
     }
 
-    // ZooKeeper.
+    // ZooKeeper and the snapshot store.
 
     pub(crate) fn connected(&mut self, cx: &mut Context<'_>) {
         self.shared.ballot.forget_pending_read();
@@ -172,6 +173,12 @@ impl Replica {
             if self.role.error().is_none() {
                 self.shared.ballot.confirm_if_excluded(cx, &self.shared.info);
             }
+        }
+    }
+
+    pub(crate) fn store_reply(&mut self, cx: &mut Context<'_>, owner: StoreOwner, reply: store::Reply) {
+        if self.shared.info.is_current(owner.epoch) {
+            self.run(cx, |role, shared, cx| role.store_reply(shared, cx, owner.purpose, reply));
         }
     }
 
@@ -398,6 +405,11 @@ impl Replica {
 
     pub(crate) fn reason_code(&self) -> Option<ReasonCode> {
         self.shared.status.code()
+    }
+
+    pub(crate) fn store_status(&self) -> Option<StoreStatus> {
+        let url = self.shared.ballot.get()?.snapshot_store()?.to_owned();
+        Some(StoreStatus { url, ..self.role.store_status() })
     }
 
     pub(crate) fn failover_cause(&self) -> Option<FailoverCause> {

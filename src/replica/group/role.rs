@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::reader::{Place, Tail};
+use bequest_recovery::store;
 
 use super::catch_up::CatchUp;
 use super::failover::Failover;
 use super::shared::{Cause, Condition, InFlight, RoleStatus, Shared, Tag, VersionedBallot};
 use crate::error::{GroupError, ProposeError, ReadError};
-use crate::replica::context::{Context, RoleCall};
+use crate::replica::context::{Context, RoleCall, StorePurpose};
 use crate::replica::event::{MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, Fragment, RaftBytes};
-use crate::replica::status::Role;
+use crate::replica::status::{Role, StoreStatus};
 
 /// A handler's result: stay in the role, or leave it. With `?`, no code of a role runs after it has decided to leave.
 pub(super) type Step<T = ()> = ControlFlow<Transition, T>;
@@ -40,7 +41,7 @@ pub(super) enum Transition {
     Lead(Box<Failover>, Box<Tail>),
     /// Follow after a back-off. Another node has taken the ballot.
     Deposed,
-    /// Like `Deposed`, but first complete a restore that can no longer be cancelled.
+    /// Like `Deposed`, but first complete a restore that cannot be cancelled, or is too long to repeat.
     FinishRestore(Box<CatchUp>),
     /// Follow. This node does not hold the ballot.
     Follow,
@@ -84,6 +85,11 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
 
     fn status(&self, cx: &Context<'_>) -> RoleStatus<'_> {
         RoleStatus::new(self.kind())
+    }
+
+    /// The role's use of the snapshot store, without the URL.
+    fn store_status(&self) -> StoreStatus {
+        StoreStatus::default()
     }
 
     /// The error that stopped the group, if it is stopped.
@@ -158,6 +164,17 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         call: RoleCall,
         session: SessionNumber,
         outcome: Outcome,
+    ) -> Step {
+        STAY
+    }
+
+    /// The snapshot store has answered one of this role's requests.
+    fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
     ) -> Step {
         STAY
     }

@@ -10,6 +10,7 @@ use std::ops::ControlFlow::Break;
 
 use bequest_recovery::keeper::{Outcome, Reason, Refusal, Reply, Request, SessionNumber, Urgency};
 use bequest_recovery::reader::Tail;
+use bequest_recovery::store;
 
 use super::catch_up::{self, Authority, CatchUp, Progress};
 use super::failover::Failover;
@@ -18,9 +19,9 @@ use super::role::{or_fail, HolderNews, RoleState, Step, Timers, Transition, STAY
 use super::shared::{Condition, Decision, Shared};
 use crate::error::GroupError;
 use crate::replica::context::anchor::{self, Install, Next};
-use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::context::{Context, RoleCall, StorePurpose, RETRY};
 use crate::replica::event::{MachineEvent, Now};
-use crate::replica::status::Role;
+use crate::replica::status::{Role, StoreStatus};
 
 #[derive(Debug)]
 pub(super) enum Starting {
@@ -124,6 +125,11 @@ impl RoleState for Starting {
         Role::Birth
     }
 
+    fn store_status(&self) -> StoreStatus {
+        let Self::CatchingUp(catch_up) = self else { return StoreStatus::default() };
+        catch_up.store_status()
+    }
+
     fn is_cold(&self, shared: &Shared) -> bool {
         match self {
             Self::Identifying { .. } => shared.info.is_identified(),
@@ -146,7 +152,7 @@ impl RoleState for Starting {
     fn timers(&self, _: &Shared, cx: &Context<'_>) -> Timers {
         match self {
             Self::Identifying { retry_at } => Timers::at(*retry_at),
-            Self::CatchingUp(catch_up) => Timers { at: catch_up.retry_at(), idle: catch_up.idle_timeout(cx) },
+            Self::CatchingUp(catch_up) => Timers { at: catch_up.retry_at(cx), idle: catch_up.idle_timeout(cx) },
         }
     }
 
@@ -195,10 +201,22 @@ impl RoleState for Starting {
                 STAY
             }
             Progress::Read(tail) => {
-                let ready = catch_up.restore_if_needed(shared, cx, tail);
+                let ready = or_fail(catch_up.restore_if_needed(shared, cx, tail))?;
                 ready.map_or(STAY, |tail| replay_and_follow(shared, cx, *tail))
             }
         }
+    }
+
+    fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
+    ) -> Step {
+        let Self::CatchingUp(catch_up) = self else { return STAY };
+        let restored = or_fail(catch_up.store_reply(shared, cx, purpose, reply))?;
+        restored.map_or(STAY, |tail| replay_and_follow(shared, cx, *tail))
     }
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {

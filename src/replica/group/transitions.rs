@@ -113,6 +113,7 @@ impl CurrentRole {
 
     fn enter(&mut self, role: impl RoleState + 'static, shared: &mut Shared, cx: &mut Context<'_>) {
         shared.info.ignore_pending_calls();
+        cx.calls.packs.set(shared.info.number(), 0);
         self.0 = Box::new(role);
         self.start(shared, cx);
     }

@@ -11,6 +11,7 @@ mod shutdown;
 use std::time::Duration;
 
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNumber};
+use bequest_recovery::pack::PACK_BYTES;
 use bequest_recovery::planted;
 use bequest_recovery::record::{Addresses, Doubt, Limits};
 
@@ -18,9 +19,9 @@ use super::context::sizes::Sizes;
 use super::context::{ChallengeCall, Environment, Owner, Registered};
 use super::event::{Config, Effect, Effects, Event, GroupNumber, MachineEvent, NodeId, Now};
 use super::group::Replica;
-use super::input::Input;
+use super::input::{Input, StoreCall};
 use super::liveness::{testimony, SuspicionChange, Verdict};
-use super::status::{FailoverCause, ReasonCode};
+use super::status::{FailoverCause, ReasonCode, StoreStatus};
 use challenge::{Challenges, Question};
 use registry::{News, Registry};
 use replicas::Replicas;
@@ -81,6 +82,28 @@ impl Core {
         self.env.facts.sizes = Sizes::new(bytes);
     }
 
+    /// Lets this node host groups with a snapshot store. It must be called before the first step.
+    ///
+    /// The driver must then execute [`Self::take_store_calls`] after every step.
+    pub fn enable_store(&mut self) {
+        self.env.facts.store.has_client = true;
+    }
+
+    /// Lowers the size of the objects in a snapshot store, so that tests need no large states.
+    pub fn set_pack_bytes(&mut self, bytes: u64) {
+        self.env.facts.store.pack_bytes = bytes.min(PACK_BYTES);
+    }
+
+    /// Returns the requests to snapshot stores that the steps so far have made. They may be executed in any order.
+    pub fn take_store_calls(&mut self) -> Vec<StoreCall> {
+        self.env.calls.store.take_unsent()
+    }
+
+    /// Returns the state of the group's snapshot store as of the last step, if it has one.
+    pub fn store_status(&self, group: GroupNumber) -> Option<StoreStatus> {
+        self.replicas.get(group)?.store_status()
+    }
+
     /// Handles events in order, and returns the effects to carry out.
     ///
     /// Pass all available events at once: the proposals of one step are batched.
@@ -103,6 +126,12 @@ impl Core {
             match input {
                 Input::Event(event) => self.event(event),
                 Input::Group(group, input) => self.replicas.input(&mut self.env, group, input),
+                Input::Store { id, reply } => {
+                    if let Some(owner) = self.env.calls.store.answered(id) {
+                        self.replicas
+                            .with(&mut self.env, owner.group, |replica, cx| replica.store_reply(cx, owner, reply));
+                    }
+                }
             }
             if let Some(last) = self.halt_if_stopped(checked) {
                 return last;

@@ -183,7 +183,7 @@ impl Registry {
             nonce: cx.config.nonce,
             addresses: Some(cx.config.addresses.clone()),
         };
-        let data = level::encode_registration(&registration);
+        let data = level::encode_registration_with(&registration, cx.facts.store.has_client);
         let create = |path| Op::Create { path, data: Bytes::new(), ephemeral: false };
         let ops = match version {
             Some(version) => vec![Op::Set { path: path::node(node), data, version }],

@@ -2,12 +2,14 @@
 
 mod cause;
 mod reason;
+mod store;
 
 use std::time::Duration;
 
 use crate::error::{GroupError, Leader};
 pub use cause::FailoverCause;
 pub use reason::ReasonCode;
+pub use store::{RestoreProgress, StoreContents, StoreStatus};
 
 /// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -31,6 +31,8 @@ pub enum ReasonCode {
     CoreStalled,
     /// The group has stopped on this node, or the node has exited.
     Stopped,
+    /// The leader's requests to the snapshot store fail. Writes are served until the WAL is full.
+    StoreUnavailable,
 }
 
 impl ReasonCode {
@@ -49,13 +51,18 @@ impl ReasonCode {
             Self::StateMachineStalled => "state_machine_stalled",
             Self::CoreStalled => "core_stalled",
             Self::Stopped => "stopped",
+            Self::StoreUnavailable => "store_unavailable",
         }
     }
 
     /// Returns whether this node can serve: it is a working leader, or a working follower of one.
     pub fn can_serve(self) -> bool {
         match self {
-            Self::Ok | Self::PeerUnreachable | Self::SnapshotFailing | Self::StateNearlyFull => true,
+            Self::Ok
+            | Self::PeerUnreachable
+            | Self::SnapshotFailing
+            | Self::StoreUnavailable
+            | Self::StateNearlyFull => true,
             Self::Starting
             | Self::NoLeader
             | Self::ZooKeeperUnavailable

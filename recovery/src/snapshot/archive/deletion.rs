@@ -18,6 +18,7 @@ impl Archive {
         };
         let kept = self.kept();
         self.contents.retain(|name, _| kept.contains(name));
+        self.catalogs.retain(|name, _| kept.contains(name));
         if let (Some(manifests), Some(chunks), false) = (&mut self.manifests, &mut self.chunks, self.swept_out) {
             let superfluous = sweep::collect(&self.paths, manifests, chunks, &self.contents);
             self.collected = !superfluous.is_empty();

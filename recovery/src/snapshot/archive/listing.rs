@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{hashes, Archive, Kind};
+use crate::format::catalog::open_manifest;
 use crate::format::path::{self, WalName};
-use crate::format::record::{self, Manifest, Pin, Pointer, SnapshotName};
+use crate::format::record::{self, Pin, Pointer, SnapshotName};
 use crate::planted;
 use crate::wal::reader::Unlisted;
 use crate::zk::keeper::{Reply, Request, SessionNumber};
@@ -103,9 +104,9 @@ impl Archive {
                 self.listed();
             }
             (Kind::Manifest(name), Reply::Data(data)) => {
-                let manifest: Option<Manifest> = data.and_then(|(bytes, _)| record::open(&bytes, Some(self.uuid)).ok());
-                match manifest {
-                    Some(manifest) => {
+                match data.and_then(|(bytes, _)| open_manifest(&bytes, Some(self.uuid)).ok()) {
+                    Some((manifest, catalog)) => {
+                        self.catalogs.extend(catalog.map(|catalog| (name, catalog)));
                         self.contents.insert(name, hashes(&manifest.chunks));
                         self.listed();
                     }

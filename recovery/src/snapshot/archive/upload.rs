@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{hashes, Archive, ArchiveEvent, Kind};
+use crate::format::catalog::{self, Catalog};
 use crate::format::entry::Position;
 use crate::format::record::{self, ChunkName, Manifest, Pointer, SnapshotName, FORMAT};
 use crate::planted;
@@ -22,6 +23,8 @@ pub(super) struct Upload {
     names: Vec<ChunkName>,
     bytes: u64,
     pending: BTreeMap<[u8; 32], Bytes>,
+    /// Set if the data is in an object store instead of chunks.
+    catalog: Option<Catalog>,
     ended: bool,
     /// Its manifest was asked for.
     pub(super) sealing: bool,
@@ -40,9 +43,23 @@ impl Archive {
             names: Vec::new(),
             bytes: 0,
             pending: BTreeMap::new(),
+            catalog: None,
             ended: false,
             sealing: false,
         });
+    }
+
+    /// Publishes the manifest of a catalog whose objects are all stored.
+    ///
+    /// # Panics
+    /// Unless the archive is idle.
+    #[doc(hidden)]
+    pub fn publish(&mut self, catalog: Catalog, voters: Vec<u64>) -> (Vec<Ask>, Vec<ArchiveEvent>) {
+        self.begin(catalog.end(), voters);
+        if let Some(upload) = &mut self.upload {
+            upload.catalog = Some(catalog);
+        }
+        self.end()
     }
 
     /// Takes the next chunk.
@@ -136,8 +153,11 @@ impl Archive {
             bytes: upload.bytes,
         };
         let path = self.paths.manifest(upload.base.index, upload.base.term);
-        let create = Op::Create { path, data: record::seal(&manifest), ephemeral: false };
-        self.manifest(Kind::CreateManifest, vec![create]);
+        let data = match &upload.catalog {
+            Some(catalog) => catalog::seal_manifest(self.uuid, manifest.voters, catalog),
+            None => record::seal(&manifest),
+        };
+        self.manifest(Kind::CreateManifest, vec![Op::Create { path, data, ephemeral: false }]);
     }
 
     /// Once the pointer has moved, no late copy of what made its manifest may touch it.
@@ -149,14 +169,11 @@ impl Archive {
 
     fn moved(&self) -> Option<Pointer> {
         let base = self.upload.as_ref()?.base;
-        // What cannot be read is nothing to go back to: the one before it stays, with the log behind it.
-        let Pointer { newest, previous, .. } = self.pointer.0;
-        let previous = if newest == self.damaged { previous } else { newest };
         Some(Pointer {
             format: FORMAT,
             uuid: self.uuid.to_bytes(),
             newest: Some(SnapshotName { index: base.index, term: base.term }),
-            previous,
+            previous: self.predecessor(),
         })
     }
 
@@ -175,6 +192,7 @@ impl Archive {
         self.attempts.clear();
         let name = (upload.base.index, upload.base.term);
         self.contents.insert(name, hashes(&upload.names));
+        self.catalogs.extend(upload.catalog.map(|catalog| (name, catalog)));
         if let Some(manifests) = &mut self.manifests {
             manifests.insert(name);
         }

@@ -5,31 +5,38 @@
 
 mod attempts;
 mod authority;
+mod pin;
 mod read;
 mod replay;
 mod restore;
+mod store_restore;
+mod transfer;
 
 use std::time::Duration;
 
+use bequest_recovery::catalog::Catalog;
 use bequest_recovery::keeper::{Outcome, SessionNumber};
-use bequest_recovery::planted;
 use bequest_recovery::reader::{Reader, Tail};
+use bequest_recovery::{planted, store};
 
-use super::shared::Shared;
+use super::shared::{BadObject, Condition, Shared};
 use crate::error::GroupError;
-use crate::replica::context::{Context, RoleCall};
+use crate::replica::context::{Context, RoleCall, StorePurpose};
 use crate::replica::event::{MachineEvent, Now};
+use crate::replica::status::StoreStatus;
 pub(super) use authority::Authority;
 use read::WalRead;
 pub(super) use read::{read_ahead, Progress};
 pub(super) use replay::replay;
 use restore::Restore;
+use store_restore::{Failure, Route, StoreRestore};
+use transfer::Transfer;
 
 #[derive(Debug)]
 pub(super) struct CatchUp {
     /// Kept during a restore, because a corrupt snapshot leads to another pass.
     read: WalRead,
-    restore: Option<Restore>,
+    restore: Option<Transfer>,
 }
 
 impl CatchUp {
@@ -57,8 +64,13 @@ impl CatchUp {
     ) -> Result<Progress, GroupError> {
         match (call, &mut self.restore) {
             (RoleCall::Pass(tag), None) => return self.read.outcome(shared, cx, tag, session, outcome),
-            (RoleCall::Pin { replace }, Some(restore)) => restore.pin_outcome(shared, cx, replace, &outcome),
-            (RoleCall::Chunk(number), Some(restore)) => {
+            (RoleCall::Pin { replace }, Some(Transfer::ZooKeeper(restore))) => {
+                restore.pin.outcome(shared, cx, replace, &outcome);
+            }
+            (RoleCall::Pin { replace }, Some(Transfer::Store(restore))) => {
+                restore.pin.outcome(shared, cx, replace, &outcome);
+            }
+            (RoleCall::Chunk(number), Some(Transfer::ZooKeeper(restore))) => {
                 if let Err(bad) = restore.chunk_outcome(shared, cx, number, outcome) {
                     let index = restore.index();
                     self.cancel_restore(shared, cx);
@@ -76,13 +88,36 @@ impl CatchUp {
         shared: &mut Shared,
         cx: &mut Context<'_>,
         tail: Box<Tail>,
-    ) -> Option<Box<Tail>> {
+    ) -> Result<Option<Box<Tail>>, GroupError> {
         if tail.snapshot.is_none() {
-            return Some(tail);
+            return Ok(Some(tail));
         }
         shared.info.ignore_pending_calls();
-        self.restore = Some(Restore::start(shared, cx, tail));
-        None
+        if let Some(catalog) = self.read.take_catalog() {
+            return self.restore_from_store(shared, cx, tail, &catalog);
+        }
+        self.restore = Some(Transfer::ZooKeeper(Restore::start(shared, cx, tail)));
+        Ok(None)
+    }
+
+    fn restore_from_store(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        tail: Box<Tail>,
+        catalog: &Catalog,
+    ) -> Result<Option<Box<Tail>>, GroupError> {
+        shared.suspend_log(cx);
+        match Route::choose(shared, catalog, &tail) {
+            Ok(route) if route.is_empty() => return Ok(Some(tail)),
+            Ok(route) => self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route)))),
+            Err(BadObject { name, what }) => {
+                let object = format!("{}/{name}", shared.ballot.current().snapshot_store().unwrap_or_default());
+                let retried = self.read.snapshot_failed(shared, cx, object.clone(), tail.base.index, what.clone());
+                retried.map_err(|_| GroupError::ObjectUnreadable { object, what })?;
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the tail to replay when the restore is complete.
@@ -92,7 +127,14 @@ impl CatchUp {
         cx: &mut Context<'_>,
         event: MachineEvent,
     ) -> Result<Option<Box<Tail>>, GroupError> {
-        let Some(current) = &mut self.restore else { return Ok(None) };
+        let current = match &mut self.restore {
+            None => return Ok(None),
+            Some(Transfer::ZooKeeper(restore)) => restore,
+            Some(Transfer::Store(restore)) => {
+                let result = restore.machine_event(shared, cx, event);
+                return self.store_restore_advanced(shared, cx, result);
+            }
+        };
         match event {
             MachineEvent::RestoreTook { restore } if restore == current.id() => current.chunk_consumed(shared, cx),
             MachineEvent::Restored { restore } if restore == current.id() && current.is_finishing() => {
@@ -106,12 +148,50 @@ impl CatchUp {
         Ok(None)
     }
 
+    /// Returns the tail to replay when the restore is complete.
+    pub(super) fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
+    ) -> Result<Option<Box<Tail>>, GroupError> {
+        let (StorePurpose::Get(place), Some(Transfer::Store(restore))) = (purpose, &mut self.restore) else {
+            return Ok(None);
+        };
+        let result = restore.reply(shared, cx, place, reply);
+        self.store_restore_advanced(shared, cx, result)
+    }
+
+    fn store_restore_advanced(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        result: Result<(), Failure>,
+    ) -> Result<Option<Box<Tail>>, GroupError> {
+        match result {
+            Ok(()) => {
+                let is_complete = |restore: &mut Transfer| matches!(restore, Transfer::Store(it) if it.is_complete());
+                Ok(self.restore.take_if(is_complete).map(|restore| restore.complete(shared, cx)))
+            }
+            Err(Failure::Fatal(error)) => Err(error),
+            // The next pass finds a newer manifest or another route.
+            Err(Failure::Object(bad)) => {
+                self.cancel_restore(shared, cx);
+                shared.status.set_condition(Condition::ReadRestarted(format!("{}: object={}", bad.what, bad.name)));
+                shared.snapshots.mark_bad(bad);
+                self.read.retry_later(cx);
+                Ok(None)
+            }
+        }
+    }
+
     pub(super) fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if !cx.facts.usable() {
             return;
         }
         match &mut self.restore {
-            Some(restore) => restore.request_chunks(shared, cx),
+            Some(restore) => restore.tick(shared, cx),
             None if self.read.retry_at().is_some_and(|at| cx.now >= at) => self.read.start_pass(shared, cx, None),
             None => {}
         }
@@ -165,20 +245,31 @@ impl CatchUp {
 
     /// I4: once the state machine has been told to install the snapshot, the log must be moved there too.
     pub(super) fn is_cancellable(&self) -> bool {
-        !self.restore.as_ref().is_some_and(Restore::is_finishing)
+        !self.restore.as_ref().is_some_and(Transfer::is_finishing)
+    }
+
+    /// Whether a candidate that loses its ballot goes on with its restore. One from the store can take many minutes.
+    pub(super) fn outlives_ballot(&self) -> bool {
+        !self.is_cancellable() || matches!(&self.restore, Some(Transfer::Store(restore)) if !restore.has_just_started())
+    }
+
+    pub(super) fn store_status(&self) -> StoreStatus {
+        let Some(Transfer::Store(restore)) = &self.restore else { return StoreStatus::default() };
+        let problem = restore.problem().map(str::to_owned);
+        StoreStatus { problem, restore: Some(restore.progress()), ..StoreStatus::default() }
     }
 
     pub(super) fn is_cheap_to_restart(&self) -> bool {
-        self.is_cancellable() && self.restore.as_ref().is_none_or(Restore::has_just_started)
+        self.is_cancellable() && self.restore.as_ref().is_none_or(Transfer::has_just_started)
     }
 
     /// A counter that changes while there is progress.
     pub(super) fn progress(&self) -> u64 {
-        self.restore.as_ref().map_or_else(|| self.read.progress(), Restore::progress)
+        self.restore.as_ref().map_or_else(|| self.read.progress(), Transfer::progress)
     }
 
-    pub(super) fn retry_at(&self) -> Option<Now> {
-        self.restore.as_ref().map_or(self.read.retry_at(), Restore::retry_at)
+    pub(super) fn retry_at(&self, cx: &Context<'_>) -> Option<Now> {
+        self.restore.as_ref().map_or(self.read.retry_at(), |restore| restore.retry_at(cx))
     }
 
     pub(super) fn idle_timeout(&self, cx: &Context<'_>) -> Option<Duration> {

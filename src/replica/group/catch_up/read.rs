@@ -1,5 +1,6 @@
 //! Runs read passes over the WAL until one gives a result that can be trusted.
 
+use bequest_recovery::catalog::Catalog;
 use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::planted;
 use bequest_recovery::reader::{Ask, End, Pass, Reader, Tail};
@@ -45,6 +46,8 @@ pub(super) struct WalRead {
     passes: Passes,
     defects: WalDefects,
     snapshot_tries: SnapshotTries,
+    /// The catalog of the manifest that the last pass chose.
+    catalog: Option<Catalog>,
 }
 
 /// Sends the reads that a pass will probably need right behind the seal, which saves round trips.
@@ -69,6 +72,7 @@ impl WalRead {
             passes,
             defects,
             snapshot_tries,
+            catalog: None,
         }
     }
 
@@ -102,7 +106,13 @@ impl WalRead {
         }
         let (asks, end) = reader.take(tag, session, outcome);
         send(shared, cx, self.authority, asks);
-        end.map_or(Ok(Progress::Pending), |end| self.pass_ended(shared, cx, end))
+        let Some(end) = end else { return Ok(Progress::Pending) };
+        self.catalog = reader.catalog().cloned();
+        self.pass_ended(shared, cx, end)
+    }
+
+    pub(super) fn take_catalog(&mut self) -> Option<Catalog> {
+        self.catalog.take()
     }
 
     /// I6: something missing or corrupt leads to another pass or to an error. It never counts as the end of the log.
@@ -234,7 +244,7 @@ fn plan(shared: &Shared, authority: Authority) -> Pass {
         version,
         sealed,
         committed: shared.log.verified(),
-        restore: shared.log.stored().is_some_and(|local| shared.apply.baseline() < local.entries.base().index),
+        restore: shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from()),
         previous: false,
         certain: false,
     }

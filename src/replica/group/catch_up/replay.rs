@@ -26,7 +26,8 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
         if !planted!(RestoreIgnoredByAttempts) {
             shared.forwarder.writes.abandon_attempts(cx);
         }
-        handed = tail.base.index;
+        // A state that was kept may be ahead of the manifest.
+        handed = shared.apply.baseline();
         if log.position(tail.base.index) != Some(tail.base) && !planted!(RestoreKeepsTheOldLog) {
             log = Log::new(Entries::new(tail.base), conf_state(shared.info.voters()));
             persist.reset = Some(tail.base);

@@ -1,14 +1,14 @@
 //! Streams a snapshot from ZooKeeper into the state machine.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use bequest_recovery::keeper::{Op, Outcome, Reply, Request, Urgency};
+use bequest_recovery::keeper::{Outcome, Reply, Request, Urgency};
 use bequest_recovery::reader::Tail;
-use bequest_recovery::record::{self, Manifest, Pin, SnapshotName, FORMAT};
+use bequest_recovery::record::Manifest;
 use bytes::Bytes;
 
-use crate::replica::context::{hint, Context, RoleCall, RETRY};
+use super::pin::Pin;
+use crate::replica::context::{Context, RoleCall, RETRY};
 use crate::replica::event::{Effect, Now};
 use crate::replica::group::shared::Shared;
 
@@ -16,8 +16,6 @@ use crate::replica::group::shared::Shared;
 const CHUNKS_IN_FLIGHT: usize = 8;
 /// How many consumed chunks a cold start may throw away.
 const DISPOSABLE_CHUNKS: usize = 16;
-/// How often the pin is renewed. This is a fraction of its lifetime.
-const PIN_INTERVAL: Duration = Duration::from_secs(20);
 
 /// A chunk that is missing, corrupt or inaccessible.
 #[derive(Debug)]
@@ -42,7 +40,7 @@ pub(super) struct Restore {
     retry_at: Option<Now>,
     /// The state machine has been told to install the snapshot.
     finishing: bool,
-    pinned_at: Now,
+    pub(super) pin: Pin,
 }
 
 impl Restore {
@@ -51,6 +49,7 @@ impl Restore {
         cx.push(Effect::RestoreBegin { group: shared.info.number(), restore: id });
         let mut restore = Self {
             id,
+            pin: Pin::create(shared, cx, tail.base),
             tail,
             requested: 0,
             delivered: 0,
@@ -59,9 +58,7 @@ impl Restore {
             unanswered: Vec::new(),
             retry_at: None,
             finishing: false,
-            pinned_at: cx.now,
         };
-        restore.pin(shared, cx, true);
         restore.request_chunks(shared, cx);
         restore.deliver(shared, cx);
         restore
@@ -121,10 +118,7 @@ impl Restore {
 
     pub(super) fn chunk_consumed(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         self.consumed += 1;
-        if cx.now.since(self.pinned_at) >= PIN_INTERVAL {
-            self.pinned_at = cx.now;
-            self.pin(shared, cx, true);
-        }
+        self.pin.renew_if_due(shared, cx);
         self.request_chunks(shared, cx);
         self.deliver(shared, cx);
     }
@@ -132,33 +126,12 @@ impl Restore {
     /// The state machine has installed the snapshot. Returns the tail to replay.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
         shared.apply.restored(self.index());
-        // If this request is lost, the pin expires or the next restore replaces it.
-        let unpin = Op::Delete { path: shared.info.paths().pin(cx.config.node.0), version: None };
-        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, Request::Multi(vec![unpin]));
+        self.pin.release(shared, cx);
         self.tail
     }
 
     pub(super) fn cancel(self, shared: &Shared, cx: &mut Context<'_>) {
         cx.push(Effect::RestoreAbandon { group: shared.info.number(), restore: self.id });
-    }
-
-    /// Asks the leader to keep the snapshot while it is read. Safety does not depend on that.
-    fn pin(&self, shared: &Shared, cx: &mut Context<'_>, replace: bool) {
-        let pin = Pin {
-            format: FORMAT,
-            uuid: shared.info.uuid().to_bytes(),
-            snapshot: Some(SnapshotName { index: self.index(), term: self.tail.base.term }),
-            incarnation: cx.facts.incarnation().map_or(0, |incarnation| incarnation.0),
-        };
-        let request = hint::put(shared.info.paths().pin(cx.config.node.0), record::seal(&pin), replace);
-        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace }, request);
-    }
-
-    pub(super) fn pin_outcome(&self, shared: &Shared, cx: &mut Context<'_>, replace: bool, outcome: &Outcome) {
-        // There was no pin to replace.
-        if replace && matches!(outcome, Outcome::Refused(refusal) if refusal.op == 0) {
-            self.pin(shared, cx, false);
-        }
     }
 
     pub(super) fn id(&self) -> u64 {

@@ -7,6 +7,7 @@ mod clock;
 mod exit;
 mod forwarded;
 mod fragments;
+mod offload;
 mod proposals;
 mod reads;
 mod replication;
@@ -18,8 +19,8 @@ use std::ops::ControlFlow::Break;
 use std::time::Duration;
 
 use bequest_recovery::keeper::{Outcome, SessionNumber};
-use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
+use bequest_recovery::{planted, store};
 
 use super::failover::Failover;
 use super::peers::{self, Rejected};
@@ -27,11 +28,11 @@ use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, RoleStatus, Shared, Tag, VersionedBallot, WAL_FULL};
 use crate::command::Control;
 use crate::error::{ProposeError, ReadError};
-use crate::replica::context::{Context, RoleCall};
+use crate::replica::context::{Context, RoleCall, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, RaftBytes};
-use crate::replica::status::Role;
+use crate::replica::status::{Role, StoreStatus};
 use append::Appender;
 use clock::Clock;
 use exit::Exit;
@@ -218,7 +219,12 @@ impl RoleState for Leader {
 
     fn status(&self, cx: &Context<'_>) -> RoleStatus<'_> {
         let (wal_segments, snapshot_problem) = (self.snapshotter.wal_segments(), self.snapshotter.problem(cx));
-        RoleStatus { wal_segments, snapshot_problem, ..RoleStatus::new(self.kind()) }
+        let store_problem = self.snapshotter.store_problem();
+        RoleStatus { wal_segments, snapshot_problem, store_problem, ..RoleStatus::new(self.kind()) }
+    }
+
+    fn store_status(&self) -> StoreStatus {
+        self.snapshotter.store_status()
     }
 
     fn held_ballot(&self) -> Option<&VersionedBallot> {
@@ -306,9 +312,24 @@ impl RoleState for Leader {
             RoleCall::Append(tag) => self.appender.outcome(shared, cx, tag, outcome),
             RoleCall::ReadFence(fence) => self.reads.fence_outcome(shared, cx, &mut self.appender, fence, outcome),
             RoleCall::Archive(tag) => self.snapshotter.outcome(shared, cx, tag, session, outcome),
+            RoleCall::Collect => {
+                self.snapshotter.collection_outcome(shared, cx, &outcome);
+                Ok(())
+            }
             _ => Ok(()),
         };
         self.exit_on(result, shared, cx)
+    }
+
+    fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
+    ) -> Step {
+        self.snapshotter.store_reply(shared, cx, purpose, reply);
+        STAY
     }
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {

@@ -1,6 +1,7 @@
-//! Moves snapshots from the state machine to ZooKeeper, and has the WAL trimmed behind them.
+//! Moves snapshots from the state machine to ZooKeeper or to an object store, and has the WAL trimmed behind them.
 //!
 //! [`Archive`] implements the protocol. This file connects it to the state machine and to the [`Schedule`].
+//! In a group with a store, the [`Offloader`] uploads the data, and the archive only publishes manifests.
 
 use std::time::Duration;
 
@@ -8,14 +9,17 @@ use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
 use bequest_recovery::keeper::{Outcome, SessionNumber, Urgency};
 use bequest_recovery::reader::{Ask, Tail};
+use bequest_recovery::store;
 
 use super::append::Appender;
 use super::exit::Exit;
+use super::offload::Offloader;
 use super::proposals::propose_no_op;
 use super::snapshot_schedule::Schedule;
-use crate::replica::context::{Context, RoleCall};
+use crate::replica::context::{Context, RoleCall, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, Now};
 use crate::replica::group::shared::{Shared, VersionedBallot};
+use crate::replica::status::{StoreContents, StoreStatus};
 
 /// How many chunks the state machine may send before the first is stored.
 const INITIAL_CREDIT: u32 = 8;
@@ -26,6 +30,7 @@ const LISTING_TIME: Duration = Duration::from_millis(3);
 pub(super) struct Snapshotter {
     archive: Archive,
     schedule: Schedule,
+    offloader: Option<Box<Offloader>>,
     elected_at: Now,
 }
 
@@ -33,7 +38,8 @@ impl Snapshotter {
     pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
         let (paths, uuid) = (shared.info.paths().clone(), shared.info.uuid());
         let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
-        Self { archive, schedule: Schedule::new(bytes_since_snapshot(shared)), elected_at: cx.now }
+        let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(ballot)));
+        Self { archive, schedule: Schedule::new(bytes_since_snapshot(shared)), offloader, elected_at: cx.now }
     }
 
     pub(super) fn wal_segments(&self) -> u64 {
@@ -41,10 +47,30 @@ impl Snapshotter {
     }
 
     pub(super) fn problem(&self, cx: &Context<'_>) -> Option<&str> {
-        self.schedule.problem(cx.now)
+        self.offloader
+            .as_ref()
+            .and_then(|offloader| offloader.snapshot_problem(cx.now))
+            .or(self.schedule.problem(cx.now))
+    }
+
+    pub(super) fn store_problem(&self) -> Option<&str> {
+        self.offloader.as_ref()?.store_problem()
+    }
+
+    pub(super) fn store_status(&self) -> StoreStatus {
+        let contents = self.archive.catalog().map(|catalog| StoreContents {
+            snapshot_index: catalog.snapshot().end.index,
+            snapshot_bytes: catalog.snapshot().bytes,
+            log_bytes: catalog.log_bytes(),
+        });
+        StoreStatus { problem: self.store_problem().map(str::to_owned), contents, ..StoreStatus::default() }
     }
 
     pub(super) fn is_idle(&self, cx: &Context<'_>) -> bool {
+        self.may_start(cx) && self.offloader.as_ref().is_none_or(|offloader| offloader.is_idle(cx.now))
+    }
+
+    fn may_start(&self, cx: &Context<'_>) -> bool {
         self.schedule.may_start(cx.now) && self.archive.idle()
     }
 
@@ -66,29 +92,57 @@ impl Snapshotter {
 
     /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
-        let (group, newest) = (shared.info.number(), shared.snapshots.newest().index);
-        let is_full = self.schedule.wal_is_full(shared, &self.archive);
-        if (is_full || self.schedule.wal_has_grown(shared, &self.archive)) && self.is_idle(cx) {
-            if index > newest && (is_full || cx.calls.uploads.allow(group, cx.now)) {
-                cx.calls.uploads.moved(group, cx.now);
-                self.schedule.started(cx.now);
-                cx.push(Effect::SnapshotTake {
-                    group,
-                    upload: shared.snapshots.next_upload_id(),
-                    credit: INITIAL_CREDIT,
-                });
-            } else if is_full && shared.log.last_index() == newest && self.archive.deletes() {
+        let (group, is_full) = (shared.info.number(), self.schedule.wal_is_full(shared, &self.archive));
+        let mut is_wanted = false;
+        let mut floor = shared.snapshots.newest().index;
+        if let Some(offloader) = &mut self.offloader {
+            offloader.review(shared, cx, &self.archive);
+            (is_wanted, floor) = (offloader.wants_publication(cx.now), offloader.floor(shared));
+        }
+        if (is_full || is_wanted || self.schedule.wal_has_grown(shared, &self.archive)) && self.may_start(cx) {
+            if index > floor && (is_full || cx.calls.uploads.allow(group, cx.now)) {
+                self.start(shared, cx, index);
+            } else if (is_full || is_wanted) && shared.log.last_index() == floor && self.archive.deletes() {
                 // The WAL is trimmed up to the previous snapshot, so it takes one more, which needs a new index.
                 // While deletions fail, that would go on forever.
                 propose_no_op(shared);
             }
         }
+        self.offload(shared, cx, is_full)?;
         // After a failover of many groups, their listings are staggered to leave room for seals and appends.
         let delay = LISTING_TIME * (group.0 % cx.facts.groups.max(1));
         if self.archive.begins_to_list() && !is_full && cx.now.since(self.elected_at) < delay {
             return Ok(());
         }
         let output = self.archive.advance(cx.now.0);
+        self.handle(shared, cx, output)
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) {
+        let group = shared.info.number();
+        if let Some(offloader) = &mut self.offloader {
+            if !offloader.begin(shared, cx, &self.archive, index) {
+                return;
+            }
+        } else {
+            cx.push(Effect::SnapshotTake { group, upload: shared.snapshots.next_upload_id(), credit: INITIAL_CREDIT });
+        }
+        cx.calls.uploads.moved(group, cx.now);
+        self.schedule.started(cx.now);
+    }
+
+    /// Continues the uploads to the store, and publishes them when they are complete.
+    fn offload(&mut self, shared: &mut Shared, cx: &mut Context<'_>, is_full: bool) -> Result<(), Exit> {
+        let Some(offloader) = &mut self.offloader else { return Ok(()) };
+        offloader.advance(shared, cx, &self.archive);
+        if !self.schedule.is_taking() || !self.archive.idle() {
+            return Ok(());
+        }
+        let output = match offloader.take_catalog(shared, &self.archive, is_full) {
+            Some(catalog) => self.archive.publish(catalog, voters(shared)),
+            None if offloader.is_publishing(shared, &self.archive) => return Ok(()),
+            None => (Vec::new(), vec![ArchiveEvent::Failed("the upload was interrupted".to_owned())]),
+        };
         self.handle(shared, cx, output)
     }
 
@@ -104,18 +158,39 @@ impl Snapshotter {
         self.handle(shared, cx, output)
     }
 
+    pub(super) fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        purpose: StorePurpose,
+        reply: store::Reply,
+    ) {
+        let Some(offloader) = &mut self.offloader else { return };
+        if offloader.store_reply(shared, cx, &self.archive, purpose, reply) {
+            self.schedule.progressed(cx.now);
+        }
+    }
+
+    pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
+        self.offloader.iter_mut().for_each(|offloader| offloader.collection_outcome(shared, cx, outcome));
+    }
+
     pub(super) fn machine_event(
         &mut self,
         shared: &mut Shared,
         cx: &mut Context<'_>,
         event: MachineEvent,
     ) -> Result<(), Exit> {
+        if let Some(offloader) = &mut self.offloader {
+            offloader.machine_event(shared, cx, event);
+            return Ok(());
+        }
         let (archive, current) = (&mut self.archive, shared.snapshots.upload_id());
         let output = match event {
             MachineEvent::SnapshotTaken { upload, applied } if upload == current && self.schedule.is_taking() => {
                 let is_new = archive.pointer().newest.is_none_or(|newest| newest.index < applied);
                 if let Some(base) = shared.log.engine().log().position(applied).filter(|_| is_new && archive.idle()) {
-                    archive.begin(base, shared.info.voters().iter().map(|voter| voter.0).collect());
+                    archive.begin(base, voters(shared));
                     return Ok(());
                 }
                 archive.abandon(format!("no snapshot can be made of index {applied}"))
@@ -150,12 +225,16 @@ impl Snapshotter {
                     cx.calls.uploads.ended(group);
                     shared.snapshots.published(pointer);
                     self.schedule.published(bytes_since_snapshot(shared));
+                    self.offloader.iter_mut().for_each(|offloader| offloader.published());
                     shared.compact(cx);
                 }
                 ArchiveEvent::Failed(cause) => {
                     cx.calls.uploads.ended(group);
                     self.schedule.failed(cx.now, &cause);
-                    cancel_upload(shared, cx);
+                    match &mut self.offloader {
+                        Some(offloader) => offloader.publication_failed(),
+                        None => cancel_upload(shared, cx),
+                    }
                 }
                 ArchiveEvent::Fenced => return Err(Exit::Fenced),
                 ArchiveEvent::BallotMissing => return Err(Exit::Fail(shared.info.ballot_missing())),
@@ -168,6 +247,10 @@ impl Snapshotter {
 /// Tells the state machine to stop sending chunks, if it is sending any.
 pub(super) fn cancel_upload(shared: &Shared, cx: &mut Context<'_>) {
     cx.push(Effect::SnapshotAbandon { group: shared.info.number(), upload: shared.snapshots.upload_id() });
+}
+
+fn voters(shared: &Shared) -> Vec<u64> {
+    shared.info.voters().iter().map(|voter| voter.0).collect()
 }
 
 fn bytes_since_snapshot(shared: &Shared) -> u64 {

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use bequest_recovery::entry::Position;
+
 #[derive(Debug)]
 pub(crate) struct ApplyProgress {
     baseline: u64,
     applied: u64,
+    /// How far a restore from the snapshot store has last brought the state.
+    replayed: Option<Position>,
     ready_to_lead: bool,
     is_candidate: bool,
     uses_time: bool,
@@ -17,6 +21,7 @@ impl ApplyProgress {
         Self {
             baseline: recovered,
             applied: recovered,
+            replayed: None,
             ready_to_lead: true,
             is_candidate: true,
             uses_time: false,
@@ -67,6 +72,16 @@ impl ApplyProgress {
 
     pub(crate) fn advance_baseline(&mut self, index: u64) {
         self.baseline = index;
+    }
+
+    /// Records that the state machine has received everything up to `position` from the snapshot store.
+    pub(crate) fn replayed_to(&mut self, position: Position) {
+        (self.baseline, self.replayed) = (position.index, Some(position));
+    }
+
+    /// The position of the baseline, if a restore from the snapshot store has set it.
+    pub(crate) fn replayed(&self) -> Option<Position> {
+        self.replayed.filter(|position| position.index == self.baseline)
     }
 
     pub(crate) fn restored(&mut self, index: u64) {

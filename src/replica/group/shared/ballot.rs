@@ -171,6 +171,7 @@ impl BallotView {
         outcome: Outcome,
     ) -> Result<BallotNews, GroupError> {
         self.read_pending = false;
+        let has_store_client = cx.facts.store.has_client;
         let mut confirm = |call, version| {
             check_version(cx, info, call, version);
             Ok(BallotNews::None)
@@ -202,6 +203,10 @@ impl BallotView {
         match Some(version).cmp(&self.version()) {
             // Nobody may seal before the restore has published its data. This read may be stale, so it is retried.
             Ordering::Greater if record.is_restoring() => Ok(BallotNews::Unreadable { denied: false }),
+            Ordering::Greater if record.snapshot_store().is_some() && !has_store_client => {
+                let message = "the group has a snapshot store; build this node with the feature `object-store`";
+                Err(GroupError::Failed { message: message.to_owned() })
+            }
             Ordering::Greater => Ok(BallotNews::Newer(Box::new(VersionedBallot { version, record }))),
             Ordering::Equal if record.nonce == self.current().nonce && record.config == self.current().config => {
                 Ok(BallotNews::None)

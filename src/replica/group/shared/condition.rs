@@ -61,6 +61,10 @@ pub(crate) enum Condition {
     AccessDenied { path: Option<String> },
     #[error("reading again: {0}")]
     ReadRestarted(String),
+    #[error("restoring from the snapshot store: {percent}% of {total_mib} MiB")]
+    Restoring { percent: u64, total_mib: u64 },
+    #[error("waiting for the snapshot store: {0}")]
+    StoreUnavailable(String),
     #[error(transparent)]
     TakingOver(Cause),
     #[error("seal refused by zookeeper: path={path} reason={reason:?}")]

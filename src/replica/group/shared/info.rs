@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::error::{GroupError, RECREATED};
 use crate::replica::context::anchor::Guard;
-use crate::replica::context::{BallotCall, Context, GroupCall, Owner, Purpose, RoleCall};
+use crate::replica::context::{BallotCall, Context, GroupCall, Owner, Purpose, RoleCall, StoreOwner, StorePurpose};
 use crate::replica::event::{default_limits, GroupNumber, LocalGroup, NodeId};
 use crate::replica::message::{Body, Forward, ForwardBody, GroupVersion};
 use crate::replica::raft::engine::NODES_MAX;
@@ -168,6 +168,10 @@ impl GroupInfo {
     /// Sends a request for the current role.
     pub(crate) fn call(&self, cx: &mut Context<'_>, urgency: Urgency, call: RoleCall, request: Request) {
         self.send(cx, urgency, Purpose::Role { epoch: self.epoch, call }, request);
+    }
+
+    pub(super) fn store_owner(&self, purpose: StorePurpose) -> StoreOwner {
+        StoreOwner { group: self.number, epoch: self.epoch, purpose }
     }
 
     pub(super) fn call_ballot(&self, cx: &mut Context<'_>, call: BallotCall, request: Request) {

@@ -1,5 +1,7 @@
 //! The local log and the raft-rs instance on it. Routes raft-rs' output to the disk, the state machine and the peers.
 
+use std::collections::VecDeque;
+
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::planted;
 use bequest_recovery::writer::Writer;
@@ -32,6 +34,13 @@ enum State {
     Running(Box<Engine>),
 }
 
+/// Who waits for entries from the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fetcher {
+    Raft,
+    Offload,
+}
+
 /// A log that has been taken apart for a replay.
 #[derive(Debug)]
 pub(crate) struct LogParts {
@@ -60,13 +69,18 @@ pub(crate) struct LocalLog {
     known: Known,
     known_on_disk: Known,
     last_write: u64,
+    /// The disk answers in this order.
+    fetchers: VecDeque<Fetcher>,
+    /// The last answer for [`Self::read_committed`].
+    fetched: Vec<Entry>,
 }
 
 impl LocalLog {
     pub(super) fn new(group: GroupNumber, local: Option<LocalGroup>) -> Self {
         let known = local.as_ref().map(|local| local.known).unwrap_or_default();
         let state = local.map_or(State::Missing, |local| State::Stored(Box::new(local)));
-        Self { group, state, outbox: Outbox::default(), known, known_on_disk: known, last_write: 0 }
+        let (outbox, fetchers, fetched) = Default::default();
+        Self { group, state, outbox, known, known_on_disk: known, last_write: 0, fetchers, fetched }
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -197,6 +211,17 @@ impl LocalLog {
         LogParts { log: Log::new(entries, conf_state(info.voters())), term, commit, handed: apply.baseline() }
     }
 
+    /// Stops raft-rs and keeps its log. Returns the last index given to the state machine, if raft-rs was running.
+    pub(super) fn suspend(&mut self, info: &GroupInfo) -> Option<u64> {
+        let engine = self.running_mut()?;
+        let (term, commit, handed) = (engine.term(), engine.commit(), engine.handed());
+        let entries = std::mem::replace(&mut **engine.log_mut(), Entries::new(Position::START));
+        let (uuid, genesis_czxid) = (info.uuid(), info.czxid());
+        self.state =
+            State::Stored(Box::new(LocalGroup { uuid, genesis_czxid, term, commit, entries, known: self.known }));
+        Some(handed)
+    }
+
     pub(crate) fn start(&mut self, engine: Engine) {
         self.state = State::Running(Box::new(engine));
     }
@@ -233,6 +258,7 @@ impl LocalLog {
                     continue;
                 }
                 wanted.asked = true;
+                self.fetchers.push_back(Fetcher::Raft);
                 cx.push(Effect::FetchLog { group: self.group, low: wanted.low, high: wanted.high });
             }
             return Ok(requests.archive.drain(..).map(NodeId).collect());
@@ -288,8 +314,29 @@ impl LocalLog {
     }
 
     pub(crate) fn fetched(&mut self, entries: Vec<Entry>) {
-        if let Some(engine) = self.running_mut() {
+        if self.fetchers.pop_front() == Some(Fetcher::Offload) {
+            self.fetched = entries;
+        } else if let Some(engine) = self.running_mut() {
             engine.on_fetched(entries);
+        }
+    }
+
+    /// Appends the committed entries `low..=high` to `into`, as far as they are in memory, and fetches the next ones.
+    pub(crate) fn read_committed(&mut self, cx: &mut Context<'_>, mut low: u64, high: u64, into: &mut Vec<Entry>) {
+        // Committed entries never change, so an answer to an earlier upload serves as well.
+        for entry in std::mem::take(&mut self.fetched) {
+            if entry.index == low && low <= high {
+                into.push(entry);
+                low += 1;
+            }
+        }
+        let log = self.engine().log();
+        let whole_from = log.whole_from();
+        if (whole_from..=high).contains(&low) {
+            into.extend(log.range(low, high).map(|(entry, _)| entry.clone()));
+        } else if low <= high && !self.fetchers.contains(&Fetcher::Offload) {
+            self.fetchers.push_back(Fetcher::Offload);
+            cx.push(Effect::FetchLog { group: self.group, low, high: whole_from.min(high + 1) });
         }
     }
 

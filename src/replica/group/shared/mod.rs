@@ -15,10 +15,10 @@ mod snapshots;
 mod waiters;
 mod watchdog;
 
-use bequest_recovery::planted;
+use bequest_recovery::{planted, store};
 
 use crate::error::{GroupError, ProposeError};
-use crate::replica::context::Context;
+use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{GroupNumber, LocalGroup};
 use crate::replica::status::Role;
 use append_failures::AppendFailures;
@@ -39,6 +39,7 @@ use local_log::LocalLog;
 pub(super) use local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
 pub(super) use reporter::RoleStatus;
 use reporter::{Observed, StatusReporter};
+pub(super) use snapshots::BadObject;
 use snapshots::SnapshotState;
 pub(super) use waiters::Waiters;
 pub(super) use watchdog::Fitness;
@@ -110,6 +111,23 @@ impl Shared {
             if planted!(RetryOnANewBallot) {
                 self.forwarder.writes.retry_all();
             }
+        }
+    }
+
+    /// Sends a request to the snapshot store for the current role. The ballot must name a store.
+    pub(super) fn call_store(&self, cx: &mut Context<'_>, purpose: StorePurpose, request: store::Request) {
+        let url = self.ballot.current().snapshot_store().unwrap_or_default();
+        cx.calls.store.send(self.info.store_owner(purpose), url, request);
+    }
+
+    /// Puts the replica into the state of a restarted one, whose state machine may be ahead of its log.
+    pub(super) fn suspend_log(&mut self, cx: &mut Context<'_>) {
+        if let Some(handed) = self.log.suspend(&self.info) {
+            self.apply.advance_baseline(handed);
+        }
+        // I7: entries that bypass the log may contain forwarded proposals, which must not be retried.
+        if !planted!(RestoreIgnoredByAttempts) {
+            self.forwarder.writes.abandon_attempts(cx);
         }
     }
 

@@ -22,11 +22,12 @@ pub(crate) struct RoleStatus<'a> {
     pub(crate) error: Option<&'a GroupError>,
     pub(crate) wal_segments: u64,
     pub(crate) snapshot_problem: Option<&'a str>,
+    pub(crate) store_problem: Option<&'a str>,
 }
 
 impl RoleStatus<'_> {
     pub(crate) fn new(kind: Role) -> Self {
-        Self { kind, error: None, wal_segments: 0, snapshot_problem: None }
+        Self { kind, error: None, wal_segments: 0, snapshot_problem: None, store_problem: None }
     }
 }
 
@@ -193,9 +194,13 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         };
         health.reason = format!("{}; {stall}", health.reason).into();
     }
-    if let Some(problem) = observed.role.snapshot_problem {
+    let store = observed.role.store_problem.map(|cause| format!("the snapshot store is unavailable: {cause}"));
+    let store = store.as_deref().map(|problem| (ReasonCode::StoreUnavailable, problem));
+    if let Some((code, problem)) =
+        store.or(observed.role.snapshot_problem.map(|problem| (ReasonCode::SnapshotFailing, problem)))
+    {
         if health.code.can_serve() {
-            health.code = ReasonCode::SnapshotFailing;
+            health.code = code;
         }
         health.reason = format!("{}; {problem}", health.reason).into();
     }

@@ -1,6 +1,17 @@
 //! What this replica knows about the group's snapshots.
 
+use std::collections::BTreeMap;
+
+use bequest_recovery::catalog::Extent;
+use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::record::{Pointer, SnapshotName};
+
+/// An object in the snapshot store that is missing or corrupt.
+#[derive(Clone, Debug)]
+pub(crate) struct BadObject {
+    pub(crate) name: ObjectName,
+    pub(crate) what: String,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotState {
@@ -10,6 +21,8 @@ pub(crate) struct SnapshotState {
     leader_trimmed: u64,
     /// The index of a snapshot that could not be read.
     unreadable: Option<u64>,
+    /// The first unreadable object of each upload. Names are never reused, so an entry cannot become wrong for another.
+    bad_objects: BTreeMap<UploadId, BadObject>,
     // Ids are never reused, so the state machine's late events are recognised across roles.
     last_restore_id: u64,
     last_upload_id: u64,
@@ -58,6 +71,14 @@ impl SnapshotState {
 
     pub(crate) fn newest_is_unreadable(&self) -> bool {
         self.pointer.newest.is_some_and(|newest| Some(newest.index) == self.unreadable)
+    }
+
+    pub(crate) fn mark_bad(&mut self, object: BadObject) {
+        self.bad_objects.entry(object.name.upload).or_insert(object);
+    }
+
+    pub(crate) fn bad_object(&self, extent: &Extent) -> Option<&BadObject> {
+        self.bad_objects.get(&extent.upload)
     }
 
     pub(crate) fn next_restore_id(&mut self) -> u64 {

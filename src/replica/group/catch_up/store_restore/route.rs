@@ -1,0 +1,77 @@
+//! Chooses what a restore reads from a catalog.
+
+use bequest_recovery::catalog::{total_bytes, Catalog, Extent};
+use bequest_recovery::entry::Position;
+use bequest_recovery::reader::Tail;
+
+use crate::replica::group::shared::{BadObject, Shared};
+
+/// Where a restore begins.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Origin {
+    /// The state machine keeps its state, which is at this position.
+    State(Position),
+    Snapshot(Extent),
+}
+
+/// One way to reach the state that a catalog stands for.
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(super) origin: Origin,
+    pub(super) logs: Vec<Extent>,
+}
+
+impl Route {
+    /// Returns the shortest route without an object that is known to be unreadable, or else such an object.
+    pub(crate) fn choose(shared: &Shared, catalog: &Catalog, tail: &Tail) -> Result<Self, BadObject> {
+        let from_state = state_position(shared, tail).and_then(|position| {
+            Some(Self { origin: Origin::State(position), logs: catalog.logs_after(position.index)?.to_vec() })
+        });
+        let from_snapshot =
+            |snapshot: &Extent| Self { origin: Origin::Snapshot(*snapshot), logs: catalog.route(snapshot).to_vec() };
+        let mut routes: Vec<_> = from_state.into_iter().chain(catalog.snapshots.iter().map(from_snapshot)).collect();
+        // The sort is stable, so a tie keeps the state.
+        routes.sort_by_key(Self::bytes);
+        let defect = |route: &Self| route.extents().find_map(|extent| shared.snapshots.bad_object(extent)).cloned();
+        let mut first_defect = None;
+        for route in routes {
+            match defect(&route) {
+                None => return Ok(route),
+                Some(bad) => first_defect.get_or_insert(bad),
+            };
+        }
+        Err(first_defect.expect("a catalog has a snapshot"))
+    }
+
+    /// Whether the state already is where the route ends, or further.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.extents().next().is_none()
+    }
+
+    pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
+        let snapshot = match &self.origin {
+            Origin::State(_) => None,
+            Origin::Snapshot(snapshot) => Some(snapshot),
+        };
+        snapshot.into_iter().chain(&self.logs)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        total_bytes(self.extents())
+    }
+}
+
+/// The position of the last entry that the state machine has received, if its hash is known.
+///
+/// I4: entries may only be added to a state of the same history. One before the tail is compared with the first pack.
+fn state_position(shared: &Shared, tail: &Tail) -> Option<Position> {
+    let index = shared.apply.baseline();
+    let in_log = || shared.log.stored()?.entries.position(index).filter(|_| index <= shared.log.verified().index);
+    let position = shared.apply.replayed().or_else(in_log)?;
+    let hash = match index.checked_sub(tail.base.index) {
+        None => return Some(position),
+        Some(0) => tail.base.hash,
+        Some(offset) => tail.entries.get(offset as usize - 1)?.1,
+    };
+    (hash == position.hash).then_some(position)
+}

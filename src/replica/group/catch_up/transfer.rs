@@ -1,0 +1,70 @@
+//! A restore under way, from either place that holds snapshots.
+
+use bequest_recovery::reader::Tail;
+
+use super::restore::Restore;
+use super::store_restore::StoreRestore;
+use crate::replica::context::Context;
+use crate::replica::event::Now;
+use crate::replica::group::shared::Shared;
+
+#[derive(Debug)]
+pub(super) enum Transfer {
+    ZooKeeper(Restore),
+    Store(Box<StoreRestore>),
+}
+
+impl Transfer {
+    /// Sends the requests that are due.
+    pub(super) fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        match self {
+            Self::ZooKeeper(restore) => restore.request_chunks(shared, cx),
+            Self::Store(restore) => restore.poll(shared, cx),
+        }
+    }
+
+    /// Returns the tail to replay.
+    pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
+        match self {
+            Self::ZooKeeper(restore) => restore.complete(shared, cx),
+            Self::Store(restore) => restore.complete(shared, cx),
+        }
+    }
+
+    pub(super) fn cancel(self, shared: &Shared, cx: &mut Context<'_>) {
+        match self {
+            Self::ZooKeeper(restore) => restore.cancel(shared, cx),
+            Self::Store(restore) => restore.cancel(shared, cx),
+        }
+    }
+
+    /// Whether the state machine has been told to install a snapshot, and has not answered.
+    pub(super) fn is_finishing(&self) -> bool {
+        match self {
+            Self::ZooKeeper(restore) => restore.is_finishing(),
+            Self::Store(restore) => restore.is_finishing(),
+        }
+    }
+
+    pub(super) fn has_just_started(&self) -> bool {
+        match self {
+            Self::ZooKeeper(restore) => restore.has_just_started(),
+            Self::Store(restore) => restore.has_just_started(),
+        }
+    }
+
+    /// A counter that changes with progress.
+    pub(super) fn progress(&self) -> u64 {
+        match self {
+            Self::ZooKeeper(restore) => restore.progress(),
+            Self::Store(restore) => restore.pulse(),
+        }
+    }
+
+    pub(super) fn retry_at(&self, cx: &Context<'_>) -> Option<Now> {
+        match self {
+            Self::ZooKeeper(restore) => restore.retry_at(),
+            Self::Store(restore) => Some(restore.poll_at(cx)),
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! Moves the log and snapshots of a group to its object store.
+//!
+//! Where a group without a store takes a snapshot, this one uploads the entries since its newest manifest, and publishes
+//! a manifest with one more log extent. Snapshots are uploaded beside that, and join a later manifest. The order is
+//! always packs, manifest, pointer, so a crash or a late PUT leaves only garbage.
+
+mod collector;
+mod log_upload;
+mod packs;
+mod policy;
+mod snapshot_upload;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bequest_recovery::archive::Archive;
+use bequest_recovery::catalog::{Catalog, Extent, LOGS_MAX};
+use bequest_recovery::keeper::Outcome;
+use bequest_recovery::pack::UploadId;
+use bequest_recovery::store::Reply;
+
+use crate::replica::context::{Context, StorePurpose};
+use crate::replica::event::{Effect, MachineEvent, Now};
+use crate::replica::group::shared::{Shared, VersionedBallot};
+use collector::{Collector, Keep};
+use log_upload::LogUpload;
+use snapshot_upload::SnapshotUpload;
+
+/// The delay before a snapshot that the state machine has failed is tried again.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(4);
+/// A manifest waits for a snapshot of up to this many packs, which saves a second publication.
+const SMALL_SNAPSHOT_PACKS: u32 = 2;
+
+#[derive(Debug)]
+pub(super) struct Offloader {
+    next_upload: UploadId,
+    log: Option<LogUpload>,
+    snapshot: Option<SnapshotUpload>,
+    /// When and why the last snapshot failed, until one is published.
+    snapshot_failure: Option<(Now, String)>,
+    /// The uploads of manifests that may have been published, or may still be, since the pointer last moved.
+    in_doubt: BTreeSet<UploadId>,
+    /// The highest index of such a manifest. A late request could replace another manifest of the same index.
+    attempted: u64,
+    collector: Collector,
+    /// The manifests or the unreadable objects have changed since `needs` was computed.
+    is_stale: bool,
+    needs: Needs,
+}
+
+/// What the newest manifests ask for, whatever the size of the WAL.
+#[derive(Clone, Copy, Debug, Default)]
+struct Needs {
+    /// There is no catalog yet, or it names an unreadable object.
+    snapshot: bool,
+    /// The previous snapshot still occupies ZooKeeper.
+    publication: bool,
+}
+
+impl Offloader {
+    pub(super) fn new(ballot: &VersionedBallot) -> Self {
+        Self {
+            next_upload: UploadId { term: ballot.term, nonce: ballot.nonce, number: 0 },
+            log: None,
+            snapshot: None,
+            snapshot_failure: None,
+            in_doubt: BTreeSet::new(),
+            attempted: 0,
+            collector: Collector::new(),
+            is_stale: true,
+            needs: Needs::default(),
+        }
+    }
+
+    /// The index that the next manifest must exceed.
+    pub(super) fn floor(&self, shared: &Shared) -> u64 {
+        self.attempted.max(shared.snapshots.newest().index)
+    }
+
+    /// Whether a manifest should be published although the WAL has not grown.
+    pub(super) fn wants_publication(&self, now: Now) -> bool {
+        match &self.snapshot {
+            Some(snapshot) => snapshot.extent().is_some(),
+            None => (self.needs.snapshot || self.needs.publication) && self.may_retry_snapshot(now),
+        }
+    }
+
+    /// Starts the uploads for a manifest at `index` or later. Returns whether they will lead to one.
+    ///
+    /// The archive must be idle, and `index` applied and above the [floor](Self::floor).
+    pub(super) fn begin(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, index: u64) -> bool {
+        let catalog = basis(shared, archive);
+        let unpacked = |catalog: &Catalog| shared.log.engine().log().bytes_behind(catalog.end().index);
+        let is_due = self.needs.snapshot || catalog.is_none_or(|old| policy::snapshot_is_due(old, unpacked(old)));
+        if is_due && self.snapshot.is_none() && self.may_retry_snapshot(cx.now) {
+            if !cx.calls.packs.acquire(shared.info.number()) {
+                return false;
+            }
+            let id = self.open_upload();
+            self.snapshot = Some(SnapshotUpload::start(shared, cx, id));
+        }
+        let Some(catalog) = catalog else { return self.snapshot.is_some() };
+        // A full catalog waits for the snapshot that will shorten it.
+        if catalog.route(catalog.snapshot()).len() >= LOGS_MAX && self.finished_snapshot().is_none() {
+            return false;
+        }
+        let last = index.max(self.snapshot.as_ref().and_then(SnapshotUpload::index).unwrap_or(0));
+        self.log = Some(LogUpload::new(self.open_upload(), catalog.end(), last));
+        true
+    }
+
+    /// Continues the uploads and the collection.
+    pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive) {
+        let held = self.log.iter().map(LogUpload::held).chain(self.snapshot.iter().map(SnapshotUpload::held)).sum();
+        cx.calls.packs.set(shared.info.number(), held);
+        // The log goes first, because writes wait for it.
+        self.log.iter_mut().for_each(|log| log.advance(shared, cx));
+        self.snapshot.iter_mut().for_each(|snapshot| snapshot.advance(shared, cx));
+        if archive.idle() && self.collector.is_due(cx.now) {
+            let published = archive.catalog().into_iter().flat_map(Catalog::extents).copied().collect();
+            match self.needed(archive) {
+                Some(needed) => self.collector.list(shared, cx, Keep { next: self.next_upload, needed, published }),
+                None => self.collector.skip(cx.now),
+            }
+        }
+    }
+
+    /// Returns the next catalog, once all its objects are stored. The archive must be idle, and must then publish it.
+    pub(super) fn take_catalog(&mut self, shared: &Shared, archive: &Archive, is_urgent: bool) -> Option<Catalog> {
+        let snapshot = self.finished_snapshot();
+        let catalog = match (basis(shared, archive), &self.log) {
+            (Some(catalog), Some(log)) => {
+                let is_small = |running: &SnapshotUpload| running.packs.count() <= SMALL_SNAPSHOT_PACKS;
+                let waits = snapshot.is_none() && self.snapshot.as_ref().is_some_and(is_small) && !is_urgent;
+                extended(shared, catalog, log.extent().filter(|_| !waits)?, snapshot)
+            }
+            (None, None) => Catalog::new(snapshot?),
+            _ => return None,
+        };
+        self.log = None;
+        self.attempted = catalog.end().index;
+        self.in_doubt.extend(catalog.extents().map(|extent| extent.upload));
+        Some(catalog)
+    }
+
+    /// The pointer has moved, so no earlier attempt to move it can succeed any more.
+    pub(super) fn published(&mut self) {
+        self.in_doubt.clear();
+        (self.log, self.is_stale, self.needs) = (None, true, Needs::default());
+    }
+
+    /// A publication has failed. A snapshot is kept for the next one.
+    pub(super) fn publication_failed(&mut self) {
+        (self.log, self.is_stale) = (None, true);
+    }
+
+    /// Whether the uploads under way will lead to a manifest. The archive must be idle.
+    pub(super) fn is_publishing(&self, shared: &Shared, archive: &Archive) -> bool {
+        basis(shared, archive).map_or(self.snapshot.is_some() && self.log.is_none(), |_| self.log.is_some())
+    }
+
+    pub(super) fn machine_event(&mut self, shared: &Shared, cx: &mut Context<'_>, event: MachineEvent) {
+        let Some(snapshot) = &mut self.snapshot else { return };
+        let current = snapshot.number();
+        match event {
+            MachineEvent::SnapshotTaken { upload, applied } if upload == current => {
+                let Some(end) = shared.log.engine().log().position(applied) else {
+                    return self.snapshot_failed(shared, cx, &format!("no snapshot can be made of index {applied}"));
+                };
+                snapshot.taken(end);
+                self.log.iter_mut().for_each(|log| log.extend_to(applied));
+            }
+            MachineEvent::SnapshotChunk { upload, chunk } if upload == current => snapshot.chunk(cx, chunk),
+            MachineEvent::SnapshotEnd { upload } if upload == current => snapshot.ended(),
+            MachineEvent::SnapshotFailed { upload, message } if upload == current => {
+                self.snapshot_failed(shared, cx, &message);
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes a reply of the store. Returns whether a pack has been stored.
+    pub(super) fn store_reply(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        archive: &Archive,
+        purpose: StorePurpose,
+        reply: Reply,
+    ) -> bool {
+        let StorePurpose::Put { upload, pack } = purpose else {
+            self.collector.reply(shared, cx, archive, reply);
+            self.is_stale |= purpose == StorePurpose::List;
+            return false;
+        };
+        let logs = self.log.iter_mut().map(|log| &mut log.packs);
+        let mut all = logs.chain(self.snapshot.iter_mut().map(|snapshot| &mut snapshot.packs));
+        all.find(|packs| packs.id() == upload).is_some_and(|packs| packs.reply(cx.now, pack, reply))
+    }
+
+    pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
+        self.collector.confirmation(shared, cx, outcome);
+    }
+
+    /// Whether nothing needs a timer. An idle leader still ticks when it polls the ballot.
+    pub(super) fn is_idle(&self, now: Now) -> bool {
+        self.log.is_none() && self.snapshot.is_none() && !self.wants_publication(now) && self.store_problem().is_none()
+    }
+
+    /// Why requests to the store fail.
+    pub(super) fn store_problem(&self) -> Option<&str> {
+        let uploads = self.log.iter().map(|log| &log.packs).chain(self.snapshot.iter().map(|upload| &upload.packs));
+        uploads.filter_map(|packs| packs.problem()).chain(self.collector.problem()).next()
+    }
+
+    /// Why no snapshot succeeds. The log is still offloaded meanwhile.
+    pub(super) fn snapshot_problem(&self, now: Now) -> Option<&str> {
+        let is_stalled = self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_stalled(now));
+        let failure = self.snapshot_failure.as_ref().map(|(_, cause)| cause.as_str());
+        is_stalled.then_some("the snapshot is making no progress").or(failure)
+    }
+
+    /// Draws the consequences of a new pointer, a failed attempt or a listing.
+    pub(super) fn review(&mut self, shared: &Shared, cx: &mut Context<'_>, archive: &Archive) {
+        if !archive.idle() || !std::mem::take(&mut self.is_stale) {
+            return;
+        }
+        let catalog = basis(shared, archive);
+        let is_obsolete = |index: u64| match catalog {
+            Some(catalog) => index <= catalog.snapshot().end.index || catalog.logs_after(index).is_none(),
+            None => index <= shared.snapshots.newest().index,
+        };
+        if self.snapshot.as_ref().and_then(SnapshotUpload::index).is_some_and(is_obsolete) {
+            self.drop_snapshot(shared, cx);
+            self.snapshot_failure = None;
+        }
+        let is_broken = |catalog: &Catalog| catalog.extents().any(|extent| !is_readable(shared, extent));
+        self.needs = Needs { snapshot: catalog.is_none_or(is_broken), publication: archive.keeps_chunks() };
+        if let Some(needed) = self.needed(archive) {
+            self.collector.review(needed);
+        }
+    }
+
+    /// The uploads that must not be deleted, unless the contents of a manifest are unknown.
+    fn needed(&self, archive: &Archive) -> Option<BTreeSet<UploadId>> {
+        let mut needed = archive.needed_uploads()?;
+        needed.extend(&self.in_doubt);
+        needed.extend(self.log.iter().map(|log| log.packs.id()));
+        needed.extend(self.snapshot.iter().map(|snapshot| snapshot.packs.id()));
+        Some(needed)
+    }
+
+    fn open_upload(&mut self) -> UploadId {
+        let id = self.next_upload;
+        self.next_upload.number += 1;
+        self.collector.opened(id);
+        id
+    }
+
+    fn finished_snapshot(&self) -> Option<Extent> {
+        self.snapshot.as_ref()?.extent()
+    }
+
+    fn may_retry_snapshot(&self, now: Now) -> bool {
+        self.snapshot_failure.as_ref().is_none_or(|(at, _)| now.since(*at) >= SNAPSHOT_RETRY_DELAY)
+    }
+
+    fn snapshot_failed(&mut self, shared: &Shared, cx: &mut Context<'_>, cause: &str) {
+        self.drop_snapshot(shared, cx);
+        self.snapshot_failure = Some((cx.now, format!("snapshot failed: {cause}")));
+        self.is_stale = true;
+    }
+
+    fn drop_snapshot(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        if let Some(snapshot) = self.snapshot.take() {
+            cx.push(Effect::SnapshotAbandon { group: shared.info.number(), upload: snapshot.number() });
+        }
+    }
+}
+
+/// The catalog that the next one extends, if the local log continues it.
+fn basis<'a>(shared: &Shared, archive: &'a Archive) -> Option<&'a Catalog> {
+    archive.catalog().filter(|catalog| shared.log.engine().log().position(catalog.end().index) == Some(catalog.end()))
+}
+
+fn is_readable(shared: &Shared, extent: &Extent) -> bool {
+    shared.snapshots.bad_object(extent).is_none()
+}
+
+fn extended(shared: &Shared, catalog: &Catalog, log: Extent, snapshot: Option<Extent>) -> Catalog {
+    let mut catalog = catalog.clone();
+    catalog.logs.push(log);
+    let fits = |snapshot: &Extent| (catalog.snapshot().end.index + 1..=log.end.index).contains(&snapshot.end.index);
+    if let Some(snapshot) = snapshot.filter(fits) {
+        catalog.add_snapshot(snapshot, |extent| is_readable(shared, extent));
+    }
+    if catalog.logs.len() > LOGS_MAX {
+        catalog.drop_fallback();
+    }
+    catalog
+}

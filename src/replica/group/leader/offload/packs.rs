@@ -1,0 +1,97 @@
+//! Stores the packs of one upload, and repeats each request until it succeeds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bequest_recovery::catalog::Extent;
+use bequest_recovery::entry::Position;
+use bequest_recovery::pack::{ObjectName, Pack, UploadId};
+use bequest_recovery::store::{Reply, Request};
+
+use crate::replica::context::{Context, StorePurpose};
+use crate::replica::event::Now;
+use crate::replica::group::shared::Shared;
+
+/// The packs of one upload that may be in flight.
+const WINDOW: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+struct Pending {
+    pack: Pack,
+    /// When to send it. `None` while it is in flight.
+    send_at: Option<Now>,
+    failure: Option<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct Packs {
+    id: UploadId,
+    count: u32,
+    bytes: u64,
+    pending: BTreeMap<u32, Pending>,
+}
+
+impl Packs {
+    pub(super) fn new(id: UploadId) -> Self {
+        Self { id, count: 0, bytes: 0, pending: BTreeMap::new() }
+    }
+
+    pub(super) fn id(&self) -> UploadId {
+        self.id
+    }
+
+    pub(super) fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// The number of packs that are not yet known to be stored.
+    pub(super) fn pending(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Takes the memory for one more pack, if the window and the node's budget allow it.
+    pub(super) fn reserve(&self, shared: &Shared, cx: &mut Context<'_>) -> bool {
+        self.pending.len() < WINDOW && cx.calls.packs.acquire(shared.info.number())
+    }
+
+    pub(super) fn push(&mut self, pack: Pack) {
+        self.bytes += pack.bytes();
+        self.pending.insert(self.count, Pending { pack, send_at: Some(Now::default()), failure: None });
+        self.count += 1;
+    }
+
+    /// A repetition has the same contents, so it does not matter which attempt takes effect, or when.
+    pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        for (&pack, pending) in &mut self.pending {
+            if pending.send_at.take_if(|at| *at <= cx.now).is_some() {
+                let name = ObjectName { group: shared.info.uuid(), upload: self.id, pack };
+                let purpose = StorePurpose::Put { upload: self.id, pack };
+                shared.call_store(cx, purpose, Request::Put(name, pending.pack.clone()));
+            }
+        }
+    }
+
+    /// Takes the reply to a `Put`. Returns whether the pack is stored.
+    pub(super) fn reply(&mut self, now: Now, pack: u32, reply: Reply) -> bool {
+        let failure = match reply {
+            Reply::Done => return self.pending.remove(&pack).is_some(),
+            Reply::Failed(cause) | Reply::Corrupt(cause) => cause,
+            _ => "an object could not be read back".to_owned(),
+        };
+        if let Some(pending) = self.pending.get_mut(&pack) {
+            (pending.send_at, pending.failure) = (Some(now + RETRY_DELAY), Some(failure));
+        }
+        false
+    }
+
+    /// The extent of the packs so far, once all of them are stored.
+    pub(super) fn extent(&self, after: u64, end: Position) -> Option<Extent> {
+        let extent = Extent { upload: self.id, packs: self.count, bytes: self.bytes, after, end };
+        (self.pending.is_empty() && self.count > 0).then_some(extent)
+    }
+
+    pub(super) fn problem(&self) -> Option<&str> {
+        self.pending.values().find_map(|pending| pending.failure.as_deref())
+    }
+}

@@ -1,0 +1,119 @@
+//! Collects the state machine's chunks into packs, and grants it credit as fast as they are stored.
+
+use std::time::Duration;
+
+use bequest_recovery::catalog::Extent;
+use bequest_recovery::entry::Position;
+use bequest_recovery::pack::{Pack, UploadId};
+use bytes::Bytes;
+
+use super::packs::Packs;
+use crate::replica::context::Context;
+use crate::replica::event::{Effect, Now};
+use crate::replica::group::shared::Shared;
+
+/// How many chunks the state machine may send ahead.
+const CREDIT: u32 = 8;
+/// What a chunk costs a pack besides its bytes. It bounds the number of tiny chunks.
+const CHUNK_OVERHEAD: u64 = 32;
+/// A snapshot without a new chunk for this long is reported in the status.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct SnapshotUpload {
+    pub(super) packs: Packs,
+    /// The number by which the state machine knows it.
+    number: u64,
+    /// What the snapshot covers, once the state machine has taken its view.
+    end: Option<Position>,
+    filling: Vec<Bytes>,
+    filling_bytes: u64,
+    /// The node's budget includes the pack that is being filled.
+    is_reserved: bool,
+    /// Credit that the state machine has used up.
+    spent: u32,
+    has_ended: bool,
+    progressed_at: Now,
+}
+
+impl SnapshotUpload {
+    /// Asks the state machine for a snapshot. The caller has acquired the first pack.
+    pub(super) fn start(shared: &mut Shared, cx: &mut Context<'_>, id: UploadId) -> Self {
+        let number = shared.snapshots.next_upload_id();
+        cx.push(Effect::SnapshotTake { group: shared.info.number(), upload: number, credit: CREDIT });
+        Self {
+            packs: Packs::new(id),
+            number,
+            end: None,
+            filling: Vec::new(),
+            filling_bytes: 0,
+            is_reserved: true,
+            spent: 0,
+            has_ended: false,
+            progressed_at: cx.now,
+        }
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub(super) fn index(&self) -> Option<u64> {
+        self.end.map(|end| end.index)
+    }
+
+    pub(super) fn taken(&mut self, end: Position) {
+        self.end = Some(end);
+    }
+
+    pub(super) fn chunk(&mut self, cx: &Context<'_>, chunk: Bytes) {
+        self.spent += 1;
+        self.progressed_at = cx.now;
+        self.filling_bytes += chunk.len() as u64 + CHUNK_OVERHEAD;
+        self.filling.push(chunk);
+        if self.filling_bytes >= cx.facts.store.pack_bytes {
+            self.close_pack();
+        }
+    }
+
+    pub(super) fn ended(&mut self) {
+        self.has_ended = true;
+        self.close_pack();
+    }
+
+    fn close_pack(&mut self) {
+        if !self.filling.is_empty() {
+            self.packs.push(Pack::Chunks(std::mem::take(&mut self.filling)));
+        }
+        (self.filling_bytes, self.is_reserved) = (0, false);
+    }
+
+    /// A pack that has its memory can always be completed, so uploads cannot deadlock on the node's budget.
+    pub(super) fn advance(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        self.packs.send(shared, cx);
+        if self.has_ended {
+            return;
+        }
+        self.is_reserved = self.is_reserved || self.packs.reserve(shared, cx);
+        if !self.is_reserved {
+            self.progressed_at = cx.now;
+        } else if self.spent > 0 {
+            let credit = std::mem::take(&mut self.spent);
+            cx.push(Effect::SnapshotCredit { group: shared.info.number(), upload: self.number, credit });
+        }
+    }
+
+    /// The packs that this upload has in memory.
+    pub(super) fn held(&self) -> usize {
+        self.packs.pending() + usize::from(self.is_reserved)
+    }
+
+    /// The extent, once all of it is stored.
+    pub(super) fn extent(&self) -> Option<Extent> {
+        self.packs.extent(0, self.end.filter(|_| self.has_ended)?)
+    }
+
+    pub(super) fn is_stalled(&self, now: Now) -> bool {
+        !self.has_ended && now.since(self.progressed_at) >= STALL_TIMEOUT
+    }
+}

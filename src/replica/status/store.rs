@@ -1,0 +1,44 @@
+//! What a replica reports about its group's snapshot store.
+
+/// The state of a group's snapshot store, as this node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreStatus {
+    /// The store's URL.
+    pub url: String,
+    /// Why this node's requests to the store are failing. A caught-up follower makes none.
+    pub problem: Option<String>,
+    /// The progress of this replica's restore, while there is one.
+    pub restore: Option<RestoreProgress>,
+    /// What a rebirth would read from the store. Only the leader knows it.
+    pub contents: Option<StoreContents>,
+}
+
+/// How far a restore from the snapshot store has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoreProgress {
+    /// The bytes that have been passed to the state machine.
+    pub done_bytes: u64,
+    /// The size of the snapshot and the log that the restore reads.
+    pub total_bytes: u64,
+}
+
+impl RestoreProgress {
+    /// The progress from 0 to 100.
+    pub fn percent(&self) -> u64 {
+        self.done_bytes.saturating_mul(100).checked_div(self.total_bytes).map_or(0, |percent| percent.min(100))
+    }
+}
+
+/// The newest snapshot in the store, and the log after it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreContents {
+    /// The last index that the snapshot covers.
+    pub snapshot_index: u64,
+    /// The size of the snapshot.
+    pub snapshot_bytes: u64,
+    /// The size of the log after it that is in the store.
+    pub log_bytes: u64,
+}
