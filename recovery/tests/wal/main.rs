@@ -5,4 +5,5 @@ mod backup;
 mod buckets;
 mod export;
 mod log;
+mod objects;
 mod world;
