@@ -1,6 +1,7 @@
 //! RocksDB behind a latch: the first failure that leaves the disk in doubt ends this handle.
 
 pub(crate) mod files;
+pub(crate) mod pace;
 pub(crate) mod tuning;
 
 use std::path::{Path, PathBuf};
@@ -10,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use rocksdb::properties::{self, PropName};
 use rocksdb::{BoundColumnFamily, DBWithThreadMode, ErrorKind, MultiThreaded};
-use rocksdb::{FlushOptions, WriteBatch, WriteOptions};
+use rocksdb::{FlushOptions, IngestExternalFileOptions, SstFileWriter, WriteBatch, WriteOptions};
 
+use self::pace::{Pace, LEVEL_0_FILES_PACED};
 use self::tuning::{Family, Tuning, LEVEL_0_FILES_MAX, WRITE_BUFFERS_MAX};
 use crate::directory::exists;
 use crate::error::StorageError;
@@ -36,6 +38,10 @@ pub(crate) struct Database {
     // Dropped in this order: RocksDB closes its files before the directory's lock is released.
     rocks: Rocks,
     pub(crate) recent: Recent,
+    pub(crate) tuning: Tuning,
+    pace: Pace,
+    /// Files that were built for ingestion, which numbers the next one.
+    staged: AtomicU64,
     /// Failures of flushes and merges that RocksDB counts, and got over.
     healed: AtomicU64,
     store_latch: Arc<Latch>,
@@ -48,6 +54,7 @@ impl Database {
     /// Opens RocksDB in the latch's directory, or creates it there.
     pub(crate) fn open(store_latch: Arc<Latch>, options: &Options, create: bool) -> Result<Self, StorageError> {
         let (directory, tuning) = (store_latch.directory(), Tuning::new(options.clone()));
+        files::remove_staged(directory)?;
         let opened = if create || exists(&directory.database().join("CURRENT"))? {
             open_rocks(&directory.database(), create, &tuning)
         } else {
@@ -56,6 +63,9 @@ impl Database {
         Ok(Self {
             rocks: opened.map_err(|failure| failure.into_error(directory.path().to_owned()))?,
             recent: tuning.recent(),
+            tuning,
+            pace: Pace::default(),
+            staged: AtomicU64::new(0),
             healed: AtomicU64::new(0),
             store_latch,
             #[cfg(test)]
@@ -125,6 +135,35 @@ impl Database {
                 written => return written.map_err(|error| self.latch(error)),
             }
         }
+    }
+
+    /// Pauses before a write of `bytes` if compaction is behind. The caller must hold no lock.
+    #[expect(clippy::disallowed_methods, reason = "blocking the writer is the purpose")]
+    pub(crate) fn pace(&self, bytes: usize) -> Result<(), StorageError> {
+        let Some(bytes) = self.pace.add(bytes) else { return Ok(()) };
+        if let Some(pause) = pace::pause(bytes, self.level_0_files()?) {
+            std::thread::sleep(pause);
+        }
+        Ok(())
+    }
+
+    /// Durably adds a data file to the states. `fill` must put at least one pair, in ascending order.
+    pub(crate) fn ingest(
+        &self,
+        fill: impl FnOnce(&mut SstFileWriter<'_>) -> Result<(), rocksdb::Error>,
+    ) -> Result<(), StorageError> {
+        let (rocks, family) = (self.rocks()?, self.family(STATE)?);
+        let path = files::staged(self.store_latch.directory(), self.staged.fetch_add(1, Relaxed));
+        let (format, mut options) = (self.tuning.family(Family::State), IngestExternalFileOptions::default());
+        options.set_move_files(true);
+        let mut file = SstFileWriter::create(&format);
+        let written = file.open(&path).and_then(|()| fill(&mut file)).and_then(|()| file.finish());
+        let ingested = written.and_then(|()| rocks.ingest_external_file_cf_opts(&family, &options, vec![&path]));
+        ingested.map_err(|error| {
+            // The disk may be full, and the log needs room to open.
+            let _ = std::fs::remove_file(&path);
+            self.latch(error)
+        })
     }
 
     /// Asks RocksDB whether it still works. After a flush or a merge of files that failed for good it says so only to the next write,
@@ -227,12 +266,16 @@ impl Database {
 
     /// Whether a flush of the states would wait before it begins: until files are merged, or other flushes are done.
     fn flush_would_wait(&self) -> Result<bool, StorageError> {
-        let files = self.count_of_states(&properties::num_files_at_level(0))?;
+        let files = self.level_0_files()?;
         // With one file more RocksDB would hold back writes, and lets no flush begin that makes it.
         let merging = files + 1 >= LEVEL_0_FILES_MAX as u64;
         Ok(merging
             || self.count_of_states(properties::IS_WRITE_STOPPED)? > 0
             || self.count_of_states(properties::NUM_IMMUTABLE_MEM_TABLE)? + 1 >= WRITE_BUFFERS_MAX as u64)
+    }
+
+    fn level_0_files(&self) -> Result<u64, StorageError> {
+        self.count_of_states(&properties::num_files_at_level(0))
     }
 
     fn count_of_states(&self, property: &PropName) -> Result<u64, StorageError> {
@@ -241,10 +284,12 @@ impl Database {
     }
 
     /// Has RocksDB flush what machines committed so far, and does not wait until it has. Does nothing where that would wait all
-    /// the same, behind another flush, or after one that failed.
+    /// the same, behind another flush, or after one that failed; nor while compaction is behind.
     pub(crate) fn begin_flush_of_states(&self) -> Result<(), StorageError> {
         let flushing = self.count_of_states(properties::NUM_IMMUTABLE_MEM_TABLE)? > 0;
-        if flushing || self.flush_would_wait()? || self.has_failed()? {
+        // A small file would slow writers down as much as a full one.
+        let crowded = self.level_0_files()? >= LEVEL_0_FILES_PACED;
+        if flushing || crowded || self.flush_would_wait()? || self.has_failed()? {
             return Ok(());
         }
         self.write_back()?;

@@ -16,7 +16,7 @@
 //! - Such a file does not wait for a sync of the groups' logs. So a loss of power may leave a state that is ahead of its log. What the
 //!   log lacks is committed, as it was applied, and so in ZooKeeper, where the node reads it again before it does anything else.
 //! - A state that begins ([`create`]) is logged together with its generation: a generation that is named has a mark. A
-//!   restored one is flushed before its generation is named, while commits to it go on: a death in between leaves the old
+//!   restored one is flushed or ingested before its generation is named, while commits to it go on: a death in between leaves the old
 //!   state. One that is removed is not named any more, and what is left of it is removed by the next open. So what is
 //!   logged of a state comes before all of its commits, or behind them.
 //! - An orderly close flushes everything.
@@ -37,6 +37,7 @@
 
 mod chunk;
 mod command;
+mod ingest;
 mod restore;
 mod snapshot;
 

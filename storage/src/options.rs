@@ -22,7 +22,8 @@ pub struct Options {
     pub lengths_bytes: usize,
     /// Memory for blocks read from files, shared by all groups.
     pub block_cache_bytes: usize,
-    /// File descriptors for data files.
+    /// File descriptors for data files, of about 64 MiB each. At most half of the process's limit is used. Further files
+    /// are opened on demand.
     pub open_files_max: u32,
     /// Size of a file of the groups' logs, of which there are as many as their entries take, and a few to be used again. The next open reads
     /// the last one.

@@ -62,6 +62,11 @@ impl Recent {
         }
     }
 
+    /// Records the length of a restored value, whose key no commit has changed yet.
+    pub(crate) fn remember_length(&self, key: &[u8], length: usize) {
+        self.pairs().lengths.set(key, Some(length));
+    }
+
     /// Forgets all keys that begin with `prefix`, written or not. On return none of them is on its way to RocksDB.
     pub(crate) fn forget(&self, prefix: &[u8]) {
         let _order = self.order();
@@ -96,6 +101,7 @@ impl Database {
     ) -> Result<(), StorageError> {
         // What stays in memory must fail too, once the store is stopped.
         self.rocks()?;
+        self.pace(commands)?;
         let mut place = Vec::new();
         let is_long = |value: &[u8]| value.len() > SHORT_BYTES_MAX;
         if !changes.clone().any(|(_, _, value)| value.is_some_and(is_long)) {

@@ -3,7 +3,7 @@
 //! A column family for each would need no prefix. But RocksDB writes the options of all families anew whenever one is made or
 //! dropped, so that a thousand groups would take a million such pieces to start, and each keeps buffers of its own.
 
-use rocksdb::WriteBatch;
+use rocksdb::{Range, WriteBatch};
 
 use crate::database::{Database, STATE};
 use crate::error::StorageError;
@@ -93,6 +93,13 @@ impl Space {
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(&family, low, high);
         // Durable before anything else is put here: a loss of power may take the end of one of RocksDB's logs and leave the next one.
-        database.write(&batch, true)
+        database.write(&batch, true)?;
+        // Files in level 0 and files shared with other states remain. RocksDB compacts them away only once the deletion is
+        // flushed, which an idle node would never do.
+        let remaining = database.rocks()?.get_approximate_sizes_cf(&family, &[Range::new(&low, &high)]);
+        if remaining.iter().sum::<u64>() > database.tuning.write_buffer_bytes() as u64 {
+            database.flush_states()?;
+        }
+        Ok(())
     }
 }

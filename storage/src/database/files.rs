@@ -1,12 +1,29 @@
-//! Quarantines RocksDB's files without the logs and the identity, which share their directory.
+//! Manages RocksDB's files apart from the logs and the identity, which share their directory.
 
 use std::fs::{self, DirEntry};
 use std::io;
+use std::path::PathBuf;
 
 use crate::directory::{io_error, read_if_there, sync_directory, Directory, Moved, IDENTITY_FILE, LOG, MACHINES};
 use crate::error::StorageError;
 
 const CONDEMNED_FILE: &str = "condemned-state";
+const STAGED: &str = "staged-";
+
+/// Where a data file is built before RocksDB ingests it.
+pub(super) fn staged(directory: &Directory, number: u64) -> PathBuf {
+    directory.database().join(format!("{STAGED}{number}"))
+}
+
+/// Deletes the [`staged`] files that a crash left.
+///
+/// One may be a second link to an ingested file, so it must never be overwritten.
+pub(super) fn remove_staged(directory: &Directory) -> Result<(), StorageError> {
+    let failed = |error| io_error("remove the files of an interrupted restore", &directory.database(), error);
+    let mut files = list(directory).map_err(failed)?;
+    files.retain(|file| file.file_name().to_string_lossy().starts_with(STAGED));
+    files.iter().try_for_each(|file| fs::remove_file(file.path())).map_err(failed)
+}
 
 /// Makes the next open quarantine RocksDB's files.
 pub(crate) fn condemn(directory: &Directory, reason: &str) {

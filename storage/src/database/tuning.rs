@@ -1,12 +1,13 @@
 //! RocksDB's settings.
 
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel};
+use rustix::process::{getrlimit, Resource};
 
 use crate::options::Options;
 use crate::recent::Recent;
 
-/// Files that wait to be merged before writes wait for that; RocksDB's own choice.
-pub(crate) const LEVEL_0_FILES_MAX: i32 = 36;
+/// Files in level 0 at which RocksDB stops writes. [`pace`](super::pace) keeps writers from reaching it.
+pub(crate) const LEVEL_0_FILES_MAX: i32 = 64;
 
 /// Write buffers of a column family, the one that is filled included, before writes wait for a flush.
 pub(crate) const WRITE_BUFFERS_MAX: i32 = 3;
@@ -36,6 +37,11 @@ impl Tuning {
         Recent::new(self.options.recent_bytes, self.options.lengths_bytes)
     }
 
+    /// The size of a write buffer of the states, and of the file that it becomes.
+    pub(crate) fn write_buffer_bytes(&self) -> usize {
+        self.options.write_buffer_bytes
+    }
+
     pub(crate) fn database(&self) -> rocksdb::Options {
         let mut tuned = rocksdb::Options::default();
         tuned.set_paranoid_checks(true);
@@ -44,7 +50,10 @@ impl Tuning {
         tuned.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         tuned.set_track_and_verify_wals_in_manifest(true);
         tuned.set_db_write_buffer_size(self.options.write_buffers_bytes_max);
-        tuned.set_max_open_files(i32::try_from(self.options.open_files_max).unwrap_or(i32::MAX));
+        // A large state has enough files to use up every descriptor, and a failed open stops the store.
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let open_files = u64::from(self.options.open_files_max).min(descriptors / 2);
+        tuned.set_max_open_files(i32::try_from(open_files).unwrap_or(i32::MAX));
         tuned.set_max_background_jobs(2);
         // Without it the system writes a whole file back at once, and a sync of the log waits behind it.
         tuned.set_bytes_per_sync(1 << 20);
@@ -73,6 +82,8 @@ impl Tuning {
         tuned.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_MAX);
         tuned.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_MAX);
         tuned.set_soft_pending_compaction_bytes_limit(0);
+        // This stop would come without warning. A backlog in lower levels also fills level 0, which paces the writers.
+        tuned.set_hard_pending_compaction_bytes_limit(0);
         match family {
             Family::Meta => tuned.set_compression_type(DBCompressionType::None),
             Family::State => {

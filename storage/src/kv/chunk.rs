@@ -62,10 +62,8 @@ impl<'a, E> Cutter<'a, E> {
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), E> {
         self.pairs += 1;
         self.state_bytes += (key.len() + value.len()) as u64;
-        let mut lengths = Vec::with_capacity(20);
-        put_length(&mut lengths, key.len());
-        put_length(&mut lengths, value.len());
-        let size = lengths.len() + key.len() + value.len();
+        let encoded = |bytes: &[u8]| prost::length_delimiter_len(bytes.len()) + bytes.len();
+        let size = encoded(key) + encoded(value);
         if self.chunk.len() + size > HEADER_BYTES + BODY_BYTES_MAX {
             self.cut()?;
         }

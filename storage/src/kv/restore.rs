@@ -1,5 +1,8 @@
 //! Replacing the state by that of a snapshot: a new generation is filled beside the live one, and takes its place at once.
 //!
+//! A small state goes through RocksDB's write buffer, so that it is in force without waiting for the disk. Whatever
+//! exceeds one buffer is [ingested](super::ingest).
+//!
 //! Named as the live one it is by a thread of its own, once RocksDB has flushed it: nobody need wait for that. A death
 //! before it leaves the old state, which the next life restores again.
 
@@ -12,6 +15,7 @@ use crate::database::{Database, STATE};
 use crate::error::StorageError;
 use crate::generation::put_generation;
 use crate::kv::chunk::Reader;
+use crate::kv::ingest::Ingester;
 use crate::kv::{put_mark, KvMachine, Mark, PAIR, ROW};
 use crate::space::Space;
 use crate::store::Store;
@@ -22,6 +26,9 @@ pub struct KvRestore<'a> {
     machine: &'a mut KvMachine,
     space: Space,
     reader: Reader,
+    /// Bytes of the chunks that went to the write buffer.
+    buffered_bytes: usize,
+    ingester: Option<Ingester>,
     finished: bool,
 }
 
@@ -34,7 +41,7 @@ impl<'a> KvRestore<'a> {
         // RocksDB gets to it.
         machine.newest += 1;
         let space = Space { generation: machine.newest, ..machine.space };
-        Ok(Self { machine, space, reader: Reader::default(), finished: false })
+        Ok(Self { machine, space, reader: Reader::default(), buffered_bytes: 0, ingester: None, finished: false })
     }
 
     /// Takes the next chunk, exactly as [`KvSnapshot::write_to`](crate::KvSnapshot::write_to) gave it.
@@ -42,6 +49,19 @@ impl<'a> KvRestore<'a> {
     /// # Errors
     /// [`StorageError::ChunkDamaged`]: give this restore up. Any other: the disk failed.
     pub fn write(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
+        let database = self.machine.database();
+        database.pace(chunk.len())?;
+        let buffer_bytes = database.tuning.write_buffer_bytes();
+        if self.buffered_bytes < buffer_bytes {
+            return self.buffer(chunk);
+        }
+        let ingester = self.ingester.get_or_insert_with(|| Ingester::new(self.space, buffer_bytes));
+        self.reader.read(chunk, &mut |key, value| ingester.add(key, value))?;
+        ingester.write_if_full(&self.machine.store)
+    }
+
+    fn buffer(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
+        self.buffered_bytes += chunk.len();
         let database = self.machine.database();
         let family = database.family(STATE)?;
         let (mut place, space) = (Vec::new(), self.space);
@@ -61,6 +81,7 @@ impl<'a> KvRestore<'a> {
     /// [`StorageError::ChunkDamaged`] if chunks are missing, or the disk failed: the old state stays in force.
     pub fn finish(mut self, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), StorageError> {
         let mark = Mark { applied, state_bytes: self.reader.finish()? };
+        self.write_files()?;
         self.fill(mark, rows)?;
         let keeping = Keeping::begin(self.machine.store.clone(), self.machine.space, self.space);
         self.finished = true;
@@ -70,6 +91,11 @@ impl<'a> KvRestore<'a> {
         (machine.mark, machine.state_bytes) = (mark, mark.state_bytes);
         machine.failed = None;
         Ok(())
+    }
+
+    /// Waits until every pair so far is in RocksDB.
+    pub(super) fn write_files(&mut self) -> Result<(), StorageError> {
+        self.ingester.as_mut().map_or(Ok(()), |ingester| ingester.finish(&self.machine.store))
     }
 
     fn fill(&self, mark: Mark, rows: &[(Bytes, Bytes)]) -> Result<(), StorageError> {
@@ -87,6 +113,12 @@ impl<'a> KvRestore<'a> {
 impl Drop for KvRestore<'_> {
     fn drop(&mut self) {
         if !self.finished {
+            if let Some(ingester) = self.ingester.take() {
+                // No file may arrive after the deletion.
+                drop(ingester);
+                // The group's next machine may use this generation again.
+                self.machine.database().recent.forget_lengths();
+            }
             if let Err(error) = self.space.remove(self.machine.database()) {
                 tracing::debug!(%error, "cannot remove an abandoned restore");
             }

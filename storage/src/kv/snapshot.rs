@@ -114,16 +114,15 @@ fn read(store: &Store, space: Space, applied: u64, sender: &SyncSender<Read>) ->
     let send = |read| sender.send(read).map_err(|_| Stop::Dropped);
     let database = &store.shared.database;
     let family = database.family(STATE)?;
-    let view = database.rocks()?.snapshot();
     // The machine waits for the next line before it commits anything else.
     let mark = read_mark(database, space)?;
     assert_eq!(mark.applied, applied, "a snapshot is taken between two commits");
     let mut options = kind(space, PAIR);
-    options.set_snapshot(&view);
     options.set_readahead_size(READAHEAD_BYTES);
     // One pass over everything must not push out what clients read.
     options.fill_cache(false);
-    // It keeps the files it reads, also when the state is replaced and they are given back.
+    // The iterator is the view: it keeps the files it reads, also when the state is replaced and they are given back. A
+    // RocksDB snapshot would also keep overwritten values in new files, and its release would rewrite the lowest level.
     let mut iterator = database.rocks()?.raw_iterator_cf_opt(&family, options);
     send(Read::Ready)?;
     let mut sink = |chunk| send(Read::Chunk(chunk));

@@ -10,6 +10,7 @@ use super::kv_response::{Conflict, Response, StateFull};
 use super::*;
 use crate::{Base, GroupMeta, LogBatch, LogEntry, Options};
 
+mod large;
 mod power_loss;
 mod snapshots;
 

@@ -14,7 +14,7 @@ fn restored(chunks: &[Bytes]) -> (TempDir, Store, KvMachine) {
 }
 
 /// Pairs of about `bytes` in all, of which values do not compress away.
-fn fill(machine: &mut KvMachine, random: &mut StdRng, count: usize, value_bytes: usize) {
+pub(super) fn fill(machine: &mut KvMachine, random: &mut StdRng, count: usize, value_bytes: usize) {
     for number in 0..count {
         let mut value = vec![0; value_bytes];
         random.fill_bytes(&mut value);
@@ -253,6 +253,7 @@ fn a_restore_cut_short_by_death_leaves_the_old_state_and_is_removed_at_the_next_
     let parts = chunks(&other);
     let mut restore = machine.restore().expect("begins");
     parts[..parts.len() - 1].iter().for_each(|chunk| restore.write(chunk).expect("takes"));
+    restore.write_files().expect("writes");
     // Death runs no destructors.
     std::mem::forget(restore);
     assert_eq!(spaces(&store), 2);
