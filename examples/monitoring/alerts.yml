@@ -32,7 +32,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not joined its group."
-          description: Read the reason in /status. The node may be waiting for ZooKeeper.
+          description: Read the reason in /status. The node may be waiting for ZooKeeper, or restoring a large state.
 
       - alert: BequestReplicaUnhealthy
         expr: bequest_healthy == 0
@@ -89,6 +89,24 @@ groups:
         annotations:
           summary: "Snapshots of group {{ $labels.group }} fail, so writes will stop when the WAL is full."
           description: Read the reason in /status on the leader.
+
+      - alert: BequestStoreUnavailable
+        expr: bequest_store_available == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the snapshot store of group {{ $labels.group }}."
+          description: Writes stop when the WAL is full, and a restore waits. Read store.problem in /status.
+
+      # The second half covers a restore that meets the object before the node's first scrape.
+      - alert: BequestStoreObjectCorrupt
+        expr: |
+          increase(bequest_store_requests_total{outcome="corrupt"}[1h]) > 0
+          or (bequest_store_requests_total{outcome="corrupt"} > 0 unless bequest_store_requests_total offset 1h)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has read a corrupt object from a snapshot store."
+          description: Its log names the object. Delete it and transfer leadership, so that a new snapshot is taken.
 
       # Under load the WAL stays between one and two thirds of its limit. An idle group takes no snapshots, so their age
       # alone is no fault.

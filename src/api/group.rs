@@ -23,7 +23,7 @@ use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::{Health, Observations};
 use crate::error::{ProposeError, ReadError};
 use crate::replica::event::GroupNumber;
-use crate::replica::status::{GroupStatus, Role};
+use crate::replica::status::{GroupStatus, Role, StoreStatus};
 use crate::state_machine::applier::Answer;
 
 /// The maximum size of a command at level 1 and in the key-value store, in bytes. See [`Group::proposal_bytes_max`].
@@ -294,6 +294,14 @@ impl Group {
     /// Like the counters in the status, the size may lag by 50 ms.
     pub fn health(&self) -> Health {
         self.shared.status.borrow().health()
+    }
+
+    /// Returns the state of the group's snapshot store, or `None` if the group keeps everything in ZooKeeper.
+    ///
+    /// It may lag by half a second. While [`Node::join`](crate::Node::join) is still restoring the state,
+    /// [`Monitor::overview`](crate::monitor::Monitor::overview) has it in each group's [`Health`].
+    pub fn store_status(&self) -> Option<StoreStatus> {
+        self.shared.status.borrow().store().cloned()
     }
 
     /// Returns a watch of [`status`](Self::status). It yields the latest value and may skip intermediate ones.

@@ -27,11 +27,14 @@ use crate::driver::event_loop::inputs::{channels, Calls};
 use crate::driver::event_loop::raft::{CloseSession, Driver, NodeState};
 use crate::driver::event_loop::thread::RaftThread;
 use crate::driver::inbox::{Inbox, Input};
+use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::watchdog::Watchdog;
 use crate::driver::monitor::zookeeper::{ZooKeeperMeter, ZooKeeperStatistics};
 use crate::driver::net::{self, counters::Counters, peers::Peers, runtime::IoRuntime};
 use crate::driver::requester::{Requester, Waiting};
 use crate::driver::sandbox::Sink;
+#[cfg(feature = "object-store")]
+use crate::driver::store::Stores;
 use crate::error::NodeError;
 use crate::replica::event::{Config, Event, NodeId};
 
@@ -104,7 +107,8 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
     let pool = Machines::start(machine_threads()).map_err(no_thread)?;
     let (state_sender, state) = watch::channel(NodeState::Starting);
     let statistics = Arc::<ZooKeeperStatistics>::default();
-    let monitor = Monitor::new(config.id, &address, statistics.clone(), counters.clone());
+    let store_statistics = Arc::<StoreStatistics>::default();
+    let monitor = Monitor::new(config.id, &address, statistics.clone(), counters.clone(), store_statistics.clone());
     let driver = Driver {
         config: core_config(config, peer_address.clone(), nonce, cluster),
         fast_timeout: settings.fast_failover,
@@ -113,6 +117,8 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
         sandbox: settings.sandbox.clone(),
         peers,
         disk,
+        #[cfg(feature = "object-store")]
+        stores: Stores::new(inbox.clone(), handle.clone(), store_statistics),
         watchdog: Watchdog::start().map_err(no_thread)?,
         meter: ZooKeeperMeter::new(statistics),
         state: state_sender,

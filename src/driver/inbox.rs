@@ -5,6 +5,7 @@
 //! - Peer messages hold a permit of their link. A link without permits leaves data in its socket.
 //! - ZooKeeper yields one outcome per request, one event per watch and a few per session. The core bounds its requests.
 //! - The disk and state machines yield one response per effect. The core bounds entries and snapshot chunks in flight.
+//! - Snapshot stores yield one reply per request. The core bounds the packs in flight.
 //! - Links yield two events per handshake, and there is one link per peer.
 
 use std::time::Duration;
@@ -27,6 +28,9 @@ pub(crate) enum Input {
     CaughtUp { group: GroupNumber, term: u64, first_index: u64 },
     /// The group time until a state machine's next deadline has changed.
     Deadline(GroupNumber, Option<Duration>),
+    /// The reply to a request to a snapshot store.
+    #[cfg(feature = "object-store")]
+    Store { id: u64, reply: bequest_recovery::store::Reply },
     /// A failure outside the core that stops the node.
     Fatal(NodeError),
 }

@@ -4,6 +4,7 @@
 //!  API --calls--> event_loop --effects--> net     peer connections
 //!                     ^                   disk    the local Raft log
 //!                     |                   apply   state machines
+//!                     |                   store   snapshot stores
 //!                     +------ inbox <------+
 //! ```
 //!
@@ -20,4 +21,6 @@ pub(crate) mod net;
 mod queue;
 pub(crate) mod requester;
 pub(crate) mod sandbox;
+#[cfg(feature = "object-store")]
+pub(crate) mod store;
 pub(crate) mod sync;

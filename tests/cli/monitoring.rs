@@ -7,6 +7,7 @@ mod etcd;
 mod metrics;
 mod page;
 mod status;
+mod store;
 
 use std::net::SocketAddr;
 

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use super::metrics::{encode_text, Encoder, GroupCounts};
 use super::overview::{GroupOverview, Overview, ZooKeeperOverview};
 use crate::driver::monitor::health::Observations;
+use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::Counters;
 use crate::driver::sync::lock;
@@ -27,12 +28,19 @@ pub struct Monitor {
     address: Address,
     zookeeper: Arc<ZooKeeperStatistics>,
     peers: Arc<Counters>,
+    stores: Arc<StoreStatistics>,
     groups: Arc<Mutex<Vec<JoinedGroup>>>,
 }
 
 impl Monitor {
-    pub(crate) fn new(node: u64, address: &Address, zookeeper: Arc<ZooKeeperStatistics>, peers: Arc<Counters>) -> Self {
-        Self { node, address: address.clone(), zookeeper, peers, groups: Arc::default() }
+    pub(crate) fn new(
+        node: u64,
+        address: &Address,
+        zookeeper: Arc<ZooKeeperStatistics>,
+        peers: Arc<Counters>,
+        stores: Arc<StoreStatistics>,
+    ) -> Self {
+        Self { node, address: address.clone(), zookeeper, peers, stores, groups: Arc::default() }
     }
 
     pub(crate) fn add_group(&self, name: &str, status: watch::Receiver<Observations>) {
@@ -67,6 +75,7 @@ impl Collector for Monitor {
         let (overview, counts) = self.sample(|seen| GroupCounts::new(&seen.statistics));
         let mut encoder = Encoder(encoder);
         encoder.node(&overview, &self.zookeeper)?;
+        encoder.stores(&self.stores)?;
         encoder.group_states(&overview.groups)?;
         encoder.group_counts(&overview.groups, &counts)
     }

@@ -12,6 +12,7 @@ use prometheus_client::registry::Registry;
 use super::overview::{role_name, GroupOverview, Overview, ROLES};
 use crate::driver::monitor::failovers::Takeover;
 use crate::driver::monitor::statistics::GroupStatistics;
+use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::replica::status::FailoverCause;
 
@@ -66,7 +67,7 @@ impl GroupCounts {
 type Labels = Vec<(&'static str, String)>;
 type Gauge = (&'static str, &'static str, fn(&GroupOverview) -> Option<u64>);
 
-const GROUP_GAUGES: [Gauge; 16] = [
+const GROUP_GAUGES: [Gauge; 21] = [
     ("healthy", "Whether the replica is a working leader or follower.", |g| Some(g.health.is_healthy().into())),
     ("leader", "Whether the replica is a working leader.", |g| Some(g.health.is_serving_leader().into())),
     ("term", "The replica's Raft term.", |g| Some(g.health.status.term)),
@@ -87,6 +88,21 @@ const GROUP_GAUGES: [Gauge; 16] = [
     ("wal_limit_segments", "The number of segments at which writes are refused.", |g| Some(g.limits.wal_segments)),
     ("state_bytes", "The size of the state, if the state machine reports it.", |g| g.health.state_bytes),
     ("state_limit_bytes", "The group's limit on the size of the state.", |g| Some(g.limits.state_bytes)),
+    ("store_available", "0 while the replica's requests to its snapshot store fail.", |g| {
+        Some(g.health.store.as_ref()?.problem.is_none().into())
+    }),
+    ("store_snapshot_bytes", "The size of the newest snapshot in the store. Only the leader knows it.", |g| {
+        Some(g.health.store.as_ref()?.contents?.snapshot_bytes)
+    }),
+    ("store_log_bytes", "The size of the log in the store after that snapshot. Only the leader knows it.", |g| {
+        Some(g.health.store.as_ref()?.contents?.log_bytes)
+    }),
+    ("restore_done_bytes", "The bytes that the current restore from the store has read.", |g| {
+        Some(g.health.store.as_ref()?.restore?.done_bytes)
+    }),
+    ("restore_size_bytes", "The bytes that the current restore from the store must read.", |g| {
+        Some(g.health.store.as_ref()?.restore?.total_bytes)
+    }),
 ];
 
 pub(super) struct Encoder<'a>(pub(super) DescriptorEncoder<'a>);
@@ -115,6 +131,16 @@ impl Encoder<'_> {
         ];
         let errors = errors.map(|(kind, count)| (vec![("kind", kind.to_owned())], ConstCounter::new(count)));
         self.family("peer_errors", "Rejected connections and dropped messages on the peer port.", errors)
+    }
+
+    pub(super) fn stores(&mut self, stores: &StoreStatistics) -> fmt::Result {
+        self.single("store_sent_bytes", "Bytes sent to snapshot stores.", &stores.sent_bytes)?;
+        let help = "Bytes received from snapshot stores, including the reads that verify writes.";
+        self.single("store_received_bytes", help, &stores.received_bytes)?;
+        let requests = stores.requests().map(|(operation, outcome, count)| {
+            (vec![("operation", operation.to_owned()), ("outcome", outcome.to_owned())], ConstCounter::new(count))
+        });
+        self.family("store_requests", "Completed requests to snapshot stores.", requests)
     }
 
     pub(super) fn group_states(&mut self, groups: &[GroupOverview]) -> fmt::Result {

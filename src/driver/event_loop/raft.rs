@@ -29,6 +29,8 @@ use crate::driver::monitor::zookeeper::ZooKeeperMeter;
 use crate::driver::net::peers::Peers;
 use crate::driver::net::runtime::IoRuntime;
 use crate::driver::sandbox::Sandbox;
+#[cfg(feature = "object-store")]
+use crate::driver::store::Stores;
 use crate::error::{GroupError, NodeError, ProposeError, ReadError};
 use crate::replica::event::{
     Config, Effect, Effects, Event, GroupNumber, LinkEvent, MachineEvent, NodeId, Now, Persist, Token,
@@ -39,7 +41,7 @@ use crate::replica::Core;
 use crate::state_machine::audit::SessionAudit;
 use crate::wire::handshake::Identity;
 
-/// How often the members' links and lag are sampled for metrics.
+/// How often the members' links and lag, and the stores' progress, are sampled for metrics.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const EXPIRED: &str = "the deadline passed before the call was started";
 
@@ -71,6 +73,8 @@ pub(crate) struct Driver {
     pub(crate) peers: Peers,
     pub(crate) sandbox: Option<Arc<dyn Sandbox>>,
     pub(crate) disk: Disk,
+    #[cfg(feature = "object-store")]
+    pub(crate) stores: Stores,
     pub(crate) watchdog: Watchdog,
     pub(crate) meter: ZooKeeperMeter,
     pub(crate) state: watch::Sender<NodeState>,
@@ -126,6 +130,8 @@ pub(super) async fn run(driver: Driver) {
         peers,
         sandbox,
         disk,
+        #[cfg(feature = "object-store")]
+        stores,
         watchdog,
         meter,
         state,
@@ -143,6 +149,8 @@ pub(super) async fn run(driver: Driver) {
         node,
         sandbox,
         disk: &disk,
+        #[cfg(feature = "object-store")]
+        stores,
         watchdog,
         meter,
         state: &state,
@@ -162,6 +170,8 @@ pub(super) async fn run(driver: Driver) {
         wake_at: None,
     };
     raft.core.set_fast_timeout(fast_timeout);
+    #[cfg(feature = "object-store")]
+    raft.core.enable_store();
     let end = raft.run().await;
     raft.end(&end).await;
     match &end {
@@ -189,6 +199,8 @@ struct EventLoop<'a> {
     node: NodeId,
     sandbox: Option<Arc<dyn Sandbox>>,
     disk: &'a Disk,
+    #[cfg(feature = "object-store")]
+    stores: Stores,
     watchdog: Watchdog,
     meter: ZooKeeperMeter,
     state: &'a watch::Sender<NodeState>,
@@ -263,14 +275,25 @@ impl EventLoop<'_> {
         self.permits.clear();
         self.call_permits = None;
         let end = self.execute(effects);
+        #[cfg(feature = "object-store")]
+        self.core.take_store_calls().into_iter().for_each(|call| self.stores.submit(call));
         for (group, answer) in self.member_requests.drain(..) {
             drop(answer.send(self.core.members(group)));
         }
         if now >= self.sample_at {
             self.sample_at = now + SAMPLE_INTERVAL;
-            self.groups.iter().for_each(|(number, group)| group.status.set_members(self.core.members(*number)));
+            self.sample();
         }
         end
+    }
+
+    fn sample(&mut self) {
+        for (number, group) in &self.groups {
+            group.status.set_members(self.core.members(*number));
+            group.status.set_store(self.core.store_status(*number));
+        }
+        #[cfg(feature = "object-store")]
+        self.stores.sample();
     }
 
     fn push(&mut self, event: Event) {
@@ -322,6 +345,8 @@ impl EventLoop<'_> {
             Input::Deadline(group, remaining) => {
                 self.inputs.push(CoreInput::Group(group, GroupInput::Deadline(remaining)));
             }
+            #[cfg(feature = "object-store")]
+            Input::Store { id, reply } => self.inputs.push(CoreInput::Store { id, reply }),
             Input::Fatal(error) => return Some(NodeState::Failed(error)),
         }
         None
@@ -554,6 +579,7 @@ impl EventLoop<'_> {
         group.catch_up.status_changed(&status);
         group.mark_if_caught_up();
         group.status.set_state_bytes(group.machine.state_bytes());
+        group.status.set_store(self.core.store_status(number));
         if group.status.record(&status, self.core.failover_cause(number)) {
             // The last sample would contradict this status.
             group.status.set_members(self.core.members(number));

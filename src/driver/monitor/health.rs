@@ -4,7 +4,7 @@ use bequest_recovery::record::Limits;
 
 use super::statistics::GroupStatistics;
 use crate::replica::event::default_limits;
-use crate::replica::status::{GroupStatus, Mode, ReasonCode, Role};
+use crate::replica::status::{GroupStatus, Mode, ReasonCode, Role, StoreStatus};
 
 /// The share of its limit at which a state counts as nearly full.
 const NEARLY_FULL_PERCENT: u128 = 80;
@@ -21,6 +21,8 @@ pub struct Health {
     pub state_bytes: Option<u64>,
     /// The group's limit on the size of the state.
     pub state_bytes_limit: u64,
+    /// The group's snapshot store, if it has one.
+    pub store: Option<StoreStatus>,
 }
 
 impl Health {
@@ -77,6 +79,10 @@ impl Observations {
         self.reported.status.role
     }
 
+    pub(crate) fn store(&self) -> Option<&StoreStatus> {
+        self.reported.store.as_ref()
+    }
+
     pub(crate) fn tenure(&self) -> Option<Tenure> {
         let (term, token) = self.caught_up?;
         let leads = self.role() == Role::Leader && self.reported.status.term == term && !self.core_stalled;
@@ -116,7 +122,13 @@ mod tests {
             (Ok, Some(800), true, CoreStalled),
             (Stopped, None, true, Stopped),
         ] {
-            let reported = Health { status: GroupStatus::unknown(), reason_code, state_bytes, state_bytes_limit: 1000 };
+            let reported = Health {
+                status: GroupStatus::unknown(),
+                reason_code,
+                state_bytes,
+                state_bytes_limit: 1000,
+                store: None,
+            };
             assert_eq!(Observations { core_stalled, ..Observations::new(reported) }.health().reason_code, expected);
         }
     }

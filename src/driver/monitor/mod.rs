@@ -5,6 +5,8 @@ pub(crate) mod health;
 mod latency;
 pub(crate) mod log_relay;
 pub(crate) mod publisher;
+mod restore_log;
 pub(crate) mod statistics;
+pub(crate) mod store;
 pub(crate) mod watchdog;
 pub(crate) mod zookeeper;

@@ -3,6 +3,7 @@
 //! Logging never happens under the channel's lock, so a blocked subscriber cannot block readers of the status.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bequest_recovery::record::Limits;
@@ -10,14 +11,17 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
 
 use super::health::{is_nearly_full, Health, Observations};
+use super::restore_log::RestoreLog;
+use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
-use crate::replica::status::{FailoverCause, GroupStatus, Mode, ReasonCode, Role};
+use crate::replica::status::{FailoverCause, GroupStatus, Mode, ReasonCode, Role, StoreStatus};
 use crate::replica::MemberLink;
 
 /// The sending side of a group's status. Dropping it ends all watches.
 pub(crate) struct Publisher {
     name: String,
     size_warned: AtomicBool,
+    restore_log: Mutex<RestoreLog>,
     /// Shared with the observations, so that a write need not lock them.
     commit_latency: Histogram,
     sender: watch::Sender<Observations>,
@@ -26,11 +30,13 @@ pub(crate) struct Publisher {
 impl Publisher {
     pub(crate) fn new(name: &str, state_bytes_limit: u64) -> Self {
         let status = GroupStatus { role: Role::Birth, mode: Mode::Recovering, ..GroupStatus::unknown() };
-        let reported = Health { status, reason_code: ReasonCode::Starting, state_bytes: None, state_bytes_limit };
+        let reported =
+            Health { status, reason_code: ReasonCode::Starting, state_bytes: None, state_bytes_limit, store: None };
         let observations = Observations::new(reported);
         Self {
             name: name.to_owned(),
             size_warned: AtomicBool::new(false),
+            restore_log: Mutex::default(),
             commit_latency: observations.statistics.commit_latency.clone(),
             sender: watch::Sender::new(observations),
         }
@@ -87,6 +93,19 @@ impl Publisher {
         });
     }
 
+    /// Publishes the state of the group's snapshot store. Does not wake watches: it is not part of [`GroupStatus`].
+    pub(crate) fn set_store(&self, store: Option<StoreStatus>) {
+        let Some(store) = store else { return };
+        let line = lock(&self.restore_log).observe(Instant::now(), &store);
+        if let Some(line) = line {
+            line.log(&self.name, &store.url);
+        }
+        self.sender.send_if_modified(|current| {
+            current.reported.store = Some(store);
+            false
+        });
+    }
+
     /// Publishes that the state machine has applied the first entry of a term that this node led.
     pub(crate) fn caught_up(&self, term: u64, first_index: u64) {
         self.sender.send_modify(|current| current.caught_up = Some((term, first_index)));
@@ -115,6 +134,7 @@ impl Publisher {
             reported.reason_code = ReasonCode::Stopped;
             reported.status.role = Role::Stopped;
             reported.status.mode = Mode::Fenced;
+            reported.store = reported.store.take().map(|store| StoreStatus { url: store.url, ..Default::default() });
             describe(&mut reported.status);
         });
     }
@@ -174,7 +194,8 @@ fn degradation(status: &GroupStatus, code: ReasonCode) -> Option<&str> {
         ReasonCode::AppendsFailing
         | ReasonCode::DiskStalled
         | ReasonCode::StateMachineStalled
-        | ReasonCode::SnapshotFailing => Some(&status.reason),
+        | ReasonCode::SnapshotFailing
+        | ReasonCode::StoreUnavailable => Some(&status.reason),
         _ => None,
     }
 }

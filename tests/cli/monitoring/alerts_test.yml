@@ -17,6 +17,9 @@ tests:
       - series: 'bequest_refusals_total{job="bequest",instance="b",group="kv",operation="write",reason="not_leader"}'
         values: 0+100x20
       - {series: 'bequest_certificate_expiry_timestamp_seconds{use="peer"}', values: 700000x20}
+      - {series: 'bequest_store_available{job="bequest",instance="a",group="kv"}', values: 1x20}
+      - {series: 'bequest_store_requests_total{instance="a",operation="get",outcome="corrupt"}', values: 0x20}
+      - {series: 'bequest_store_requests_total{instance="a",operation="get",outcome="ok"}', values: 0+9x20}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 20m, exp_samples: []}
 
@@ -44,6 +47,9 @@ tests:
       - {series: 'bequest_refusals_total{job="bequest",group="kv",operation="write",reason="busy"}', values: 0+9x20}
       - {series: 'bequest_certificate_expiry_timestamp_seconds{use="peer"}', values: 600000x20}
       - {series: 'bequest_security_reload_failing{use="peer"}', values: 1x20}
+      - {series: 'bequest_store_available{job="bequest",group="kv"}', values: 0x20}
+      - {series: 'bequest_store_requests_total{instance="a",operation="get",outcome="corrupt"}', values: 0x9 1x10}
+      - {series: 'bequest_store_requests_total{instance="b",operation="get",outcome="corrupt"}', values: 1x20}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 20m
@@ -59,6 +65,8 @@ tests:
           - {labels: '{alertname="BequestZooKeeperDisconnected"}', value: 1}
           - {labels: '{alertname="BequestZooKeeperSlow"}', value: 1}
           - {labels: '{alertname="BequestSnapshotsFailing"}', value: 1}
+          - {labels: '{alertname="BequestStoreUnavailable"}', value: 1}
+          - {labels: '{alertname="BequestStoreObjectCorrupt"}', value: 2}
           - {labels: '{alertname="BequestWalNearlyFull"}', value: 1}
           - {labels: '{alertname="BequestStateNearlyFull"}', value: 1}
           - {labels: '{alertname="BequestWritesFailing"}', value: 1}

@@ -106,8 +106,9 @@ async fn metrics_follow_writes_lag_a_failover_and_an_outage() {
     let scrape = scrape_until(first, lag, |lag| lag == 0.0).await;
     assert!(value(&scrape, r#"snapshot_index{group="kv"}"#) > Some(0.0), "{scrape}");
     assert_valid(&scrape).await;
-    // Without TLS these gauges are only declared. The security tests check their samples.
-    let is_sample = |line: &&str| !line.starts_with('#') || line.contains("certificate_") || line.contains("reload_");
+    // Without TLS or a snapshot store these gauges are only declared. Other tests check their samples.
+    let optional = ["certificate_", "reload_", "store_available", "restore_"];
+    let is_sample = |line: &&str| !line.starts_with('#') || optional.iter().any(|name| line.contains(name));
     let samples: String = scrape.lines().filter(is_sample).flat_map(|line| [line, "\n"]).collect();
     let unknown: Vec<_> =
         names(ALERTS).union(&names(DASHBOARD)).copied().filter(|name| !names(&samples).contains(name)).collect();

@@ -5,7 +5,7 @@ use std::fmt::{Result, Write};
 use super::text::{age, count, latency, size, Escaped};
 use crate::api::monitor::overview::{role_name, GroupOverview, MemberOverview};
 use crate::driver::monitor::failovers::{Failover, Takeover};
-use crate::{Mode, ReasonCode};
+use crate::{Mode, ReasonCode, StoreStatus};
 
 pub(super) fn group(html: &mut String, group: &GroupOverview) -> Result {
     let (health, status) = (&group.health, &group.health.status);
@@ -29,7 +29,9 @@ pub(super) fn group(html: &mut String, group: &GroupOverview) -> Result {
     fill(html, "WAL", Some(status.wal_bytes), group.limits.wal_bytes, size)?;
     fill(html, "WAL segments", group.wal_segments(), group.limits.wal_segments, count)?;
     fill(html, "State", health.state_bytes, group.limits.state_bytes, size)?;
-    html.push_str("</dl><h3>Nodes</h3><div class=scroll><table class=nodes>");
+    html.push_str("</dl>");
+    health.store.iter().try_for_each(|each| store(html, each))?;
+    html.push_str("<h3>Nodes</h3><div class=scroll><table class=nodes>");
     html.push_str("<tr><th>Node<th>Role<th>Link<th>Client address<th>Peer address<th class=number>Lag (entries)");
     group.members.iter().try_for_each(|each| member(html, group, each))?;
     html.push_str("</table></div><h3>Recent failovers</h3>");
@@ -54,6 +56,22 @@ fn fill(html: &mut String, title: &str, used: Option<u64>, limit: u64, format: f
         None => write!(html, "<div><dt>{title}<dd>&ndash; <small>of {} (not known on this node)", format(limit))?,
     }
     write!(html, "</small><svg class={tone}><rect width='{percent:.1}%' height='100%'/></svg></div>")
+}
+
+fn store(html: &mut String, store: &StoreStatus) -> Result {
+    write!(html, "<h3>Snapshot store</h3><dl class=store><div><dt>URL<dd><code>{}</code></div>", Escaped(&store.url))?;
+    if let Some(contents) = store.contents {
+        let (bytes, index) = (size(contents.snapshot_bytes), count(contents.snapshot_index));
+        write!(html, "<div><dt>Snapshot<dd>{bytes} <small>at index {index}</small></div>")?;
+        write!(html, "<div><dt>Log after it<dd>{}</div>", size(contents.log_bytes))?;
+    }
+    if let Some(restore) = store.restore {
+        let (done, total, percent) = (size(restore.done_bytes), size(restore.total_bytes), restore.percent());
+        write!(html, "<div><dt>Restoring<dd>{done} <small>of {total} ({percent}%)</small>")?;
+        write!(html, "<svg class=accent><rect width='{percent}%' height='100%'/></svg></div>")?;
+    }
+    html.push_str("</dl>");
+    store.problem.iter().try_for_each(|problem| write!(html, "<p class=bad>Unavailable: {}</p>", Escaped(problem)))
 }
 
 fn member(html: &mut String, group: &GroupOverview, member: &MemberOverview) -> Result {

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{Html, IntoResponse, Response};
 use bequest::monitor::{encode_text, Monitor, Page, METRICS_CONTENT_TYPE};
+use bequest::Health;
 use prometheus_client::collector::Collector;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -47,6 +48,11 @@ impl Monitoring {
         self.register(node.clone());
         // A process opens one node.
         let _ = self.node.set(node);
+    }
+
+    /// The health of the node's group, which is known before the join completes.
+    pub(super) fn health(&self) -> Option<Health> {
+        Some(self.node.get()?.overview().groups.pop()?.health)
     }
 
     pub(super) fn joined(&self) {

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::Json;
-use bequest::{Group, GroupStatus, Health, Mode, ReadError, Role, SuccessionReport};
+use bequest::{Group, GroupStatus, Health, Mode, ReadError, Role, StoreStatus, SuccessionReport};
 use bequest_storage::KvQuery;
 use serde_json::{json, Value};
 
@@ -78,7 +78,16 @@ fn summary(service: &Service) -> (bool, Value) {
 
 fn starting(service: &Service) -> Value {
     let (waits, code, reason) = service.waits();
-    json!({ "role": role(Role::Birth), "mode": mode(&waits), "reason": reason, "reason_code": code.as_str() })
+    let mut body =
+        json!({ "role": role(Role::Birth), "mode": mode(&waits), "reason": reason, "reason_code": code.as_str() });
+    // A join lasts as long as the restore, which can be many minutes.
+    if let Some(Health { store: Some(found), status, .. }) = service.monitoring.health() {
+        if found.restore.is_some() {
+            body["reason"] = status.reason.into();
+        }
+        body["store"] = store(&found);
+    }
+    body
 }
 
 fn details(health: &Health) -> Value {
@@ -112,11 +121,30 @@ fn details(health: &Health) -> Value {
             "limit": health.state_bytes_limit,
             "nearly_full": health.is_state_nearly_full(),
         },
+        "store": health.store.as_ref().map(store),
         "busy": status.busy,
         "proposals": status.proposals,
         "successions": status.successions,
         "succession": report(succession),
         "stopped": status.stopped.as_ref().map(ToString::to_string),
+    })
+}
+
+fn store(store: &StoreStatus) -> Value {
+    json!({
+        "url": store.url,
+        "available": store.problem.is_none(),
+        "problem": store.problem,
+        "restore": store.restore.map(|restore| json!({
+            "done_bytes": restore.done_bytes,
+            "total_bytes": restore.total_bytes,
+            "percent": restore.percent(),
+        })),
+        "contents": store.contents.map(|contents| json!({
+            "snapshot_index": contents.snapshot_index.to_string(),
+            "snapshot_bytes": contents.snapshot_bytes,
+            "log_bytes": contents.log_bytes,
+        })),
     })
 }
 
