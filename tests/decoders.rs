@@ -35,6 +35,8 @@ mod secrets;
 mod settings;
 #[path = "../tools/fuzz/src/source.rs"]
 mod source;
+#[path = "../tools/fuzz/src/stores.rs"]
+mod stores;
 #[cfg(feature = "programs")]
 #[path = "../tools/fuzz/src/typed.rs"]
 mod typed;
@@ -64,6 +66,11 @@ fn zookeeper_s_replies_to_the_doctor_are_judged_without_a_panic() {
 #[test]
 fn backups_are_parsed_without_a_panic() {
     replay("backups", backups::backups, &backups::backup_seeds());
+}
+
+#[test]
+fn store_urls_packs_and_catalogs_are_parsed_without_a_panic() {
+    replay("stores", stores::stores, &stores::store_seeds());
 }
 
 #[test]

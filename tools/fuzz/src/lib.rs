@@ -22,5 +22,6 @@ pub mod secrets;
 #[cfg(feature = "node")]
 pub mod settings;
 pub mod source;
+pub mod stores;
 #[cfg(feature = "node")]
 pub mod typed;
