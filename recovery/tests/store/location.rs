@@ -71,22 +71,22 @@ fn each_mistake_has_its_own_error() {
 #[test]
 fn secrets_are_refused_and_never_quoted() {
     for typed in [
-        "s3://key:SECRET@bucket/prefix",
-        "s3://SECRET@bucket",
-        "s3://key:SECRET/more+SECRET@bucket/prefix",
-        "s3://key:SECRET/bucket",
-        "s3://bucket/prefix?secret_key=SECRET",
-        "s3://bucket?secret_key=SECRET",
-        "s3://bucket#SECRET",
-        "file://key:SECRET@host/directory",
-        "file:///directory?password=SECRET",
-        "/directory?password=SECRET",
-        "//key:SECRET@host/directory",
-        "https://key:SECRET@host/bucket",
-        "SECRET:x@bucket",
+        "s3://key:hunter2@bucket/prefix",
+        "s3://hunter2@bucket",
+        "s3://key:hunter2/more+hunter2@bucket/prefix",
+        "s3://key:hunter2/bucket",
+        "s3://bucket/prefix?secret_key=hunter2",
+        "s3://bucket?secret_key=hunter2",
+        "s3://bucket#hunter2",
+        "file://key:hunter2@host/directory",
+        "file:///directory?password=hunter2",
+        "/directory?password=hunter2",
+        "//key:hunter2@host/directory",
+        "https://key:hunter2@host/bucket",
+        "hunter2:x@bucket",
     ] {
         let error = Location::parse(typed).expect_err(typed);
-        assert!(!format!("{error} {error:?}").contains("SECRET"), "{typed}: {error}");
+        assert!(!format!("{error} {error:?}").contains("hunter2"), "{typed}: {error}");
     }
 }
 

@@ -1,3 +1,5 @@
 //! Store URLs and the store client.
 
+#[cfg(feature = "object-store")]
+mod client;
 mod location;

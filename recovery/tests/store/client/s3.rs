@@ -1,0 +1,123 @@
+//! S3 servers that misbehave.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use bequest_recovery::pack;
+
+use super::mock::{self, error, Answer, Mock, KEY, TOKEN};
+use super::*;
+
+#[tokio::test]
+async fn only_no_such_key_means_missing_and_no_error_quotes_a_credential() {
+    let reply = Mock::start(|_, _| error(404, "NoSuchKey")).client().execute(Request::Get(name(1, 0))).await;
+    assert_eq!(reply, Reply::Missing);
+    for (status, code, expected) in [
+        (404, "NoSuchBucket", "HTTP 404 NoSuchBucket; create the bucket"),
+        (404, "", "HTTP 404; check that AWS_ENDPOINT_URL"),
+        (403, "AccessDenied", "ListBucket"),
+        (403, "SignatureDoesNotMatch", "AWS_SECRET_ACCESS_KEY"),
+        (301, "PermanentRedirect", "AWS_REGION"),
+        (503, "SlowDown", "HTTP 503 SlowDown"),
+    ] {
+        let client = Mock::start(move |_, _| error(status, code)).client();
+        for reply in join_all(all_kinds().map(|request| client.execute(request))).await {
+            assert_failed(&reply, expected);
+            assert!(!format!("{reply:?} {client:?}").contains("hunter2"), "{reply:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_failure_inside_a_successful_delete_response_is_a_failure() {
+    let key = format!("<Key>prefix/{}</Key>", name(1, 0));
+    let refused = format!("<Error>{key}<Code>AccessDenied</Code><Message>{KEY}\n{TOKEN}</Message></Error>");
+    let server = Mock::start(move |_, _| Answer::Full(200, format!("<DeleteResult>{refused}</DeleteResult>").into()));
+    assert_failed(&server.client().execute(Request::Delete(vec![name(1, 0)])).await, "*** *** (code: AccessDenied)");
+}
+
+#[tokio::test]
+async fn a_server_error_is_retried_twice_and_a_refusal_never() {
+    let (calls, object) = (AtomicUsize::new(0), pack::encode(name(1, 0), &chunks(10)));
+    let flaky = Mock::start(move |_, _| match calls.fetch_add(1, Ordering::Relaxed) {
+        0 => error(500, "InternalError"),
+        _ => Answer::Full(200, object.clone()),
+    });
+    assert_eq!(flaky.client().execute(Request::Get(name(1, 0))).await, Reply::Pack(chunks(10)));
+    for (status, requests) in [(500, 2..=3), (403, 1..=1)] {
+        let server = Mock::start(move |_, _| error(status, "Refused"));
+        assert_failed(&put(&server.client(), name(1, 0), &chunks(10)).await, "Refused");
+        assert!(requests.contains(&server.requests()), "{status}: {}", server.requests());
+    }
+}
+
+#[tokio::test]
+async fn a_redirect_is_not_followed() {
+    let elsewhere = Mock::start(|_, _| error(404, "NoSuchKey"));
+    let redirect = format!("HTTP/1.1 307 X\r\nlocation: {}/\r\ncontent-length: 0\r\n\r\n", elsewhere.endpoint);
+    let server = Mock::start(move |_, _| Answer::Raw(redirect.clone()));
+    assert_failed(&server.client().execute(Request::Get(name(1, 0))).await, "HTTP 307");
+    assert_eq!(elsewhere.requests(), 0);
+}
+
+#[tokio::test]
+async fn a_write_that_cannot_be_read_back_has_failed() {
+    for (status, body, expected) in [(200, "other", "is corrupt"), (404, "<Code>NoSuchKey</Code>", "is missing")] {
+        let server = Mock::start(move |head, _| match head.starts_with("put") {
+            true => Answer::Full(200, Bytes::new()),
+            false => Answer::Full(status, body.into()),
+        });
+        assert_failed(&put(&server.client(), name(1, 0), &chunks(10)).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn a_huge_response_is_not_downloaded() {
+    let server = Mock::start(|_, _| Answer::Raw("HTTP/1.1 200 X\r\ncontent-length: 1000000000000\r\n\r\n".to_owned()));
+    let reply = server.client().execute(Request::Get(name(1, 0))).await;
+    assert!(matches!(&reply, Reply::Corrupt(why) if why.contains("too large: bytes=1000000000000")), "{reply:?}");
+    assert_failed(&server.client().execute(Request::List(GROUP)).await, "too large");
+}
+
+#[tokio::test]
+async fn a_refused_connection_fails_without_waiting_for_the_timeout() {
+    // Bound, so that nobody else takes the port, but not listening.
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+    let endpoint = format!("http://{}", socket.local_addr().expect("bound"));
+    let settings = Settings::new().with_endpoint(endpoint).with_credentials("key", "secret");
+    let client = mock::client(&settings.with_timeout(Duration::from_secs(3600)));
+    assert_failed(&client.execute(Request::List(GROUP)).await, "cannot connect: Connection refused");
+}
+
+#[tokio::test]
+async fn a_silent_server_fails_the_requests_in_flight_and_those_queued_behind_them() {
+    for start in ["", "HTTP/1.1 200 X\r\ncontent-length: 100\r\n\r\nhalf"] {
+        let server = Mock::start(move |_, _| Answer::Raw(start.to_owned()));
+        let client = mock::client(&server.settings().with_timeout(Duration::from_secs(1)));
+        let requests = all_kinds().into_iter().cycle().take(200);
+        for reply in join_all(requests.map(|request| client.execute(request))).await {
+            assert_failed(&reply, "has not responded for 1s");
+        }
+        assert!(server.requests() <= 32, "the queue was sent: {}", server.requests());
+    }
+}
+
+#[tokio::test]
+async fn a_transfer_may_take_longer_than_the_timeout_while_it_makes_progress() {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let (stored, began) = (Mutex::new(Bytes::new()), Instant::now());
+    // 7.2 s in each direction, of which the socket's buffer hides up to 1.2 s.
+    let server = Mock::paced(Duration::from_millis(75), move |head, body| {
+        let mut stored = stored.lock().expect("no panic");
+        if head.starts_with("put") {
+            *stored = body;
+            return Answer::Full(200, Bytes::new());
+        }
+        Answer::Full(200, stored.clone())
+    });
+    let client = mock::client(&server.settings().with_timeout(TIMEOUT));
+    assert_eq!(put(&client, name(1, 0), &chunks(24 << 20)).await, Reply::Done);
+    assert!(began.elapsed() > 2 * TIMEOUT && server.requests() == 2);
+}

@@ -1,0 +1,122 @@
+//! Credentials and connection settings. Opening a client contacts nothing, and only mocks get requests.
+
+use super::mock::{self, error, Answer, Mock};
+use super::*;
+
+fn with(variables: &[(&str, &str)]) -> Settings {
+    variables.iter().fold(Settings::new(), |settings, (name, value)| settings.with_variable(*name, value))
+}
+
+fn open(settings: &Settings) -> Result<(), String> {
+    let location = Location::parse("s3://bucket").expect("a URL");
+    Client::open_with(&location, settings).map(drop).map_err(|error| error.to_string())
+}
+
+#[test]
+fn without_complete_credentials_no_client_exists_that_could_ask_the_metadata_service() {
+    for (variables, expected) in [
+        (&[][..], "no S3 credentials; set AWS_ACCESS_KEY_ID"),
+        (&[("AWS_ACCESS_KEY_ID", " "), ("AWS_SECRET_ACCESS_KEY", "")], "no S3 credentials"),
+        (&[("AWS_PROFILE", "default"), ("AWS_SKIP_SIGNATURE", "true")], "profiles in ~/.aws are not read"),
+        (&[("AWS_EC2_METADATA_DISABLED", "true")], "no S3 credentials"),
+        (&[("AWS_EC2_METADATA_DISABLED", "maybe")], "AWS_EC2_METADATA_DISABLED is invalid"),
+        (&[("AWS_WEB_IDENTITY_TOKEN_FILE", "token")], "no S3 credentials"),
+        (&[("AWS_ROLE_ARN", "role")], "no S3 credentials"),
+        (&[("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "token")], "no S3 credentials"),
+        (&[("AWS_ACCESS_KEY_ID", "key")], "but AWS_SECRET_ACCESS_KEY is not"),
+        (&[("AWS_SECRET_ACCESS_KEY", "secret")], "but AWS_ACCESS_KEY_ID is not"),
+    ] {
+        let error = open(&with(variables)).expect_err(expected);
+        assert!(error.contains(expected), "{variables:?}: {error}");
+    }
+    assert_eq!(open(&with(&[("AWS_EC2_METADATA_DISABLED", "False")])), Ok(()));
+}
+
+#[test]
+fn an_invalid_value_is_refused_by_name_and_never_shown() {
+    for (name, value) in [
+        ("AWS_ACCESS_KEY_ID", "hunter2\nmore"),
+        ("AWS_SESSION_TOKEN", "hunter2 é"),
+        ("AWS_REGION", "hunter2.example/"),
+        ("AWS_ENDPOINT_URL", "hunter2.invalid:9000"),
+        ("AWS_ENDPOINT_URL", "http:/hunter2.invalid"),
+        ("AWS_ENDPOINT_URL", "http:///hunter2.invalid"),
+        ("AWS_ENDPOINT_URL", "ftp://hunter2.invalid"),
+        ("AWS_ENDPOINT_URL_S3", "https://user:hunter2@host.invalid"),
+        ("AWS_ENDPOINT_URL_S3", "https://host.invalid/?token=hunter2"),
+        ("AWS_ENDPOINT_URL_S3", "https://hunter2.invalid:99999"),
+        ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "@hunter2.invalid"),
+        ("AWS_UNSIGNED_PAYLOAD", "hunter2"),
+    ] {
+        let settings = Settings::new().with_credentials("hunter2", "hunter2").with_variable(name, value);
+        let error = open(&settings).expect_err(value);
+        assert!(error.contains(&format!("{name} is invalid; expected")), "{error}");
+        assert!(!format!("{settings:?}").contains("hunter2"), "{settings:?}");
+        assert!(!error.contains("hunter2"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_variables_shape_the_request() {
+    let (server, unused) = (Mock::start(|_, _| error(403, "")), Mock::start(|_, _| error(403, "")));
+    let settings = with(&[
+        ("AWS_ACCESS_KEY_ID", "key\n"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+        ("AWS_SESSION_TOKEN", "token"),
+        ("AWS_DEFAULT_REGION", "eu-west-1"),
+        ("AWS_REGION", "eu-north-1"),
+        ("AWS_ENDPOINT_URL", &unused.endpoint),
+        ("AWS_ENDPOINT_URL_S3", &format!("{}/", server.endpoint.to_uppercase())),
+        ("AWS_SERVER_SIDE_ENCRYPTION", "aws:kms"),
+        ("AWS_SSE_KMS_KEY_ID", "alias/snapshots"),
+        ("AWS_SSE_BUCKET_KEY_ENABLED", "yes"),
+        ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "0"),
+        ("AWS_DISABLE_BULK_DELETE", "true"),
+        ("AWS_UNSIGNED_PAYLOAD", "TRUE"),
+    ]);
+    let client = mock::client(&settings);
+    assert_failed(&put(&client, name(1, 0), &chunks(10)).await, "HTTP 403");
+    assert_failed(&client.execute(Request::Delete(vec![name(1, 0)])).await, "HTTP 403");
+    let seen = server.seen.lock().expect("no panic");
+    let line = format!("put /bucket/prefix/{} ", name(1, 0));
+    for part in [&line, "credential=key/", "/eu-north-1/s3/", "-token: token", "alias/snapshots", "unsigned-payload"] {
+        assert!(seen[0].contains(part), "{part}: {}", seen[0]);
+    }
+    assert!(seen[1].starts_with("delete /bucket/prefix/"), "{}", seen[1]);
+}
+
+#[tokio::test]
+async fn a_container_s_credentials_are_fetched_once_and_used() {
+    let document = r#"{"AccessKeyId":"rotated","SecretAccessKey":"s","Token":"t","Expiration":"2999-01-01T00:00:00Z"}"#;
+    let (agent, server) =
+        (Mock::start(move |_, _| Answer::Full(200, document.into())), Mock::start(|_, _| error(404, "NoSuchKey")));
+    let token = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&token, "pod-token").expect("written");
+    let client = mock::client(&with(&[
+        ("AWS_ENDPOINT", &server.endpoint),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &format!("{}/v1/credentials", agent.endpoint)),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", &token.path().to_string_lossy()),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &agent.endpoint),
+    ]));
+    for _ in 0..2 {
+        assert_eq!(client.execute(Request::Get(name(1, 0))).await, Reply::Missing);
+    }
+    assert_eq!(agent.requests(), 1);
+    assert!(agent.seen.lock().expect("no panic")[0].contains("authorization: pod-token"));
+    assert!(server.seen.lock().expect("no panic")[1].contains("credential=rotated/"));
+}
+
+#[test]
+fn the_closest_registered_settings_apply() {
+    let location = |url| Location::parse(url).expect("a URL");
+    Settings::new().with_credentials("key", "secret").register(&location("s3://registered"));
+    Settings::new().register(&location("s3://registered/empty"));
+    for (url, opens) in [
+        ("s3://registered", true),
+        ("s3://registered/empty-not/a", true),
+        ("s3://registered/empty", false),
+        ("s3://registered/empty/a", false),
+    ] {
+        assert_eq!(Client::open(&location(url)).is_ok(), opens, "{url}");
+    }
+}
