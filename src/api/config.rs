@@ -43,11 +43,12 @@ pub struct NodeConfig {
     pub segments_in_flight: usize,
     /// Maximum accepted but unapplied proposals, per group. Further ones are rejected as busy.
     pub proposals_in_flight: usize,
-    /// Bytes of such proposals.
+    /// Bytes of such proposals. All groups together are also bound by [`log_memory`](crate::NodeBuilder::log_memory).
     pub proposal_bytes_in_flight: usize,
     /// Maximum pending reads, per group. Further ones are rejected as busy.
     pub reads_in_flight: usize,
-    /// Bytes of applied entries cached for lagging followers, per group. Older entries are read from disk.
+    /// Bytes of applied entries cached for lagging followers, per group. Older entries are read from disk. An idle group,
+    /// or a node that is short of [`log_memory`](crate::NodeBuilder::log_memory), caches less.
     pub log_cache_bytes: u64,
     /// When the local log is synced to disk.
     pub disk_sync: DiskSync,

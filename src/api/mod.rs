@@ -17,6 +17,7 @@ pub(crate) mod group;
 pub(crate) mod group_builder;
 pub(crate) mod heap;
 mod history;
+mod join_budget;
 pub(crate) mod join_context;
 #[cfg(feature = "node")]
 mod kv;

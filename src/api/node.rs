@@ -16,6 +16,7 @@ use super::config::NodeConfig;
 use super::error::{JoinError, OpenError};
 use super::gate::Gate;
 use super::group::{Group, Shared};
+use super::join_budget::JoinBudget;
 use super::join_context::JoinContext;
 #[cfg(feature = "node")]
 use super::kv::KeyValue;
@@ -61,6 +62,7 @@ pub struct Node {
     inbox: Inbox,
     calls: Calls,
     gate: Arc<Gate>,
+    join_budget: JoinBudget,
     counters: Arc<Counters>,
     monitor: Monitor,
     requester: Requester,
@@ -155,6 +157,28 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets whether this node's leaders take a snapshot once replaying the WAL would take longer than restoring the state.
+    ///
+    /// The default is `true`, which keeps a rebirth short. Such snapshots are at least a second apart and run at most 5%
+    /// of the time. With `false`, only the WAL limits trigger snapshots.
+    #[must_use]
+    pub fn early_snapshots(mut self, enabled: bool) -> Self {
+        self.settings.early_snapshots = enabled;
+        self
+    }
+
+    /// Sets the budget for log entries in memory, for all groups together: caches, proposals in flight, the backlogs of
+    /// followers, and WAL tails that are being read.
+    ///
+    /// Near the budget, proposals are rejected as busy and followers catch up more slowly. Every group can always make
+    /// progress, and a failover may exceed the budget. The default is 256 MiB, or more if one group's limits in
+    /// [`NodeConfig`] need that. [`open`](Self::open) fails unless it is between 16 MiB and 1 TiB.
+    #[must_use]
+    pub fn log_memory(mut self, bytes: u64) -> Self {
+        self.settings.log_memory = Some(bytes);
+        self
+    }
+
     /// Sets whether this node may lead the groups that it joins. The default is `true`.
     ///
     /// With `false`, it never leads a group before [`Election::enter`](crate::Election::enter) is called for it.
@@ -244,6 +268,7 @@ impl Node {
         // Built before the wait below, so that dropping this future stops the threads.
         let node = Self {
             gate: Arc::new(Gate::new(&config)),
+            join_budget: JoinBudget::new(settings.log_memory(&config)),
             config,
             settings,
             peer_address,
@@ -445,9 +470,9 @@ impl Node {
                 return Err(JoinError::Thread { message });
             }
         };
-        let local = match stored {
-            Some(uuid) => local_store::load_group(&self.store, uuid, applied).await?,
-            None => None,
+        let (local, loaded) = match stored {
+            Some(uuid) => self.join_budget.load(local_store::load_group(&self.store, uuid, applied)).await?,
+            None => (None, None),
         };
         if let Some(audit) = &audit {
             self.audit(audit, &name, uuid, local.as_deref()).await?;
@@ -455,6 +480,9 @@ impl Node {
         let publisher = Publisher::new(&name, genesis.limits.unwrap_or_else(default_limits).state_bytes);
         let status = publisher.subscribe();
         self.groups().hosted.push(StatusWatch { status: status.clone() });
+        if let Some(loaded) = loaded {
+            loaded.release_when_applied(StatusWatch { status: status.clone() });
+        }
         self.monitor.add_group(&name, status.clone());
         let join = Join {
             group: number,

@@ -301,6 +301,8 @@ async fn backup_and_restore_of_512_mib_use_under_128_mib() {
     let zk = format!("zk://{}/large", zookeeper.address());
     let mut cluster = Cluster::new(Path::new(BEQUEST), &zk, dir.path()).expect("free ports");
     cluster.init(&["--state-bytes", "1GiB", "--wal-bytes", &format!("{mib}MiB")]).await.expect("the group is created");
+    // The backup must stream a long WAL too.
+    cluster.nodes[0].options.push("--early-snapshots=false".to_owned());
     cluster.nodes[0].start().expect("the node starts");
     let value = |number: u32| number.to_le_bytes().repeat(64 << 10);
     for number in 0..mib * 4 {

@@ -25,7 +25,7 @@ async fn survive_kills(leader_kills: u32, zookeeper_kills: u32) {
     init(&zk, "1,2", &[]).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut nodes = [1, 2].map(|id| Member::new(id, &zk, dir.path()));
-    nodes.iter_mut().for_each(Member::start_forwarding);
+    nodes.iter_mut().for_each(Member::start_audited);
     settled(&nodes).await;
     let mut callers = Callers::start(&nodes[0]);
 
@@ -70,7 +70,7 @@ async fn call_the_follower(callers: &mut Callers, nodes: &[Member; 2]) -> usize 
 async fn the_audit_finds_a_repeated_write_that_changes_no_value() {
     let mut world = World::prepare(&[]).await;
     let nodes = &mut world.nodes[..1];
-    nodes[0].start_forwarding();
+    nodes[0].start_audited();
     nodes[0].says("role", "leader").await;
     let mut callers = Callers::start(&nodes[0]);
     callers.make_progress(nodes).await;

@@ -21,7 +21,7 @@ async fn twenty_generations_of_members_lose_nothing() {
 
 async fn replace_members(generations: u32) {
     let mut world = World::prepare(&[]).await;
-    world.nodes.iter_mut().for_each(Member::start_forwarding);
+    world.nodes.iter_mut().for_each(Member::start_audited);
     let (_, follower) = world.settled().await;
     let mut callers = Callers::start(&world.nodes[follower]);
     let mut removed = Vec::new();
@@ -58,7 +58,7 @@ async fn replace_pair(world: &mut World, callers: &mut Callers) -> [Member; 2] {
         change_membership("add", node).await;
         callers.make_progress(&old).await;
     }
-    world.nodes.iter_mut().for_each(Member::start_forwarding);
+    world.nodes.iter_mut().for_each(Member::start_audited);
     for node in &world.nodes {
         node.says("mode", "full").await;
     }

@@ -123,6 +123,12 @@ impl Member {
         self.start();
     }
 
+    /// Like [`Self::start_forwarding`], without early snapshots. They would trim the WAL before an audit has read it.
+    pub(crate) fn start_audited(&mut self) {
+        self.options.push("--early-snapshots=false".to_owned());
+        self.start_forwarding();
+    }
+
     /// Its process.
     pub(crate) fn process(&self) -> &Process {
         self.0.process().expect("it was started")

@@ -26,7 +26,9 @@ impl Store {
     pub(crate) async fn start(url: &str) -> TestResult<Self> {
         let dir = tempfile::tempdir()?;
         let listen = format!("127.0.0.1:{}", free_port([127, 0, 0, 1].into())?);
-        let node = Node::builder(1).keeper(url).listen(listen).data_dir(dir.path()).open().await?;
+        // ZooKeeper must survive the worst case, which is a full WAL.
+        let node =
+            Node::builder(1).early_snapshots(false).keeper(url).listen(listen).data_dir(dir.path()).open().await?;
         let group = node.join_key_value(GROUP).await?;
         timeout(TIMEOUT, group.watch_status().wait_for(|status| status.role == Role::Leader)).await?;
         Ok(Self { group, _node: node, _dir: dir })

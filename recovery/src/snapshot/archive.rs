@@ -111,6 +111,7 @@ pub struct Archive {
     contents: BTreeMap<(u64, u64), BTreeSet<[u8; 32]>>,
     /// The catalogs of those manifests in `contents` that have one.
     catalogs: BTreeMap<(u64, u64), Catalog>,
+    newest_bytes: u64,
     upload: Option<Upload>,
     /// What this leadership asked the pointer to be moved to since it last moved. An upload that is given up does not know
     /// what becomes of its attempt.
@@ -150,6 +151,7 @@ impl Archive {
             collected: false,
             contents: BTreeMap::new(),
             catalogs: BTreeMap::new(),
+            newest_bytes: 0,
             upload: None,
             attempts: Vec::new(),
             sweep: None,
@@ -205,6 +207,11 @@ impl Archive {
     pub fn confirmation(&self) -> Request {
         let checks = [(self.paths.ballot(), self.version), (self.paths.pointer(), self.pointer.1)];
         Request::Multi(checks.map(|(path, version)| Op::Check { path, version }).into())
+    }
+
+    /// The size of the newest snapshot. It is 0 if there is none, or until the first listing has read its manifest.
+    pub fn newest_bytes(&self) -> u64 {
+        self.newest_bytes
     }
 
     /// Whether this leadership still deletes what is superfluous; if not, the next one does.

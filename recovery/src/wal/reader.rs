@@ -189,6 +189,11 @@ impl Reader {
         self.catalog.as_ref()
     }
 
+    /// The memory that the segments read so far take, roughly.
+    pub fn memory_bytes(&self) -> u64 {
+        self.bytes + size_of_val(self.chain.entries()) as u64
+    }
+
     /// A number that moves while the pass does.
     pub fn progress(&self) -> u64 {
         self.tags + self.answers

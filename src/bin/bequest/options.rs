@@ -144,6 +144,14 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "TIME", value_parser = fast_failover, env = "BEQUEST_FAST_FAILOVER")]
     #[arg(num_args = 0..=1, default_value = "off", default_missing_value = "on")]
     pub(crate) fast_failover: TimeOrOff,
+    /// Take a snapshot once replaying the WAL would take longer than restoring the state. If false, only the WAL limits
+    /// trigger snapshots.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_EARLY_SNAPSHOTS")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
+    pub(crate) early_snapshots: bool,
+    /// Memory budget for log entries: cached, in flight, or waiting for the disk or the state machine.
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = values::size, env = "BEQUEST_LOG_MEMORY")]
+    pub(crate) log_memory: u64,
     #[command(flatten)]
     pub(crate) security: Box<security::NodeSecurity>,
 }

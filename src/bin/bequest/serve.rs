@@ -133,6 +133,8 @@ async fn start(options: &Serve, security: &Security, http: &str, service: &Servi
         builder = builder.fast_failover(timeout);
     }
     let node = builder
+        .early_snapshots(options.early_snapshots)
+        .log_memory(options.log_memory)
         .configure(|config| {
             config.election_timeout = *election_timeout;
             config.beat = *beat;

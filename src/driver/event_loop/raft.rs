@@ -44,6 +44,9 @@ use crate::wire::handshake::Identity;
 /// How often the members' links and lag, and the stores' progress, are sampled for metrics.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const EXPIRED: &str = "the deadline passed before the call was started";
+/// About 25 ms of replay, or a fifth of the time that a process takes to start.
+const EARLY_SNAPSHOT_FLOOR_BYTES: u64 = 3 << 20;
+const EARLY_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The lifecycle of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +71,8 @@ impl NodeState {
 pub(crate) struct Driver {
     pub(crate) config: Config,
     pub(crate) fast_timeout: Option<Duration>,
+    pub(crate) early_snapshots: bool,
+    pub(crate) log_memory: u64,
     pub(crate) inbox: Inputs,
     pub(crate) keeper: Arc<dyn Keeper>,
     pub(crate) peers: Peers,
@@ -125,6 +130,8 @@ pub(super) async fn run(driver: Driver) {
     let Driver {
         config,
         fast_timeout,
+        early_snapshots,
+        log_memory,
         inbox,
         keeper,
         peers,
@@ -172,6 +179,10 @@ pub(super) async fn run(driver: Driver) {
     raft.core.set_fast_timeout(fast_timeout);
     #[cfg(feature = "object-store")]
     raft.core.enable_store();
+    raft.core.set_log_memory(log_memory);
+    if early_snapshots {
+        raft.core.enable_early_snapshots(EARLY_SNAPSHOT_FLOOR_BYTES, EARLY_SNAPSHOT_INTERVAL);
+    }
     let end = raft.run().await;
     raft.end(&end).await;
     match &end {

@@ -6,6 +6,8 @@ use bequest_recovery::keeper::RequestId;
 
 use super::admission::{Turns, Uploads};
 use super::anchor::{Guard, Install};
+use super::early_turns::EarlyTurns;
+use super::memory::Memory;
 use super::store::{PackBudget, StoreCalls};
 use crate::replica::event::{GroupNumber, NodeId, Now};
 
@@ -116,7 +118,7 @@ pub(crate) enum RoleCall {
     Vacate,
 }
 
-/// The requests in flight, and the node-wide limits on appends and snapshot uploads.
+/// The requests in flight, and the node-wide limits on appends, snapshots and memory.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     last_id: u64,
@@ -125,11 +127,18 @@ pub(crate) struct Calls {
     pub(crate) uploads: Uploads,
     pub(crate) store: StoreCalls,
     pub(crate) packs: PackBudget,
+    pub(crate) early: EarlyTurns,
+    pub(crate) memory: Memory,
 }
 
 impl Calls {
     pub(crate) fn outstanding(&self) -> usize {
         self.waiting.len()
+    }
+
+    /// Returns the group whose turn it is to take an early snapshot.
+    pub(crate) fn call_early_snapshot(&mut self, now: Now) -> Option<GroupNumber> {
+        self.early.call(now, |group| self.uploads.allow(group, now))
     }
 
     pub(super) fn register(&mut self, owner: Owner, now: Now) -> RequestId {

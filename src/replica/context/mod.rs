@@ -3,9 +3,11 @@
 mod admission;
 pub(crate) mod anchor;
 mod calls;
+mod early_turns;
 mod facts;
 mod fast_timers;
 pub(crate) mod hint;
+mod memory;
 mod pace;
 pub(crate) mod plan;
 mod random;
@@ -20,7 +22,9 @@ use super::event::{Config, Effect, NodeId, Now};
 use super::message::{Body, Envelope};
 use calls::Calls;
 pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, Owner, Purpose, RegistryCall, RoleCall};
+pub(crate) use early_turns::EarlyRule;
 pub(crate) use facts::{Facts, Registered};
+pub(crate) use memory::Usage;
 pub(crate) use random::Random;
 pub(crate) use store::{StoreOwner, StorePurpose};
 

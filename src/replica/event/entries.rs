@@ -17,7 +17,7 @@ pub struct Slot {
 pub(crate) const ENTRY_OVERHEAD: u64 = 32;
 
 /// Bytes that a whole entry takes in memory beside what it carries: its own fields, and an allocation.
-const ENTRY_MEMORY: u64 = 128;
+pub(crate) const ENTRY_MEMORY: u64 = 128;
 
 /// Elements that there is always room for.
 const SPARE: usize = 1024;
@@ -194,6 +194,14 @@ impl Entries {
         }
         // All of a long log is here while a node that starts applies it.
         release(&mut self.whole);
+    }
+
+    /// Drops all payloads up to `index`. If none is left, their list is freed too: a node may have thousands of them.
+    pub(crate) fn evict(&mut self, index: u64) {
+        self.shrink(index, 0);
+        if self.whole.is_empty() {
+            self.whole = VecDeque::new();
+        }
     }
 
     fn drop_oldest(&mut self) {

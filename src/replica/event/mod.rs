@@ -16,8 +16,8 @@ use bytes::Bytes;
 use super::status::GroupStatus;
 use crate::error::{GroupError, NodeError, ProposeError, ReadError};
 pub use crate::node_id::NodeId;
-pub(crate) use entries::ENTRY_OVERHEAD;
 pub use entries::{Entries, Slot};
+pub(crate) use entries::{ENTRY_MEMORY, ENTRY_OVERHEAD};
 pub use persist::{Birth, Known, Persist};
 
 /// Monotonic time since an arbitrary moment before this process' first event. Never the wall clock.

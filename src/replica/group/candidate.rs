@@ -13,7 +13,7 @@ use super::failover::Failover;
 use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Cause, Condition, Shared, VersionedBallot};
 use crate::error::{GroupError, NodeError};
-use crate::replica::context::{Context, RoleCall, StorePurpose, RETRY};
+use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
 use crate::replica::event::{Effect, MachineEvent, Now};
 use crate::replica::liveness::Claim;
 use crate::replica::status::{Role, StoreStatus};
@@ -147,6 +147,10 @@ impl RoleState for Candidate {
 
     fn claim(&self, _: &Shared, _: &Context<'_>) -> Option<Claim> {
         self.catch_up().map(|catch_up| Claim::Candidate { progress: catch_up.progress() })
+    }
+
+    fn memory(&self, cx: &Context<'_>) -> Usage {
+        self.catch_up().map(|catch_up| catch_up.memory(cx)).unwrap_or_default()
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {

@@ -27,8 +27,8 @@ use bequest_recovery::store;
 use bytes::Bytes;
 
 use super::context::plan::Plan;
-use super::context::{BallotCall, Context, GroupCall, Purpose, StoreOwner};
-use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token};
+use super::context::{BallotCall, Context, GroupCall, Purpose, StoreOwner, Usage};
+use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token, ENTRY_MEMORY};
 use super::input::GroupInput;
 use super::liveness::{Claim, SuspicionChange, Verdict};
 use super::message::{Beat, ForwardBody, RaftBytes};
@@ -71,6 +71,7 @@ impl Replica {
             cx.push(Effect::RefuseProposal(token, error));
             return true;
         }
+        cx.calls.memory.charge(self.number(), data.len() as u64 + ENTRY_MEMORY);
         let Shared { batch, status, .. } = &mut self.shared;
         let joins_waiting_batch = !batch.is_empty() && status.due_at().is_some() && self.role.leads();
         batch.push(cx.facts.sizes, Caller::Local(token), data);
@@ -373,6 +374,33 @@ impl Replica {
             rest(at, true)
         } else {
             Plan::Tick { at, idle: timers.idle }
+        }
+    }
+
+    // Memory.
+
+    pub(crate) fn memory(&self, cx: &Context<'_>) -> Usage {
+        let (mut usage, entries) = (self.role.memory(cx), self.shared.log.entries());
+        usage.bytes += self.shared.batch.memory_bytes();
+        if let Some(entries) = entries {
+            usage.bytes += entries.resident_bytes();
+            usage.has_cache = entries.whole_from() <= self.evictable();
+            usage.last_index = entries.last().index;
+        }
+        usage
+    }
+
+    pub(crate) fn drop_cache(&mut self) {
+        self.shared.log.evict(self.evictable());
+    }
+
+    /// The last index whose payload this replica does not need any more.
+    fn evictable(&self) -> u64 {
+        let Shared { log, apply, .. } = &self.shared;
+        match log.entries() {
+            Some(entries) if self.role.error().is_some() => entries.last().index,
+            Some(_) if log.is_running() => log.settled(apply).min(log.engine().handed()),
+            _ => 0,
         }
     }
 

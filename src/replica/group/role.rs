@@ -11,7 +11,7 @@ use super::catch_up::CatchUp;
 use super::failover::Failover;
 use super::shared::{Cause, Condition, InFlight, RoleStatus, Shared, Tag, VersionedBallot};
 use crate::error::{GroupError, ProposeError, ReadError};
-use crate::replica::context::{Context, RoleCall, StorePurpose};
+use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
 use crate::replica::event::{MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, Fragment, RaftBytes};
@@ -120,6 +120,11 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     /// Whether the replica has yet to read the log for the first time, and could postpone that cheaply.
     fn is_cold(&self, shared: &Shared) -> bool {
         false
+    }
+
+    /// The memory that the role holds outside the log.
+    fn memory(&self, cx: &Context<'_>) -> Usage {
+        Usage::default()
     }
 
     // Lifecycle and time.

@@ -19,7 +19,7 @@ use super::role::{or_fail, HolderNews, RoleState, Step, Timers, Transition, STAY
 use super::shared::{Condition, Decision, Shared};
 use crate::error::GroupError;
 use crate::replica::context::anchor::{self, Install, Next};
-use crate::replica::context::{Context, RoleCall, StorePurpose, RETRY};
+use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
 use crate::replica::event::{MachineEvent, Now};
 use crate::replica::status::{Role, StoreStatus};
 
@@ -134,6 +134,13 @@ impl RoleState for Starting {
         match self {
             Self::Identifying { .. } => shared.info.is_identified(),
             Self::CatchingUp(catch_up) => !shared.log.is_running() && catch_up.is_cheap_to_restart(),
+        }
+    }
+
+    fn memory(&self, cx: &Context<'_>) -> Usage {
+        match self {
+            Self::Identifying { .. } => Usage::default(),
+            Self::CatchingUp(catch_up) => catch_up.memory(cx),
         }
     }
 
@@ -272,6 +279,7 @@ impl RoleState for Starting {
 
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if let Self::CatchingUp(catch_up) = self {
+            catch_up.release_reads(shared, cx);
             catch_up.replay_early(shared, cx);
         }
     }

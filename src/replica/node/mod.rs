@@ -16,7 +16,7 @@ use bequest_recovery::planted;
 use bequest_recovery::record::{Addresses, Doubt, Limits};
 
 use super::context::sizes::Sizes;
-use super::context::{ChallengeCall, Environment, Owner, Registered};
+use super::context::{ChallengeCall, EarlyRule, Environment, Owner, Registered};
 use super::event::{Config, Effect, Effects, Event, GroupNumber, MachineEvent, NodeId, Now};
 use super::group::Replica;
 use super::input::{Input, StoreCall};
@@ -72,6 +72,22 @@ impl Core {
     /// It takes effect between nodes that have both set one, while the follower is caught up.
     pub fn set_fast_timeout(&mut self, timeout: Option<Duration>) {
         self.env.facts.fast.set_base(timeout);
+    }
+
+    /// Makes leaders take a snapshot once replaying the WAL's tail would cost more than restoring the newest snapshot,
+    /// and more than restoring `floor_bytes`. A group's snapshots are at least `interval` apart, which must not be zero.
+    pub fn enable_early_snapshots(&mut self, floor_bytes: u64, interval: Duration) {
+        self.env.calls.early.enable(EarlyRule { floor_bytes, interval });
+    }
+
+    /// Sets the budget for the log entries that all groups together hold in memory. There is none by default.
+    pub fn set_log_memory(&mut self, bytes: u64) {
+        self.env.calls.memory.set_budget(bytes);
+    }
+
+    /// Returns the bytes that count against that budget, as of the last step.
+    pub fn log_memory_used(&self) -> u64 {
+        self.env.calls.memory.total()
     }
 
     /// Lowers the size above which a command is logged in parts, so that tests need no large commands.

@@ -174,20 +174,30 @@ impl Replicas {
         beat
     }
 
-    /// Finishes the step for the touched replicas, and then for those whose turn to append has come.
+    /// Finishes the step for the touched replicas, and then for those whose turn has come in a node-wide queue.
     pub(super) fn finish_step(&mut self, cx: &mut Context<'_>) {
+        for group in self.notified.difference(&self.touched) {
+            cx.calls.memory.record(*group, cx.now, self.all[group].memory(cx));
+        }
         let mut finish = |cx: &mut Context<'_>, group| {
             if let Some(replica) = self.all.get_mut(&group) {
                 replica.finish_step(cx);
                 self.roster.update(replica);
+                cx.calls.memory.record(group, cx.now, replica.memory(cx));
             }
         };
         for group in &self.touched {
             finish(cx, *group);
         }
-        while let Some(group) = cx.calls.turns.call(cx.config.appends_in_flight) {
+        while let Some(group) = next_turn(cx) {
             finish(cx, group);
             self.touched.insert(group);
+        }
+        while let Some(group) = cx.calls.memory.next_eviction(cx.now) {
+            if let Some(replica) = self.all.get_mut(&group) {
+                replica.drop_cache();
+                cx.calls.memory.record(group, cx.now, replica.memory(cx));
+            }
         }
     }
 
@@ -211,4 +221,11 @@ impl Replicas {
     pub(super) fn wake_at(&self) -> Option<Now> {
         self.agenda.wake_at()
     }
+}
+
+/// Returns the next group that may append, take an early snapshot or resume a read pass.
+fn next_turn(cx: &mut Context<'_>) -> Option<GroupNumber> {
+    let (calls, now) = (&mut *cx.calls, cx.now);
+    let append = calls.turns.call(cx.config.appends_in_flight);
+    append.or_else(|| calls.call_early_snapshot(now)).or_else(|| calls.memory.grant_overdraft(now))
 }

@@ -107,6 +107,9 @@ impl Archive {
                 match data.and_then(|(bytes, _)| open_manifest(&bytes, Some(self.uuid)).ok()) {
                     Some((manifest, catalog)) => {
                         self.catalogs.extend(catalog.map(|catalog| (name, catalog)));
+                        if self.pointer.0.newest.is_some_and(|newest| (newest.index, newest.term) == name) {
+                            self.newest_bytes = manifest.bytes;
+                        }
                         self.contents.insert(name, hashes(&manifest.chunks));
                         self.listed();
                     }

@@ -190,6 +190,7 @@ impl Archive {
         let (Some(pointer), Some(upload)) = (self.moved(), self.upload.take()) else { return };
         self.pointer = (pointer.clone(), self.pointer.1 + 1);
         self.attempts.clear();
+        self.newest_bytes = upload.catalog.as_ref().map_or(upload.bytes, Catalog::bytes);
         let name = (upload.base.index, upload.base.term);
         self.contents.insert(name, hashes(&upload.names));
         self.catalogs.extend(upload.catalog.map(|catalog| (name, catalog)));

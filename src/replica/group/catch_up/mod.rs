@@ -10,6 +10,7 @@ mod read;
 mod replay;
 mod restore;
 mod store_restore;
+mod throttle;
 mod transfer;
 
 use std::time::Duration;
@@ -21,7 +22,7 @@ use bequest_recovery::{planted, store};
 
 use super::shared::{BadObject, Condition, Shared};
 use crate::error::GroupError;
-use crate::replica::context::{Context, RoleCall, StorePurpose};
+use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
 use crate::replica::event::{MachineEvent, Now};
 use crate::replica::status::StoreStatus;
 pub(super) use authority::Authority;
@@ -204,6 +205,20 @@ impl CatchUp {
         }
     }
 
+    /// Sends the reads that have been waiting for memory, if there is some now.
+    pub(super) fn release_reads(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        self.read.release_reads(shared, cx);
+    }
+
+    pub(super) fn memory(&self, cx: &Context<'_>) -> Usage {
+        let mut usage = self.read.memory(cx);
+        // Packs from a snapshot store have a budget of their own.
+        if let Some(Transfer::ZooKeeper(restore)) = &self.restore {
+            usage.bytes += restore.memory_bytes();
+        }
+        usage
+    }
+
     pub(super) fn retry_later(&mut self, cx: &mut Context<'_>) {
         self.read.retry_later(cx);
     }
@@ -269,7 +284,7 @@ impl CatchUp {
     }
 
     pub(super) fn retry_at(&self, cx: &Context<'_>) -> Option<Now> {
-        self.restore.as_ref().map_or(self.read.retry_at(), |restore| restore.retry_at(cx))
+        self.restore.as_ref().map_or(self.read.retry_at().or(self.read.paused_until()), |restore| restore.retry_at(cx))
     }
 
     pub(super) fn idle_timeout(&self, cx: &Context<'_>) -> Option<Duration> {

@@ -8,8 +8,9 @@ use bequest_recovery::reader::{Ask, End, Pass, Reader, Tail};
 use super::attempts::{Passes, Reach, SnapshotChoice, SnapshotTries, WalDefects};
 use super::authority::Authority;
 use super::replay::replay_prefix;
+use super::throttle::Throttle;
 use crate::error::GroupError;
-use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::context::{Context, RoleCall, Usage, RETRY};
 use crate::replica::event::Now;
 use crate::replica::group::shared::{wal_rolled_back, Condition, Shared};
 
@@ -48,6 +49,7 @@ pub(super) struct WalRead {
     snapshot_tries: SnapshotTries,
     /// The catalog of the manifest that the last pass chose.
     catalog: Option<Catalog>,
+    throttle: Throttle,
 }
 
 /// Sends the reads that a pass will probably need right behind the seal, which saves round trips.
@@ -63,7 +65,7 @@ pub(crate) fn read_ahead(shared: &Shared, cx: &mut Context<'_>, authority: Autho
 
 impl WalRead {
     pub(super) fn new(authority: Authority) -> Self {
-        let (passes, defects, snapshot_tries) = Default::default();
+        let (passes, defects, snapshot_tries, throttle) = Default::default();
         Self {
             authority,
             state: State::New,
@@ -73,6 +75,7 @@ impl WalRead {
             defects,
             snapshot_tries,
             catalog: None,
+            throttle,
         }
     }
 
@@ -83,7 +86,36 @@ impl WalRead {
         self.set_state(State::Reading(Box::new(reader)));
         self.passes.started();
         shared.info.ignore_pending_calls();
-        send(shared, cx, self.authority, asks);
+        self.send(shared, cx, asks);
+    }
+
+    /// A takeover never waits for memory.
+    fn send(&mut self, shared: &Shared, cx: &mut Context<'_>, asks: Vec<Ask>) {
+        if self.authority.is_holder() {
+            return send(shared, cx, self.authority, asks);
+        }
+        self.throttle.push(asks);
+        self.release_reads(shared, cx);
+    }
+
+    pub(super) fn release_reads(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        self.throttle.release(shared, cx, self.read_bytes());
+    }
+
+    /// When to try again to send the reads that wait for memory.
+    pub(super) fn paused_until(&self) -> Option<Now> {
+        self.throttle.retry_at()
+    }
+
+    pub(super) fn memory(&self, cx: &Context<'_>) -> Usage {
+        let bytes = self.read_bytes() + self.throttle.reserved_bytes(cx);
+        Usage { bytes, is_reading: self.throttle.is_reading(), ..Usage::default() }
+    }
+
+    /// A finished pass stays in place during a restore, so this covers the tail that waits for it.
+    fn read_bytes(&self) -> u64 {
+        let State::Reading(reader) = &self.state else { return 0 };
+        reader.memory_bytes()
     }
 
     pub(super) fn adopt_pass(&mut self, shared: &Shared, mut ahead: Reader, session: SessionNumber) {
@@ -105,9 +137,13 @@ impl WalRead {
             reader.widen(cx.calls.outstanding());
         }
         let (asks, end) = reader.take(tag, session, outcome);
-        send(shared, cx, self.authority, asks);
-        let Some(end) = end else { return Ok(Progress::Pending) };
+        self.throttle.answered();
+        let Some(end) = end else {
+            self.send(shared, cx, asks);
+            return Ok(Progress::Pending);
+        };
         self.catalog = reader.catalog().cloned();
+        self.throttle = Throttle::default();
         self.pass_ended(shared, cx, end)
     }
 
@@ -226,6 +262,7 @@ impl WalRead {
             self.passes.ended(reach);
         }
         self.state = state;
+        self.throttle = Throttle::default();
     }
 }
 

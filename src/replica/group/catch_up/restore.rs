@@ -69,12 +69,30 @@ impl Restore {
         if self.retry_at.take_if(|at| *at <= cx.now).is_some() {
             wanted.append(&mut self.unanswered);
         }
-        let end = self.manifest().chunks.len().min(self.consumed + CHUNKS_IN_FLIGHT);
+        let end = self.manifest().chunks.len().min(self.consumed + self.window(shared, cx)).max(self.requested);
+        cx.calls.memory.charge(shared.info.number(), (end - self.requested) as u64 * self.chunk_bytes());
         wanted.extend(std::mem::replace(&mut self.requested, end)..end);
         for number in wanted {
             let path = shared.info.paths().chunk(&self.manifest().chunks[number].hash);
             shared.info.call(cx, Urgency::Normal, RoleCall::Chunk(number), Request::Get { path, watch: false });
         }
+    }
+
+    /// Fewer chunks are in flight while the node is short of memory, unless a takeover waits for them.
+    fn window(&self, shared: &Shared, cx: &Context<'_>) -> usize {
+        if shared.detector.holder_is_gone(cx, shared.ballot.current()) {
+            return CHUNKS_IN_FLIGHT;
+        }
+        (cx.calls.memory.allowance() / self.chunk_bytes().max(1)).clamp(1, CHUNKS_IN_FLIGHT as u64) as usize
+    }
+
+    fn chunk_bytes(&self) -> u64 {
+        self.manifest().bytes.min(u32::MAX.into()) / self.manifest().chunks.len().max(1) as u64
+    }
+
+    /// The memory for the chunks in flight, assuming that they are of average size.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.requested.saturating_sub(self.consumed) as u64 * self.chunk_bytes()
     }
 
     /// I6: only a chunk that matches its hash reaches the state machine.

@@ -17,7 +17,7 @@ use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Decision, Shared, BACKLOG_BYTES_MAX};
 use crate::replica::context::plan::Again;
 use crate::replica::context::{Context, RoleCall};
-use crate::replica::event::{NodeId, Now};
+use crate::replica::event::{NodeId, Now, ENTRY_MEMORY};
 use crate::replica::message::RaftBytes;
 use crate::replica::raft::validate::is_of_another_history;
 use crate::replica::status::Role;
@@ -172,16 +172,30 @@ fn other_leader_served_since(shared: &Shared, cx: &Context<'_>, moment: Now) -> 
     shared.ballot.other_leader(cx).is_some() && (was_heard || shared.detector.holder_is_unreachable(cx))
 }
 
-/// Drops a message's entries while the disk or the state machine is too far behind. The leader sends them again.
+/// Drops a message's entries while the disk or the state machine is too far behind, or the node is short of memory. The
+/// leader sends them again.
 ///
 /// The commit index stays in the message, or the backlog would never shrink. Entries that replace conflicting ones are
 /// kept, because they free memory.
-fn shed_entries_if_full(shared: &Shared, cx: &Context<'_>, message: &mut Message) {
+fn shed_entries_if_full(shared: &Shared, cx: &mut Context<'_>, message: &mut Message) {
     let log = shared.log.engine().log();
     let conflicts = |entry: &Entry| log.position(entry.index).is_some_and(|position| position.term != entry.term);
     let is_full = log.resident_bytes() > cx.config.log_cache_bytes.saturating_add(BACKLOG_BYTES_MAX);
-    if is_full && !message.entries.iter().any(conflicts) {
-        message.entries.clear();
+    let (group, last, memory) = (shared.info.number(), shared.log.last_index(), &mut cx.calls.memory);
+    let room = memory.allowance().saturating_sub(memory.held_by(group));
+    // A follower without a backlog takes one entry whatever the other groups hold, so it always makes progress.
+    let guaranteed = if shared.log.settled(&shared.apply) >= last { last + 1 } else { last };
+    let (mut fitting, mut bytes) = (0, 0);
+    for entry in message.entries.iter().filter(|_| !is_full) {
+        let size = if entry.index > last { (entry.data.len() + entry.context.len()) as u64 + ENTRY_MEMORY } else { 0 };
+        if entry.index > guaranteed && bytes + size > room {
+            break;
+        }
+        (fitting, bytes) = (fitting + 1, bytes + size);
+    }
+    memory.charge(group, bytes);
+    if fitting < message.entries.len() && !message.entries.iter().any(conflicts) {
+        message.entries.truncate(fitting);
     }
 }
 

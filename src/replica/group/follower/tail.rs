@@ -96,7 +96,7 @@ impl WalTail {
     }
 
     fn request(&mut self, shared: &Shared, cx: &mut Context<'_>, place: Place) {
-        if backlog_bytes(shared) > BACKLOG_BYTES_MAX {
+        if is_full(shared, cx) {
             self.retry_at = Some(cx.now + cx.config.election_timeout);
             return;
         }
@@ -126,6 +126,14 @@ fn adopt(shared: &mut Shared, place: Place, bytes: &Bytes) -> Option<Place> {
     }
     shared.log.saw_in_zookeeper(segment.end());
     Some(Place { ordinal: place.ordinal + 1, index: segment.end().index + 1, ..place })
+}
+
+fn is_full(shared: &Shared, cx: &Context<'_>) -> bool {
+    let (allowance, engine) = (cx.calls.memory.allowance(), shared.log.engine());
+    // Only a snapshot commits these entries. Once there is one beyond them, reading on is what frees them.
+    let awaits_snapshot = engine.last() > engine.commit() && engine.last() >= shared.snapshots.newest().index;
+    backlog_bytes(shared) > allowance.min(BACKLOG_BYTES_MAX)
+        || (awaits_snapshot && engine.log().resident_bytes() > allowance)
 }
 
 /// The size of the entries that wait for the disk or the state machine.

@@ -4,6 +4,7 @@
 
 mod append;
 mod clock;
+mod early_snapshot;
 mod exit;
 mod forwarded;
 mod fragments;
@@ -272,7 +273,7 @@ impl RoleState for Leader {
         let tick = if self.is_idle(shared, cx) { shared.status.due_at() } else { Some(next_tick) };
         let timers =
             [tick, self.appender.retry_at(), self.replication.due_at(self.appender.writer()), self.time_due_at(shared)];
-        Timers::at(timers.into_iter().flatten().min())
+        Timers::at(timers.into_iter().flatten().chain(self.snapshotter.wake_at(cx)).min())
     }
 
     fn is_blocked(&self, _: &Shared, _: &Context<'_>) -> bool {

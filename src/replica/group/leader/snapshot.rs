@@ -74,6 +74,10 @@ impl Snapshotter {
         self.schedule.may_start(cx.now) && self.archive.idle()
     }
 
+    pub(super) fn wake_at(&self, cx: &Context<'_>) -> Option<Now> {
+        self.schedule.wake_at(cx.now)
+    }
+
     pub(super) fn wal_overflowed(&mut self) {
         self.schedule.wal_overflowed();
     }
@@ -99,7 +103,9 @@ impl Snapshotter {
             offloader.review(shared, cx, &self.archive);
             (is_wanted, floor) = (offloader.wants_publication(cx.now), offloader.floor(shared));
         }
-        if (is_full || is_wanted || self.schedule.wal_has_grown(shared, &self.archive)) && self.may_start(cx) {
+        let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
+        let is_due = is_full || is_wanted || is_early || self.schedule.wal_has_grown(shared, &self.archive);
+        if is_due && self.may_start(cx) {
             if index > floor && (is_full || cx.calls.uploads.allow(group, cx.now)) {
                 self.start(shared, cx, index);
             } else if (is_full || is_wanted) && shared.log.last_index() == floor && self.archive.deletes() {

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use bequest_recovery::archive::Archive;
 
+use super::early_snapshot::{EarlySnapshot, Growth};
+use crate::replica::context::Context;
 use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;
 
@@ -34,6 +36,7 @@ pub(super) struct Schedule {
     last_error: Option<String>,
     failures: u32,
     not_before: Now,
+    early: EarlySnapshot,
 }
 
 impl Schedule {
@@ -52,12 +55,38 @@ impl Schedule {
     /// Whether a routine snapshot is due.
     pub(super) fn wal_has_grown(&self, shared: &Shared, archive: &Archive) -> bool {
         let limits = shared.info.limits();
-        // The end-of-WAL marker from this leader's first append does not count.
-        let inherited = if self.has_published { 0 } else { archive.inherited().saturating_sub(1) };
         let wals_max = WALS_MAX + shared.info.number().0 as usize % WALS_SPREAD;
         (!self.has_published && archive.wals() > wals_max)
             || self.grown_bytes >= limits.wal_bytes / GROWTH_DIVISOR
-            || self.grown_segments + inherited >= (limits.wal_segments / GROWTH_DIVISOR).max(1)
+            || self.segments(archive) >= (limits.wal_segments / GROWTH_DIVISOR).max(1)
+    }
+
+    /// Whether an early snapshot at `index` must start now. Call it in every step: it also notices that one has ended.
+    pub(super) fn take_early_turn(
+        &mut self,
+        shared: &Shared,
+        cx: &mut Context<'_>,
+        archive: &Archive,
+        index: u64,
+    ) -> bool {
+        if self.is_taking() {
+            return false;
+        }
+        let entries = index.saturating_sub(shared.snapshots.newest().index);
+        let growth = Growth { bytes: self.grown_bytes, entries, segments: self.segments(archive) };
+        let can_start = entries > 0 && self.may_start(cx.now) && archive.idle();
+        self.early.take_turn(shared, cx, archive, growth, can_start)
+    }
+
+    /// When an early snapshot stops waiting, if that is in the future.
+    pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
+        self.early.wake_at().filter(|at| *at > now)
+    }
+
+    /// The segments that count as growth.
+    fn segments(&self, archive: &Archive) -> u64 {
+        // The end-of-WAL marker from this leader's first append does not count.
+        self.grown_segments + if self.has_published { 0 } else { archive.inherited().saturating_sub(1) }
     }
 
     pub(super) fn is_taking(&self) -> bool {
@@ -87,6 +116,7 @@ impl Schedule {
     pub(super) fn started(&mut self, now: Now) {
         self.progressed_at = Some(now);
         self.segments_since_start = 0;
+        self.early.started(now);
     }
 
     pub(super) fn progressed(&mut self, now: Now) {
@@ -96,15 +126,19 @@ impl Schedule {
     /// `grown_bytes` is the size of the log after the new snapshot.
     pub(super) fn published(&mut self, grown_bytes: u64) {
         let Self { segments_since_start, not_before, .. } = *self;
-        let grown_segments = segments_since_start;
-        *self =
-            Self { grown_segments, segments_since_start, not_before, has_published: true, ..Self::new(grown_bytes) };
+        let (grown_segments, early) = (segments_since_start, std::mem::take(&mut self.early));
+        let fresh = Self::new(grown_bytes);
+        *self = Self { grown_segments, segments_since_start, not_before, early, has_published: true, ..fresh };
     }
 
     /// Only a failed snapshot lengthens the delay. A failed listing or deletion does not.
     pub(super) fn failed(&mut self, now: Now, cause: &str) {
         let mut delay = RETRY_DELAY;
         if self.progressed_at.take().is_some() {
+            // The group is not degraded: the WAL has room. A lasting failure is reported once it needs a snapshot.
+            if self.early.failed() {
+                return;
+            }
             delay *= 1 << self.failures.min(RETRY_DOUBLINGS_MAX);
             self.failures += 1;
         }

@@ -10,7 +10,7 @@ use crate::command::Part;
 use crate::error::ProposeError;
 use crate::replica::context::sizes::Sizes;
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, Token, ENTRY_OVERHEAD};
+use crate::replica::event::{Effect, Token, ENTRY_MEMORY, ENTRY_OVERHEAD};
 
 /// The part of the WAL that snapshots cannot free, because they need internal entries.
 const WAL_RESERVED_BYTES: u64 = 256;
@@ -79,6 +79,11 @@ impl ProposalBatch {
         self.bytes as u64 + self.list.len() as u64 * ENTRY_OVERHEAD
     }
 
+    /// The memory that the proposals will take as entries.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.bytes as u64 + self.list.len() as u64 * ENTRY_MEMORY
+    }
+
     pub(crate) fn check_in_flight(&self, cx: &Context<'_>, logged: InFlight, size: usize) -> Result<(), ProposeError> {
         let count = logged.count + self.list.len();
         if count >= cx.config.proposals_in_flight {
@@ -86,6 +91,10 @@ impl ProposalBatch {
         }
         if count > 0 && logged.bytes + self.bytes + size > cx.config.proposal_bytes_in_flight {
             return Err(ProposeError::Busy { reason: "proposal bytes in flight" });
+        }
+        let needed = (logged.bytes + self.bytes + size) as u64 + (count as u64 + 1) * ENTRY_MEMORY;
+        if count > 0 && needed > cx.calls.memory.allowance() {
+            return Err(ProposeError::Busy { reason: "log memory of the node" });
         }
         Ok(())
     }

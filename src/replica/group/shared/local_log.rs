@@ -9,6 +9,7 @@ use bytes::Bytes;
 use raft::eraftpb::MessageType;
 
 use super::apply::ApplyProgress;
+use super::disk_compaction::DiskCompaction;
 use super::forward::Forwarder;
 use super::info::GroupInfo;
 use super::waiters::Waiters;
@@ -73,14 +74,15 @@ pub(crate) struct LocalLog {
     fetchers: VecDeque<Fetcher>,
     /// The last answer for [`Self::read_committed`].
     fetched: Vec<Entry>,
+    disk_compaction: DiskCompaction,
 }
 
 impl LocalLog {
     pub(super) fn new(group: GroupNumber, local: Option<LocalGroup>) -> Self {
         let known = local.as_ref().map(|local| local.known).unwrap_or_default();
         let state = local.map_or(State::Missing, |local| State::Stored(Box::new(local)));
-        let (outbox, fetchers, fetched) = Default::default();
-        Self { group, state, outbox, known, known_on_disk: known, last_write: 0, fetchers, fetched }
+        let (outbox, fetchers, fetched, disk_compaction) = Default::default();
+        Self { group, state, outbox, known, known_on_disk: known, last_write: 0, fetchers, fetched, disk_compaction }
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -163,7 +165,7 @@ impl LocalLog {
     }
 
     /// The last index that is both applied and persisted.
-    pub(super) fn settled(&self, apply: &ApplyProgress) -> u64 {
+    pub(crate) fn settled(&self, apply: &ApplyProgress) -> u64 {
         apply.applied().min(self.engine().persisted())
     }
 
@@ -248,7 +250,7 @@ impl LocalLog {
             }
             let settled = apply.applied().min(engine.persisted());
             let log = engine.log_mut();
-            log.shrink(settled, cx.config.log_cache_bytes);
+            log.shrink(settled, cx.calls.memory.cache_bytes(cx.config.log_cache_bytes));
             let (base, last) = (log.base().index, log.last().index);
             let requests = log.requests.get_mut();
             if let Some(wanted) = requests.fetch.as_mut().filter(|wanted| !wanted.asked) {
@@ -302,6 +304,9 @@ impl LocalLog {
         if std::mem::replace(&mut self.known_on_disk, self.known) != self.known {
             persist.known = Some(self.known);
         }
+        if persist.reset.is_some() {
+            self.disk_compaction = DiskCompaction::default();
+        }
         self.last_write += 1;
         persist.number = self.last_write;
         cx.push(Effect::Persist(self.group, Box::new(persist)));
@@ -341,11 +346,37 @@ impl LocalLog {
     }
 
     /// Drops the entries up to `index`, which must be applied and persisted.
-    pub(super) fn compact(&mut self, cx: &mut Context<'_>, index: u64) {
+    pub(super) fn compact(&mut self, cx: &mut Context<'_>, info: &GroupInfo, apply: &ApplyProgress, index: u64) {
+        let settled = self.settled(apply);
         let log = self.engine_mut().log_mut();
-        if index > log.base().index {
-            let base = log.compact(index);
-            self.persist(cx, Persist { compact: Some(base), ..Persist::default() });
+        if index <= log.base().index {
+            return;
+        }
+        let (before, base) = (log.bytes(), log.compact(index));
+        let (dropped, settled) = (before - log.bytes(), log.position(settled).unwrap_or(base));
+        let compact = match cx.calls.early.rule() {
+            Some(_) => self.disk_compaction.dropped(dropped, base, settled, info.limits().wal_bytes),
+            None => Some(base),
+        };
+        if compact.is_some() {
+            self.persist(cx, Persist { compact, ..Persist::default() });
+        }
+    }
+
+    pub(crate) fn entries(&self) -> Option<&Entries> {
+        match &self.state {
+            State::Missing => None,
+            State::Stored(local) => Some(&local.entries),
+            State::Running(engine) => Some(engine.log()),
+        }
+    }
+
+    /// Drops the payloads up to `index` from memory. Nothing but a peer may need them again.
+    pub(crate) fn evict(&mut self, index: u64) {
+        match &mut self.state {
+            State::Missing => {}
+            State::Stored(local) => local.entries.evict(index),
+            State::Running(engine) => engine.log_mut().evict(index),
         }
     }
 

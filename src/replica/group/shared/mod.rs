@@ -6,6 +6,7 @@ mod ballot;
 mod batch;
 mod condition;
 mod detector;
+mod disk_compaction;
 mod forward;
 mod hints;
 mod info;
@@ -160,14 +161,19 @@ impl Shared {
 
     /// Compacts the local log towards the previous snapshot, as far as it is applied and persisted.
     pub(super) fn compact(&mut self, cx: &mut Context<'_>) {
-        self.log.compact(cx, self.snapshots.previous_index().min(self.log.settled(&self.apply)));
+        self.log.compact(
+            cx,
+            &self.info,
+            &self.apply,
+            self.snapshots.previous_index().min(self.log.settled(&self.apply)),
+        );
     }
 
     /// Completes a compaction that had to wait for the disk or the state machine, or that only the leader has announced.
     pub(super) fn compact_if_caught_up(&mut self, cx: &mut Context<'_>) {
         let index = self.snapshots.trimmed_index();
         if self.log.settled(&self.apply) >= index {
-            self.log.compact(cx, index);
+            self.log.compact(cx, &self.info, &self.apply, index);
         }
     }
 

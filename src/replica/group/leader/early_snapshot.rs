@@ -1,0 +1,122 @@
+//! Takes a snapshot before the WAL needs one, once replaying the tail would cost more than restoring the state.
+//!
+//! This bounds the time of a rebirth. It is only a trigger: the snapshot itself is an ordinary one.
+
+use std::collections::BTreeMap;
+
+use bequest_recovery::archive::Archive;
+
+use crate::replica::context::{Context, EarlyRule};
+use crate::replica::event::{NodeId, Now};
+use crate::replica::group::shared::Shared;
+
+// Costs are in bytes of state that take as long to restore, at about 8 ns each (docs/performance.md, Rebirth).
+/// Verifying, logging and applying an entry takes about 4 µs.
+const ENTRY_COST: u64 = 512;
+/// Listing and fetching a segment takes about 26 µs.
+const SEGMENT_COST: u64 = 3 << 10;
+
+/// The WAL after the newest snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Growth {
+    pub(super) bytes: u64,
+    pub(super) entries: u64,
+    pub(super) segments: u64,
+}
+
+impl Growth {
+    fn replay_cost(self) -> u64 {
+        // The count of inherited segments includes some that the snapshot covers.
+        self.bytes + self.entries * ENTRY_COST + self.segments.min(self.entries) * SEGMENT_COST
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct EarlySnapshot {
+    /// Unset until the leader serves.
+    not_before: Option<Now>,
+    /// When the current snapshot started, whatever triggered it.
+    started_at: Option<Now>,
+    /// Only this rule asked for the current snapshot.
+    is_optional: bool,
+    has_failed: bool,
+    /// Since when a due snapshot has been waiting for a follower.
+    held_since: Option<Now>,
+    /// How far each follower's log is believed to reach. raft-rs forgets that whenever a link is reset.
+    followers: BTreeMap<NodeId, u64>,
+    wake_at: Option<Now>,
+}
+
+impl EarlySnapshot {
+    /// When a snapshot that is due may ask for its turn. An idle group has no other reason to wake up.
+    pub(super) fn wake_at(&self) -> Option<Now> {
+        self.wake_at
+    }
+
+    pub(super) fn started(&mut self, now: Now) {
+        (self.started_at, self.held_since, self.wake_at) = (Some(now), None, None);
+    }
+
+    /// The current snapshot has failed. Returns whether it was optional.
+    pub(super) fn failed(&mut self) -> bool {
+        self.has_failed = true;
+        self.is_optional
+    }
+
+    /// Returns whether a snapshot must start now. None may be in progress. `can_start` is false if something else
+    /// prevents one.
+    pub(super) fn take_turn(
+        &mut self,
+        shared: &Shared,
+        cx: &mut Context<'_>,
+        archive: &Archive,
+        growth: Growth,
+        can_start: bool,
+    ) -> bool {
+        let Some(rule) = cx.calls.early.rule() else { return false };
+        let not_before = self.pace(shared, cx, rule);
+        (self.wake_at, self.is_optional) = (None, false);
+        if !can_start || growth.replay_cost() <= archive.newest_bytes().max(rule.floor_bytes) {
+            return false;
+        }
+        let mut at = not_before;
+        if cx.now >= at && self.follower_needs_log(shared, cx) {
+            at = *self.held_since.get_or_insert(cx.now) + rule.follower_grace();
+        }
+        if cx.now < at {
+            self.wake_at = Some(at);
+            return false;
+        }
+        self.is_optional = cx.calls.early.take(shared.info.number(), cx.now);
+        self.is_optional
+    }
+
+    /// Accounts for a snapshot that has ended. Returns the earliest time for the next one.
+    fn pace(&mut self, shared: &Shared, cx: &mut Context<'_>, rule: EarlyRule) -> Now {
+        if self.not_before.is_none() {
+            // A follower that has not answered yet, such as a paused former leader, may have all of the inherited log.
+            self.followers = shared.info.peers(cx.config.node).map(|peer| (peer, shared.log.last_index())).collect();
+        }
+        if let Some(started_at) = self.started_at.take() {
+            let took = cx.now.since(started_at);
+            cx.calls.early.ended(shared.info.number(), cx.now, took);
+            let has_failed = std::mem::take(&mut self.has_failed);
+            self.not_before = Some(cx.now + if has_failed { rule.pause_max() } else { rule.group_pause(took) });
+        }
+        *self.not_before.get_or_insert(cx.now + rule.interval)
+    }
+
+    /// Whether another snapshot, which trims the log up to the newest one, would force a follower into a restore.
+    ///
+    /// A follower that needs a restore anyway counts only while it is linked. It is restoring then, and would otherwise
+    /// find the log trimmed again each time that it finishes.
+    fn follower_needs_log(&mut self, shared: &Shared, cx: &Context<'_>) -> bool {
+        let (previous, newest) = (shared.snapshots.previous_index(), shared.snapshots.newest().index);
+        let mut is_needed = false;
+        for (peer, reach) in &mut self.followers {
+            *reach = Some(shared.log.engine().matched(*peer)).filter(|matched| *matched > 0).unwrap_or(*reach);
+            is_needed |= *reach < newest && (*reach >= previous || cx.facts.is_linked(*peer));
+        }
+        is_needed
+    }
+}
