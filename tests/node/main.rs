@@ -1,15 +1,18 @@
-//! Real nodes in one process, on a real ZooKeeper.
+//! Real nodes in one process, on a real ZooKeeper. Tests with many groups use bare [`cores`] instead.
 
 mod changes;
 mod client;
+mod cores;
 mod counter;
 mod durable;
+mod early_snapshots;
 mod election;
 mod etcd;
 mod groups;
 mod health;
 mod level;
 mod lives;
+mod log_memory;
 mod membership;
 mod pair;
 mod refusals;

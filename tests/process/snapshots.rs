@@ -136,3 +136,28 @@ async fn trimming_keeps_the_log_bounded_and_a_wiped_node_is_reborn_from_snapshot
     world.nothing_is_lost().await;
     assert_eq!(world.settled().await, (leader, follower), "nothing moved");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_inherited_tail_is_replaced_by_a_snapshot_unless_that_is_turned_off() {
+    let mut world = World::prepare(&[]).await;
+    world.nodes.iter_mut().for_each(|node| node.options.push("--early-snapshots=false".to_owned()));
+    world.start_nodes().await;
+    let operator = world.operator().await;
+    // Far below a third of the default WAL limit.
+    world.write(12, 300_000).await;
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    assert_eq!(pointer(&operator).await.newest, None);
+
+    world.kill_nodes().await;
+    world.nodes.iter_mut().for_each(|node| drop(node.options.pop()));
+    world.start_nodes().await;
+    let snapshot = eventually("a snapshot of the idle group", || async {
+        pointer(&operator).await.newest.ok_or_else(|| "none".to_owned())
+    });
+    assert!(snapshot.await.index > 12);
+
+    world.kill_nodes().await;
+    world.nodes.iter().for_each(|node| node.wipe());
+    world.start_nodes().await;
+    world.nothing_is_lost().await;
+}

@@ -188,6 +188,10 @@ pub struct Mix {
     /// Transactions that requests share, on their way at once.
     pub shared: usize,
     pub log_cache_bytes: u64,
+    /// The node's budget for log entries in memory.
+    pub log_memory: Option<u64>,
+    /// If set, leaders take early snapshots at this interval, after a few entries.
+    pub early_snapshots: Option<Micros>,
 }
 
 /// A mix by its name.

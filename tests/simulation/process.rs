@@ -119,6 +119,12 @@ impl World {
         let window = [4, 16, 128][roll.random_range(0..3)];
         let mut core = Core::new(config);
         core.set_fast_timeout(self.mix.fast_timeout.map(Duration::from_micros));
+        if let Some(bytes) = self.mix.log_memory {
+            core.set_log_memory(bytes);
+        }
+        if let Some(interval) = self.mix.early_snapshots {
+            core.enable_early_snapshots(16 << 10, Duration::from_micros(interval));
+        }
         if let Some(bytes) = self.mix.entry_bytes_max {
             core.set_entry_bytes_max(bytes);
         }

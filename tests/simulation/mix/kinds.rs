@@ -113,6 +113,8 @@ const TWO: Mix = Mix {
     appends_in_flight: 1,
     shared: 8,
     log_cache_bytes: 2 * 1024,
+    log_memory: None,
+    early_snapshots: None,
 };
 
 /// The runs in which clients call the leader and the members never change.
@@ -397,6 +399,16 @@ pub const EXTENSIONS: &[Mix] = &[
     },
     // Both at once, in a group that starts at level 1.
     Mix { name: "level-2", nodes: 3, entry_bytes_max: Some(160), administration: Administration::Membership, ..TIME },
+    // Most snapshots are early ones, and the node has memory for a few entries only.
+    Mix {
+        name: "budgets",
+        groups: 3,
+        log_memory: Some(2 << 10),
+        early_snapshots: Some(10 * MILLI),
+        wal_bytes: 16 << 10,
+        wal_segments: 200,
+        ..FORWARDING
+    },
 ];
 
 /// Two nodes, no fault and no client: what happens is what a scenario does.
