@@ -2,11 +2,12 @@
 
 use std::future::Future;
 use std::io;
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::task::{AbortHandle, JoinError};
 
-/// One thread verifies several GB/s, which is more than a state machine restores.
+/// These only copy and verify bytes, which is far less work than a state machine has with them.
 const THREADS_MAX: usize = 4;
 
 static SHARED: Mutex<Weak<Runtime>> = Mutex::new(Weak::new());
@@ -23,7 +24,9 @@ impl Runtime {
         let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         builder.worker_threads(threads).thread_name("bequest-store").enable_io().enable_time();
-        let runtime = Arc::new(Self(Some(builder.build()?)));
+        // Tokio panics if the system refuses a thread, which must not stop the node that asked.
+        let built = catch_unwind(AssertUnwindSafe(|| builder.build()));
+        let runtime = Arc::new(Self(Some(built.unwrap_or_else(|_| Err(io::Error::other("raise `ulimit -u`")))?)));
         *shared = Arc::downgrade(&runtime);
         Ok(runtime)
     }
