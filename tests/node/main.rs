@@ -16,5 +16,6 @@ mod log_memory;
 mod membership;
 mod pair;
 mod refusals;
+mod store_status;
 mod typed;
 mod world;

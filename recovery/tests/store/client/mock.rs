@@ -3,10 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bequest_harness::Issued;
 use bequest_recovery::store::{Client, Location, Settings};
+use bequest_security::{ClientPort, ServerTls};
 use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 pub(super) const KEY: &str = "hunter2key";
 pub(super) const SECRET: &str = "hunter2secret";
@@ -51,6 +53,22 @@ impl Mock {
             }
         });
         Self { endpoint, seen }
+    }
+
+    /// Returns the endpoint of a TLS proxy for this server.
+    pub(super) async fn behind_tls(&self, issued: &Issued) -> String {
+        let tls = ServerTls::load(&issued.certificate, &issued.key, None).expect("a certificate");
+        let (port, target) = (ClientPort::default().with_tls(tls), self.endpoint.replace("http://", ""));
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let endpoint = format!("https://{}", listener.local_addr().expect("bound"));
+        tokio::spawn(async move {
+            while let Ok((stream, from)) = listener.accept().await {
+                let Some(mut accepted) = port.accept(stream, from).await else { continue };
+                let mut plain = TcpStream::connect(&target).await.expect("the mock listens");
+                tokio::spawn(async move { tokio::io::copy_bidirectional(&mut accepted.stream, &mut plain).await });
+            }
+        });
+        endpoint
     }
 
     pub(super) fn settings(&self) -> Settings {

@@ -1,5 +1,7 @@
 //! Credentials and connection settings. Opening a client contacts nothing, and only mocks get requests.
 
+use bequest_harness::Authority;
+
 use super::mock::{self, error, Answer, Mock};
 use super::*;
 
@@ -119,4 +121,27 @@ fn the_closest_registered_settings_apply() {
     ] {
         assert_eq!(Client::open(&location(url)).is_ok(), opens, "{url}");
     }
+}
+
+#[tokio::test]
+async fn a_tls_server_is_trusted_only_through_its_authority() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [ours, other] = ["ours", "other"].map(|name| Authority::create(dir.path().join(name)));
+    let server = Mock::start(|_, _| error(403, "AccessDenied"));
+    let endpoint = server.behind_tls(&ours.issue("s3", &["127.0.0.1"])).await;
+    for (bundle, expected) in [
+        (other.ca(), "; check AWS_CA_BUNDLE"),
+        (dir.path().join("absent.pem"), "cannot use AWS_CA_BUNDLE: No such file"),
+        (ours.issue("key", &["127.0.0.1"]).key, "expected certificates in PEM format"),
+        (ours.ca(), "AccessDenied"),
+    ] {
+        assert_eq!(server.requests(), 0);
+        let settings =
+            server.settings().with_endpoint(&endpoint).with_variable("AWS_CA_BUNDLE", bundle.to_string_lossy());
+        assert_failed(&put(&mock::client(&settings), name(1, 0), &chunks(10)).await, expected);
+    }
+    assert_failed(&put(&server.client(), name(1, 0), &chunks(10)).await, "AccessDenied");
+    let seen = server.seen.lock().expect("no panic");
+    let unsigned: Vec<_> = seen.iter().map(|head| head.contains("unsigned-payload")).collect();
+    assert_eq!(unsigned, [true, false], "the body is signed unless TLS protects it");
 }
