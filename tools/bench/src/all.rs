@@ -10,9 +10,9 @@ use crate::cli::{Name, Options};
 use crate::options::Everything;
 use crate::outcome::{told_of, Outcome};
 use crate::plan::Kind;
-use crate::{etcd, failover, groups, measure, rebirth};
+use crate::{etcd, failover, groups, measure, rebirth, store};
 
-const NAMES: [&str; 6] = ["append", "read", "failover", "rebirth", "groups", "etcd"];
+const NAMES: [&str; 7] = ["append", "read", "failover", "rebirth", "groups", "etcd", "store"];
 
 /// Measures all that was asked for, also behind something that failed.
 pub(crate) async fn run(options: &Everything, links: &Result<(), String>) -> Result<()> {
@@ -56,6 +56,7 @@ async fn one(name: &str, options: &Everything, links: &Result<(), String>, dir: 
         Name::Rebirth(options) => rebirth::measure(&options, dir, seed).await,
         Name::Groups(options) => groups::measure(&options, dir, seed).await,
         Name::Etcd(options) => Box::pin(etcd::measure(&options, dir, seed)).await,
+        Name::Store(options) => store::measure(&options, dir, seed).await,
         other => anyhow::bail!("nothing to be measured by itself: {other:?}"),
     }
 }

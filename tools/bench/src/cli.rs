@@ -31,6 +31,8 @@ pub(crate) enum Name {
     Groups(crate::groups::Options),
     /// etcd's API over gRPC: puts, ranges, watch delivery and memory, compared with etcd under the same client.
     Etcd(crate::etcd::Options),
+    /// A state beyond ZooKeeper's heap, in an object store: uploads, failover, memory, and rebirth beside a bare download.
+    Store(crate::store::Options),
     /// Runs all benchmarks and writes one report.
     All(Everything),
     /// A node that makes the load it is told to make. Started by this program.

@@ -70,9 +70,23 @@ impl Machine {
 
 /// Memory that a process has in use, in MiB; 0 if it has ended.
 pub(crate) fn resident_mib(pid: u32) -> u64 {
+    resident_kib(pid) / 1024
+}
+
+/// The same in KiB.
+pub(crate) fn resident_kib(pid: u32) -> u64 {
+    status_kib(pid, "VmRSS:")
+}
+
+/// The most memory that a process has had in use, in MiB; 0 if it has ended.
+pub(crate) fn peak_resident_mib(pid: u32) -> u64 {
+    status_kib(pid, "VmHWM:") / 1024
+}
+
+fn status_kib(pid: u32, field: &str) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) / 1024
+    let line = text.lines().find_map(|line| line.strip_prefix(field));
+    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
 /// Seconds that a process has kept a core busy; 0 if it has ended.

@@ -9,6 +9,7 @@ mod all;
 mod bare;
 mod cli;
 mod cost;
+mod counters;
 mod etcd;
 mod failover;
 mod groups;
@@ -29,6 +30,7 @@ mod results;
 mod served;
 mod services;
 mod steady;
+mod store;
 mod threads;
 mod tls;
 mod transaction;
@@ -103,6 +105,13 @@ async fn run(name: Name, links: Result<(), String>) -> Result<()> {
                 Ok(())
             };
             told_of("etcd", &options.common, run).await
+        }
+        Name::Store(options) => {
+            let run = async |dir: &std::path::Path, seed, outcomes: &mut Vec<_>| {
+                outcomes.push(store::measure(&options, dir, seed).await?);
+                Ok(())
+            };
+            told_of("store", &options.common, run).await
         }
         Name::All(options) => all::run(&options, &links).await,
         Name::Lead(place) => node::lead(&place).await,

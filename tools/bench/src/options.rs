@@ -11,6 +11,8 @@ use crate::load::Timing;
 use crate::plan::{Contender, Kind, IN_FLIGHT_MAX, VALUE_BYTES_MAX};
 use crate::values::READ_BYTES;
 
+const UNITS: [&str; 4] = ["B", "KiB", "MiB", "GiB"];
+
 /// What every measurement can be told.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Common {
@@ -45,8 +47,8 @@ pub(crate) struct Common {
 pub(crate) struct Everything {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// Only these names, separated by commas; append,read,failover,rebirth,groups,etcd by default.
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = ["append", "read", "failover", "rebirth", "groups", "etcd"])]
+    /// Only these names, separated by commas; append,read,failover,rebirth,groups,etcd,store by default.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = ["append", "read", "failover", "rebirth", "groups", "etcd", "store"])]
     pub(crate) only: Vec<String>,
 }
 
@@ -200,18 +202,19 @@ pub(crate) fn within(max: usize) -> impl Fn(&str) -> Result<usize, String> + Clo
     }
 }
 
-/// A number of bytes, like 64MiB.
+/// A number of bytes, like 64MiB or 0.8GiB.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
-    let expected = || "expected a number of bytes, like 512KiB or 64MiB".to_owned();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| expected())?;
-    let shift = match unit {
-        "" | "B" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        _ => return Err(expected()),
-    };
-    number.checked_shl(shift).filter(|bytes| bytes >> shift == number).ok_or_else(expected)
+    let unit = UNITS.iter().position(|name| *name == unit).or(unit.is_empty().then_some(0));
+    let bytes = number.parse::<f64>().ok().zip(unit).map(|(number, unit)| number * 1024_f64.powi(unit as i32));
+    let bytes = bytes.filter(|bytes| *bytes < u64::MAX as f64).map(|bytes| bytes as u64);
+    bytes.ok_or_else(|| "expected a number of bytes, like 512KiB or 64MiB".to_owned())
+}
+
+/// A size with at most one decimal, like `819.2 MiB`.
+pub(crate) fn size_in_words(bytes: u64) -> String {
+    let unit = (bytes.max(1).ilog(1024) as usize).min(UNITS.len() - 1);
+    let tenths = (bytes as f64 / 1024_f64.powi(unit as i32) * 10.0).round();
+    format!("{} {}", tenths / 10.0, UNITS[unit])
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bequest_harness::{Etcd, Process};
+use bequest_harness::{Etcd, Process, StoreKind};
 use serde_json::Value;
 
 /// It takes half a minute; what else may take long is a busy machine.
@@ -148,6 +148,9 @@ async fn rebirth_is_measured_from_log_and_snapshot_and_beside_writers_that_never
     assert!(fetched(0) < 64 << 10, "{json}");
     assert!((1 << 20..3 << 19).contains(&fetched(1)), "{json}");
     assert!(fetched(2) > 1 << 20, "{json}");
+    let aged = &json["aged"][0];
+    assert!(["writes", "empty", "at_rest", "mid_load"].iter().all(|name| aged[name].as_f64() > Some(0.0)), "{aged}");
+    assert!(output.contains("in mid-load: rebirth / empty group"), "{output}");
     assert!(json["steady"][0]["written"].as_u64().is_some_and(|written| written > 0), "{json}");
     assert!(json["steady"][0]["needless_failovers"].is_u64() && json["steady"][0]["fast_failover"] == true, "{json}");
 }
@@ -162,6 +165,38 @@ async fn several_groups_serve_again_after_a_death_and_write_nothing_while_idle()
         assert!(run["loads"][0]["measured"]["answered_ever"].as_u64().is_some_and(|answered| answered > 0), "{run}");
         assert_eq!(run["served"].as_array().map(Vec::len), Some(groups), "{run}");
         assert!(run["idle_writes"].as_f64().is_some_and(|writes| writes < 1.0), "{run}");
+    }
+    for figure in ["znodes", "data_bytes", "watches"] {
+        let idle = |at: usize| json[0]["measurements"][at]["runs"][0]["idle"][figure].as_f64().expect("a number");
+        assert!(idle(1) > idle(0), "{figure} does not grow with the groups: {json}");
+    }
+}
+
+async fn store(kind: &str) {
+    let (output, json) = bench(&["store", "--store", kind, "--program", &node_program()]).await;
+    let row = &json["measurements"][1];
+    let number = |value: &Value| value.as_u64().unwrap_or_else(|| panic!("not a number: {row}"));
+    let (state, keys) = (number(&row["state_bytes"]), number(&row["keys"]));
+    assert_eq!((state, &row["verified_keys"]), (16 << 20, &serde_json::json!([keys, keys])));
+    assert!(number(&row["writes"]["uploaded_bytes"]) > state && number(&row["reborn"][0]["bytes"]) > state, "{row}");
+    assert!((1..state).contains(&number(&row["usage"]["zookeeper_data_bytes"])), "{row}");
+    // One killed leader, two nodes before the rebirth and two after it.
+    let peaks = row["node_peaks_mib"].as_array().expect("peaks");
+    assert!(peaks.len() == 5 && peaks.iter().all(|peak| number(peak) > 0), "{row}");
+    let verdicts = output.lines().filter(|line| line.starts_with("16 MiB: ") && line.contains(": at most"));
+    assert_eq!(verdicts.count(), 5, "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_state_in_a_store_is_reborn_and_verified_beside_a_bare_download() {
+    store("file").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "SeaweedFS takes 15 s to start, for each state"]
+async fn a_state_in_s3_is_reborn_and_verified_beside_a_bare_download() {
+    if StoreKind::for_tests().expect("a kind") == StoreKind::S3 {
+        store("s3").await;
     }
 }
 
@@ -184,6 +219,9 @@ async fn bad_arguments_are_refused_with_the_value_and_what_is_expected() {
         (&["rebirth", "--tails", "600MiB"], "expected a number of entries up to 1000000"),
         (&["rebirth", "--snapshots", "9GiB"], "expected 1B to 400 MiB"),
         (&["groups", "--groups", "100000"], "expected 1 to 4096"),
+        (&["store", "--states", "0.5KiB"], "expected 1 KiB to 500 GiB"),
+        (&["store", "--value-bytes", "1.2.3"], "expected a number of bytes"),
+        (&["store", "--store", "ftp"], "ftp"),
         (&["all", "--only", "mysql"], "mysql"),
         (&["failover", "--kinds", "keeper", "--servers", "1"], "no fault is selected: check --kinds"),
     ] {
@@ -201,7 +239,7 @@ async fn names_that_are_not_there_are_refused_and_nodes_are_not_offered() {
         (status.success(), said)
     };
     let (succeeded, said) = run("--help").await;
-    for name in ["append", "read", "failover", "rebirth", "groups", "etcd", "all"] {
+    for name in ["append", "read", "failover", "rebirth", "groups", "etcd", "store", "all"] {
         assert!(succeeded && said.lines().any(|line| line.trim().starts_with(name)), "{name}: {said}");
     }
     let hidden =

@@ -2,6 +2,7 @@
 //! long it takes until all of them serve when a node dies.
 
 pub(crate) mod host;
+mod idle;
 mod results;
 
 use std::path::Path;
@@ -26,6 +27,7 @@ use crate::outcome::{worth_telling, Outcome};
 use crate::plan::{turns, Case, Kind};
 use crate::warm::start_warm;
 use host::{name, Answer, Order, Place, Report};
+use idle::Idle;
 
 /// Groups that are created at once.
 const CREATORS: usize = 16;
@@ -97,6 +99,7 @@ struct Run {
     idle_writes: f64,
     /// Percent of a core: leader, follower, ZooKeeper.
     idle_cpu: [f64; 3],
+    idle: Idle,
     /// One after the other, with ever more in flight.
     loads: Vec<Load>,
     /// Milliseconds from the leader's death until every group had acknowledged a write.
@@ -172,6 +175,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
     let about = vec![
         format!("{} repetitions; each begins with a new ZooKeeper and new nodes", options.repeat()),
         format!("idle: {:?} without a request; ZooKeeper's transactions are counted by its zxid", options.idle()),
+        "cost per idle group: the difference between the most and the fewest groups, divided by theirs".to_owned(),
         format!("load: {BYTES} bytes, {:?} in flight over all groups, {} s", options.in_flight(), timing.seconds),
         "fault: kill -9 of the node that leads all groups; each is written to until it acknowledges".to_owned(),
         "both nodes are processes with the library; the load is made in the leader's".to_owned(),
@@ -248,10 +252,12 @@ async fn run(groups: usize, options: &Options, dir: &Path, seed: u64) -> Result<
     quiet(&server).await?;
     let usage = Usage::begin(pids);
     let before = zxid(&server).await?;
-    tokio::time::sleep(options.idle()).await;
-    let idle = usage.began.elapsed().as_secs_f64();
-    let idle_writes = (zxid(&server).await? - before) as f64 / idle;
+    let mut idle = Idle::measure(&server, [pids[0], pids[1]], options.idle()).await?;
+    let idle_writes = (zxid(&server).await? - before) as f64 / usage.began.elapsed().as_secs_f64();
     let idle_cpu = usage.percent();
+    idle.heap_bytes = idle::live_heap_bytes(&server).await?;
+    // The collection pauses ZooKeeper, which may move a leadership.
+    leader.order(Order::Pair).await?;
 
     let mut loads = Vec::new();
     for in_flight in options.in_flight() {
@@ -268,7 +274,7 @@ async fn run(groups: usize, options: &Options, dir: &Path, seed: u64) -> Result<
     follower.tell(Order::ServeAll).await?;
     let served = follower.answer().await?.served;
     let all_serve = death.elapsed().as_secs_f64() * 1e3;
-    Ok(Run { start, idle_writes, idle_cpu, loads, all_serve, served })
+    Ok(Run { start, idle_writes, idle_cpu, idle, loads, all_serve, served })
 }
 
 async fn create(zk: &str, groups: usize) -> Result<()> {

@@ -71,6 +71,39 @@ fn cells_of_load(row: &Row, load: usize, in_flight: usize) -> Vec<String> {
     ]
 }
 
+type Figure = fn(&Run) -> f64;
+
+const IDLE: [(&str, Figure); 10] = [
+    ("leader rss, KiB", |run| run.idle.resident_kib[0] as f64),
+    ("follower rss, KiB", |run| run.idle.resident_kib[1] as f64),
+    ("leader cpu, us per second", |run| run.idle_cpu[0] * 1e4),
+    ("follower cpu, us per second", |run| run.idle_cpu[1] * 1e4),
+    ("ZooKeeper cpu, us per second", |run| run.idle_cpu[2] * 1e4),
+    ("ZooKeeper znodes", |run| run.idle.znodes),
+    ("ZooKeeper data, bytes", |run| run.idle.data_bytes),
+    ("ZooKeeper heap after GC, bytes", |run| run.idle.heap_bytes.map_or(f64::NAN, |bytes| bytes as f64)),
+    ("ZooKeeper watches", |run| run.idle.watches),
+    ("ZooKeeper requests per second", |run| run.idle.requests_per_second),
+];
+
+/// The head, then a line for each idle figure: its median for each number of groups, and the cost of one more group.
+fn idle_table(rows: &[Row]) -> Vec<Vec<String>> {
+    let counts = rows.iter().map(|row| format!("{} groups", row.groups));
+    let head = ["idle".to_owned()].into_iter().chain(counts).chain(["per group".to_owned()]).collect();
+    let cell =
+        |number: Option<f64>, digits: usize| number.map_or("-".to_owned(), |number| format!("{number:.digits$}"));
+    let lines = IDLE.map(|(name, figure)| {
+        let median = |row: &Row| row.spread(figure).map(|spread| spread.median);
+        let per_group = match rows {
+            [few, .., many] => median(many).zip(median(few)).map(|(a, b)| (a - b) / (many.groups - few.groups) as f64),
+            _ => None,
+        };
+        let medians = rows.iter().map(|row| cell(median(row), 1));
+        [name.to_owned()].into_iter().chain(medians).chain([cell(per_group, 3)]).collect()
+    });
+    [head].into_iter().chain(lines).collect()
+}
+
 fn refusals(rows: &[Row]) -> Vec<String> {
     let runs = rows.iter().flat_map(|row| row.runs.iter().map(move |run| (row.groups, run)));
     let loads = runs.flat_map(|(groups, run)| run.loads.iter().map(move |load| (groups, &load.measured)));
@@ -85,6 +118,10 @@ pub(super) fn text(rows: &[Row]) -> String {
     for cells in rows.iter().flat_map(cells) {
         text += &HEAD.iter().zip(cells).map(|(name, cell)| format!("{name:<42}{cell}\n")).collect::<String>();
         text.push('\n');
+    }
+    for cells in idle_table(rows) {
+        let columns: Vec<_> = cells[1..].iter().map(|cell| format!("{cell:>14}")).collect();
+        text += &format!("{:<32}{}\n", cells[0], columns.concat());
     }
     refusals(rows).iter().for_each(|line| text += &format!("{line}\n"));
     text
@@ -135,9 +172,11 @@ pub(super) fn html(rows: &[Row]) -> Html {
             ],
         ),
     ];
+    let idle = idle_table(rows);
     Html::default()
         .heading("Groups")
         .table(&HEAD, rows.iter().flat_map(cells))
+        .table(&idle[0].iter().map(String::as_str).collect::<Vec<_>>(), &idle[1..])
         .plots(plots)
         .table(&["rejected under load"], refusals(rows).into_iter().map(|line| [line]))
 }
@@ -145,7 +184,7 @@ pub(super) fn html(rows: &[Row]) -> Html {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::groups::Load;
+    use crate::groups::{Idle, Load};
     use crate::load::Measured;
 
     #[test]
@@ -154,6 +193,7 @@ mod tests {
             start: 1.0,
             idle_writes: 0.0,
             idle_cpu: [1.0; 3],
+            idle: Idle { znodes: all_serve * 9.0, ..Idle::default() },
             loads: vec![Load {
                 in_flight: 1024,
                 measured: Measured { seconds: 1.0, answered, ..Measured::default() },
@@ -174,6 +214,9 @@ mod tests {
         assert_eq!(told("10 groups: writes"), "met: at least 0.8");
         assert_eq!(told("10 groups: ms until"), "missed: at most 2000");
         assert_eq!(told("1 groups: idle"), "met: at most 1");
+        let idle = idle_table(&rows);
+        assert_eq!(idle[6], ["ZooKeeper znodes", "81.0", "22500.0", "2491.000"]);
+        assert_eq!(idle[8], ["ZooKeeper heap after GC, bytes", "-", "-", "-"]);
         assert!(html(&rows).to_string().contains("<svg") && text(&rows).contains("2500"));
     }
 }

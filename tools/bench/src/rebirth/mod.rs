@@ -1,8 +1,10 @@
 //! `rebirth`: both nodes die, both disks are deleted, and all comes back from ZooKeeper; beside a bare reader that
 //! fetches the same bytes. And what keeps that short: snapshots, made while writers never pause.
 
-mod reader;
+mod aged;
+pub(crate) mod reader;
 mod results;
+mod subject;
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -12,23 +14,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest::{default_limits, Limits};
-use bequest_harness::client::{Client, Succession};
+use bequest_harness::client::Client;
 use bequest_harness::{node_program, parse_duration_in, Cluster};
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::cost::Cost;
-use crate::options::{chosen, size, Common};
+use crate::options::{chosen, seconds, size, Common};
 use crate::outcome::{worth_telling, Outcome};
-use crate::served::{launch, status, SETTLE_TIMEOUT};
-use crate::services::Nodes;
+use crate::served::status;
 use crate::steady;
 use crate::values::Values;
 use crate::warm::{start_warm, Compiling};
-use crate::writers::Writers;
 use reader::Fetched;
 use results::{html, ratios, text, Reborn, Row};
+use subject::Subject;
 
 /// Beside what a bare reader takes, in milliseconds: processes, sessions and a first write.
 const FIXED_MS: f64 = 150.0;
@@ -97,6 +98,8 @@ enum Part {
     Tails,
     /// Rebirth from a snapshot.
     Snapshots,
+    /// Rebirth of a small state after a long run, compared with an empty group.
+    Aged,
     /// Sustained writes.
     Steady,
 }
@@ -118,6 +121,9 @@ pub(crate) struct Options {
     /// Rebirths per size; 5 by default. At most 16, because more terms would trigger a snapshot.
     #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..=REPEAT_MAX))]
     repeat: Option<u32>,
+    /// Seconds of load that make a long run; 30 by default. At least a tenth of it precedes each further rebirth.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    age: Option<f64>,
     /// State sizes for sustained writes; 1MiB,64MiB,256MiB by default.
     #[arg(long, value_name = "BYTES", value_delimiter = ',', value_parser = state)]
     states: Vec<u64>,
@@ -173,6 +179,10 @@ impl Options {
         self.repeat.unwrap_or(if self.common.quick { 1 } else { 5 })
     }
 
+    fn age(&self) -> Duration {
+        Duration::from_secs_f64(self.age.unwrap_or(if self.common.quick { 1.0 } else { 30.0 }))
+    }
+
     fn minutes(&self) -> Duration {
         Duration::from_secs_f64(self.minutes.unwrap_or(if self.common.quick { 0.05 } else { 10.0 }) * 60.0)
     }
@@ -218,6 +228,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
     let program = node_program(options.program.as_deref())?;
     let dir = dir.join("rebirth");
     let mut rows = Vec::new();
+    let mut aged = Vec::new();
     let mut steadies = Vec::new();
     let all = async {
         for (at, load) in options.loads().into_iter().enumerate() {
@@ -238,6 +249,14 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
             drop(point);
             options.common.discard(&dir);
         }
+        if options.has(Part::Aged) {
+            let (dir, values) = (dir.join("aged"), Values::printable(seed));
+            let server = start_warm(&options.common, &dir).await?;
+            let measured = aged::measure(&server, &program, options.age(), options.repeat(), &dir, &values).await;
+            aged = measured.context("small state after a long run")?;
+            drop(server);
+            options.common.discard(&dir);
+        }
         for (at, state) in options.states().into_iter().enumerate() {
             println!("writing for {:.1?} to {} MiB of state", options.minutes(), state >> 20);
             let dir = dir.join(format!("steady-{at}"));
@@ -247,14 +266,14 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
         }
         Ok(())
     };
-    let ended = worth_telling(all.await, !rows.is_empty() || !steadies.is_empty())?;
+    let ended = worth_telling(all.await, !rows.is_empty() || !aged.is_empty() || !steadies.is_empty())?;
     Ok(Outcome {
         name: "rebirth",
         about: about(options),
-        text: text(&rows, &steadies),
-        html: html(&rows, &steadies),
-        ratios: ratios(&rows, &steadies),
-        json: json!({ "measurements": rows, "steady": steadies }),
+        text: text(&rows, &aged, &steadies),
+        html: html(&rows, &aged, &steadies),
+        ratios: ratios(&rows, &aged, &steadies),
+        json: json!({ "measurements": rows, "aged": aged, "steady": steadies }),
         ended,
     })
 }
@@ -262,9 +281,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
 /// A pair whose log or snapshot has the wanted size, and its ZooKeeper.
 struct Point {
     // Dropped in this order: the server last.
-    served: Cluster,
-    service: Arc<Nodes>,
-    numbers: Arc<AtomicU64>,
+    subject: Subject,
     place: String,
     load: Load,
     keeper: bequest_harness::ZooKeeperServer,
@@ -274,11 +291,16 @@ impl Point {
     async fn prepare(load: Load, program: &Path, options: &Options, dir: &Path, seed: u64) -> Result<Self> {
         let keeper = start_warm(&options.common, dir).await?;
         let place = format!("{}/rebirth", keeper.address());
-        let mut served = Cluster::new(program, &format!("zk://{place}"), dir)?;
-        let leader = launch(&mut served, load.limits()).await?;
         let values = Values::printable(seed);
-        let fill =
-            Arc::new(Fill { kv: Client::new(PATIENCE), nodes: served.addresses(), leader, values: values.clone() });
+        let mut subject = Subject::new(program, &place, dir, &values)?;
+        if matches!(load, Load::Tail(_)) {
+            // Otherwise a snapshot would replace the tail.
+            for node in &mut subject.cluster.nodes {
+                node.options.extend(["--early-snapshots", "false"].map(str::to_owned));
+            }
+        }
+        let leader = subject.launch(load.limits()).await?;
+        let fill = Arc::new(Fill { kv: Client::new(PATIENCE), nodes: subject.cluster.addresses(), leader, values });
         match load {
             Load::Tail(Tail::Entries(count)) => fill.write(count, count, 1, SMALL_BYTES).await?,
             Load::Tail(Tail::Bytes(bytes)) => {
@@ -287,11 +309,10 @@ impl Point {
             Load::Snapshot(bytes) => {
                 let keys = (bytes / VALUE_BYTES as u64).max(1);
                 let filled = fill.write(keys, keys, FILLERS, VALUE_BYTES).await?;
-                fill.until_covered(&served, filled, keys).await?
+                fill.until_covered(&subject.cluster, filled, keys).await?
             }
         };
-        let service = Arc::new(Nodes::new(&served, values));
-        Ok(Self { served, service, numbers: Arc::default(), place, load, keeper })
+        Ok(Self { subject, place, load, keeper })
     }
 
     /// Lets them die until ZooKeeper has compiled what serves so much at once.
@@ -310,7 +331,7 @@ impl Point {
     /// Both of them, one after the other.
     async fn turn(&mut self, ours_first: bool) -> Result<Reborn> {
         let before = if ours_first { None } else { Some(self.fetch().await?) };
-        let (ours, cost, succession) = self.rebirth().await?;
+        let (ours, cost, succession) = self.subject.rebirth().await?;
         let (fetched, bare_cost) = match before {
             Some(fetched) => fetched,
             None => self.fetch().await?,
@@ -326,28 +347,10 @@ impl Point {
     /// What the bare reader does. Without nodes: a live leader may take another snapshot meanwhile, and delete what was
     /// listed before it is read.
     async fn fetch(&mut self) -> Result<(Fetched, Cost)> {
-        self.served.kill().await?;
+        self.subject.cluster.kill().await?;
         let together = if matches!(self.load, Load::Tail(Tail::Entries(_))) { reader::TOGETHER } else { 1 };
         let before = Cost::so_far();
         Ok((reader::fetch(&self.place, together).await?, Cost::so_far().since(before)))
-    }
-
-    async fn rebirth(&mut self) -> Result<(f64, Cost, Succession)> {
-        let Self { served, service, numbers, .. } = self;
-        served.kill().await?;
-        for node in &served.nodes {
-            node.wipe()?;
-        }
-        let (before, from) = (Cost::so_far(), Instant::now());
-        served.start()?;
-        // Several would keep a fifth of the processors busy with being refused.
-        let writers = Writers::start(service, numbers, 1);
-        let ack = writers.wait_for(PATIENCE, |_| true).await.map_err(anyhow::Error::msg)?;
-        let cost = Cost::so_far().since(before);
-        writers.stop().await;
-        let leader = served.wait_until_settled(SETTLE_TIMEOUT).await?;
-        let succession = status(&served.nodes[leader]).await.map(|status| status.succession).unwrap_or_default();
-        Ok(((ack.ended - from).as_secs_f64() * 1e3, cost, succession))
     }
 }
 
@@ -428,6 +431,7 @@ fn about(options: &Options) -> Vec<String> {
         format!(
             "tails of bytes are values of {VALUE_BYTES} bytes; entries are values of {SMALL_BYTES}, a segment each"
         ),
+        format!("long run: {:.0?} of small writes over HTTP, then more before each rebirth", options.age()),
         format!(
             "steady: {:.1?} of writes of 100 bytes by {} proposers in the leader's process",
             options.minutes(),

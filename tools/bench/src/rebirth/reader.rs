@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bequest_harness::DEFAULT_GROUP;
+use bequest_recovery::catalog::open_manifest;
+use bequest_recovery::pack::ObjectName;
 use bequest_recovery::path::{number, GroupPaths, WalName};
-use bequest_recovery::record::{self, Manifest, Pointer};
+use bequest_recovery::record::{self, Pointer, Uuid};
 use zookeeper_client::{Client, MultiReadResult};
 
 /// Requests on their way at once: as many as an heir has at most.
@@ -16,7 +18,7 @@ const IN_FLIGHT: usize = 32;
 pub(crate) const TOGETHER: usize = 64;
 
 /// What was fetched.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Fetched {
     /// From the wish for a session until the last byte was there.
     pub(crate) took: Duration,
@@ -26,6 +28,8 @@ pub(crate) struct Fetched {
     pub(crate) znodes: usize,
     /// Whether a snapshot was among them.
     pub(crate) has_snapshot: bool,
+    /// What the manifest names in an object store. These were not fetched.
+    pub(crate) objects: Vec<ObjectName>,
 }
 
 /// Fetches the newest snapshot of the group at `place`, and what lies beyond it in its log, so many znodes by one request.
@@ -42,7 +46,12 @@ pub(crate) async fn fetch(place: &str, together: usize) -> Result<Fetched> {
         let (bytes, _) = client.get_data(&paths.manifest(newest.index, newest.term)).await?;
         fetched.bytes += bytes.len() as u64;
         fetched.znodes += 1;
-        let manifest: Manifest = record::open(&bytes.into(), None)?;
+        let (manifest, catalog) = open_manifest(&bytes.into(), None)?;
+        if let Some(catalog) = catalog {
+            let group = Uuid(manifest.uuid[..].try_into().context("the manifest has no UUID")?);
+            let extents = [catalog.snapshot()].into_iter().chain(catalog.route(catalog.snapshot()));
+            fetched.objects = extents.flat_map(|extent| extent.objects(group)).collect();
+        }
         covered = newest.index;
         fetched.has_snapshot = true;
         wanted.extend(manifest.chunks.iter().map(|chunk| paths.chunk(&chunk.hash)));

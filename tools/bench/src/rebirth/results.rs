@@ -5,6 +5,7 @@ use bequest_harness::report::{plot, Html, Line};
 use bequest_harness::stats::Spread;
 use serde::Serialize;
 
+use super::aged::{self, Aged};
 use super::{Load, Tail, FIXED_MS};
 use crate::cost::Cost;
 use crate::memory::GROWTH_MAX;
@@ -53,7 +54,7 @@ fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-pub(super) fn ratios(rows: &[Row], steadies: &[Steady]) -> Vec<Ratio> {
+pub(super) fn ratios(rows: &[Row], aged: &[Aged], steadies: &[Steady]) -> Vec<Ratio> {
     let mut ratios = Vec::new();
     for row in rows {
         let spread = row.spread(|one| (one.ours - FIXED_MS).max(0.0) / one.bare);
@@ -62,6 +63,7 @@ pub(super) fn ratios(rows: &[Row], steadies: &[Steady]) -> Vec<Ratio> {
         let name = format!("{}: bequest / bare reader", row.load.title());
         ratios.extend(row.spread(|one| one.ours / one.bare).map(|spread| Ratio { name, spread, bound: None }));
     }
+    ratios.extend(aged::ratios(aged));
     for steady in steadies {
         let name = format!("steady, {} MiB of state: busy, percent of attempts", steady.state >> 20);
         let busy = steady.busy_attempts;
@@ -122,7 +124,7 @@ fn steady_cells(steadies: &[Steady]) -> Vec<Vec<String>> {
     (0..lines).map(line).collect()
 }
 
-pub(super) fn text(rows: &[Row], steadies: &[Steady]) -> String {
+pub(super) fn text(rows: &[Row], aged: &[Aged], steadies: &[Steady]) -> String {
     let mut text = String::new();
     let mut line = |cells: &[String], widths: &[usize]| {
         for (at, cell) in cells.iter().enumerate() {
@@ -135,6 +137,10 @@ pub(super) fn text(rows: &[Row], steadies: &[Steady]) -> String {
     if !rows.is_empty() {
         line(&HEAD.map(str::to_owned), &widths);
         rows.iter().for_each(|row| line(&cells(row), &widths));
+    }
+    if !aged.is_empty() {
+        line(&[String::new()], &[0]);
+        aged::cells(aged).iter().for_each(|cells| line(cells, &[52, 30]));
     }
     if !steadies.is_empty() {
         line(&[String::new()], &[0]);
@@ -158,7 +164,7 @@ fn place(load: Load) -> (&'static str, f64) {
     }
 }
 
-pub(super) fn html(rows: &[Row], steadies: &[Steady]) -> Html {
+pub(super) fn html(rows: &[Row], aged: &[Aged], steadies: &[Steady]) -> Html {
     let mut html = Html::default();
     if !rows.is_empty() {
         let mut plots = Vec::new();
@@ -180,6 +186,9 @@ pub(super) fn html(rows: &[Row], steadies: &[Steady]) -> Html {
             .paragraph("Median (min..max). Phases are medians, as reported by the leader.")
             .table(&HEAD, rows.iter().map(cells))
             .plots(plots);
+    }
+    if !aged.is_empty() {
+        html = html.heading("Rebirth after a long run").table(&["group", "median (min..max)"], aged::cells(aged));
     }
     if !steadies.is_empty() {
         let head: Vec<String> = steadies.iter().map(|steady| format!("{} MiB", steady.state >> 20)).collect();
@@ -210,10 +219,10 @@ mod tests {
             succession: Succession::default(),
         };
         let rows = [Row { load: Load::Tail(Tail::Entries(1)), reborn: vec![one] }];
-        let ratios = ratios(&rows, &[]);
+        let ratios = ratios(&rows, &[], &[]);
         assert_eq!(ratios[0].spread.median, 1.3);
         assert_eq!(ratios[0].verdict(), "met: at most 1.3");
-        let html = html(&rows, &[]).to_string();
+        let html = html(&rows, &[], &[]).to_string();
         assert!(html.contains("tail of 1 entries") && html.contains("280.0"), "{html}");
     }
 }

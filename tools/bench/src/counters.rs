@@ -1,0 +1,44 @@
+//! Reads ZooKeeper's `mntr` and the nodes' Prometheus metrics. Both have a name and a number on each line.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{anyhow, Context, Result};
+use bequest_harness::{four_letter_word, HttpClient, Method};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// One reading of a process's counters.
+#[derive(Debug)]
+pub(crate) struct Counters(String);
+
+impl Counters {
+    pub(crate) async fn of_zookeeper(server: SocketAddr) -> Result<Self> {
+        Ok(Self(four_letter_word(server, "mntr").await?))
+    }
+
+    pub(crate) async fn of_node(node: SocketAddr) -> Result<Self> {
+        let response = HttpClient::new(TIMEOUT).exchange(Method::GET, node, "/metrics", String::new()).await;
+        let response = response.map_err(|failure| anyhow!("cannot read the metrics of {node}: {failure:?}"))?;
+        Ok(Self(String::from_utf8_lossy(&response.body).into_owned()))
+    }
+
+    /// The sum of all series with this name. A missing counter is an error, so that it cannot pass for zero.
+    pub(crate) fn get(&self, name: &str) -> Result<f64> {
+        let series = self.0.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(['{', ' ', '\t']));
+        let values = series.filter_map(|rest| rest.split_whitespace().next_back()?.parse::<f64>().ok());
+        values.reduce(|sum, value| sum + value).with_context(|| format!("counter is missing: {name}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn series_of_one_name_are_added_and_longer_names_are_not() {
+        let counters = Counters("# HELP a 9\na{url=\"x y\"} 2\na{url=\"z\"} 3\nab 100\nzk_b\t7\n".to_owned());
+        assert_eq!([counters.get("a").ok(), counters.get("zk_b").ok()], [Some(5.0), Some(7.0)]);
+        assert_eq!(counters.get("zk").expect_err("is absent").to_string(), "counter is missing: zk");
+    }
+}
