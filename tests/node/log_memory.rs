@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use crate::cores::{Cores, SECOND, STEP};
 use crate::counter::Counter;
 use crate::pair::{within, ELECTION_TIMEOUT};
-use crate::world::{leads, TestResult, World};
+use crate::world::{TestResult, World};
 
 const BUDGET: u64 = 4 << 20;
 const GROUPS: usize = 64;
@@ -171,7 +171,6 @@ async fn the_resident_memory_of_real_nodes_follows_the_budget() -> TestResult {
         }
         let mut writers = JoinSet::new();
         for group in &groups[..GROUPS] {
-            leads(group).await;
             let client = group.client().with_timeout(120 * SECOND);
             writers.spawn(async move {
                 for _ in 0..commands {
@@ -187,7 +186,7 @@ async fn the_resident_memory_of_real_nodes_follows_the_budget() -> TestResult {
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no VmHWM")?;
         let peak_mib = peak.trim().trim_end_matches(" kB").parse::<u64>()? >> 10;
         println!("commands={commands} peak_mib={peak_mib}");
-        assert!(peak_mib < 320);
+        assert!(peak_mib < 192);
     }
     Ok(())
 }
