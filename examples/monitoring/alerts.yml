@@ -108,7 +108,7 @@ groups:
           summary: "{{ $labels.instance }} has read a corrupt object from a snapshot store."
           description: Its log names the object. Delete it and transfer leadership, so that a new snapshot is taken.
 
-      # Under load the WAL stays between one and two thirds of its limit. An idle group takes no snapshots, so their age
+      # Under load the WAL stays below two thirds of its limit. An idle group takes no snapshots, so their age
       # alone is no fault.
       - alert: BequestWalNearlyFull
         expr: |
