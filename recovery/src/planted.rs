@@ -114,6 +114,21 @@ mod chosen {
         CommitInMidRun: "a durable state's index covers the first parts of an unfinished run",
         RunSurvivesRestore: "a restore keeps the buffered parts of an unfinished run",
         AnyFragmentIsTheNext: "a leader appends a fragment without checking its attempt and offset",
+        ManifestBeforePacks: "a manifest is published before all its packs are stored",
+        FailedPutIsStored: "a PUT that failed counts as stored",
+        ObjectNamesReused: "every leader gives its objects the same names",
+        CollectsHigherTerms: "a collection deletes the objects of later leaders",
+        CollectsOpenUploads: "a collection deletes uploads that are still in progress",
+        CollectsLaterUploads: "a collection deletes uploads that began after it requested its listing",
+        CollectsThePrevious: "a collection deletes objects that only the previous manifest names",
+        CollectsUploadsInDoubt: "a collection deletes the objects of a manifest that may still be published",
+        CollectionUnconfirmed: "objects are deleted without a check of the ballot and the pointer",
+        PinsIgnored: "a collection deletes what a reader has pinned",
+        OutageIsDamage: "an object counts as corrupt because the store does not answer",
+        NoOlderSnapshot: "a restore tries only the newest snapshot of a catalog",
+        MissingLogPackSkipped: "a restore continues after a log pack that it cannot read",
+        AnyHistoryIsContinued: "log packs are applied to a state without comparing its hash",
+        WaitingIsProgress: "a candidate keeps the ballot while it waits for the store",
     }
 
     thread_local! {

@@ -19,6 +19,7 @@ use crate::death::Death;
 use crate::dice::{Part, Roll};
 use crate::genesis;
 use crate::mix::{Administration, Micros, MILLI, SECOND};
+use crate::store;
 use crate::world::{Group, Happening, Pid, World};
 use call::{Call, Mailbox};
 
@@ -31,6 +32,8 @@ const NEW_MEMBER: u64 = 9;
 const ROUND: Micros = 300 * MILLI;
 /// The number of core steps before the first attempt to delete the group.
 const STEPS_BEFORE_DELETION: u64 = 2_500;
+/// The same for the move to a snapshot store. By then the group has snapshots in ZooKeeper.
+const STEPS_BEFORE_MOVE: u64 = 1_200;
 
 /// The calls in progress, by administrator.
 pub type Operations = BTreeMap<usize, Operation>;
@@ -45,10 +48,13 @@ pub struct Operation {
 }
 
 /// Applies a change. After a deletion, it creates a new group of the same name.
-async fn apply(zk: &Mailbox, change: Change, id: u64) -> Result<bool, AdminError> {
+async fn apply(zk: &Mailbox, change: Change, id: u64, has_store: bool) -> Result<bool, AdminError> {
     let name = genesis::name(0);
     let changed = admin::change(zk, &name, &change, id).await?;
     if matches!(change, Change::Delete(_)) {
+        if has_store {
+            admin::release_store(zk, &name, genesis::uuid(0)).await?;
+        }
         let view = admin::read(zk, &name).await?;
         admin::reuse_name(zk, &view, NEW_UUID, &[NEW_MEMBER], default_limits(), None, None).await?;
     }
@@ -58,8 +64,8 @@ async fn apply(zk: &Mailbox, change: Change, id: u64) -> Result<bool, AdminError
 impl World {
     /// Applies a change at once.
     pub fn reconfigure(&mut self, change: Change) -> Result<bool, AdminError> {
-        let id = self.fresh();
-        let result = Call::new(async move |zk| apply(zk, change, id).await).complete(&mut self.zoo);
+        let (id, has_store) = (self.fresh(), self.mix.store.is_some());
+        let result = Call::new(async move |zk| apply(zk, change, id, has_store).await).complete(&mut self.zoo);
         self.groups[0].mirror.follow(&self.zoo, &mut self.counts);
         self.pump();
         result
@@ -90,8 +96,11 @@ impl World {
         let configurations = &self.groups[0].mirror.configurations;
         let (revision, node) = (configurations.current().revision, roll.random_range(1..=self.mix.nodes));
         let deletes = self.mix.administration == Administration::Deletion && self.steps >= STEPS_BEFORE_DELETION;
+        let has_store = self.mix.store.is_some();
+        let moves = has_store && configurations.current().snapshot_store.is_empty() && self.steps >= STEPS_BEFORE_MOVE;
         let change = match roll.random_range(0..12) {
             _ if !configurations.is_upgraded() => Change::Upgrade,
+            _ if moves => Change::MoveToStore(store::location()),
             _ if deletes => Change::Delete(genesis::uuid(0)),
             0 => Change::SetLimits(Limits { wal_bytes: 64 << 10, wal_segments: 100, state_bytes: node << 20 }),
             1..7 => Change::Add(node),
@@ -101,7 +110,7 @@ impl World {
             return None;
         }
         let (id, server, copy) = (self.fresh(), self.some_server(roll)?, change.clone());
-        let call = Call::new(async move |zk| apply(zk, copy, id).await);
+        let call = Call::new(async move |zk| apply(zk, copy, id, has_store).await);
         Some(Operation { change, id, revision, session: self.zoo.connect(server), call })
     }
 

@@ -220,7 +220,10 @@ impl World {
         }
         let stopped = found.len() as u64;
         for (_, error) in &self.stops {
-            let named = matches!(error, GroupError::WentBackwards { .. } | GroupError::Damaged { .. });
+            let named = matches!(
+                error,
+                GroupError::WentBackwards { .. } | GroupError::Damaged { .. } | GroupError::ObjectUnreadable { .. }
+            );
             assert!(named || wiped, "stopped for another reason: {error}");
         }
         for (_, error) in &self.node_stops {

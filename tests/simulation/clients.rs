@@ -375,13 +375,7 @@ impl World {
 
     /// A machine's state is the one of its index.
     pub fn check_state(&self, pid: Pid, group: usize) {
-        let (host, history) = (&self.processes[&pid].replicas[group].host, &self.groups[group].history);
-        let (applied, (accounts, lists)) = (host.applied(), host.scan());
-        for (key, list) in (0..).zip(lists) {
-            assert_eq!(list, history.list(key, applied), "I4: {pid:?} has another state of {applied}, key {key}");
-        }
-        accounts.check();
-        assert_eq!(accounts, history.accounts(applied), "I4: {pid:?} has other accounts at {applied}");
+        self.groups[group].history.check_state(&format!("{pid:?}"), &self.processes[&pid].replicas[group].host);
     }
 
     /// A machine's process dies right behind a job: what it did is done, and nobody is told.

@@ -80,6 +80,23 @@ pub const IMPORTANT: &[&str] = &[
     "lease expired",
     "run completed",
     "run abandoned",
+    "store: outage",
+    "store: reply lost",
+    "store: put after a failover",
+    "store: delete after a failover",
+    "store: list after a failover",
+    "store: log offloaded",
+    "store: log of several packs",
+    "store: snapshot of several packs",
+    "store: snapshot beside offloads",
+    "store: first snapshot after a move",
+    "store: state kept",
+    "store: older snapshot read",
+    "store: previous manifest kept",
+    "store: missing object read",
+    "store: corrupt object read",
+    "store: garbage after healing",
+    "stopped: damaged object",
 ];
 
 impl Counts {

@@ -47,6 +47,8 @@ pub enum Organ {
     Dial(u64),
     /// What its end leaves behind.
     Death,
+    /// Its calls to the snapshot store.
+    Store,
 }
 
 /// A part of the world.
@@ -80,6 +82,8 @@ pub enum Part {
     Trouble(Place),
     /// An administrator.
     Admin(usize),
+    /// The faults of the snapshot store.
+    Store,
 }
 
 impl fmt::Display for Life {
@@ -103,6 +107,7 @@ impl fmt::Display for Organ {
             Self::Link(node) => write!(f, "link-n{node}"),
             Self::Dial(node) => write!(f, "dial-n{node}"),
             Self::Death => f.write_str("death"),
+            Self::Store => f.write_str("store"),
         }
     }
 }
@@ -123,6 +128,7 @@ impl fmt::Display for Part {
             Self::Client(group, client) => write!(f, "g{group}/client{client}"),
             Self::Keys(group) => write!(f, "g{group}/keys"),
             Self::Admin(admin) => write!(f, "admin{admin}"),
+            Self::Store => f.write_str("store"),
             Self::Aim(aim) => write!(f, "aim{aim}"),
             Self::Trouble(place) => write!(f, "{place}/trouble"),
         }

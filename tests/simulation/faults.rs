@@ -41,6 +41,8 @@ pub enum Fault {
     Election,
     /// Something is denied to everybody.
     Denied,
+    /// A node cannot reach the snapshot store.
+    StoreOutage(u64),
 }
 
 /// Where a fault hits, and for how long. All of it is drawn, however little of it a fault needs.
@@ -82,6 +84,7 @@ impl World {
         if self.mix.steers_elections {
             self.steer_election();
         }
+        self.strike_store();
         let weights = self.mix.weights.list();
         let total: u32 = weights.iter().map(|(_, weight)| weight).sum();
         if total == 0 {
@@ -359,6 +362,9 @@ impl World {
                 self.troubles.full.remove(&place);
             }
             Fault::Denied => self.allow(),
+            Fault::StoreOutage(node) => {
+                self.store.cut_off.remove(&node);
+            }
             Fault::Server(server) => {
                 self.troubles.servers.remove(&server);
                 self.keepers.lagging.remove(&server);
@@ -385,6 +391,7 @@ impl World {
         self.network.dark.clear();
         self.keepers.isolated.clear();
         self.keepers.dragged.clear();
+        self.store.cut_off.clear();
         self.keepers.lagging.clear();
         self.keepers.down = false;
         self.zoo.exhaust_quota(None);

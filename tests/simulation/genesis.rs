@@ -1,11 +1,14 @@
 //! The cluster and the groups every run begins with, founded as an operator does it, once.
 
-use bequest_recovery::genesis::{cluster_parents, cluster_record, found_configured_group, found_group};
+use bequest_recovery::genesis::{
+    cluster_parents, cluster_record, found_configured_group, found_group, found_group_with_store,
+};
 use bequest_recovery::keeper::{Op, Outcome, Request};
 use bequest_recovery::model::ZooModel;
 use bequest_recovery::record::{Limits, Uuid};
 
 use crate::mix::{Administration, Mix};
+use crate::store;
 
 /// The cluster's uuid.
 pub const CLUSTER: Uuid = Uuid([0xc1; 16]);
@@ -36,7 +39,12 @@ pub fn create_as(zoo: &mut ZooModel, mix: &Mix, uuid: impl Fn(usize) -> Uuid) {
     // Administrators raise the level themselves.
     let needs_level_2 = (mix.uses_time || mix.entry_bytes_max.is_some()) && mix.administration == Administration::Off;
     let found = if needs_level_2 { found_configured_group } else { found_group };
-    let groups = (0..mix.groups).map(|group| found(&name(group), uuid(group), &voters, limits.clone()));
+    let groups = (0..mix.groups).map(|group| match (mix.store, mix.administration) {
+        (Some(_), Administration::Off) => {
+            found_group_with_store(&name(group), uuid(group), &voters, limits.clone(), None, &store::location())
+        }
+        _ => found(&name(group), uuid(group), &voters, limits.clone()),
+    });
     for request in std::iter::once(Request::Multi(cluster)).chain(groups) {
         let outcome = zoo.execute(session, &request);
         assert!(matches!(outcome, Outcome::Ok(_)), "founding was refused: {outcome:?}");

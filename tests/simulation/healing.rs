@@ -43,6 +43,10 @@ impl World {
             _ => "healed later",
         });
         self.must_converge();
+        if self.mix.store.is_some() {
+            self.must_collect();
+            self.must_converge();
+        }
     }
 
     pub fn must_serve(&mut self) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bequest::replica::status::GroupStatus;
 
+use crate::host::Host;
 use crate::ledger::{between, Accounts};
 use crate::machine::{Took, KEYS};
 use crate::world::Pid;
@@ -137,6 +138,16 @@ impl History {
     pub fn accounts(&self, applied: u64) -> Accounts {
         let before = self.ledger.partition_point(|(index, _)| *index <= applied);
         before.checked_sub(1).map_or_else(Accounts::default, |last| self.ledger[last].1)
+    }
+
+    /// Checks that a machine's state is the one of its index.
+    pub fn check_state(&self, whose: &str, host: &Host) {
+        let (applied, (accounts, lists)) = (host.applied(), host.scan());
+        for (key, list) in (0..).zip(lists) {
+            assert_eq!(list, self.list(key, applied), "I4: {whose} has another state of {applied}, key {key}");
+        }
+        accounts.check();
+        assert_eq!(accounts, self.accounts(applied), "I4: {whose} has other accounts at {applied}");
     }
 
     /// What a read that begins now must not miss.

@@ -66,6 +66,13 @@ impl Host {
         Self { applier, window, jobs: VecDeque::new(), upload: None, restore: None, time_to_deadline: None }
     }
 
+    /// A volatile machine that has restored this snapshot.
+    pub fn restored(uses_time: bool, chunks: Vec<Bytes>, applied: u64) -> Self {
+        let mut host = Self { restore: Some((0, chunks)), ..Self::new(false, uses_time, &State::default()) };
+        host.finish(0, applied);
+        host
+    }
+
     /// Index of the last entry in the state.
     pub fn applied(&self) -> u64 {
         self.applier.applied()

@@ -52,6 +52,7 @@ mod sessions;
 mod shrink;
 mod shrunk;
 mod steps;
+mod store;
 #[cfg(not(planted))]
 #[path = "../model/succession/mod.rs"]
 #[allow(dead_code)]
@@ -70,7 +71,7 @@ use std::sync::Once;
 use decisions::Allowed;
 use shrink::{class, Ended, Trial};
 
-const SEEDS: u64 = mix::BASE_SEEDS + mix::EXTENSION_SEEDS;
+const SEEDS: u64 = mix::BASE_SEEDS + mix::EXTENSION_SEEDS + mix::STORE_SEEDS;
 const STEPS: u64 = 5_000;
 const THREADS: usize = 2;
 // So many failures, each of its own kind, are shrunk.
@@ -170,7 +171,7 @@ fn one_seed() {
 
 #[cfg_attr(not(planted), test)]
 fn the_same_seed_gives_the_same_run() {
-    for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10) {
+    for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10).chain(SEEDS - 4..SEEDS) {
         // Whether its trace is kept makes no difference either.
         let (first, second) = (of_seed(seed).run(false), of_seed(seed).run(true));
         assert_eq!(first.hash, second.hash, "seed {seed}");

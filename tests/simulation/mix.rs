@@ -4,7 +4,7 @@ mod fault;
 mod kinds;
 
 pub use fault::Fault;
-use kinds::EXTENSIONS;
+use kinds::{EXTENSIONS, STORES};
 pub use kinds::{MIXES, QUIET};
 
 /// Microseconds of simulated time.
@@ -51,6 +51,22 @@ pub enum Administration {
     Membership,
     /// Later they also delete it and reuse its name.
     Deletion,
+}
+
+/// A snapshot store, and how often it fails.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreMix {
+    pub pack_bytes: u64,
+    /// From a node to the store, one way.
+    pub delay: Delay,
+    /// Writing a pack of a snapshot takes this many times as long, as if the state were large.
+    pub snapshot_slowdown: u64,
+    /// Per 10,000 requests, and again per 10,000 replies: lost, or delayed by up to seconds.
+    pub lost: u32,
+    pub late: u32,
+    /// Per 10,000 other faults: the store is unreachable for a while, or a published object is damaged.
+    pub outages: u32,
+    pub damage: u32,
 }
 
 /// How often each fault is drawn, relative to each other.
@@ -145,6 +161,8 @@ pub struct Mix {
     pub uses_time: bool,
     /// If set, a third of the commands exceed this size and are logged in parts.
     pub entry_bytes_max: Option<usize>,
+    /// Groups are created with this store, unless there are administrators, who move group 0 to it.
+    pub store: Option<StoreMix>,
     /// Pause of a client between two operations.
     pub think: Delay,
     /// From node to ZooKeeper, one way, the server's work included.
@@ -196,20 +214,25 @@ pub struct Mix {
 
 /// A mix by its name.
 pub fn named(name: &str) -> Option<&'static Mix> {
-    MIXES.iter().chain(EXTENSIONS).find(|mix| mix.name == name)
+    MIXES.iter().chain(EXTENSIONS).chain(STORES).find(|mix| mix.name == name)
 }
 
-/// Blocks of seeds alternate between the two lists of mixes. The planted bugs depend on the first block, which a new
+/// Blocks of seeds rotate through the three lists of mixes. The planted bugs depend on the first block, which a new
 /// extension does not change.
 pub const BASE_SEEDS: u64 = 500;
 pub const EXTENSION_SEEDS: u64 = 150;
+pub const STORE_SEEDS: u64 = 80;
 
 /// The mix of a seed. Within a block, each mix gets its share.
 pub fn of_seed(seed: u64) -> &'static Mix {
     if let Some(mix) = std::env::var("BEQUEST_MIX").ok().and_then(|name| named(&name)) {
         return mix;
     }
-    let mixes = if seed % (BASE_SEEDS + EXTENSION_SEEDS) < BASE_SEEDS { MIXES } else { EXTENSIONS };
+    let mixes = match seed % (BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS) {
+        place if place < BASE_SEEDS => MIXES,
+        place if place < BASE_SEEDS + EXTENSION_SEEDS => EXTENSIONS,
+        _ => STORES,
+    };
     let total: u64 = mixes.iter().map(|mix| u64::from(mix.share)).sum();
     let mut place = seed % total;
     for mix in mixes {

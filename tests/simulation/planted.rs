@@ -96,6 +96,20 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         UnfinishedRunKept | SnapshotInMidRun | AnyFragmentIsTheNext => By::LivesOf("large", 20),
         CommitInMidRun => By::Schedule("a_restart_replays_an_unfinished_run"),
         RunSurvivesRestore => By::Schedule("a_restore_replaces_an_unfinished_run"),
+        ManifestBeforePacks | FailedPutIsStored | ObjectNamesReused | CollectsThePrevious => By::LivesOf("store", 10),
+        CollectsOpenUploads | CollectsLaterUploads => By::LivesOf("store-late", 20),
+        CollectsHigherTerms => By::Covered(
+            "A leader checks the ballot between its listing and its deletions, so the listing has no later term.",
+            &[CollectionUnconfirmed],
+            "a_deposed_leaders_late_request_is_harmless",
+        ),
+        CollectsUploadsInDoubt => By::Schedule("a_manifest_of_unknown_outcome_keeps_its_objects"),
+        CollectionUnconfirmed => By::Schedule("nothing_is_deleted_after_a_rollback"),
+        PinsIgnored => By::Schedule("a_pin_keeps_the_objects_of_a_slow_restore"),
+        OutageIsDamage => By::Schedule("a_rebirth_waits_for_the_store"),
+        NoOlderSnapshot | MissingLogPackSkipped => By::Schedule("a_damaged_object_is_avoided_or_named"),
+        AnyHistoryIsContinued => By::Schedule("log_packs_are_not_applied_to_another_history"),
+        WaitingIsProgress => By::Schedule("a_candidate_that_waits_for_the_store_makes_way"),
         _ => By::Lives(50),
     }
 }
@@ -136,9 +150,9 @@ fn scripts(bugs: &[Bug]) -> Vec<String> {
     golden::scripts().iter().filter_map(differs).collect()
 }
 
-/// The schedules in which something breaks, and what.
-fn broken(bugs: &[Bug]) -> Vec<Schedule> {
-    let only = std::env::var("BEQUEST_SCHEDULE").ok();
+/// The schedules in which something breaks, and what. `stated` restricts them to one.
+fn broken(bugs: &[Bug], stated: Option<&str>) -> Vec<Schedule> {
+    let only = std::env::var("BEQUEST_SCHEDULE").ok().or(stated.map(str::to_owned));
     let plays = schedules::ALL.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| only == name));
     plays.filter_map(|(name, play)| with(bugs, play).err().map(|what| (*name, what))).collect()
 }
@@ -163,12 +177,17 @@ fn searched(bug: Bug) -> (Option<&'static str>, u64) {
 fn look_for(bug: Bug, lives_each: Option<u64>) -> Found {
     let (kind, most) = searched(bug);
     let pair = match by(bug) {
-        By::Covered(_, beside, _) => broken(&[&[bug], beside].concat()),
+        By::Covered(_, beside, name) => broken(&[&[bug], beside].concat(), Some(name)),
         _ => Vec::new(),
     };
     let bugs = &[bug];
     let life = lives(bugs, kind, lives_each.unwrap_or(most));
-    Found { life, schedules: broken(bugs), scripts: scripts(bugs), pair }
+    let schedules = match by(bug) {
+        By::Lives(_) | By::LivesOf(..) if life.is_some() => Vec::new(),
+        By::Schedule(name) => broken(bugs, Some(name)),
+        _ => broken(bugs, None),
+    };
+    Found { life, schedules, scripts: scripts(bugs), pair }
 }
 
 /// The beginning of what was said, fit for a table.
@@ -225,7 +244,7 @@ fn where_no_bug_is_planted_nothing_is_found() {
     });
     let wrong = wrong.into_inner().unwrap_or_else(PoisonError::into_inner);
     assert!(wrong.is_empty(), "{wrong:#?}");
-    assert_eq!(broken(&[]), [], "schedules");
+    assert_eq!(broken(&[], None), [], "schedules");
 }
 
 #[test]

@@ -128,6 +128,10 @@ impl World {
         if let Some(bytes) = self.mix.entry_bytes_max {
             core.set_entry_bytes_max(bytes);
         }
+        if let Some(store) = self.mix.store {
+            core.enable_store();
+            core.set_pack_bytes(store.pack_bytes);
+        }
         let process = Process {
             pid,
             place,
@@ -271,6 +275,7 @@ impl World {
         let process = self.processes.get_mut(&pid).expect("still there");
         process.calls.before_step(now, &inputs);
         let effects = process.core.step_inputs(now, inputs);
+        let store_calls = process.core.take_store_calls();
         process.calls.after_step(now, &effects.list, self.mix.forwarding, &mut self.counts);
         if let Some(tale) = &mut self.tale {
             tale.wants(&effects.list);
@@ -304,6 +309,7 @@ impl World {
             }
             self.carry_out(pid, effect);
         }
+        self.send_store_calls(pid, store_calls, killed.then_some(&mut roll));
         if killed_at.is_some() {
             self.die(pid, Death::Process);
             self.come_back(pid);
@@ -316,7 +322,8 @@ impl World {
             self.started_again(pid);
             return;
         }
-        if matches!(&effect, Effect::StopGroup(_, error) if self.exit_if_excluded(pid, error)) {
+        if matches!(&effect, Effect::StopGroup(_, error) if self.exit_if_excluded(pid, error) || self.exit_if_damaged(pid, error))
+        {
             return;
         }
         let Some(process) = self.processes.get_mut(&pid) else { return };
@@ -485,6 +492,7 @@ impl World {
                     assert!(self.hostile || !short, "I1: {pid:?} read short: {}", status.reason);
                     // Which place it was about tells nothing.
                     let reason = status.reason.split(": path=").next().unwrap_or_default();
+                    let reason = reason.split(": object=").next().unwrap_or_default();
                     self.counts.one(&format!("resignation: {reason}"));
                 }
                 _ => {}

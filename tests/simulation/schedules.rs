@@ -14,6 +14,7 @@ mod membership;
 mod passes;
 mod reads;
 mod seals;
+mod store;
 mod time;
 
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
@@ -93,6 +94,19 @@ schedules! {
     large::a_forwarded_command_takes_effect_once_whenever_the_leader_dies,
     large::a_restart_replays_an_unfinished_run,
     large::a_restore_replaces_an_unfinished_run,
+    store::a_store_outage_is_reported_and_then_makes_writes_busy,
+    store::a_caught_up_follower_takes_over_without_the_store,
+    store::a_candidate_that_waits_for_the_store_makes_way,
+    store::a_rebirth_waits_for_the_store,
+    store::a_deposed_leaders_late_request_is_harmless,
+    store::a_manifest_of_unknown_outcome_keeps_its_objects,
+    store::nothing_is_deleted_after_a_rollback,
+    store::log_packs_are_not_applied_to_another_history,
+    store::the_log_is_offloaded_while_a_snapshot_is_stuck,
+    store::a_lagging_follower_reads_only_the_log,
+    store::a_pin_keeps_the_objects_of_a_slow_restore,
+    store::a_damaged_object_is_avoided_or_named,
+    store::a_new_leader_replaces_missing_objects,
 }
 
 /// A world without chance or faults of its own, as golden scripts have it, in which a stop is a failure.
@@ -166,6 +180,7 @@ impl Stage {
         for (pid, part) in held {
             self.0.release(pid, part, None);
         }
+        self.0.release_store();
         self.0.keepers.closed.clear();
         self.0.by_hand = false;
         self.0.heal();

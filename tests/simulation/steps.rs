@@ -6,6 +6,7 @@ use std::fmt;
 use bequest::replica::status::Role;
 use bequest_recovery::keeper::{Op, Request, RequestId};
 use bequest_recovery::path::GROUPS;
+use bequest_recovery::store;
 
 use crate::mix::{Micros, MILLI};
 use crate::process::Process;
@@ -82,6 +83,8 @@ enum Ask {
     Append,
     Archive,
     Deletion,
+    /// A read of an object in the snapshot store.
+    Download,
 }
 
 /// What a process has asked of ZooKeeper and has not been answered.
@@ -89,6 +92,8 @@ enum Ask {
 pub struct Asked {
     // With the group, unless the node itself asks.
     open: BTreeMap<RequestId, (Option<usize>, Ask)>,
+    /// The same for calls to the snapshot store.
+    store_calls: BTreeMap<u64, (Option<usize>, Ask)>,
     challenged: Option<Micros>,
 }
 
@@ -147,13 +152,26 @@ impl Asked {
         self.open.remove(&id);
     }
 
+    pub fn calls_store(&mut self, id: u64, group: usize, request: &store::Request) {
+        let ask = match request {
+            store::Request::Put(..) => Ask::Archive,
+            store::Request::Get(_) => Ask::Download,
+            _ => Ask::Deletion,
+        };
+        assert!(self.store_calls.insert(id, (Some(group), ask)).is_none(), "two open calls have the id {id}");
+    }
+
+    pub fn store_answered(&mut self, id: u64) {
+        self.store_calls.remove(&id);
+    }
+
     /// Whether this outstanding request is an append.
     pub fn is_append(&self, id: RequestId) -> bool {
         matches!(self.open.get(&id), Some((_, Ask::Append)))
     }
 
     fn has(&self, group: usize, what: Ask) -> bool {
-        self.open.values().any(|open| *open == (Some(group), what))
+        self.open.values().chain(self.store_calls.values()).any(|open| *open == (Some(group), what))
     }
 }
 
@@ -162,7 +180,7 @@ impl Process {
     pub fn step_of(&self, group: usize, now: Micros) -> Option<Step> {
         let replica = &self.replicas[group];
         let asks = |what| self.asked.has(group, what);
-        let restores = replica.host.restoring();
+        let restores = replica.host.restoring() || asks(Ask::Download);
         Some(match replica.role() {
             Role::Birth | Role::Successor if restores => Step::Restoring,
             Role::Birth => Step::Birth,

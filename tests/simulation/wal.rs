@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bequest::command::{Command, Part, Payload};
 use bequest_recovery::ballot::{Configuration, StoredBallot};
+use bequest_recovery::catalog::{self, Catalog};
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bequest_recovery::keeper::Op;
 use bequest_recovery::model::{Change, Transaction, ZooModel};
@@ -23,7 +24,7 @@ use crate::machine::key_and_value;
 /// The group's part of ZooKeeper, as its history made it.
 #[derive(Debug)]
 pub struct Mirror {
-    uuid: Uuid,
+    pub uuid: Uuid,
     paths: GroupPaths,
     followed: usize,
     /// The ballot and its version.
@@ -35,6 +36,10 @@ pub struct Mirror {
     // Ordinal the next segment of each WAL has.
     ordinals: BTreeMap<WalName, u64>,
     manifests: BTreeMap<(u64, u64), Manifest>,
+    // Of those manifests that have one.
+    catalogs: BTreeMap<(u64, u64), Catalog>,
+    /// Catalogs that were published and not yet compared with the store.
+    pub unchecked: Vec<Publication>,
     // By their hashes.
     chunks: BTreeSet<[u8; 32]>,
     /// The pointer.
@@ -50,6 +55,16 @@ pub struct Mirror {
     pub is_reused: bool,
     // The process registered last, by node.
     registered: BTreeMap<u64, u64>,
+}
+
+/// A move of the pointer to a manifest with a catalog.
+#[derive(Debug)]
+pub struct Publication {
+    pub catalog: Catalog,
+    /// The catalog that was the newest until then.
+    pub before: Option<Catalog>,
+    /// That one did not become the previous one, which is right only if it cannot be read.
+    pub skips_before: bool,
 }
 
 #[derive(Debug)]
@@ -76,6 +91,8 @@ impl Mirror {
             segments: BTreeMap::new(),
             ordinals: BTreeMap::new(),
             manifests: BTreeMap::new(),
+            catalogs: BTreeMap::new(),
+            unchecked: Vec::new(),
             chunks: BTreeSet::new(),
             pointer: Pointer::default(),
             is_damaged: false,
@@ -99,6 +116,26 @@ impl Mirror {
     /// The entry at an index, once it was written.
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         self.log.get(usize::try_from(index.checked_sub(1)?).ok()?).map(|(entry, _)| entry)
+    }
+
+    /// The position of the log at an index, once it was written.
+    pub fn position(&self, index: u64) -> Option<Position> {
+        let Some(place) = index.checked_sub(1) else { return Some(Position::START) };
+        self.log.get(usize::try_from(place).ok()?).map(|(entry, hash)| Position {
+            index,
+            term: entry.term,
+            hash: *hash,
+        })
+    }
+
+    /// The catalog of a manifest, if its state is in the snapshot store.
+    pub fn catalog(&self, name: SnapshotName) -> Option<&Catalog> {
+        self.catalogs.get(&(name.index, name.term))
+    }
+
+    /// The catalogs that the pointer names, newest first.
+    pub fn published(&self) -> impl Iterator<Item = &Catalog> {
+        [self.pointer.newest, self.pointer.previous].into_iter().filter_map(|name| self.catalog(name?))
     }
 
     /// What the entry at an index does, if there is one: the key and value of its command, if it carries one.
@@ -191,7 +228,8 @@ impl Mirror {
         }
     }
 
-    /// After the tombstone, nothing is written until the name is reused. The new group's member never runs.
+    /// After the tombstone, nothing but the release of the store is written until the name is reused.
+    /// The new group's member never runs.
     fn take_after_deletion(&mut self, ops: &[Op], counts: &mut Counts) {
         let genesis = self.paths.genesis();
         if !self.is_reused && ops.iter().any(|op| matches!(op, Op::Set { path, .. } if path == genesis)) {
@@ -200,7 +238,10 @@ impl Mirror {
         }
         for op in ops.iter().filter(|op| !matches!(op, Op::Check { .. }) && op.path().starts_with(genesis)) {
             assert!(!self.is_reused, "I2: the deleted group changed the new one: {op:?}");
-            let is_harmless = matches!(op, Op::Delete { .. }) || op.path().starts_with(&self.paths.pins());
+            let releases_store = matches!(op, Op::Set { data, .. } if StoredBallot::decode(data, Some(self.uuid))
+                .is_ok_and(|ballot| ballot.is_deleted() && ballot.config.is_some_and(|it| it.is_store_released)));
+            let is_harmless =
+                releases_store || matches!(op, Op::Delete { .. }) || op.path().starts_with(&self.paths.pins());
             assert!(is_harmless, "I2: a write followed the tombstone: {op:?}");
         }
     }
@@ -318,9 +359,12 @@ impl Mirror {
             self.chunks.insert(hash);
             counts.one("chunk uploaded");
         } else if let Some(name) = path.strip_prefix(&self.paths.manifests()).and_then(|rest| rest.strip_prefix('/')) {
-            let manifest: Manifest = record::open(data, Some(self.uuid)).expect("manifests are well-formed");
+            let (manifest, catalog) = catalog::open_manifest(data, Some(self.uuid)).expect("manifests are well-formed");
             let named = name.split_once('-').map(|(index, term)| (number(index, 20), number(term, 20)));
             assert_eq!(named, Some((Some(manifest.index), Some(manifest.term))), "a manifest lies under its name");
+            let has_store = !self.configurations.current().snapshot_store.is_empty();
+            assert_eq!(catalog.is_some(), has_store, "a manifest has a catalog if and only if the group has a store");
+            self.catalogs.extend(catalog.map(|catalog| ((manifest.index, manifest.term), catalog)));
             self.manifests.insert((manifest.index, manifest.term), manifest);
         }
     }
@@ -383,7 +427,9 @@ impl Mirror {
         let before = Self::named(self.pointer.newest.as_ref());
         assert!(newest > before, "the pointer moves forward only: {before:?} -> {newest:?}");
         let kept = Self::named(self.pointer.previous.as_ref());
-        let expected = if std::mem::take(&mut self.is_damaged) { kept } else { before };
+        let older = self.pointer.newest.and_then(|name| self.catalog(name)).cloned();
+        let skips_before = older.is_some() && previous == kept;
+        let expected = if std::mem::take(&mut self.is_damaged) || skips_before { kept } else { before };
         assert_eq!(previous, expected, "the pointer's previous snapshot is the newest one that can be read");
         let (index, term) = newest.expect("just compared");
         let manifest = self.manifests.get(&(index, term)).expect("the pointer names a manifest that is there");
@@ -396,6 +442,10 @@ impl Mirror {
                 "the pointer moved to snapshot {index} though chunk {} is missing",
                 last_part(&self.paths.chunk(&chunk.hash))
             );
+        }
+        if let Some(catalog) = self.catalogs.get(&(index, term)) {
+            counts.add("store: first snapshot after a move", u64::from(before.is_some() && older.is_none()));
+            self.unchecked.push(Publication { catalog: catalog.clone(), before: older, skips_before });
         }
         self.pointer = pointer;
         counts.one("snapshot pointer moved");

@@ -3,6 +3,8 @@
 use bequest::replica::event::{Effect, Event, LinkEvent, MachineEvent};
 use bequest::replica::input::Input;
 use bequest_recovery::keeper::{KeeperEvent, Op, Request};
+use bequest_recovery::pack::ObjectName;
+use bequest_recovery::store;
 
 const WIDTH: usize = 260;
 
@@ -28,6 +30,21 @@ fn request(request: &Request) -> String {
                 .collect();
             format!("multi [{}]", words.join(", "))
         }
+        other => format!("{other:?}"),
+    }
+}
+
+fn objects(names: &[ObjectName]) -> String {
+    let name = |ObjectName { upload, pack, .. }: &ObjectName| format!("t{}/{}/{pack}", upload.term, upload.number);
+    short(names.iter().map(name).collect::<Vec<_>>().join(" "))
+}
+
+/// Describes a request to the snapshot store.
+pub fn store_request(request: &store::Request) -> String {
+    match request {
+        store::Request::Put(name, pack) => format!("put {} {pack:?}", objects(&[*name])),
+        store::Request::Get(name) => format!("get {}", objects(&[*name])),
+        store::Request::Delete(names) => format!("delete {}", objects(names)),
         other => format!("{other:?}"),
     }
 }
@@ -82,6 +99,7 @@ pub fn effect(effect: &Effect) -> String {
 pub fn input(input: &Input) -> String {
     match input {
         Input::Event(inner) => event(inner),
+        Input::Store { id, reply: store::Reply::Names(names) } => format!("store call {id} lists {}", objects(names)),
         other => format!("{other:?}"),
     }
 }

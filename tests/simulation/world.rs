@@ -6,6 +6,7 @@ use bequest::replica::event::{Event, NodeId, Token};
 use bequest::replica::input::GroupInput;
 use bequest_recovery::keeper::{Request, RequestId};
 use bequest_recovery::model::{Delivery, SessionId, ZooModel};
+use bequest_recovery::store;
 use bytes::Bytes;
 use rand::Rng;
 
@@ -26,6 +27,7 @@ use crate::mix::{Administration, Machines, Micros, Mix, MILLI};
 use crate::network::Network;
 use crate::pairs::strike::{Aftermath, Strikes};
 use crate::process::Process;
+use crate::store::Store;
 use crate::timeline::Timeline;
 use crate::trace::Trace;
 use crate::trouble::Troubles;
@@ -109,6 +111,10 @@ pub enum Happening {
     Message { to: Pid, from: NodeId, link: u64, bytes: Bytes },
     /// A copy of a message arrives that is older than its link.
     Stale { to: NodeId, from: NodeId, bytes: Bytes },
+    /// A request arrives at the snapshot store.
+    StoreRequest(u64),
+    /// The reply to a call arrives from there.
+    StoreReply(Pid, u64, store::Reply),
     /// A client does something.
     Client(usize, u64),
     /// The next fault.
@@ -158,6 +164,7 @@ pub struct World {
     pub steps: u64,
     pub durable: bool,
     pub zoo: ZooModel,
+    pub store: Store,
     pub disks: BTreeMap<Place, Disk>,
     pub processes: BTreeMap<Pid, Process>,
     pub network: Network,
@@ -237,6 +244,7 @@ impl World {
             durable,
             groups: (0..mix.groups).map(|group| Group::new(group, mix, &zoo)).collect(),
             zoo,
+            store: Store::default(),
             disks: BTreeMap::new(),
             processes: BTreeMap::new(),
             network: Network::default(),
@@ -296,6 +304,7 @@ impl World {
             for group in &mut self.groups {
                 group.mirror.follow(&self.zoo, &mut self.counts);
             }
+            self.check_publications();
             self.tell_transactions();
             if done(self) {
                 return true;
@@ -331,6 +340,8 @@ impl World {
             Happening::LinkDown(pid, peer, link) => self.link_down(pid, peer, link),
             Happening::Message { to, from, link, bytes } => self.message(to, from, link, bytes),
             Happening::Stale { to, from, bytes } => self.stale_message(to, from, bytes),
+            Happening::StoreRequest(serial) => self.serve_store(serial),
+            Happening::StoreReply(pid, id, reply) => self.store_replied(pid, id, reply),
             Happening::Client(group, client) => self.client_acts(group, client),
             Happening::Fault => self.strike(),
             Happening::End(fault) => self.end(fault),

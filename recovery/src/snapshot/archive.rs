@@ -197,7 +197,10 @@ impl Archive {
     /// The uploads of all named and pinned manifests, or `None` if one of them has not been read.
     #[doc(hidden)]
     pub fn needed_uploads(&self) -> Option<BTreeSet<UploadId>> {
-        let kept = self.kept();
+        let mut kept = self.kept();
+        if planted!(CollectsThePrevious) {
+            kept.retain(|name| self.pointer.0.previous.is_none_or(|previous| previous.index != name.0));
+        }
         let extents = kept.iter().filter_map(|name| self.catalogs.get(name)).flat_map(Catalog::extents);
         kept.iter().all(|name| self.contents.contains_key(name)).then(|| extents.map(|extent| extent.upload).collect())
     }

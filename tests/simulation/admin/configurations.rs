@@ -39,6 +39,8 @@ impl Configurations {
         let new = ballot.config.clone().expect("the level never falls");
         assert_eq!(new.revision, self.current().revision + 1, "a change was based on an old revision");
         assert!(self.all.iter().all(|old| old.change_id != new.change_id), "a change took effect twice: {new:?}");
+        let store = &self.current().snapshot_store;
+        assert!(store.is_empty() || *store == new.snapshot_store, "a change replaced the snapshot store: {new:?}");
         self.all.push(new.clone());
         self.stored = Some(new);
         true
@@ -59,6 +61,9 @@ impl Configurations {
             (members, limits)
         };
         assert!(self.since(revision).any(|config| apply(config) == settings(config)), "a change was lost: {change:?}");
+        if let Change::MoveToStore(location) = change {
+            assert_eq!(self.current().snapshot_store, location.to_string(), "a move was lost");
+        }
         if let Some([old, new]) = self.all.windows(2).find(|pair| pair[1].change_id == id) {
             assert_eq!(apply(old), settings(new), "a change overwrote another: {change:?}");
         }

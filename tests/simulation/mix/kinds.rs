@@ -1,6 +1,6 @@
 //! Every kind of run there is.
 
-use super::{delay, Administration, Forwarding, Machines, Mix, Weights, MILLI, SECOND};
+use super::{delay, Administration, Forwarding, Machines, Mix, StoreMix, Weights, MILLI, SECOND};
 
 const ROUGH: Weights = Weights {
     kill: 10,
@@ -88,6 +88,7 @@ const TWO: Mix = Mix {
     fast_timeout: None,
     uses_time: false,
     entry_bytes_max: None,
+    store: None,
     think: delay(0, 50 * MILLI),
     keeper: delay(200, 2 * MILLI),
     behind: delay(100, 30 * MILLI),
@@ -115,6 +116,28 @@ const TWO: Mix = Mix {
     log_cache_bytes: 2 * 1024,
     log_memory: None,
     early_snapshots: None,
+};
+
+/// ZooKeeper goes back to an older state, after what is usual before it.
+const BACKWARDS: Mix = Mix {
+    name: "backwards",
+    share: 1,
+    weights: Weights {
+        kill: 6,
+        power: 2,
+        wipe: 1,
+        pause: 4,
+        cut: 6,
+        expire: 2,
+        isolate: 2,
+        partition: 6,
+        hand_over: 4,
+        veto: 4,
+        quota: 2,
+        ..NOTHING
+    },
+    backwards: true,
+    ..TWO
 };
 
 /// The runs in which clients call the leader and the members never change.
@@ -252,27 +275,7 @@ pub const MIXES: &[Mix] = &[
         killed_in_step: 0,
         ..TWO
     },
-    // ZooKeeper goes back to an older state, after what is usual before it.
-    Mix {
-        name: "backwards",
-        share: 1,
-        weights: Weights {
-            kill: 6,
-            power: 2,
-            wipe: 1,
-            pause: 4,
-            cut: 6,
-            expire: 2,
-            isolate: 2,
-            partition: 6,
-            hand_over: 4,
-            veto: 4,
-            quota: 2,
-            ..NOTHING
-        },
-        backwards: true,
-        ..TWO
-    },
+    BACKWARDS,
     // ZooKeeper is slower than the election timeout.
     Mix {
         name: "slow",
@@ -408,6 +411,83 @@ pub const EXTENSIONS: &[Mix] = &[
         wal_bytes: 16 << 10,
         wal_segments: 200,
         ..FORWARDING
+    },
+];
+
+/// Packs hold a few entries or chunks, so that most extents have several.
+const UNRELIABLE: StoreMix = StoreMix {
+    pack_bytes: 500,
+    snapshot_slowdown: 30,
+    delay: delay(200, 8 * MILLI),
+    lost: 100,
+    late: 100,
+    outages: 1_000,
+    damage: 0,
+};
+
+/// The WAL is small, so that it is offloaded every few entries.
+const STORE: Mix = Mix {
+    name: "store",
+    store: Some(UNRELIABLE),
+    think: delay(0, 30 * MILLI),
+    wal_bytes: 4 * 1024,
+    wal_segments: 24,
+    ..FORWARDING
+};
+
+/// The runs with a snapshot store.
+pub const STORES: &[Mix] = &[
+    Mix { share: 2, ..STORE },
+    // Leaders are deposed and paused while their requests and replies are on their way.
+    Mix {
+        name: "store-late",
+        store: Some(StoreMix { pack_bytes: 150, snapshot_slowdown: 4, late: 400, ..UNRELIABLE }),
+        weights: Weights {
+            pause: 10,
+            hand_over: 10,
+            partition: 4,
+            isolate: 4,
+            cut: 10,
+            mute: 4,
+            quota: 6,
+            kill: 3,
+            wipe: 3,
+            ..NOTHING
+        },
+        given_up: 500,
+        killed_in_step: 0,
+        ..STORE
+    },
+    // The WAL has room for large commands, whose parts span packs and extents.
+    Mix {
+        name: "store-large",
+        store: Some(UNRELIABLE),
+        nodes: 3,
+        entry_bytes_max: Some(160),
+        segment_bytes: 128,
+        ..TIME
+    },
+    Mix { name: "store-groups", groups: 3, clients: 2, ..STORE },
+    Mix { name: "store-move", nodes: 3, administration: Administration::Membership, ..STORE },
+    Mix { name: "store-deletion", nodes: 3, administration: Administration::Deletion, ..STORE },
+    Mix { name: "store-backwards", store: Some(UNRELIABLE), wal_bytes: 4 * 1024, wal_segments: 24, ..BACKWARDS },
+    // Nodes often need the store while some of its objects are missing or corrupt.
+    Mix {
+        name: "store-damage",
+        share: 2,
+        store: Some(StoreMix { snapshot_slowdown: 4, damage: 5_000, ..UNRELIABLE }),
+        weights: Weights {
+            kill: 6,
+            wipe: 10,
+            older: 4,
+            wipe_all: 6,
+            pause: 4,
+            partition: 2,
+            hand_over: 4,
+            cut: 4,
+            ..NOTHING
+        },
+        ..STORE
     },
 ];
 

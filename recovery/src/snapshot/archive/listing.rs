@@ -189,7 +189,7 @@ impl Archive {
         let pinned = self
             .pins
             .values()
-            .filter(|(_, _, since)| self.now.saturating_sub(*since) < PIN_HOLDS)
+            .filter(|(_, _, since)| self.now.saturating_sub(*since) < PIN_HOLDS && !planted!(PinsIgnored))
             .map(|(name, ..)| (name.index, name.term))
             .filter(|name| self.manifests.as_ref().is_some_and(|manifests| manifests.contains(name)));
         named.chain(pinned).collect()

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bequest_recovery::pack::{ObjectName, Pack};
+use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
@@ -69,6 +70,7 @@ impl Download {
             Reply::Pack(pack) => return slot.state = State::Done(Ok(pack)),
             Reply::Missing => "object missing".to_owned(),
             Reply::Corrupt(what) => what,
+            Reply::Failed(cause) if planted!(OutageIsDamage) => cause,
             Reply::Failed(cause) => return slot.failure = Some(cause),
             _ => return,
         };

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bequest_recovery::catalog::Extent;
 use bequest_recovery::entry::Position;
 use bequest_recovery::pack::{LogPack, ObjectName, Pack};
+use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
 use bequest_recovery::store::Reply;
 use bytes::Bytes;
@@ -103,7 +104,7 @@ impl StoreRestore {
             None => Condition::Restoring { percent, total_mib },
         });
         // I8: a candidate that cannot reach the store must make way for a node that does not need it.
-        if self.problem().is_none() && cx.now.since(self.progressed_at) < PATIENCE {
+        if (self.problem().is_none() && cx.now.since(self.progressed_at) < PATIENCE) || planted!(WaitingIsProgress) {
             self.pulses += 1;
         }
     }
@@ -160,6 +161,10 @@ impl StoreRestore {
                 Stage::Loading { packs_left: 0, .. } | Stage::Installing { .. } => break,
                 Stage::Loading { .. } | Stage::Replaying { .. } => {
                     let Some(next) = self.download.next() else { break };
+                    if planted!(MissingLogPackSkipped) && next.is_err() && matches!(self.stage, Stage::Replaying { .. })
+                    {
+                        continue;
+                    }
                     let (name, pack) = next.map_err(Failure::Object)?;
                     self.deliver(shared, cx, name, pack)?;
                 }
@@ -207,6 +212,11 @@ impl StoreRestore {
         if end.index > self.tail.base.index || (is_last && end != self.tail.base) {
             return Err(misfit(name, "object does not end where its manifest does"));
         }
+        let position = match log.entries.iter().take_while(|entry| entry.index <= position.index) {
+            _ if planted!(MissingLogPackSkipped) && !begins_in_time => log.prev,
+            skipped if planted!(AnyHistoryIsContinued) => skipped.fold(log.prev, |reached, entry| reached.next(entry)),
+            _ => position,
+        };
         let entries = match log.after(position) {
             Some(entries) => entries,
             None if begins_in_time && !is_verified => {

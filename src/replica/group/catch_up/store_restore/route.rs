@@ -2,6 +2,7 @@
 
 use bequest_recovery::catalog::{total_bytes, Catalog, Extent};
 use bequest_recovery::entry::Position;
+use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
 
 use crate::replica::group::shared::{BadObject, Shared};
@@ -30,6 +31,9 @@ impl Route {
         let from_snapshot =
             |snapshot: &Extent| Self { origin: Origin::Snapshot(*snapshot), logs: catalog.route(snapshot).to_vec() };
         let mut routes: Vec<_> = from_state.into_iter().chain(catalog.snapshots.iter().map(from_snapshot)).collect();
+        if planted!(NoOlderSnapshot) {
+            routes.drain(..routes.len() - 1);
+        }
         // The sort is stable, so a tie keeps the state.
         routes.sort_by_key(Self::bytes);
         let defect = |route: &Self| route.extents().find_map(|extent| shared.snapshots.bad_object(extent)).cloned();

@@ -11,6 +11,7 @@ use bequest_recovery::archive::Archive;
 use bequest_recovery::catalog::Extent;
 use bequest_recovery::keeper::{Outcome, Urgency};
 use bequest_recovery::pack::{ObjectName, UploadId};
+use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request, DELETE_NAMES_MAX};
 
 use crate::replica::context::{Context, RoleCall, StorePurpose};
@@ -48,7 +49,8 @@ impl Keep {
     /// A higher term is a successor's, of which a paused leader knows nothing.
     fn is_garbage(&self, upload: UploadId) -> bool {
         let is_own = (upload.term, upload.nonce) == (self.next.term, self.next.nonce);
-        let is_closed = upload.term < self.next.term || (is_own && upload.number < self.next.number);
+        let is_older = upload.term < self.next.term || (planted!(CollectsHigherTerms) && !is_own);
+        let is_closed = is_older || (is_own && (upload.number < self.next.number || planted!(CollectsLaterUploads)));
         is_closed && !self.needed.contains(&upload)
     }
 }
@@ -109,7 +111,9 @@ impl Collector {
         match (std::mem::replace(&mut self.state, State::Waiting(cx.now + INTERVAL)), reply) {
             (State::Listing(keep), Reply::Names(names)) => {
                 let garbage = keep.examine(shared, &names.into_iter().collect());
-                if !garbage.is_empty() {
+                if planted!(CollectionUnconfirmed) {
+                    self.delete(shared, cx, garbage);
+                } else if !garbage.is_empty() {
                     self.state = State::Confirming(garbage);
                     shared.info.call(cx, Urgency::Normal, RoleCall::Collect, archive.confirmation());
                 }

@@ -17,6 +17,7 @@ use bequest_recovery::archive::Archive;
 use bequest_recovery::catalog::{Catalog, Extent, LOGS_MAX};
 use bequest_recovery::keeper::Outcome;
 use bequest_recovery::pack::UploadId;
+use bequest_recovery::planted;
 use bequest_recovery::store::Reply;
 
 use crate::replica::context::{Context, StorePurpose};
@@ -59,8 +60,9 @@ struct Needs {
 
 impl Offloader {
     pub(super) fn new(ballot: &VersionedBallot) -> Self {
+        let (term, nonce) = if planted!(ObjectNamesReused) { (0, 0) } else { (ballot.term, ballot.nonce) };
         Self {
-            next_upload: UploadId { term: ballot.term, nonce: ballot.nonce, number: 0 },
+            next_upload: UploadId { term, nonce, number: 0 },
             log: None,
             snapshot: None,
             snapshot_failure: None,
@@ -244,7 +246,10 @@ impl Offloader {
     /// The uploads that must not be deleted, unless the contents of a manifest are unknown.
     fn needed(&self, archive: &Archive) -> Option<BTreeSet<UploadId>> {
         let mut needed = archive.needed_uploads()?;
-        needed.extend(&self.in_doubt);
+        needed.extend(self.in_doubt.iter().filter(|_| !planted!(CollectsUploadsInDoubt)));
+        if planted!(CollectsOpenUploads) {
+            return Some(needed);
+        }
         needed.extend(self.log.iter().map(|log| log.packs.id()));
         needed.extend(self.snapshot.iter().map(|snapshot| snapshot.packs.id()));
         Some(needed)

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bequest_recovery::catalog::Extent;
 use bequest_recovery::entry::Position;
 use bequest_recovery::pack::{ObjectName, Pack, UploadId};
+use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
@@ -76,6 +77,7 @@ impl Packs {
     pub(super) fn reply(&mut self, now: Now, pack: u32, reply: Reply) -> bool {
         let failure = match reply {
             Reply::Done => return self.pending.remove(&pack).is_some(),
+            Reply::Failed(_) if planted!(FailedPutIsStored) => return self.pending.remove(&pack).is_some(),
             Reply::Failed(cause) | Reply::Corrupt(cause) => cause,
             _ => "an object could not be read back".to_owned(),
         };
@@ -88,7 +90,8 @@ impl Packs {
     /// The extent of the packs so far, once all of them are stored.
     pub(super) fn extent(&self, after: u64, end: Position) -> Option<Extent> {
         let extent = Extent { upload: self.id, packs: self.count, bytes: self.bytes, after, end };
-        (self.pending.is_empty() && self.count > 0).then_some(extent)
+        let is_stored = self.pending.is_empty() || planted!(ManifestBeforePacks);
+        (is_stored && self.count > 0).then_some(extent)
     }
 
     pub(super) fn problem(&self) -> Option<&str> {
