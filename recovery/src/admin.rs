@@ -24,5 +24,5 @@ pub use migration::{move_progress, MoveProgress};
 pub use reconfigure::change;
 pub use rules::{check_limits, check_limits_with_store, BadLimit, Change};
 pub use transport::Transport;
-pub use usage::{last_listed_index, snapshots, wal_usage, SnapshotInfo, WalUsage};
+pub use usage::{catalog, last_listed_index, snapshots, wal_usage, SnapshotInfo, StoredObjects, WalUsage};
 pub use view::{group_names, members, read, GroupView, MemberInfo};

@@ -1,27 +1,38 @@
-//! Streams a group's newest snapshot and the WAL after it out of ZooKeeper, without a node.
+//! Streams a group's newest snapshot and the log after it out of ZooKeeper and its snapshot store, without a node.
 //!
 //! The result is verified like a replica's recovery, and contains every write that was acknowledged before the export
-//! began. The export never takes the ballot, so a leader keeps appending, trimming and failing over meanwhile. Segments
-//! and chunks are immutable, so a race can only make something disappear; the export then starts again.
+//! began. The export never takes the ballot, so a leader keeps appending, trimming and failing over meanwhile. Segments,
+//! chunks and objects are immutable, so a race can only make something disappear; the export then starts again.
 //!
-//! The WAL is read before the snapshot, because a pin keeps chunks but not segments. Memory is bounded by the requests
-//! in flight and the list of segment names. Like [`admin`], this awaits nothing but its transport.
+//! The WAL is read first, because a pin keeps chunks and objects but not segments. Memory is bounded by the requests in
+//! flight and the list of segment names. Like [`admin`], this awaits nothing but its transports.
+//!
+//! An unreadable object is not read a second time to rule out a race. Its upload is avoided from then on: if it was
+//! collected, no later manifest names it, and if a later manifest names it, it was not collected.
 
+mod defect;
+mod objects;
 mod pass;
 mod pin;
 
+use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 
 use bytes::Bytes;
-use futures::stream::{self, StreamExt};
+use futures::stream::{self, StreamExt, TryStreamExt};
 
 use crate::admin::transport::{exists, get};
 use crate::admin::{self, AdminError, GroupView, Transport};
+use crate::format::catalog::{total_bytes, Catalog};
 use crate::format::entry::{Entry, Position};
-use crate::format::record::{ChunkName, Manifest};
+use crate::format::pack::{Pack, UploadId};
+use crate::format::record::ChunkName;
 use crate::wal::reader::{End, Pass};
 use crate::zk::keeper::{Reason, SessionNumber};
-use pass::{Batch, Passing};
+pub use defect::Defect;
+pub use objects::{fetch, Fetched, ObjectStore, Route, StoreError};
+use pass::{Batch, Chosen, Passing};
 use pin::Pin;
 
 const CHUNKS_IN_FLIGHT: usize = 8;
@@ -29,6 +40,7 @@ const CHUNKS_IN_FLIGHT: usize = 8;
 const SAME_DEFECT_MAX: u32 = 3;
 /// Bounds the time for which a fast leader can keep an export running.
 const RACES_MAX: u32 = 32;
+const MISFIT: &str = "object does not fit its manifest";
 
 /// A transport that tells its ZooKeeper sessions apart. Only reads on one session are ordered.
 pub trait Session: Transport {
@@ -36,7 +48,7 @@ pub trait Session: Transport {
     fn session(&self) -> SessionNumber;
 }
 
-/// What an export hands to its sink: a `Start`, then the entries, then the chunks.
+/// What an export hands to its sink: a `Start`, the WAL's entries, the offloaded entries, and then the chunks.
 #[derive(Clone, Debug)]
 pub enum Part<'a> {
     /// Begins the export, or begins it again. Everything handed over before is void.
@@ -45,11 +57,15 @@ pub enum Part<'a> {
         view: &'a GroupView,
         /// The snapshot's position, or [`Position::START`] if the group has no snapshot.
         base: Position,
-        /// The size of the chunks to come.
-        snapshot_bytes: u64,
+        /// The position before the WAL's entries. Those from `base` to here are offloaded.
+        wal_base: Position,
+        /// The approximate size of the offloaded entries and the chunks.
+        bytes: u64,
     },
-    /// The next entry after the base.
+    /// The next entry after `wal_base`.
     Entry(Entry),
+    /// The next entry after `base`, from the snapshot store.
+    Offloaded(Entry),
     /// The next chunk of the snapshot.
     Chunk(Bytes),
 }
@@ -64,27 +80,14 @@ pub struct Summary {
     pub base: Position,
     /// The position of the last entry.
     pub end: Position,
-    /// The number of chunks in the snapshot.
-    pub chunks: usize,
     /// The size of the snapshot.
     pub snapshot_bytes: u64,
-    /// The size of the entries' data after the snapshot.
+    /// The size of the entries' data in the WAL.
     pub wal_bytes: u64,
-    /// Why the previous snapshot was read instead of the newest.
+    /// The manifest's catalog, if the snapshot is in a store.
+    pub catalog: Option<Catalog>,
+    /// Why an older snapshot or the previous manifest was read instead of the newest.
     pub fallback: Option<Defect>,
-}
-
-/// A znode that is missing or corrupt.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("path={path} index={index} {what}")]
-#[non_exhaustive]
-pub struct Defect {
-    /// The znode, relative to the cluster.
-    pub path: String,
-    /// The first index concerned.
-    pub index: u64,
-    /// What is wrong.
-    pub what: String,
 }
 
 /// Why an export failed.
@@ -100,6 +103,16 @@ pub enum ExportError {
          --data-dir`"
     )]
     Corrupt(Defect),
+    /// The group cannot be recovered from its snapshot store.
+    #[error(
+        "missing or corrupt object in the snapshot store: {0}; check that this host sees the nodes' store. Otherwise \
+         delete the object and transfer leadership, so that a new snapshot is taken, or rescue the group from a node \
+         with `bequest backup --data-dir`"
+    )]
+    Object(Defect),
+    /// The snapshot store refuses or does not answer.
+    #[error(transparent)]
+    Store(#[from] StoreError),
     /// The leader repeatedly deleted data before it was read.
     #[error(
         "the group's WAL was trimmed faster than it could be read: attempts={RACES_MAX}; run closer to ZooKeeper, or \
@@ -111,7 +124,18 @@ pub enum ExportError {
     Sink(#[from] io::Error),
 }
 
-/// Hands the group's snapshot and WAL tail to `sink`.
+impl From<Defect> for ExportError {
+    fn from(defect: Defect) -> Self {
+        if defect.is_object {
+            Self::Object(defect)
+        } else {
+            Self::Corrupt(defect)
+        }
+    }
+}
+
+/// Hands the group's snapshot and the log after it to `sink`. Without `store`, objects are skipped, which only verifies
+/// the group's znodes.
 ///
 /// With `pin`, a random number, an ephemeral znode asks the leader to keep the snapshot while it is read. Without it, the
 /// export sends only reads and checks.
@@ -120,13 +144,14 @@ pub enum ExportError {
 /// See [`ExportError`]. What the sink has received is then incomplete.
 pub async fn export(
     zk: &impl Session,
+    store: Option<&impl ObjectStore>,
     name: &str,
     pin: Option<u64>,
     sink: &mut impl FnMut(Part<'_>) -> io::Result<()>,
 ) -> Result<Summary, ExportError> {
     let view = read_group(zk, name).await?;
     let pin = Pin::new(&view, pin);
-    let mut export = Export { zk, sink, view, pin, read: None, fallback: None };
+    let mut export = Export { zk, store, sink, view, pin, read: None, previous: None, unreadable: BTreeMap::new() };
     let summary = export.run().await;
     if !matches!(summary, Err(ExportError::Admin(AdminError::NoAnswer { .. }))) {
         export.pin.release(zk).await;
@@ -142,10 +167,27 @@ async fn read_group(zk: &impl Transport, name: &str) -> Result<GroupView, AdminE
 
 /// What the sink has received since the last [`Part::Start`].
 struct Received {
-    base: Position,
-    snapshot: Option<Manifest>,
+    /// The manifest's position.
+    wal_base: Position,
+    contents: Contents,
     end: Position,
     wal_bytes: u64,
+}
+
+/// What a manifest stands for.
+enum Contents {
+    Chunks(Vec<ChunkName>),
+    Objects(Catalog, Route),
+}
+
+impl Received {
+    /// The snapshot's position and size.
+    fn snapshot(&self) -> (Position, u64) {
+        match &self.contents {
+            Contents::Chunks(names) => (self.wal_base, names.iter().map(|name| u64::from(name.length)).sum()),
+            Contents::Objects(_, route) => (route.snapshot.end, route.snapshot.bytes),
+        }
+    }
 }
 
 enum Attempt {
@@ -154,26 +196,33 @@ enum Attempt {
     Interrupted,
     Wal(Defect),
     Snapshot(Defect),
+    /// The next attempt avoids this upload.
+    Object(UploadId, Defect),
+    /// Every snapshot of the manifest needs an unreadable upload.
+    NoRoute(Defect),
 }
 
-struct Export<'a, Z, S> {
+struct Export<'a, Z, O, S> {
     zk: &'a Z,
+    store: Option<&'a O>,
     sink: &'a mut S,
     view: GroupView,
     pin: Pin,
     read: Option<Received>,
-    fallback: Option<Defect>,
+    /// Why the previous manifest is read.
+    previous: Option<Defect>,
+    unreadable: BTreeMap<UploadId, Defect>,
 }
 
-impl<Z: Session, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_, Z, S> {
+impl<Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_, Z, O, S> {
     async fn run(&mut self) -> Result<Summary, ExportError> {
         let (mut last_path, mut repeats, mut races) = (String::new(), 0, 0);
         loop {
             let attempt = match self.read_wal().await? {
-                Attempt::Complete => self.read_snapshot().await?,
+                Attempt::Complete => self.read_contents().await?,
                 failed => failed,
             };
-            if let Attempt::Wal(defect) | Attempt::Snapshot(defect) = &attempt {
+            if let Attempt::Wal(defect) | Attempt::Snapshot(defect) | Attempt::Object(_, defect) = &attempt {
                 repeats = if defect.path == last_path { repeats + 1 } else { 1 };
                 races += u32::from(repeats == 1);
                 last_path.clone_from(&defect.path);
@@ -183,12 +232,16 @@ impl<Z: Session, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_, Z, S> {
             match attempt {
                 Attempt::Complete => return Ok(self.summary()),
                 _ if races > RACES_MAX => return Err(ExportError::Overtaken),
-                Attempt::Wal(defect) if repeats >= SAME_DEFECT_MAX => return Err(ExportError::Corrupt(defect)),
+                Attempt::Wal(defect) if repeats >= SAME_DEFECT_MAX => return Err(defect.into()),
                 Attempt::Interrupted | Attempt::Wal(_) => {}
                 Attempt::Snapshot(_) if repeats < SAME_DEFECT_MAX => self.read = None,
-                Attempt::Snapshot(defect) => {
-                    if let Some(newest) = self.fallback.replace(defect) {
-                        return Err(ExportError::Corrupt(newest));
+                Attempt::Object(upload, defect) => {
+                    self.unreadable.insert(upload, defect);
+                    self.read = None;
+                }
+                Attempt::Snapshot(defect) | Attempt::NoRoute(defect) => {
+                    if let Some(newest) = self.previous.replace(defect) {
+                        return Err(newest.into());
                     }
                     (self.read, repeats) = (None, 0);
                 }
@@ -214,7 +267,7 @@ impl<Z: Session, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_, Z, S> {
             sealed: None,
             committed: self.read.as_ref().map_or(Position::START, |read| read.end),
             restore: false,
-            previous: self.fallback.is_some(),
+            previous: self.previous.is_some(),
             certain: true,
         };
         let zk = self.zk;
@@ -223,7 +276,10 @@ impl<Z: Session, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_, Z, S> {
             let Batch { snapshot, entries, end } = passing.next().await?;
             let is_done = matches!(end, Some(End::Done(_)));
             if snapshot.is_some() || (self.read.is_none() && (is_done || !entries.is_empty())) {
-                self.start(snapshot).await?;
+                match self.contents(snapshot) {
+                    Ok((wal_base, contents)) => self.start(wal_base, contents).await?,
+                    Err(defect) => return Ok(Attempt::NoRoute(defect)),
+                }
             }
             if let Some(read) = &mut self.read {
                 for (entry, hash) in entries {
@@ -238,43 +294,62 @@ impl<Z: Session, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_, Z, S> {
         }
     }
 
-    async fn start(&mut self, snapshot: Option<(Position, Manifest)>) -> Result<(), ExportError> {
-        let (base, snapshot) = snapshot.unzip();
-        let base = base.unwrap_or(Position::START);
-        if snapshot.is_some() {
-            self.pin.hold(self.zk, base).await?;
+    fn contents(&self, snapshot: Option<Chosen>) -> Result<(Position, Contents), Defect> {
+        Ok(match snapshot {
+            None => (Position::START, Contents::Chunks(Vec::new())),
+            Some(Chosen { base, manifest, catalog: None }) => (base, Contents::Chunks(manifest.chunks)),
+            Some(Chosen { base, catalog: Some(catalog), .. }) => {
+                let route = Route::avoiding(&catalog, &self.unreadable)?;
+                (base, Contents::Objects(catalog, route))
+            }
+        })
+    }
+
+    async fn start(&mut self, wal_base: Position, contents: Contents) -> Result<(), ExportError> {
+        if wal_base.index > 0 {
+            self.pin.hold(self.zk, wal_base).await?;
         }
-        let snapshot_bytes = snapshot.as_ref().map_or(0, |manifest| manifest.bytes);
-        self.read = Some(Received { base, snapshot, end: base, wal_bytes: 0 });
-        Ok((self.sink)(Part::Start { view: &self.view, base, snapshot_bytes })?)
+        let read = self.read.insert(Received { wal_base, contents, end: wal_base, wal_bytes: 0 });
+        let (base, mut bytes) = read.snapshot();
+        if let Contents::Objects(_, route) = &read.contents {
+            bytes = total_bytes(route.extents());
+        }
+        Ok((self.sink)(Part::Start { view: &self.view, base, wal_base, bytes })?)
     }
 
     fn pass_ended(&self, end: End) -> Result<Attempt, ExportError> {
-        let rolled_back = |index| {
-            let what = "the WAL went backwards while it was read".to_owned();
-            Err(ExportError::Corrupt(Defect { path: self.view.paths().wals(), index, what }))
-        };
+        let in_wal = |index, what| Defect::znode(self.view.paths().wals(), index, what);
+        let rolled_back = |index| Err(in_wal(index, "the WAL went backwards while it was read").into());
         match end {
             End::Done(_) => Ok(Attempt::Complete),
             End::Lost | End::Again(_) => Ok(Attempt::Interrupted),
-            End::Damaged { path, index, what, snapshot: true } => Ok(Attempt::Snapshot(Defect { path, index, what })),
-            End::Damaged { path, index, what, snapshot: false } => Ok(Attempt::Wal(Defect { path, index, what })),
-            End::Behind { found } if self.read.as_ref().is_some_and(|read| read.end != read.base) => {
+            End::Damaged { path, index, what, snapshot: true } => {
+                Ok(Attempt::Snapshot(Defect::znode(path, index, what)))
+            }
+            End::Damaged { path, index, what, snapshot: false } => Ok(Attempt::Wal(Defect::znode(path, index, what))),
+            End::Behind { found } if self.read.as_ref().is_some_and(|read| read.end != read.wal_base) => {
                 rolled_back(found.index + 1)
             }
-            End::Behind { found } => {
-                let what = "the WAL ends before the snapshot".to_owned();
-                Ok(Attempt::Wal(Defect { path: self.view.paths().wals(), index: found.index + 1, what }))
-            }
+            End::Behind { found } => Ok(Attempt::Wal(in_wal(found.index + 1, "the WAL ends before the snapshot"))),
             End::Diverged { index } => rolled_back(index),
             End::Denied { path } => Err(AdminError::Refused { path, reason: Reason::NoAuth }.into()),
         }
     }
 
-    async fn read_snapshot(&mut self) -> Result<Attempt, ExportError> {
-        let Some(Received { base, snapshot: Some(manifest), .. }) = &self.read else { return Ok(Attempt::Complete) };
+    async fn read_contents(&mut self) -> Result<Attempt, ExportError> {
+        let read = self.read.take().expect("a complete pass has started");
+        let attempt = match (&read.contents, self.store) {
+            (Contents::Chunks(names), _) => self.read_chunks(read.wal_base, names).await,
+            (Contents::Objects(_, route), Some(store)) => self.read_objects(store, read.wal_base, route).await,
+            (Contents::Objects(..), None) => Ok(Attempt::Complete),
+        };
+        self.read = Some(read);
+        attempt
+    }
+
+    async fn read_chunks(&mut self, base: Position, names: &[ChunkName]) -> Result<Attempt, ExportError> {
         let (zk, paths) = (self.zk, self.view.paths());
-        let reads = manifest.chunks.iter().map(|name| read_chunk(zk, paths.chunk(&name.hash), name, base.index));
+        let reads = names.iter().map(|name| read_chunk(zk, paths.chunk(&name.hash), name, base.index));
         let mut chunks = stream::iter(reads).buffered(CHUNKS_IN_FLIGHT).enumerate();
         while let Some((number, chunk)) = chunks.next().await {
             match chunk? {
@@ -282,17 +357,49 @@ impl<Z: Session, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_, Z, S> {
                 Err(defect) => return Ok(Attempt::Snapshot(defect)),
             }
             if number % pin::CHUNKS_PER_RENEWAL == 0 {
-                self.pin.hold(zk, *base).await?;
+                self.pin.hold(zk, base).await?;
             }
         }
         Ok(Attempt::Complete)
     }
 
+    async fn read_objects(&mut self, store: &O, pinned: Position, route: &Route) -> Result<Attempt, ExportError> {
+        // The pass has confirmed the ballot, and only a holder of a ballot with a store publishes a catalog.
+        let Some(url) = self.view.ballot.snapshot_store().map(str::to_owned) else {
+            return Err(AdminError::Inconsistent { path: self.view.paths().ballot() }.into());
+        };
+        let (mut packs, mut reached) = (pin!(fetch(store, &url, route.objects(self.view.uuid))), route.snapshot.end);
+        while let Some(Fetched { extent, name, pack }) = packs.try_next().await? {
+            let misfit = || Ok(Attempt::Object(name.upload, Defect::object(&url, extent, name, MISFIT)));
+            match pack {
+                Ok(Pack::Chunks(chunks)) if *extent == route.snapshot => {
+                    chunks.into_iter().try_for_each(|chunk| (self.sink)(Part::Chunk(chunk)))?;
+                }
+                Ok(Pack::Log(log)) if *extent != route.snapshot => {
+                    let (end, is_last) = (log.end, name.pack + 1 == extent.packs);
+                    let Some(entries) = log.after(reached).filter(|_| !is_last || end == extent.end) else {
+                        return misfit();
+                    };
+                    reached = if entries.is_empty() { reached } else { end };
+                    entries.into_iter().try_for_each(|entry| (self.sink)(Part::Offloaded(entry)))?;
+                }
+                Ok(_) => return misfit(),
+                Err(defect) => return Ok(Attempt::Object(name.upload, defect)),
+            }
+            self.pin.hold(self.zk, pinned).await?;
+        }
+        Ok(Attempt::Complete)
+    }
+
     fn summary(&mut self) -> Summary {
-        let Received { base, snapshot, end, wal_bytes } = self.read.take().expect("a complete pass has started");
-        let (chunks, snapshot_bytes) = snapshot.map_or((0, 0), |manifest| (manifest.chunks.len(), manifest.bytes));
-        let (view, fallback) = (self.view.clone(), self.fallback.take());
-        Summary { view, base, end, chunks, snapshot_bytes, wal_bytes, fallback }
+        let read = self.read.take().expect("a complete pass has started");
+        let ((base, snapshot_bytes), Received { contents, end, wal_bytes, .. }) = (read.snapshot(), read);
+        let (catalog, detour) = match contents {
+            Contents::Chunks(_) => (None, None),
+            Contents::Objects(catalog, route) => (Some(catalog), route.detour),
+        };
+        let (view, fallback) = (self.view.clone(), self.previous.take().or(detour));
+        Summary { view, base, end, snapshot_bytes, wal_bytes, catalog, fallback }
     }
 }
 
@@ -312,5 +419,5 @@ async fn read_chunk(
         Some(_) => "chunk does not match its hash",
         None => "chunk missing",
     };
-    Ok(Err(Defect { path, index, what: what.to_owned() }))
+    Ok(Err(Defect::znode(path, index, what)))
 }

@@ -14,7 +14,11 @@
 //! # }
 //! ```
 //!
-//! Neither needs a running node. If ZooKeeper is lost for good, [`RescueJob`] makes a backup from a node's disk.
+//! A backup is self-contained: it includes what the group keeps in a snapshot store. A restored group has a store only if
+//! [`RestoreJob::snapshot_store`] names one.
+//!
+//! Neither job needs a running node. If ZooKeeper or the store is lost for good, [`RescueJob`] makes a backup from a
+//! node's disk.
 //!
 //! Each job works on a blocking thread of the Tokio runtime, in bounded memory. Dropping its future cancels it.
 
@@ -25,6 +29,7 @@ mod output;
 mod rescue;
 mod restore;
 mod save;
+mod spool;
 
 pub use background::{Progress, Stage};
 #[doc(inline)]
@@ -32,7 +37,7 @@ pub use bequest_recovery::backup::{FileError, RestoreError, Restored};
 #[doc(inline)]
 pub use bequest_recovery::epoch::{epoch_of, EPOCH_MAX};
 #[doc(inline)]
-pub use bequest_recovery::export::{Defect, ExportError};
+pub use bequest_recovery::export::{Defect, ExportError, StoreError};
 pub use error::{BackupError, RescueError};
 pub use info::{BackupInfo, Rescued};
 pub use rescue::RescueJob;

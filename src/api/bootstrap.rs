@@ -264,7 +264,7 @@ pub(super) fn check_limits(limits: &Limits) -> Result<(), BootstrapError> {
     admin::check_limits(limits).map_err(bad_limit)
 }
 
-fn bad_limit(BadLimit { what, given, min, max, .. }: BadLimit) -> BootstrapError {
+pub(super) fn bad_limit(BadLimit { what, given, min, max, .. }: BadLimit) -> BootstrapError {
     BootstrapError::Limit { what, given, min, max }
 }
 

@@ -32,6 +32,7 @@ pub mod security;
 mod sequence;
 mod settings;
 pub(crate) mod status_watch;
+mod store_access;
 mod store_admin;
 mod threads;
 pub(crate) mod typed_client;

@@ -579,7 +579,7 @@ impl Node {
             history::audit_local_log(audit, &self.store, log).await?;
         }
         tokio::select! {
-            result = history::audit_snapshots(audit, &self.requester, name, uuid) => result,
+            result = history::audit_snapshots(audit, &self.requester, name, uuid, log) => result,
             why = self.why_ended() => Err(why),
         }
     }

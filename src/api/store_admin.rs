@@ -6,7 +6,7 @@ use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Location, Reply, Request, DELETE_NAMES_MAX};
 
 #[cfg(feature = "object-store")]
-use bequest_recovery::store::Client;
+pub(super) use bequest_recovery::store::Client;
 
 /// Time for a deposed leader to notice the tombstone, and for its last uploads to arrive.
 pub(super) const UPLOAD_GRACE: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub(super) async fn remove_objects(url: &str, group: Uuid) -> Result<(), String>
     Err("new objects keep appearing; stop the group's nodes".to_owned())
 }
 
-fn open(location: &Location) -> Result<Client, String> {
+pub(super) fn open(location: &Location) -> Result<Client, String> {
     Client::open(location).map_err(|error| error.to_string())
 }
 
@@ -51,7 +51,7 @@ fn cause(reply: Reply) -> String {
 
 /// Stands in for the client, and cannot be opened.
 #[cfg(not(feature = "object-store"))]
-enum Client {}
+pub(super) enum Client {}
 
 #[cfg(not(feature = "object-store"))]
 impl Client {
@@ -63,7 +63,11 @@ impl Client {
         match *self {}
     }
 
-    async fn execute(&self, _: Request) -> Reply {
+    pub(super) async fn check(&self) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(super) async fn execute(&self, _: Request) -> Reply {
         match *self {}
     }
 }

@@ -1,97 +1,220 @@
-//! Loads the first snapshot of a restored group, which holds a backup's WAL tail before the backup's own snapshot.
+//! Loads a snapshot. The first one of a restored group also holds the entries that followed the backup's own snapshot.
 //!
-//! The tail is applied with its original indexes and sessions, so every command has the effect that it had in the source.
-//! The applier then jumps to the index at which the new group begins. If the source was itself a restored group that
-//! had not taken a snapshot yet, its tail follows, and is applied first.
+//! Such a *tail* is applied with its original indexes and sessions, so every command has the effect that it had in the
+//! source. The applier then jumps to the index at which the new group begins. If the source was itself a restored group
+//! that had not taken a snapshot yet, its tail is nested inside, and is applied first.
 //!
-//! Every index before the jump is below the start of the new group's log. A durable state that a crash leaves there is
-//! therefore restored again. Any other snapshot has no tail, and passes through unchanged.
+//! A tail may be larger than memory, so the backup's snapshot is installed and the entries are applied as they arrive.
+//! Unlike any other restore, this replaces the state before the core orders the finish. Only the last jump waits for
+//! that order, and every index before it is below the start of the new group's log. A state that a crash or a
+//! cancellation leaves there can therefore take no entry of that log, and is restored again.
 
 use bequest_recovery::entry::Entry;
-use bequest_recovery::replay::ReplayChunk;
+use bequest_recovery::replay::{ReplayChunk, ReplayHeader, ReplayPart};
 use bytes::Bytes;
 
 use super::applier::{Applier, Restoring};
 use super::traits::MachineError;
 use crate::replica::event::Apply;
 
-/// One backup's tail.
-struct Tail {
-    after: u64,
-    last: u64,
-    /// One batch for each chunk.
-    batches: Vec<Vec<Entry>>,
-    resume_at: u64,
+/// The next part of a snapshot.
+pub(crate) enum Piece {
+    Chunk(Bytes),
+    /// The snapshot is complete, and has this index. Nothing follows.
+    Finish(u64),
 }
 
-/// The tails of the snapshot that is being restored.
+/// Why a snapshot was not loaded.
+#[derive(Debug)]
+pub(crate) enum Interruption {
+    Cancelled,
+    Failed(MachineError),
+}
+
+impl From<MachineError> for Interruption {
+    fn from(error: MachineError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Replaces the state with the snapshot that `next` yields. `next` returns `None` to cancel.
+///
+/// # Errors
+/// The old state then remains, unless the applied index has changed. In that case only another restore may follow.
+pub(crate) fn load(applier: &mut Applier, next: &mut dyn FnMut() -> Option<Piece>) -> Result<(), Interruption> {
+    let mut source = Source { next, finished_at: None };
+    let mut restoring = applier.restore().map_err(failure)?;
+    let Front { tails, has_snapshot } = Front::read(&mut source, &mut restoring)?;
+    let (Some(newest), Some(oldest)) = (tails.first(), tails.last()) else {
+        return Ok(restoring.finish(source.finish()?)?);
+    };
+    let resume_at = newest.resume_at;
+    if source.finished_at.is_some() {
+        source.finish_at(resume_at)?;
+    }
+    if has_snapshot || oldest.after > 0 {
+        restoring.finish(oldest.after)?;
+    } else {
+        // The source had no snapshot, so the old state remains. It is empty, or what an interrupted replay left.
+        drop(restoring);
+        check_on_the_way(&tails, applier.applied())?;
+    }
+    for mut tail in tails.into_iter().rev() {
+        tail.apply(applier, &mut source)?;
+        if tail.resume_at == resume_at {
+            source.finish_at(resume_at)?;
+        }
+        if applier.applied() < tail.resume_at {
+            applier.jump_to(tail.resume_at).map_err(failure)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_on_the_way(tails: &[Tail], applied: u64) -> Result<(), MachineError> {
+    if tails.iter().any(|tail| (tail.after..=tail.last).contains(&applied) || tail.resume_at == applied) {
+        return Ok(());
+    }
+    Err(MachineError::new(format!(
+        "cannot rewind the state to the start of a restored group: applied={applied}; delete the state machine's data \
+         to rebuild it"
+    )))
+}
+
+struct Source<'a> {
+    next: &'a mut dyn FnMut() -> Option<Piece>,
+    finished_at: Option<u64>,
+}
+
+impl Source<'_> {
+    /// Returns `None` at the end of the snapshot.
+    fn chunk(&mut self) -> Result<Option<Bytes>, Interruption> {
+        if self.finished_at.is_none() {
+            match (self.next)().ok_or(Interruption::Cancelled)? {
+                Piece::Chunk(chunk) => return Ok(Some(chunk)),
+                Piece::Finish(index) => self.finished_at = Some(index),
+            }
+        }
+        Ok(None)
+    }
+
+    fn announced_chunk(&mut self) -> Result<Bytes, Interruption> {
+        Ok(self.chunk()?.ok_or_else(|| MachineError::new("restored snapshot ends before its header says"))?)
+    }
+
+    /// Waits for the end, and returns the snapshot's index.
+    fn finish(&mut self) -> Result<u64, Interruption> {
+        self.chunk()?;
+        Ok(self.finished_at.ok_or_else(|| MachineError::new("restored snapshot is longer than its header says"))?)
+    }
+
+    fn finish_at(&mut self, found: u64) -> Result<(), Interruption> {
+        match self.finish()? {
+            expected if expected == found => Ok(()),
+            expected => {
+                Err(MachineError::new(format!("snapshot of another index: found={found} expected={expected}")).into())
+            }
+        }
+    }
+}
+
+/// A snapshot up to the first entry that is streamed.
 #[derive(Default)]
-pub(crate) struct Replay {
+struct Front {
     /// Newest first.
     tails: Vec<Tail>,
     has_snapshot: bool,
 }
 
-impl Replay {
-    /// Takes the next chunk. One that is not part of a tail goes to `restoring`.
-    pub(crate) fn write(&mut self, restoring: &mut Restoring<'_>, chunk: Bytes) -> Result<(), MachineError> {
-        let part = if self.has_snapshot { None } else { ReplayChunk::open(&chunk).map_err(failure)? };
-        let Some(ReplayChunk { after, entries, resume_at }) = part else {
-            self.has_snapshot = true;
-            return restoring.write(chunk);
-        };
-        let last = after + entries.len() as u64;
-        match self.tails.last_mut() {
-            Some(tail) if (tail.resume_at, tail.last) == (resume_at, after) => {
-                tail.last = last;
-                tail.batches.push(entries);
-            }
-            Some(tail) if tail.after != resume_at => {
-                return Err(MachineError::new(format!("restored snapshot has a gap: index={after}")));
-            }
-            _ => self.tails.push(Tail { after, last, batches: vec![entries], resume_at }),
-        }
-        Ok(())
-    }
-
-    /// Installs the snapshot that the tails follow. The state is at `applied` once [`Self::apply`] has run.
-    pub(crate) fn finish(&self, restoring: Restoring<'_>, applied: u64) -> Result<(), MachineError> {
-        let (Some(newest), Some(oldest)) = (self.tails.first(), self.tails.last()) else {
-            return restoring.finish(applied);
-        };
-        match newest.resume_at {
-            found if found != applied => {
-                Err(MachineError::new(format!("snapshot of another index: found={found} expected={applied}")))
-            }
-            // The source had no snapshot, so its tail is its whole log.
-            _ if oldest.after == 0 && !self.has_snapshot => Ok(()),
-            _ => restoring.finish(oldest.after),
-        }
-    }
-
-    /// Applies the tails.
-    pub(crate) fn apply(self, applier: &mut Applier) -> Result<(), MachineError> {
-        // Without a snapshot the old state remains. It is empty, or what an interrupted replay of this log left.
-        let applied = applier.applied();
-        let is_on_the_way = |tail: &Tail| (tail.after..=tail.last).contains(&applied) || tail.resume_at == applied;
-        if !self.tails.is_empty() && !self.tails.iter().any(is_on_the_way) {
-            return Err(MachineError::new(format!(
-                "cannot rewind the state to the start of a restored group: applied={applied}; delete the state \
-                 machine's data to rebuild it"
-            )));
-        }
-        for tail in self.tails.into_iter().rev().filter(|tail| tail.resume_at > applied) {
-            for batch in tail.batches {
-                let entries = batch.into_iter().filter(|entry| entry.index > applied);
-                let entries: Vec<_> = entries.map(|entry| Apply { entry, token: None }).collect();
-                if !entries.is_empty() {
-                    applier.apply(entries).map_err(failure)?;
+impl Front {
+    /// Passes the innermost snapshot to `restoring`.
+    fn read(source: &mut Source<'_>, restoring: &mut Restoring<'_>) -> Result<Self, Interruption> {
+        // The number of chunks that the innermost header has announced, and that have not arrived yet.
+        let (mut front, mut announced) = (Self::default(), None::<u64>);
+        while announced != Some(0) {
+            let chunk = if announced.is_some() { Some(source.announced_chunk()?) } else { source.chunk()? };
+            let Some(chunk) = chunk else { break };
+            announced = announced.map(|count| count - 1);
+            match if front.has_snapshot { None } else { ReplayPart::open(&chunk).map_err(failure)? } {
+                Some(ReplayPart::Header(ReplayHeader { after, last, resume_at, chunks })) => {
+                    front.nest(Tail { after, last, resume_at, buffered: None })?;
+                    announced = Some(chunks);
+                }
+                Some(ReplayPart::Entries(chunk)) => front.buffer(chunk)?,
+                None => {
+                    front.has_snapshot = true;
+                    restoring.write(chunk)?;
                 }
             }
-            applier.jump_to(tail.resume_at).map_err(failure)?;
+        }
+        Ok(front)
+    }
+
+    fn buffer(&mut self, ReplayChunk { after, entries, resume_at }: ReplayChunk) -> Result<(), MachineError> {
+        let last = after + entries.len() as u64;
+        match self.tails.last_mut().filter(|tail| (tail.resume_at, tail.last) == (resume_at, after)) {
+            Some(Tail { last: reached, buffered: Some(batches), .. }) => {
+                *reached = last;
+                batches.push(entries);
+                Ok(())
+            }
+            _ => self.nest(Tail { after, last, resume_at, buffered: Some(vec![entries]) }),
+        }
+    }
+
+    fn nest(&mut self, inner: Tail) -> Result<(), MachineError> {
+        if self.tails.last().is_some_and(|outer| outer.after != inner.resume_at) {
+            return Err(gap(inner.after));
+        }
+        self.tails.push(inner);
+        Ok(())
+    }
+}
+
+/// The entries of one backup.
+struct Tail {
+    after: u64,
+    last: u64,
+    resume_at: u64,
+    /// One batch for each chunk, if they preceded the snapshot.
+    buffered: Option<Vec<Vec<Entry>>>,
+}
+
+impl Tail {
+    fn apply(&mut self, applier: &mut Applier, source: &mut Source<'_>) -> Result<(), Interruption> {
+        if let Some(batches) = self.buffered.take() {
+            return Ok(batches.into_iter().try_for_each(|batch| apply_new(applier, batch))?);
+        }
+        let mut reached = self.after;
+        while reached < self.last {
+            let entries = match ReplayPart::open(&source.announced_chunk()?).map_err(failure)? {
+                Some(ReplayPart::Entries(ReplayChunk { after, entries, resume_at }))
+                    if (after, resume_at) == (reached, self.resume_at) && entries.len() as u64 <= self.last - after =>
+                {
+                    entries
+                }
+                _ => return Err(gap(reached).into()),
+            };
+            reached += entries.len() as u64;
+            apply_new(applier, entries)?;
         }
         Ok(())
     }
+}
+
+/// Skips what an interrupted replay has applied.
+fn apply_new(applier: &mut Applier, entries: Vec<Entry>) -> Result<(), MachineError> {
+    let applied = applier.applied();
+    let entries = entries.into_iter().filter(|entry| entry.index > applied);
+    let entries: Vec<_> = entries.map(|entry| Apply { entry, token: None }).collect();
+    if !entries.is_empty() {
+        applier.apply(entries).map_err(failure)?;
+    }
+    Ok(())
+}
+
+fn gap(index: u64) -> MachineError {
+    MachineError::new(format!("restored snapshot has a gap: index={index}"))
 }
 
 fn failure(error: impl std::error::Error) -> MachineError {

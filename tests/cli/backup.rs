@@ -1,5 +1,7 @@
 //! `bequest backup` and `bequest restore`. The runbook's test covers the ordinary procedures.
 
+mod store;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bequest::admin::{Admin, GroupBuilder};
 use bequest::{default_limits, Group, GroupError, JoinError, Limits, Node, ProposeError};
 
 use crate::counter::{Bug, Counter};
@@ -83,6 +84,33 @@ async fn a_commit_that_drops_session_rows_is_rejected() -> TestResult {
             std::fs::remove_dir_all(world.dir(1))?;
         }
         assert_rows_lost(&world, evidence, &counter).await;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dropped_session_rows_are_found_in_a_snapshot_store() -> TestResult {
+    let world = World::start().await?;
+    world.bootstrap().await?;
+    let (admin, limits) = (Admin::connect(&world.address()).await?, Limits { wal_bytes: 64 << 10, ..default_limits() });
+    let url = format!("file://{}/store", world.scratch.path().display());
+    for (name, has_session) in [("lost", true), ("harmless", false)] {
+        admin.create(GroupBuilder::new(name, &[1, 2]).snapshot_store(&url).limits(limits.clone())).await?;
+        let (counter, node) = (Counter::new(Some(Bug::CommitDropsRows)), world.open(1).await?);
+        let group = node.join(name, counter.clone()).await?;
+        leads(&group).await;
+        if has_session {
+            group.open_session().await?.propose("x").await?;
+        }
+        trim_wal(&group).await;
+        node.shutdown().await?;
+        let node = world.open(1).await?;
+        match node.join(name, counter).await {
+            Err(JoinError::Group(GroupError::RowsLost { .. })) if has_session => {}
+            Ok(group) if !has_session => leads(&group).await,
+            other => panic!("{name}: {other:?}"),
+        }
+        node.shutdown().await?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use super::error::AdminError;
 use super::transport::{children, get, Transport};
 use super::view::GroupView;
+use crate::format::catalog::{open_manifest, total_bytes, Catalog};
 use crate::format::path::{number, WalName};
 use crate::format::record::{self, Manifest, Pointer, SnapshotName};
 use crate::format::segment;
@@ -26,7 +27,7 @@ pub struct WalUsage {
     pub last_index: Option<u64>,
 }
 
-/// A snapshot in ZooKeeper.
+/// A snapshot, according to its manifest in ZooKeeper.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SnapshotInfo {
@@ -34,10 +35,40 @@ pub struct SnapshotInfo {
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-    /// Its size, or `None` if its manifest cannot be read.
+    /// The size of what a rebirth reads for it, or `None` if its manifest cannot be read.
     pub bytes: Option<u64>,
-    /// The number of its chunks, or `None` if its manifest cannot be read.
+    /// The number of its chunks in ZooKeeper, or `None` if it is in a store or its manifest cannot be read.
     pub chunks: Option<u64>,
+    /// Its objects, if it is in the group's snapshot store.
+    pub store: Option<StoredObjects>,
+}
+
+/// The objects that a manifest names. They hold the state at an earlier index, and the log from there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredObjects {
+    /// The index of the newest state.
+    pub snapshot_index: u64,
+    /// The size of that state.
+    pub snapshot_bytes: u64,
+    /// The size of the log after it.
+    pub log_bytes: u64,
+    /// The number of all objects, including those of the older state and log that are kept as a fallback.
+    pub objects: u64,
+    /// The size of their contents.
+    pub total_bytes: u64,
+}
+
+impl StoredObjects {
+    fn of(catalog: &Catalog) -> Self {
+        Self {
+            snapshot_index: catalog.snapshot().end.index,
+            snapshot_bytes: catalog.snapshot().bytes,
+            log_bytes: catalog.log_bytes(),
+            objects: catalog.extents().map(|extent| u64::from(extent.packs)).sum(),
+            total_bytes: total_bytes(catalog.extents()),
+        }
+    }
 }
 
 struct Listed {
@@ -75,18 +106,43 @@ pub async fn last_listed_index(zk: &impl Transport, view: &GroupView) -> Result<
 /// # Errors
 /// If the snapshot pointer is missing or corrupt, or ZooKeeper refuses or does not answer.
 pub async fn snapshots(zk: &impl Transport, view: &GroupView) -> Result<Vec<SnapshotInfo>, AdminError> {
-    let (paths, uuid) = (view.paths(), Some(view.uuid));
-    let path = paths.pointer();
-    let Some((bytes, _)) = get(zk, &path).await? else { return Err(AdminError::Inconsistent { path }) };
-    let pointer: Pointer = record::open(&bytes, uuid).map_err(|error| AdminError::Record { path, error })?;
-    let mut found = Vec::new();
-    for SnapshotName { index, term } in pointer.newest.into_iter().chain(pointer.previous) {
-        let stored = get(zk, &paths.manifest(index, term)).await?;
-        let manifest = stored.and_then(|(bytes, _)| record::open::<Manifest>(&bytes, uuid).ok());
+    let (Pointer { newest, previous, .. }, mut found) = (pointer(zk, view).await?, Vec::new());
+    for name @ SnapshotName { index, term } in newest.into_iter().chain(previous) {
+        let (manifest, catalog) = manifest(zk, view, name).await?.unzip();
+        let store = catalog.flatten().as_ref().map(StoredObjects::of);
         let (bytes, chunks) = manifest.map(|manifest| (manifest.bytes, manifest.chunks.len() as u64)).unzip();
-        found.push(SnapshotInfo { index, term, bytes, chunks });
+        found.push(SnapshotInfo { index, term, bytes, chunks: chunks.filter(|_| store.is_none()), store });
     }
     Ok(found)
+}
+
+/// Returns the catalog of the newest manifest that can be read, if that has one.
+///
+/// # Errors
+/// As for [`snapshots`].
+pub async fn catalog(zk: &impl Transport, view: &GroupView) -> Result<Option<Catalog>, AdminError> {
+    let Pointer { newest, previous, .. } = pointer(zk, view).await?;
+    for name in newest.into_iter().chain(previous) {
+        if let Some((_, catalog)) = manifest(zk, view, name).await? {
+            return Ok(catalog);
+        }
+    }
+    Ok(None)
+}
+
+async fn pointer(zk: &impl Transport, view: &GroupView) -> Result<Pointer, AdminError> {
+    let path = view.paths().pointer();
+    let Some((bytes, _)) = get(zk, &path).await? else { return Err(AdminError::Inconsistent { path }) };
+    record::open(&bytes, Some(view.uuid)).map_err(|error| AdminError::Record { path, error })
+}
+
+async fn manifest(
+    zk: &impl Transport,
+    view: &GroupView,
+    name: SnapshotName,
+) -> Result<Option<(Manifest, Option<Catalog>)>, AdminError> {
+    let stored = get(zk, &view.paths().manifest(name.index, name.term)).await?;
+    Ok(stored.and_then(|(bytes, _)| open_manifest(&bytes, Some(view.uuid)).ok()))
 }
 
 /// Lists segments and end markers in the order of the log.

@@ -24,7 +24,7 @@ pub(super) const METADATA: u8 = 4;
 
 /// The size at which a frame of entries is closed. One entry alone may exceed it by its own fields.
 pub(super) const ENTRIES_BYTES: usize = 512 * 1024;
-/// A frame becomes one znode, so it must fit the request size that nodes probe for.
+/// A frame can become one znode, so it must fit the request size that nodes probe for.
 pub(super) const PAYLOAD_BYTES_MAX: usize = ENTRIES_BYTES + 4096;
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -39,6 +39,9 @@ pub struct Metadata {
     /// Set if the backup was made from a node's data directory.
     #[prost(message, optional, tag = "9")]
     pub survivor: Option<Survivor>,
+    /// The group's snapshot store, for information. The backup does not depend on it.
+    #[prost(string, optional, tag = "10")]
+    pub snapshot_store: Option<String>,
 }
 
 /// The node that a group was rescued from.
@@ -65,6 +68,7 @@ impl Metadata {
             logs_state_limit: view.ballot.config.as_ref().is_some_and(|config| config.logs_state_limit),
             last_term,
             survivor: None,
+            snapshot_store: view.ballot.snapshot_store().map(str::to_owned),
         }
     }
 

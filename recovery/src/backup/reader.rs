@@ -1,6 +1,6 @@
 //! Reads and verifies a backup file.
 
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Seek};
 
 use bytes::Bytes;
 use prost::Message;
@@ -55,10 +55,22 @@ pub struct FileSummary {
     pub last: u64,
     /// The number of frames with entries or chunks.
     pub frames: usize,
+    /// The number of chunks.
+    pub chunks: u64,
+    /// The file up to its last entry.
+    pub entries: Prefix,
     /// The size of the file.
     pub bytes: u64,
     /// The checksum of the file.
     pub digest: [u8; 32],
+}
+
+/// The start of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Prefix {
+    /// Its size.
+    pub bytes: u64,
+    digest: [u8; 32],
 }
 
 /// A part of a backup. None may be trusted before the `End`.
@@ -80,7 +92,8 @@ pub struct FileReader<R> {
     base: u64,
     last: u64,
     frames: usize,
-    has_chunks: bool,
+    chunks: u64,
+    entries: Prefix,
 }
 
 /// Reads a whole backup.
@@ -102,22 +115,42 @@ impl<R: Read> FileReader<R> {
     /// # Errors
     /// See [`FileError`].
     pub fn new(input: R) -> Result<Self, FileError> {
-        let mut reader = Self { input, hasher: blake3::Hasher::new(), base: 0, last: 0, frames: 0, has_chunks: false };
+        let (hasher, entries) = (blake3::Hasher::new(), Prefix::default());
+        let mut reader = Self { input, hasher, base: 0, last: 0, frames: 0, chunks: 0, entries };
+        reader.read_header().map(|()| reader)
+    }
+
+    /// Starts again at the first item.
+    pub(super) fn rewind(&mut self) -> Result<(), FileError>
+    where
+        R: Seek,
+    {
+        self.input.rewind()?;
+        self.hasher.reset();
+        (self.frames, self.chunks, self.entries) = (0, 0, Prefix::default());
+        self.read_header()
+    }
+
+    /// The file up to the last entry that has been read.
+    pub(super) fn entries_read(&self) -> Prefix {
+        self.entries
+    }
+
+    fn read_header(&mut self) -> Result<(), FileError> {
         for expected in frame::MAGIC {
-            if reader.array()? != [*expected] {
+            if self.array()? != [*expected] {
                 return Err(FileError::NotABackup);
             }
         }
-        match reader.array()? {
+        match self.array()? {
             [frame::FORMAT] => {}
             [found] => return Err(FileError::UnsupportedFormat { found }),
         }
-        let (kind, payload) = reader.frame()?;
+        let (kind, payload) = self.frame()?;
         let base = payload[..].try_into().map(u64::from_le_bytes).ok();
-        reader.base =
-            base.filter(|base| kind == frame::BASE && *base <= COUNT_MAX).ok_or(reader.corrupt("bad header"))?;
-        reader.last = reader.base;
-        Ok(reader)
+        self.base = base.filter(|base| kind == frame::BASE && *base <= COUNT_MAX).ok_or(self.corrupt("bad header"))?;
+        self.last = self.base;
+        Ok(())
     }
 
     /// Returns the next item. Must not be called after an error or the end.
@@ -126,14 +159,15 @@ impl<R: Read> FileReader<R> {
     /// See [`FileError`].
     pub fn read(&mut self) -> Result<Item, FileError> {
         let item = match self.frame()? {
-            (frame::ENTRIES, payload) if !self.has_chunks => {
+            (frame::ENTRIES, payload) if self.chunks == 0 => {
                 let Entries { entries } = Message::decode(payload).map_err(|_| self.corrupt("malformed entries"))?;
                 let last = last_index(self.last, &entries).filter(|last| *last > self.last);
                 self.last = last.ok_or(self.corrupt("entries out of order"))?;
+                self.entries = Prefix { bytes: self.hasher.count(), digest: *self.hasher.finalize().as_bytes() };
                 Item::Entries(entries)
             }
             (frame::CHUNK, payload) if self.base > 0 && !payload.is_empty() => {
-                self.has_chunks = true;
+                self.chunks += 1;
                 Item::Chunk(payload)
             }
             (frame::METADATA, payload) => return self.end(payload).map(|summary| Item::End(Box::new(summary))),
@@ -151,13 +185,13 @@ impl<R: Read> FileReader<R> {
         if self.input.by_ref().take(1).read_to_end(&mut Vec::new())? > 0 {
             return Err(self.corrupt("data after the end"));
         }
-        if self.base > 0 && !self.has_chunks {
+        if self.base > 0 && self.chunks == 0 {
             return Err(self.corrupt("snapshot missing"));
         }
         let metadata =
             Metadata::decode(metadata).ok().filter(Metadata::is_valid).ok_or(self.corrupt("bad metadata"))?;
-        let Self { base, last, frames, .. } = *self;
-        Ok(FileSummary { metadata, base, last, frames, bytes: self.hasher.count(), digest })
+        let Self { base, last, frames, chunks, entries, .. } = *self;
+        Ok(FileSummary { metadata, base, last, frames, chunks, entries, bytes: self.hasher.count(), digest })
     }
 
     fn frame(&mut self) -> Result<(u8, Bytes), FileError> {
@@ -185,7 +219,7 @@ impl<R: Read> FileReader<R> {
         Ok(())
     }
 
-    fn corrupt(&self, what: &'static str) -> FileError {
+    pub(super) fn corrupt(&self, what: &'static str) -> FileError {
         FileError::Corrupt { offset: self.hasher.count(), what }
     }
 }

@@ -1,29 +1,37 @@
 //! Creates a group from a backup, in three steps:
 //!
 //! 1. *Claim* the name: create the group with a new UUID and a ballot that is marked as restoring. No node joins it.
-//! 2. *Upload* the file as chunks, fenced by that ballot.
+//! 2. *Upload* the file as one snapshot: as chunks that are fenced by that ballot, or as objects in a snapshot store.
 //! 3. *Publish* in one transaction: the manifest, the pointer, a WAL with one no-op, and a vacant ballot.
 //!
-//! The ballot holds a hash of the file, the epoch and the members. A repeated or concurrent restore with the same hash
-//! writes the same bytes, so it simply joins in. Any other one is refused.
+//! The ballot holds a hash of the file, the epoch, the members and the store. A repeated or concurrent restore with the
+//! same hash writes the same snapshot, so it simply joins in. Any other one is refused.
+//!
+//! Each run names its objects with a random nonce, and publishes only those. Their term is below every leader's, so the
+//! first leader collects the objects of all other runs, which can no longer publish.
 
-use std::io::Read;
+use std::io::{Read, Seek};
 
 use bytes::Bytes;
 
+use super::layout::Layout;
 use super::reader::{FileError, FileSummary};
-use super::upload::{upload, Stop};
+use super::upload::{self, Destination, Stop};
 use crate::admin::transport::{refused_path, transact};
 use crate::admin::{self, AdminError, GroupView, Transport};
 use crate::ballot::wal_header;
+use crate::export::{ObjectStore, StoreError};
+use crate::format::catalog::{seal_manifest, Catalog, Extent};
 use crate::format::entry::{Entry, EntryHash, Position};
 use crate::format::epoch::{epoch_of, first_index, EPOCH_MAX};
-use crate::format::level::{are_members, Configuration, StoredBallot, MEMBERS_MAX};
+use crate::format::level::{are_members, Configuration, StoredBallot, MEMBERS_MAX, STATE_BYTES_MAX};
+use crate::format::pack::{UploadId, PACK_BYTES};
 use crate::format::path::{valid_group_name, WalName};
-use crate::format::record::{self, Ballot, ChunkName, Manifest, Pointer, SnapshotName, Uuid, FORMAT};
+use crate::format::record::{self, Ballot, Limits, Manifest, Pointer, SnapshotName, Uuid, FORMAT};
 use crate::format::segment;
 use crate::genesis::{genesis_record, group_operations};
 use crate::snapshot::archive::CHUNKS_MAX;
+use crate::store::Location;
 use crate::zk::keeper::{Op, Reason, Refusal};
 
 /// A manifest with this many names still fits ZooKeeper's default request size. It leaves room for a full WAL beside the
@@ -50,11 +58,15 @@ pub enum RestoreError {
         /// The nodes.
         members: Vec<u64>,
     },
-    /// The backup does not fit one snapshot.
+    /// The backup needs a snapshot store.
     #[error(
-        "backup has too many parts: parts={parts} limit={FRAMES_MAX}; back up again after the group's next snapshot"
+        "backup is too large for ZooKeeper: bytes={bytes} parts={parts}, the limits are {STATE_BYTES_MAX} bytes of state \
+         and {FRAMES_MAX} parts; restore it with `--snapshot-store URL`"
     )]
+    #[non_exhaustive]
     TooLarge {
+        /// The size of the file.
+        bytes: u64,
         /// The number of chunks that it would need.
         parts: usize,
     },
@@ -67,10 +79,10 @@ pub enum RestoreError {
         /// The name.
         name: String,
     },
-    /// A restore with another file, epoch or members has claimed the name. Nothing was changed.
+    /// A restore with another file, epoch, members or store has claimed the name. Nothing was changed.
     #[error(
-        "another restore is unfinished: name={name}; repeat it with its file, epoch and members, or discard it with \
-         `bequest group delete`"
+        "another restore is unfinished: name={name}; repeat it with its file, epoch, members and store, or discard \
+         it with `bequest group delete`"
     )]
     OtherRestore {
         /// The name.
@@ -82,6 +94,9 @@ pub enum RestoreError {
     /// ZooKeeper refuses or does not answer, or the group was deleted meanwhile.
     #[error(transparent)]
     Admin(#[from] AdminError),
+    /// The snapshot store refuses or does not answer.
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
 
 /// The group that a restore has created.
@@ -94,10 +109,23 @@ pub struct Restored {
     pub uuid: Uuid,
     /// The new group's members.
     pub members: Vec<u64>,
+    /// The new group's limits. Without a snapshot store, the state limit may be lower than the source's.
+    pub limits: Limits,
+    /// The URL of the new group's snapshot store, if it has one.
+    pub snapshot_store: Option<String>,
     /// Every index and term of the new group is at least this.
     pub first_index: u64,
     /// An earlier call had completed this restore, and nothing was changed.
     pub was_complete: bool,
+}
+
+/// Fresh random values for one run of a restore.
+#[derive(Clone, Copy, Debug)]
+pub struct Random {
+    /// The group's UUID, if this run creates it.
+    pub uuid: Uuid,
+    /// Names this run's objects.
+    pub nonce: u64,
 }
 
 /// A validated restore.
@@ -107,15 +135,23 @@ pub struct Plan {
     name: String,
     members: Vec<u64>,
     epoch: u64,
+    store: Option<String>,
+    pack_bytes: u64,
     id: Bytes,
 }
 
 impl Plan {
-    /// Plans to restore a verified file as the group `name`.
+    /// Plans to restore a verified file as the group `name`, into `store` or else into ZooKeeper alone.
     ///
     /// # Errors
-    /// If an argument is invalid.
-    pub fn new(file: FileSummary, name: &str, members: &[u64], epoch: u64) -> Result<Self, RestoreError> {
+    /// If an argument is invalid, or the file needs a store.
+    pub fn new(
+        file: FileSummary,
+        name: &str,
+        members: &[u64],
+        epoch: u64,
+        store: Option<&Location>,
+    ) -> Result<Self, RestoreError> {
         let mut members = members.to_vec();
         members.sort_unstable();
         if !valid_group_name(name) {
@@ -124,32 +160,56 @@ impl Plan {
         if !are_members(&members) {
             return Err(RestoreError::Members { members });
         }
-        if file.frames > FRAMES_MAX {
-            return Err(RestoreError::TooLarge { parts: file.frames });
+        // Only the state machine knows the size of the state. Its limit and the size of the file both bound it.
+        let state_bytes = file.metadata.limits.state_bytes.min(file.bytes);
+        if store.is_none() && (file.frames > FRAMES_MAX || state_bytes > STATE_BYTES_MAX) {
+            return Err(RestoreError::TooLarge { bytes: file.bytes, parts: file.frames });
         }
         check_epoch(epoch, file.last.max(file.metadata.last_term))?;
-        let mut id = blake3::Hasher::new();
+        let (mut id, store) = (blake3::Hasher::new(), store.map(Location::to_string));
         id.update(&file.digest);
         for number in [epoch].iter().chain(&members) {
             id.update(&number.to_le_bytes());
         }
+        if let Some(url) = &store {
+            // No member has the id 0.
+            id.update(&0u64.to_le_bytes()).update(url.as_bytes());
+        }
         let id = Bytes::copy_from_slice(&id.finalize().as_bytes()[..16]);
-        Ok(Self { file, name: name.to_owned(), members, epoch, id })
+        Ok(Self { file, name: name.to_owned(), members, epoch, store, pack_bytes: PACK_BYTES, id })
     }
 
-    /// Runs the restore in an existing cluster. `input` is the file again, and `uuid` is a fresh random one.
+    /// Makes packs small, for tests.
+    #[must_use]
+    pub fn pack_bytes(self, pack_bytes: u64) -> Self {
+        Self { pack_bytes: pack_bytes.max(1), ..self }
+    }
+
+    /// The number of bytes that a run reads from the file.
+    pub fn input_bytes(&self) -> u64 {
+        self.file.bytes + self.file.entries.bytes
+    }
+
+    /// Runs the restore in an existing cluster. `input` is the file again.
     ///
     /// # Errors
     /// See [`RestoreError`].
-    pub async fn run(&self, zk: &impl Transport, input: impl Read, uuid: Uuid) -> Result<Restored, RestoreError> {
-        let claimed = self.claim(zk, uuid).await?;
-        let (was_complete, first_index) = (!claimed.ballot.is_restoring(), first_index(self.epoch));
+    pub async fn run(
+        &self,
+        zk: &impl Transport,
+        store: &impl ObjectStore,
+        input: impl Read + Seek,
+        random: Random,
+    ) -> Result<Restored, RestoreError> {
+        let claimed = self.claim(zk, random.uuid).await?;
+        let was_complete = !claimed.ballot.is_restoring();
         if !was_complete {
-            match upload(zk, &claimed, input, &self.file, first_index).await {
-                Ok(chunks) => self.publish(zk, &claimed, chunks).await?,
+            match self.upload(zk, store, &claimed, input, random.nonce).await {
+                Ok(manifest) => self.publish(zk, &claimed, manifest).await?,
                 Err(Stop::Fenced) => {}
                 Err(Stop::File(error)) => return Err(error.into()),
                 Err(Stop::Admin(error)) => return Err(error.into()),
+                Err(Stop::Store(error)) => return Err(error.into()),
             }
         }
         // The fence is also lost to this restore's own publication, after a lost reply or by a concurrent run.
@@ -158,19 +218,36 @@ impl Plan {
             return Err(AdminError::Deleted { name: view.name }.into());
         }
         view.require_usable()?;
-        Ok(Restored { uuid: view.uuid, members: view.members().to_vec(), name: view.name, first_index, was_complete })
+        Ok(Restored {
+            uuid: view.uuid,
+            members: view.members().to_vec(),
+            limits: view.limits(),
+            snapshot_store: view.ballot.snapshot_store().map(str::to_owned),
+            name: view.name,
+            first_index: first_index(self.epoch),
+            was_complete,
+        })
+    }
+
+    fn configuration(&self) -> Configuration {
+        let (metadata, mut limits) = (&self.file.metadata, self.file.metadata.limits.clone());
+        if self.store.is_none() {
+            limits.state_bytes = limits.state_bytes.min(STATE_BYTES_MAX);
+        }
+        Configuration {
+            // The replay needs the source's limit, so a lower one takes effect as an entry of the first leader.
+            logs_state_limit: metadata.logs_state_limit || limits != metadata.limits,
+            snapshot_store: self.store.clone().unwrap_or_default(),
+            restore_id: self.id.clone(),
+            is_restoring: true,
+            ..Configuration::new(&self.members, limits)
+        }
     }
 
     /// Returns the group of this restore, which it creates if necessary.
     async fn claim(&self, zk: &impl Transport, uuid: Uuid) -> Result<GroupView, RestoreError> {
-        let (metadata, name) = (&self.file.metadata, || self.name.clone());
+        let (metadata, config, name) = (&self.file.metadata, self.configuration(), || self.name.clone());
         let genesis = genesis_record(uuid, &self.members, metadata.initial_limits.clone(), metadata.api.as_deref());
-        let config = Configuration {
-            logs_state_limit: metadata.logs_state_limit,
-            restore_id: self.id.clone(),
-            is_restoring: true,
-            ..Configuration::new(&self.members, metadata.limits.clone())
-        };
         loop {
             let view = match admin::read(zk, &self.name).await {
                 Err(AdminError::NoSuchGroup { .. }) => {
@@ -196,33 +273,62 @@ impl Plan {
         }
     }
 
-    async fn publish(&self, zk: &impl Transport, view: &GroupView, chunks: Vec<ChunkName>) -> Result<(), RestoreError> {
-        let (paths, uuid, first) = (view.paths(), view.uuid.to_bytes(), first_index(self.epoch));
-        // The source's hash chain ends here. The new one starts from a value that no other history has.
-        let base = Position { index: first, term: first, hash: EntryHash(view.uuid.0) };
+    /// The position of the snapshot. The source's hash chain ends here, and the new one starts from a value that no other
+    /// history has.
+    fn base(&self, view: &GroupView) -> Position {
+        let first = first_index(self.epoch);
+        Position { index: first, term: first, hash: EntryHash(view.uuid.0) }
+    }
+
+    /// Returns the snapshot's manifest.
+    async fn upload(
+        &self,
+        zk: &impl Transport,
+        store: &impl ObjectStore,
+        view: &GroupView,
+        input: impl Read + Seek,
+        nonce: u64,
+    ) -> Result<Bytes, Stop> {
+        let (end, voters) = (self.base(view), self.members.clone());
+        let layout = Layout::new(input, &self.file, end.index).map_err(Stop::File)?;
+        if let Some(url) = &self.store {
+            let upload = UploadId { term: end.term, nonce, number: 0 };
+            let (to, empty) = (
+                Destination { store, url, pack_bytes: self.pack_bytes },
+                Extent { upload, packs: 0, bytes: 0, after: 0, end },
+            );
+            let snapshot = upload::to_store(zk, view, layout, to, empty).await?;
+            return Ok(seal_manifest(view.uuid, voters, &Catalog::new(snapshot)));
+        }
+        let chunks = upload::to_zookeeper(zk, view, layout).await?;
+        Ok(record::seal(&Manifest {
+            format: FORMAT,
+            uuid: view.uuid.to_bytes(),
+            index: end.index,
+            term: end.term,
+            hash: end.hash.to_bytes(),
+            voters,
+            bytes: chunks.iter().map(|chunk| u64::from(chunk.length)).sum(),
+            chunks,
+        }))
+    }
+
+    async fn publish(&self, zk: &impl Transport, view: &GroupView, manifest: Bytes) -> Result<(), RestoreError> {
+        let (paths, uuid, base) = (view.paths(), view.uuid.to_bytes(), self.base(view));
+        let first = base.index;
         let record = Ballot { uuid: uuid.clone(), term: first, vacant: true, ..Ballot::default() };
         let config = view.ballot.config.clone().map(|config| Configuration { is_restoring: false, ..config });
         let (ballot, wal) = (StoredBallot::new(record, config), WalName { term: first, node: 0 });
         // A reader accepts a snapshot only if a segment continues it.
         let no_op = Entry { index: first + 1, term: first, ..Entry::default() };
         let (segment, _) = segment::encode(view.uuid, first, 0, base, vec![no_op]);
-        let manifest = Manifest {
-            format: FORMAT,
-            uuid: uuid.clone(),
-            index: first,
-            term: first,
-            hash: base.hash.to_bytes(),
-            voters: self.members.clone(),
-            bytes: chunks.iter().map(|chunk| u64::from(chunk.length)).sum(),
-            chunks,
-        };
         let newest = Some(SnapshotName { index: first, term: first });
         let pointer = Pointer { format: FORMAT, uuid, newest, previous: None };
         let create = |path, data| Op::Create { path, data, ephemeral: false };
         let ops = [
             Op::Set { path: paths.ballot(), data: ballot.encode(), version: view.version },
             view.check_anchor(),
-            create(paths.manifest(first, first), record::seal(&manifest)),
+            create(paths.manifest(first, first), manifest),
             Op::Set { path: paths.pointer(), data: record::seal(&pointer), version: 0 },
             create(paths.wal(wal), wal_header(&ballot)),
             create(paths.bucket(wal, 0), Bytes::new()),

@@ -1,18 +1,24 @@
-//! Stores a backup as the chunks of one snapshot.
+//! Stores the chunks of a restored group's first snapshot, in ZooKeeper or in a snapshot store.
 
-use std::io::Read;
+use std::io::{Read, Seek};
 
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use super::reader::{FileError, FileReader, FileSummary, Item};
+use super::layout::Layout;
+use super::reader::FileError;
 use crate::admin::transport::{get, transact};
 use crate::admin::{AdminError, GroupView, Transport};
+use crate::export::{ObjectStore, StoreError};
+use crate::format::catalog::Extent;
+use crate::format::pack::{ObjectName, Pack};
 use crate::format::record::ChunkName;
-use crate::format::replay::ReplayChunk;
+use crate::store::{Reply, Request};
 use crate::zk::keeper::{Op, Refusal};
 
 const CHUNKS_IN_FLIGHT: usize = 4;
+/// Each is in memory up to three times: as chunks, encoded, and read back.
+const PACKS_IN_FLIGHT: usize = 3;
 const ATTEMPTS_MAX: usize = 8;
 
 /// Why an upload stopped.
@@ -21,32 +27,17 @@ pub(super) enum Stop {
     Fenced,
     File(FileError),
     Admin(AdminError),
+    Store(StoreError),
 }
 
-/// Uploads the file that `expected` describes, and returns the names of its chunks.
-pub(super) async fn upload(
+/// Uploads the chunks as znodes, and returns their names.
+pub(super) async fn to_zookeeper(
     zk: &impl Transport,
     view: &GroupView,
-    input: impl Read,
-    expected: &FileSummary,
-    resume_at: u64,
+    mut chunks: Layout<'_, impl Read + Seek>,
 ) -> Result<Vec<ChunkName>, Stop> {
-    let mut file = FileReader::new(input).map_err(Stop::File)?;
     let (mut names, mut in_flight) = (Vec::new(), FuturesUnordered::new());
-    // Even without entries, one chunk must say where the group resumes.
-    let empty_tail = ReplayChunk { after: expected.base, entries: Vec::new(), resume_at };
-    let mut first = (expected.last == expected.base).then(|| empty_tail.seal());
-    loop {
-        let chunk =
-            match first.take().map_or_else(|| file.read(), |chunk| Ok(Item::Chunk(chunk))).map_err(Stop::File)? {
-                Item::Entries(entries) => ReplayChunk { after: entries[0].index - 1, entries, resume_at }.seal(),
-                Item::Chunk(chunk) => chunk,
-                Item::End(found) if *found == *expected => break,
-                Item::End(found) => {
-                    let what = "the file changed during the restore";
-                    return Err(Stop::File(FileError::Corrupt { offset: found.bytes, what }));
-                }
-            };
+    while let Some(chunk) = chunks.next().map_err(Stop::File)? {
         let hash = Bytes::copy_from_slice(blake3::hash(&chunk).as_bytes());
         names.push(ChunkName { hash: hash.clone(), length: chunk.len() as u32 });
         in_flight.push(store(zk, view, view.paths().chunk(&hash), chunk));
@@ -56,6 +47,62 @@ pub(super) async fn upload(
     }
     while in_flight.next().await.transpose()?.is_some() {}
     Ok(names)
+}
+
+/// Where packs go.
+pub(super) struct Destination<'a, O> {
+    pub(super) store: &'a O,
+    pub(super) url: &'a str,
+    pub(super) pack_bytes: u64,
+}
+
+/// Uploads the chunks as the packs of an empty `extent`, and returns it with their number and size.
+pub(super) async fn to_store(
+    zk: &impl Transport,
+    view: &GroupView,
+    mut chunks: Layout<'_, impl Read + Seek>,
+    to: Destination<'_, impl ObjectStore>,
+    mut extent: Extent,
+) -> Result<Extent, Stop> {
+    let mut in_flight = FuturesUnordered::new();
+    while let Some(pack) = next_pack(&mut chunks, to.pack_bytes).map_err(Stop::File)? {
+        let name = ObjectName { group: view.uuid, upload: extent.upload, pack: extent.packs };
+        (extent.packs, extent.bytes) = (extent.packs + 1, extent.bytes + pack.bytes());
+        in_flight.push(put(zk, view, &to, name, pack));
+        if in_flight.len() >= PACKS_IN_FLIGHT {
+            in_flight.next().await.transpose()?;
+        }
+    }
+    while in_flight.next().await.transpose()?.is_some() {}
+    Ok(extent)
+}
+
+fn next_pack(chunks: &mut Layout<'_, impl Read + Seek>, pack_bytes: u64) -> Result<Option<Pack>, FileError> {
+    let (mut pack, mut bytes) = (Vec::new(), 0);
+    while bytes < pack_bytes {
+        let Some(chunk) = chunks.next()? else { break };
+        // A state machine's chunks may be tiny.
+        bytes += (chunk.len() + size_of::<Bytes>()) as u64;
+        pack.push(chunk);
+    }
+    Ok((!pack.is_empty()).then_some(Pack::Chunks(pack)))
+}
+
+async fn put(
+    zk: &impl Transport,
+    view: &GroupView,
+    to: &Destination<'_, impl ObjectStore>,
+    name: ObjectName,
+    pack: Pack,
+) -> Result<(), Stop> {
+    // Safety does not depend on this check. It ends a run that can no longer publish, and would only add garbage.
+    if transact(zk, &[view.check_ballot(), view.check_anchor()]).await.map_err(Stop::Admin)?.is_err() {
+        return Err(Stop::Fenced);
+    }
+    match to.store.request(to.url, Request::Put(name, pack)).await.map_err(Stop::Store)? {
+        Reply::Done => Ok(()),
+        other => Err(Stop::Store(StoreError::new(to.url, format!("unexpected reply: {other:?}")))),
+    }
 }
 
 /// Creates a chunk, unless an earlier attempt has, and reads it back.

@@ -6,6 +6,7 @@ use futures::stream::{FuturesOrdered, StreamExt};
 
 use super::Session;
 use crate::admin::AdminError;
+use crate::format::catalog::Catalog;
 use crate::format::entry::{Entry, EntryHash, Position};
 use crate::format::record::Manifest;
 use crate::wal::reader::{Ask, End, Pass, Reader};
@@ -16,10 +17,17 @@ const WINDOW_UNUSED: usize = 48;
 
 type Answer = Result<(u64, SessionNumber, Outcome), AdminError>;
 
+/// The manifest that a pass has chosen.
+pub(super) struct Chosen {
+    pub(super) base: Position,
+    pub(super) manifest: Manifest,
+    pub(super) catalog: Option<Catalog>,
+}
+
 /// What one reply has added.
 pub(super) struct Batch {
     /// The snapshot that the entries follow. Reported once, and only if the pass needs one.
-    pub(super) snapshot: Option<(Position, Manifest)>,
+    pub(super) snapshot: Option<Chosen>,
     pub(super) entries: Vec<(Entry, EntryHash)>,
     pub(super) end: Option<End>,
 }
@@ -53,8 +61,11 @@ impl<R: Fn(Ask) -> F, F: Future<Output = Answer>> Passing<R, F> {
             }
             _ => (self.reader.take_verified(), self.reader.snapshot()),
         };
-        let snapshot =
-            snapshot.filter(|_| !self.has_reported_snapshot).map(|(base, manifest)| (base, manifest.clone()));
+        let snapshot = snapshot.filter(|_| !self.has_reported_snapshot).map(|(base, manifest)| Chosen {
+            base,
+            manifest: manifest.clone(),
+            catalog: self.reader.catalog().cloned(),
+        });
         self.has_reported_snapshot |= snapshot.is_some();
         Ok(Batch { snapshot, entries, end })
     }

@@ -6,7 +6,8 @@ use crate::format::entry::Position;
 use crate::format::record::{self, SnapshotName, Uuid, FORMAT};
 use crate::zk::keeper::Op;
 
-/// A pin lasts two minutes, so this suffices for any sink that takes a chunk every seven seconds.
+/// A pin lasts two minutes, so this suffices for any sink that takes a chunk every seven seconds. With a store, it is
+/// renewed after every object.
 pub(super) const CHUNKS_PER_RENEWAL: usize = 16;
 
 pub(super) struct Pin {

@@ -1,7 +1,15 @@
-//! The chunks that carry a backup's WAL tail inside the first snapshot of a restored group.
+//! The chunks that carry a backup's log inside the first snapshot of a restored group.
 //!
-//! A restore cannot run the state machine, so it cannot fold the tail into the state. It puts these chunks before the
-//! backup's own, and each node applies their entries when it loads that snapshot.
+//! A restore cannot run the state machine, so it cannot fold the backup's entries into the state. Each node applies
+//! them when it loads that snapshot. There are two layouts:
+//!
+//! ```text
+//! streamed:  ReplayHeader, the backup's own chunks, ReplayChunks
+//! buffered:  ReplayChunks, the backup's own chunks                  (no longer written)
+//! ```
+//!
+//! A state machine's chunk can hold any bytes. It is never mistaken for one of these, because only the leading chunks of
+//! a snapshot are examined, and the header counts the backup's own. Those can again have either layout.
 //!
 //! A chunk is a magic string, a format byte, a protobuf message and a little-endian CRC32C of the rest.
 
@@ -13,19 +21,44 @@ use super::record::{RecordError, COUNT_MAX};
 
 /// Differs from the magic of a snapshot header, which is every other snapshot's first chunk.
 const MAGIC: &[u8] = b"bqreplay";
-const FORMAT: u8 = 1;
+const ENTRIES_FORMAT: u8 = 1;
+const HEADER_FORMAT: u8 = 2;
 const KIND: &str = "replay chunk";
 
-/// Consecutive entries of a backup's tail.
+/// Announces a backup's snapshot, and the entries that follow it.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct ReplayHeader {
+    /// The index of the backup's snapshot, or 0 if it has none.
+    #[prost(uint64, tag = "1")]
+    pub after: u64,
+    /// The backup's last index.
+    #[prost(uint64, tag = "2")]
+    pub last: u64,
+    /// The index at which the restored group continues.
+    #[prost(uint64, tag = "3")]
+    pub resume_at: u64,
+    /// The number of chunks in the backup's snapshot.
+    #[prost(uint64, tag = "4")]
+    pub chunks: u64,
+}
+
+impl ReplayHeader {
+    /// Encodes the header with its checksum.
+    pub fn seal(&self) -> Bytes {
+        seal(HEADER_FORMAT, self)
+    }
+}
+
+/// Consecutive entries of a backup.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ReplayChunk {
     /// The index before the first entry.
     #[prost(uint64, tag = "1")]
     pub after: u64,
-    /// The entries, with their original indexes. There are none if the whole tail is empty.
+    /// The entries, with their original indexes. There are none if a buffered backup has no entry at all.
     #[prost(message, repeated, tag = "2")]
     pub entries: Vec<Entry>,
-    /// The index at which the restored group continues after the whole tail.
+    /// The index at which the restored group continues after the backup's last entry.
     #[prost(uint64, tag = "3")]
     pub resume_at: u64,
 }
@@ -33,15 +66,21 @@ pub struct ReplayChunk {
 impl ReplayChunk {
     /// Encodes the chunk with its checksum.
     pub fn seal(&self) -> Bytes {
-        let mut bytes = Vec::with_capacity(MAGIC.len() + 5 + self.encoded_len());
-        bytes.put_slice(MAGIC);
-        bytes.put_u8(FORMAT);
-        self.encode_raw(&mut bytes);
-        bytes.put_u32_le(crc32c::crc32c(&bytes));
-        bytes.into()
+        seal(ENTRIES_FORMAT, self)
     }
+}
 
-    /// Decodes a chunk at the start of a snapshot. Returns `None` for any other kind of chunk.
+/// A chunk that a restore has added to a backup's snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReplayPart {
+    /// The start of the streamed layout.
+    Header(ReplayHeader),
+    /// Entries.
+    Entries(ReplayChunk),
+}
+
+impl ReplayPart {
+    /// Decodes a chunk that is known not to be a state machine's. Returns `None` for any other kind of chunk.
     ///
     /// # Errors
     /// If the chunk is corrupt or of a newer format.
@@ -56,20 +95,40 @@ impl ReplayChunk {
         if found != computed {
             return Err(RecordError::Crc { kind: KIND, found, computed });
         }
-        if body[MAGIC.len()] != FORMAT {
-            return Err(RecordError::UnsupportedFormat {
-                kind: KIND,
-                found: body[MAGIC.len()].into(),
-                max: FORMAT.into(),
-            });
-        }
-        let malformed = |field| RecordError::Field { kind: KIND, field };
-        let decoded = Self::decode(chunk.slice(MAGIC.len() + 1..body.len())).map_err(|_| malformed("protobuf"))?;
-        match last_index(decoded.after, &decoded.entries) {
-            Some(last) if last < decoded.resume_at && decoded.resume_at <= COUNT_MAX => Ok(Some(decoded)),
-            _ => Err(malformed("index")),
+        let message = chunk.slice(MAGIC.len() + 1..body.len());
+        let decoded = match body[MAGIC.len()] {
+            ENTRIES_FORMAT => Message::decode(message).map(Self::Entries),
+            HEADER_FORMAT => Message::decode(message).map(Self::Header),
+            found => {
+                let (found, max) = (found.into(), HEADER_FORMAT.into());
+                return Err(RecordError::UnsupportedFormat { kind: KIND, found, max });
+            }
+        };
+        match decoded {
+            Ok(part) if part.is_valid() => Ok(Some(part)),
+            Ok(_) => Err(RecordError::Field { kind: KIND, field: "index" }),
+            Err(_) => Err(RecordError::Field { kind: KIND, field: "protobuf" }),
         }
     }
+
+    fn is_valid(&self) -> bool {
+        let (last, resume_at) = match *self {
+            Self::Header(ReplayHeader { after, last, resume_at, chunks }) => {
+                ((after <= last && (after == 0) == (chunks == 0)).then_some(last), resume_at)
+            }
+            Self::Entries(ReplayChunk { after, ref entries, resume_at }) => (last_index(after, entries), resume_at),
+        };
+        last.is_some_and(|last| last < resume_at && resume_at <= COUNT_MAX)
+    }
+}
+
+fn seal(format: u8, message: &impl Message) -> Bytes {
+    let mut bytes = Vec::with_capacity(MAGIC.len() + 5 + message.encoded_len());
+    bytes.put_slice(MAGIC);
+    bytes.put_u8(format);
+    message.encode_raw(&mut bytes);
+    bytes.put_u32_le(crc32c::crc32c(&bytes));
+    bytes.into()
 }
 
 /// Returns the index of the last entry, if they are consecutive from `after` on.

@@ -1,27 +1,32 @@
 //! The backup file, and restores under crashes, lost replies and races.
 
 use std::cell::{Cell, RefCell};
+use std::io::{self, Cursor, Read, Seek, SeekFrom};
 
 use bequest_recovery::admin::{self, AdminError, Change, GroupView};
 use bequest_recovery::backup::{
-    verify, FileError, FileReader, FileWriter, Item, Metadata, Plan, RestoreError, Restored, Survivor,
+    verify, FileError, FileReader, FileWriter, Item, Metadata, Plan, Random, RestoreError, Restored, Survivor,
 };
 use bequest_recovery::ballot::seal_stored;
 use bequest_recovery::entry::Entry;
 use bequest_recovery::epoch::{first_index, EPOCH_MAX};
+use bequest_recovery::export::{ObjectStore, StoreError};
 use bequest_recovery::genesis::DEFAULT_LIMITS;
 use bequest_recovery::keeper::{Outcome, Reply, Request};
-use bequest_recovery::level::StoredBallot;
+use bequest_recovery::level::{StoredBallot, STATE_BYTES_MAX};
 use bequest_recovery::record::{Ballot, Limits, Uuid};
-use bequest_recovery::replay::ReplayChunk;
+use bequest_recovery::replay::{ReplayChunk, ReplayHeader};
+use bequest_recovery::store::{self, Location};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::export::{collect, ready, via};
+use crate::export::{collect_from, ready, via};
+use crate::stored::{Objects, StoreVia, URL};
 use crate::world::{entries, unknown, World, UUID};
 
 const FIXTURE: &[u8] = include_bytes!("../golden/backup-1.bin");
+const STORE_FIXTURE: &[u8] = include_bytes!("../golden/backup-1-store.bin");
 
 fn metadata() -> Metadata {
     Metadata {
@@ -34,14 +39,32 @@ fn metadata() -> Metadata {
         logs_state_limit: true,
         last_term: 3,
         survivor: Some(Survivor { node: 2, committed: 8 }),
+        snapshot_store: None,
+    }
+}
+
+fn store_metadata() -> Metadata {
+    let limits = Limits { state_bytes: 100 << 30, ..DEFAULT_LIMITS };
+    let snapshot_store = Some("s3://source/prefix".to_owned());
+    Metadata {
+        initial_limits: limits.clone(),
+        limits,
+        logs_state_limit: false,
+        survivor: None,
+        snapshot_store,
+        ..metadata()
     }
 }
 
 fn write(base: u64, entries: &[Entry], chunks: &[Bytes]) -> Vec<u8> {
+    write_with(base, entries, chunks, &metadata())
+}
+
+fn write_with(base: u64, entries: &[Entry], chunks: &[Bytes], metadata: &Metadata) -> Vec<u8> {
     let mut writer = FileWriter::new(Vec::new(), base).expect("memory");
     entries.iter().for_each(|entry| writer.entry(entry.clone()).expect("memory"));
     chunks.iter().for_each(|chunk| writer.chunk(chunk).expect("memory"));
-    writer.finish(&metadata()).expect("memory")
+    writer.finish(metadata).expect("memory")
 }
 
 fn read(file: &[u8]) -> (Vec<Entry>, Vec<Bytes>) {
@@ -64,6 +87,15 @@ fn fixture_chunks() -> Vec<Bytes> {
 fn write_fixture() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/backup-1.bin");
     std::fs::write(path, write(7, &entries(8, 3, 3), &fixture_chunks())).expect("a writable checkout");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/backup-1-store.bin");
+    let file = write_with(7, &entries(8, 3, 3), &fixture_chunks(), &store_metadata());
+    std::fs::write(path, file).expect("a writable checkout");
+}
+
+#[test]
+fn the_backup_of_a_group_with_a_store_matches_its_fixture() {
+    assert_eq!(write_with(7, &entries(8, 3, 3), &fixture_chunks(), &store_metadata()), STORE_FIXTURE);
+    assert_eq!(verify(STORE_FIXTURE).expect("intact").metadata, store_metadata());
 }
 
 #[test]
@@ -130,11 +162,23 @@ fn a_checksum_does_not_excuse_an_inconsistent_file() {
 struct Target {
     world: RefCell<World>,
     last_uuid: Cell<u8>,
+    /// Where restores put the snapshot.
+    store: Option<Location>,
+    objects: Objects,
 }
 
 impl Target {
+    /// A cluster in which the name is in use.
+    fn occupied() -> Self {
+        Self { world: RefCell::new(World::new()), last_uuid: Cell::new(100), store: None, objects: Objects::default() }
+    }
+
+    fn with_store(self, has_store: bool) -> Self {
+        Self { store: has_store.then(|| Location::parse(URL).expect("a URL")), ..self }
+    }
+
     fn new(was_deleted: bool) -> Self {
-        let target = Self { world: RefCell::new(World::new()), last_uuid: Cell::new(100) };
+        let target = Self::occupied();
         if was_deleted {
             target.world.borrow_mut().zoo.tamper("/nodes/00000000000000000001", None);
             target.world.borrow_mut().zoo.tamper("/nodes/00000000000000000002", None);
@@ -172,8 +216,19 @@ impl Target {
         epoch: u64,
         request: impl Fn(Request) -> Result<Outcome, AdminError>,
     ) -> Result<Restored, RestoreError> {
-        let uuid = Uuid([self.last_uuid.replace(self.last_uuid.get() + 1); 16]);
-        ready(Plan::new(verify(FIXTURE)?, "g", &[2, 1], epoch)?.run(&via(request), FIXTURE, uuid))
+        self.restore_file(FIXTURE, epoch, request, &self.objects)
+    }
+
+    fn restore_file(
+        &self,
+        file: &[u8],
+        epoch: u64,
+        request: impl Fn(Request) -> Result<Outcome, AdminError>,
+        store: &impl ObjectStore,
+    ) -> Result<Restored, RestoreError> {
+        let run = self.last_uuid.replace(self.last_uuid.get() + 1);
+        let plan = Plan::new(verify(file)?, "g", &[2, 1], epoch, self.store.as_ref())?.pack_bytes(60);
+        ready(plan.run(&via(request), store, Cursor::new(file), Random { uuid: Uuid([run; 16]), nonce: run.into() }))
     }
 
     fn znodes(&self) -> Vec<(String, Bytes, i32)> {
@@ -183,17 +238,23 @@ impl Target {
 
     /// Checks that a replica would find the fixture's data.
     fn assert_restored(&self, epoch: u64) {
-        let (found, summary, _) = collect(&via(|request| Ok(self.execute(&request))), None).expect("a readable group");
+        let (found, summary, _) =
+            collect_from(&via(|request| Ok(self.execute(&request))), &self.objects, None).expect("a readable group");
+        let has_chunks = self.znodes().iter().any(|(path, ..)| path.contains("chunks/"));
+        assert_eq!((summary.catalog.is_some(), !has_chunks), (self.store.is_some(), self.store.is_some()));
+        // Leaders have higher terms, so they collect what other runs have left.
+        assert!(self.objects.0.borrow().keys().all(|name| name.upload.term == first_index(epoch)));
         let (first, view) = (first_index(epoch), summary.view);
         let tail = ReplayChunk { after: 7, entries: entries(8, 3, 3), resume_at: first };
-        assert_eq!(found.chunks, [vec![tail.seal()], fixture_chunks()].concat());
+        let header = ReplayHeader { after: 7, last: 10, resume_at: first, chunks: 6 };
+        assert_eq!(found.chunks, [vec![header.seal()], fixture_chunks(), vec![tail.seal()]].concat());
         assert_eq!(
             (found.base.index, found.base.term, summary.end.index, view.ballot.term),
             (first, first, first + 1, first)
         );
         assert_eq!(
             Metadata { name: "source".into(), uuid: UUID.to_bytes(), ..Metadata::of(&view, 3) },
-            Metadata { survivor: None, ..metadata() }
+            Metadata { survivor: None, snapshot_store: self.store.as_ref().map(Location::to_string), ..metadata() }
         );
         assert!(view.uuid != UUID && view.ballot.vacant && !view.is_recreated);
     }
@@ -205,9 +266,9 @@ fn crash() -> AdminError {
 
 #[test]
 fn a_restore_can_be_repeated_after_a_crash_at_any_step_and_its_late_requests_change_nothing() {
-    for (was_deleted, is_applied) in [(false, false), (false, true), (true, false), (true, true)] {
+    for [was_deleted, is_applied, has_store] in (0..8).map(|case| [1, 2, 4].map(|bit| case & bit != 0)) {
         for step in 0.. {
-            let (target, sent) = (Target::new(was_deleted), RefCell::new(Vec::new()));
+            let (target, sent) = (Target::new(was_deleted).with_store(has_store), RefCell::new(Vec::new()));
             let first = target.restore_via(2, |request| {
                 sent.borrow_mut().push(request.clone());
                 let number = sent.borrow().len() - 1;
@@ -233,10 +294,10 @@ fn a_restore_can_be_repeated_after_a_crash_at_any_step_and_its_late_requests_cha
 
 #[test]
 fn a_restore_survives_a_lost_reply_or_a_concurrent_restore_at_any_step() {
-    for was_deleted in [false, true] {
+    for (was_deleted, has_store) in [(false, false), (true, false), (false, true), (true, true)] {
         for fault in ["lost request", "lost reply", "concurrent"] {
             for step in 0.. {
-                let (target, sent) = (Target::new(was_deleted), Cell::new(0));
+                let (target, sent) = (Target::new(was_deleted).with_store(has_store), Cell::new(0));
                 let restored = target.restore_via(1, |request| {
                     Ok(match (sent.replace(sent.get() + 1) == step).then_some(fault) {
                         None => target.execute(&request),
@@ -284,7 +345,7 @@ fn a_restore_that_is_deleted_at_any_step_fails_and_leaves_no_data() {
 
 #[test]
 fn a_restore_never_overwrites_a_group_or_another_restore() {
-    let existing = Target { world: RefCell::new(World::new()), last_uuid: Cell::new(100) };
+    let existing = Target::occupied();
     let before = existing.znodes();
     assert!(matches!(existing.restore(1), Err(RestoreError::Exists { .. })));
     assert_eq!(existing.znodes(), before);
@@ -321,8 +382,9 @@ fn a_restore_never_overwrites_a_group_or_another_restore() {
 #[test]
 fn a_plan_checks_its_arguments_and_a_run_checks_the_file_again() {
     let later = write(first_index(5) + 1, &[], &fixture_chunks());
-    let plan =
-        |file: &[u8], name, members: &[u64], epoch| Plan::new(verify(file).expect("intact"), name, members, epoch);
+    let plan = |file: &[u8], name, members: &[u64], epoch| {
+        Plan::new(verify(file).expect("intact"), name, members, epoch, None)
+    };
     for (file, epoch, expected) in [(FIXTURE, 0, 1), (FIXTURE, EPOCH_MAX + 1, 1), (&later[..], 5, 6)] {
         assert!(matches!(plan(file, "g", &[1], epoch), Err(RestoreError::Epoch { min, .. }) if min == expected));
     }
@@ -330,9 +392,84 @@ fn a_plan_checks_its_arguments_and_a_run_checks_the_file_again() {
     assert!(matches!(plan(FIXTURE, "a/b", &[1], 1), Err(RestoreError::Admin(AdminError::Name { .. }))));
 
     let (target, plan) = (Target::new(false), plan(FIXTURE, "g", &[1], 6).expect("valid"));
-    let changed = ready(plan.run(&via(|request| Ok(target.execute(&request))), &later[..], Uuid([9; 16])));
-    assert!(matches!(changed, Err(RestoreError::File(FileError::Corrupt { .. }))), "{changed:?}");
-    assert!(target.view().expect("claimed").ballot.is_restoring());
+    let (zk, random) = (via(|request| Ok(target.execute(&request))), Random { uuid: Uuid([9; 16]), nonce: 1 });
+    let other_entries = write(7, &entries(8, 3, 2), &fixture_chunks());
+    for (first, second) in [(&later[..], FIXTURE), (FIXTURE, &other_entries[..]), (FIXTURE, &later[..])] {
+        let changed = ready(plan.run(&zk, &target.objects, Replaced(first, second), random));
+        assert!(matches!(changed, Err(RestoreError::File(FileError::Corrupt { .. }))), "{changed:?}");
+        assert!(target.view().expect("claimed").ballot.is_restoring());
+    }
+}
+
+/// A file that has other contents once it is rewound.
+struct Replaced<'a>(&'a [u8], &'a [u8]);
+
+impl Read for Replaced<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer)
+    }
+}
+
+impl Seek for Replaced<'_> {
+    fn seek(&mut self, _: SeekFrom) -> io::Result<u64> {
+        self.0 = self.1;
+        Ok(0)
+    }
+}
+
+#[test]
+fn a_failed_or_late_put_is_harmless_and_the_store_is_part_of_the_restore() {
+    for step in 0.. {
+        let (target, sent, late) = (Target::new(false).with_store(true), Cell::new(0), RefCell::new(Vec::new()));
+        let store = StoreVia(|request: store::Request| {
+            if sent.replace(sent.get() + 1) < step {
+                return Ok(target.objects.execute(request));
+            }
+            late.borrow_mut().push(request);
+            Err(StoreError::new(URL, "refused"))
+        });
+        match target.restore_file(FIXTURE, 1, |request| Ok(target.execute(&request)), &store) {
+            Err(RestoreError::Store(_)) => assert!(target.view().expect("claimed").ballot.is_restoring()),
+            other => return assert!(other.is_ok() && step > 2, "step={step}: {other:?}"),
+        }
+        let target = target.with_store(false);
+        assert!(matches!(target.restore(1), Err(RestoreError::OtherRestore { .. })));
+        let target = target.with_store(true);
+        assert_eq!(target.restore(1).expect("repeated").snapshot_store.as_deref(), Some(URL));
+        late.take().into_iter().for_each(|request| drop(target.objects.execute(request)));
+        target.assert_restored(1);
+    }
+}
+
+#[test]
+fn a_restore_uses_a_store_only_if_one_is_named_and_otherwise_lowers_the_state_limit() {
+    for (has_store, state_bytes) in [(false, STATE_BYTES_MAX), (true, 100 << 30)] {
+        let target = Target::new(false).with_store(has_store);
+        let restored = target.restore_file(STORE_FIXTURE, 1, |request| Ok(target.execute(&request)), &target.objects);
+        let (restored, found) = (restored.expect("restore"), Metadata::of(&target.view().expect("a group"), 3));
+        assert_eq!(
+            (restored.snapshot_store.as_deref(), restored.limits.state_bytes),
+            (has_store.then_some(URL), state_bytes)
+        );
+        assert_eq!((found.initial_limits, found.logs_state_limit), (store_metadata().initial_limits, !has_store));
+    }
+}
+
+#[test]
+fn a_backup_that_is_too_large_for_zookeeper_needs_a_store() {
+    let many_parts = write(7, &[], &vec![Bytes::from_static(b"x"); 24_001]);
+    let [mut large_state, mut large_wal] = [STORE_FIXTURE, FIXTURE].map(|file| verify(file).expect("intact"));
+    (large_state.bytes, large_wal.bytes) = (STATE_BYTES_MAX + 1, STATE_BYTES_MAX + 1);
+    assert!(Plan::new(large_wal, "g", &[1], 1, None).is_ok());
+    for file in [verify(&many_parts[..]).expect("intact"), large_state] {
+        let error = Plan::new(file, "g", &[1], 1, None).expect_err("too large");
+        assert!(matches!(error, RestoreError::TooLarge { .. }) && error.to_string().contains("--snapshot-store"));
+    }
+    let target = Target::new(false).with_store(true);
+    let zk = via(|request| Ok(target.execute(&request)));
+    let plan = Plan::new(verify(&many_parts[..]).expect("intact"), "g", &[1], 1, target.store.as_ref()).expect("fits");
+    ready(plan.run(&zk, &target.objects, Cursor::new(many_parts), Random { uuid: UUID, nonce: 1 })).expect("restore");
+    assert_eq!(collect_from(&zk, &target.objects, None).expect("export").0.chunks.len(), 24_002);
 }
 
 #[test]

@@ -6,11 +6,12 @@ use std::task::{Context, Poll, Waker};
 
 use bequest_recovery::admin::{AdminError, Transport};
 use bequest_recovery::entry::{Entry, Position};
-use bequest_recovery::export::{export, ExportError, Part, Session, Summary};
+use bequest_recovery::export::{export, ExportError, ObjectStore, Part, Session, Summary};
 use bequest_recovery::keeper::{Op, Outcome, Request, SessionNumber};
 use bytes::Bytes;
 
 use crate::archive::Keeping;
+use crate::stored::Objects;
 use crate::world::{create, unknown, World};
 
 /// A transport that answers immediately.
@@ -85,15 +86,29 @@ pub(crate) struct Exported {
 }
 
 pub(crate) fn collect(zk: &impl Session, pin: Option<u64>) -> Result<(Exported, Summary, usize), ExportError> {
-    let (mut found, mut starts) = (Exported::default(), 0);
-    let summary = ready(export(zk, "g", pin, &mut |part| {
+    collect_from(zk, &Objects::default(), pin)
+}
+
+/// Returns what was exported, and how often the export started.
+pub(crate) fn collect_from(
+    zk: &impl Session,
+    store: &impl ObjectStore,
+    pin: Option<u64>,
+) -> Result<(Exported, Summary, usize), ExportError> {
+    let (mut found, mut wal, mut starts) = (Exported::default(), Vec::new(), 0);
+    let summary = ready(export(zk, Some(store), "g", pin, &mut |part| {
         match part {
-            Part::Start { base, .. } => (found, starts) = (Exported { base, ..Exported::default() }, starts + 1),
-            Part::Entry(entry) => found.entries.push(entry),
+            Part::Start { base, .. } => {
+                (found, wal, starts) = (Exported { base, ..Exported::default() }, Vec::new(), starts + 1);
+            }
+            Part::Entry(entry) => wal.push(entry),
+            Part::Offloaded(entry) if found.chunks.is_empty() => found.entries.push(entry),
+            Part::Offloaded(_) => panic!("a backup file has its entries before its chunks"),
             Part::Chunk(chunk) => found.chunks.push(chunk),
         }
         Ok(())
     }))?;
+    found.entries.append(&mut wal);
     assert_eq!(found.entries.iter().fold(found.base, |end, entry| end.next(entry)), summary.end);
     Ok((found, summary, starts))
 }

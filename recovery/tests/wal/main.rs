@@ -6,4 +6,5 @@ mod buckets;
 mod export;
 mod log;
 mod objects;
+mod stored;
 mod world;

@@ -1,7 +1,7 @@
 //! Runs a job on a blocking thread, with progress reports and cancellation.
 
 use std::future::Future;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -16,7 +16,7 @@ pub enum Stage {
     Writing,
     /// Checking the backup file.
     Verifying,
-    /// Uploading the backup file to ZooKeeper.
+    /// Uploading the backup file to ZooKeeper or the snapshot store. Its entries are read twice.
     Uploading,
 }
 
@@ -28,7 +28,7 @@ pub struct Progress {
     pub stage: Stage,
     /// The bytes of the file that this stage has processed.
     pub bytes: u64,
-    /// The approximate size of the file, if it is known.
+    /// The approximate number of bytes that this stage will process, if it is known.
     pub total_bytes: Option<u64>,
 }
 
@@ -67,7 +67,12 @@ impl Reporter {
     }
 
     /// Wraps a file so that reading it reports progress.
-    pub(super) fn watch<R: Read>(&mut self, stage: Stage, input: R, total_bytes: u64) -> impl Read + use<'_, R> {
+    pub(super) fn watch<R: Read + Seek>(
+        &mut self,
+        stage: Stage,
+        input: R,
+        total_bytes: u64,
+    ) -> impl Read + Seek + use<'_, R> {
         Watched { reporter: self, stage, input, bytes: 0, total_bytes }
     }
 
@@ -122,6 +127,12 @@ impl<R: Read> Read for Watched<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.input.read(buffer)?;
         self.bytes += count as u64;
-        self.reporter.report(self.stage, self.bytes, Some(self.total_bytes)).map(|()| count)
+        self.reporter.report(self.stage, self.bytes, Some(self.total_bytes.max(self.bytes))).map(|()| count)
+    }
+}
+
+impl<R: Seek> Seek for Watched<'_, R> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.input.seek(position)
     }
 }

@@ -30,13 +30,14 @@ pub enum BackupError {
         /// What is wrong.
         cause: FileError,
     },
-    /// The group cannot be read from ZooKeeper.
+    /// The group cannot be read from ZooKeeper or its snapshot store.
     #[error(transparent)]
     Export(ExportError),
-    /// The group cannot be created in ZooKeeper.
+    /// The group cannot be created in ZooKeeper or its snapshot store.
     #[error(transparent)]
     Restore(RestoreError),
-    /// The cluster cannot be created, or the limits of a rescue are invalid.
+    /// The cluster cannot be created, the snapshot store of a restore fails its test, or the limits of a rescue are
+    /// invalid.
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     /// The data directory cannot yield the group.
@@ -100,7 +101,11 @@ pub enum RescueError {
         log_start: u64,
     },
     /// The group must have had a higher state limit. With this one, the replay would reject acknowledged writes.
-    #[error("the state exceeds the given limit: bytes={bytes} state_bytes={limit}; pass the group's original limits")]
+    #[error(
+        "the state exceeds the given limit: bytes={bytes} state_bytes={limit}; pass the group's original limits. With a \
+         snapshot store, the default was --state-bytes {}GiB",
+        crate::default_limits_with_store().state_bytes >> 30
+    )]
     #[non_exhaustive]
     StateExceedsLimit {
         /// The size of the state.

@@ -18,6 +18,8 @@ pub struct BackupInfo {
     pub members: Vec<u64>,
     /// The group's limits.
     pub limits: Limits,
+    /// The URL of the group's snapshot store. The backup does not depend on it. Unknown after a rescue.
+    pub snapshot_store: Option<String>,
     /// The backup contains every entry up to this index.
     pub index: u64,
     /// The term of that entry.
@@ -42,9 +44,9 @@ pub struct Rescued {
 
 impl BackupInfo {
     pub(super) fn new(metadata: Metadata, index: u64, bytes: u64) -> Self {
-        let Metadata { name, uuid, api, members, limits, last_term: term, survivor, .. } = metadata;
+        let Metadata { name, uuid, api, members, limits, last_term: term, survivor, snapshot_store, .. } = metadata;
         let uuid = Uuid::from_slice(&uuid).expect("metadata is validated when it is read");
         let rescued = survivor.map(|survivor| Rescued { node: survivor.node, committed_index: survivor.committed });
-        Self { name, uuid, api, members, limits, index, term, epoch: epoch_of(index), bytes, rescued }
+        Self { name, uuid, api, members, limits, snapshot_store, index, term, epoch: epoch_of(index), bytes, rescued }
     }
 }

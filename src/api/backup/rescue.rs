@@ -5,6 +5,7 @@ mod survivor;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use bequest_recovery::admin::check_limits_with_store;
 use bequest_recovery::backup::{Metadata, Survivor};
 use bequest_recovery::entry::Entry;
 use bequest_recovery::record::{Limits, Uuid};
@@ -13,7 +14,7 @@ use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::error::{BackupError, RescueError};
 use super::info::BackupInfo;
 use super::output::{directory_of, Output, Writer};
-use crate::api::bootstrap::check_limits;
+use crate::api::bootstrap::bad_limit;
 use crate::api::join_context::JoinContext;
 use crate::command::{Control, Payload};
 use crate::replica::event::default_limits;
@@ -23,14 +24,15 @@ use survivor::LocalCopy;
 
 const PAGE_BYTES: u64 = 4 << 20;
 
-/// Writes a backup from a stopped node's data directory, for when ZooKeeper's data is lost for good.
+/// Writes a backup from a stopped node's data directory, for when the data in ZooKeeper or in the snapshot store is lost
+/// for good.
 ///
 /// **Acknowledged writes may be missing.** A write is acknowledged once ZooKeeper has it, which may be before this node
 /// has received or synced it. Rescue every surviving node, and restore the backup with the highest
 /// [`term`](BackupInfo::term), then [`index`](BackupInfo::index).
 ///
-/// The job works on a temporary copy of the directory beside the output, so it needs that much space there. The
-/// directory itself is only read.
+/// The job works on a temporary copy of the directory beside the output, so it needs that much space there. On the
+/// same file system, RocksDB's immutable files are linked instead. The directory itself is only read.
 #[derive(Debug)]
 #[must_use]
 pub struct RescueJob {
@@ -67,7 +69,8 @@ impl RescueJob {
     }
 
     /// Sets the limits that the group was created with, which only ZooKeeper stored. The default is
-    /// [`default_limits`].
+    /// [`default_limits`], so pass [`default_limits_with_store`](crate::default_limits_with_store) for a group that was
+    /// created with a snapshot store.
     ///
     /// With another state limit, the last entries may be accepted or rejected differently than they were.
     pub fn limits(self, limits: Limits) -> Self {
@@ -108,7 +111,8 @@ impl RescueJob {
         open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,
     ) -> Result<BackupInfo, BackupError> {
         let Self { copy, output, path, limits, observer } = self;
-        check_limits(&limits)?;
+        // The directory does not say whether the group had a snapshot store.
+        check_limits_with_store(&limits).map_err(bad_limit)?;
         background::run(observer, move |reporter| {
             let uuid = Uuid(copy.log.meta.uuid);
             let context = JoinContext { uuid, initial_limits: limits.clone(), dir: copy.machine_dir.clone() };
@@ -116,8 +120,10 @@ impl RescueJob {
             let (mut applier, _) = Applier::recover_bound(Box::new(machine), Some(uuid)).map_err(unreadable)?;
             let applied = check_state(&applier, &copy, &limits)?;
             let writer = output.start(applied).map_err(|cause| BackupError::write(&path, cause))?;
-            let mut file = RescueFile { writer, reporter, path: &path, state_limit: applier.state_limit() };
+            let state_limit = applier.state_limit();
+            let mut file = RescueFile { writer, reporter, path: &path, state_limit, total_bytes: None };
             file.add_log(&copy, applied)?;
+            file.total_bytes = applier.state_bytes().map(|bytes| bytes.saturating_add(file.writer.bytes()));
             if applied > 0 {
                 file.add_state(applier.snapshot().map_err(unreadable)?)?;
             }
@@ -164,6 +170,7 @@ fn describe(copy: &LocalCopy, applied: u64, initial_limits: Limits, state_limit:
         logs_state_limit: state_limit.is_some(),
         last_term: copy.end(applied).1,
         survivor: Some(Survivor { node: copy.node, committed: copy.committed().max(applied) }),
+        snapshot_store: None,
     }
 }
 
@@ -173,6 +180,7 @@ struct RescueFile<'a> {
     path: &'a Path,
     /// The last limit that an entry has set.
     state_limit: Option<u64>,
+    total_bytes: Option<u64>,
 }
 
 impl RescueFile<'_> {
@@ -206,7 +214,9 @@ impl RescueFile<'_> {
     }
 
     fn report(&mut self, written: io::Result<()>) -> Result<(), BackupError> {
-        let reported = written.and_then(|()| self.reporter.report(Stage::Writing, self.writer.bytes(), None));
+        let bytes = self.writer.bytes();
+        let total_bytes = self.total_bytes.map(|total| total.max(bytes));
+        let reported = written.and_then(|()| self.reporter.report(Stage::Writing, bytes, total_bytes));
         reported.map_err(|cause| BackupError::write(self.path, cause))
     }
 }

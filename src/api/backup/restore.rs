@@ -4,13 +4,18 @@ use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Seek};
 use std::path::{Path, PathBuf};
 
-use bequest_recovery::backup::{self, FileSummary, Plan, RestoreError, Restored};
+use bequest_recovery::admin::{self, AdminError};
+use bequest_recovery::backup::{self, FileSummary, Plan, Random, RestoreError, Restored};
 use bequest_recovery::record::Uuid;
+use bequest_recovery::store::{Location, LocationError};
 
 use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::error::BackupError;
 use super::info::BackupInfo;
 use crate::api::admin::Admin;
+use crate::api::bootstrap::BootstrapError;
+use crate::api::store_access::StoreAccess;
+use crate::api::store_admin;
 
 /// Reads a whole backup file, checks it and describes it.
 ///
@@ -35,6 +40,8 @@ pub struct RestoreJob {
     epoch: u64,
     name: Option<String>,
     members: Option<Vec<u64>>,
+    /// Parsed at once, so that a URL with a secret is not kept.
+    store: Option<Result<Location, LocationError>>,
     observer: Observer,
 }
 
@@ -45,7 +52,7 @@ impl RestoreJob {
     /// [`EPOCH_MAX`](super::EPOCH_MAX). The first restore can use 1. Only the backup's own epoch can be checked, and that
     /// of a deleted group whose name is reused.
     pub fn new(input: impl Into<PathBuf>, epoch: u64) -> Self {
-        Self { input: input.into(), epoch, name: None, members: None, observer: Observer::default() }
+        Self { input: input.into(), epoch, name: None, members: None, store: None, observer: Observer::default() }
     }
 
     /// Sets the new group's name. The default is the name in the backup.
@@ -58,6 +65,14 @@ impl RestoreJob {
         Self { members: Some(members.to_vec()), ..self }
     }
 
+    /// Gives the new group a snapshot store, `s3://bucket/prefix` or `file:///shared/dir`, and uploads the backup there.
+    ///
+    /// This may be the source's store, because objects are named by their group's UUID. The default is no store, even if
+    /// the source had one. The state limit is then lowered to 1 GiB if it is higher, and a larger backup is refused.
+    pub fn snapshot_store(self, url: impl AsRef<str>) -> Self {
+        Self { store: Some(Location::parse(url.as_ref())), ..self }
+    }
+
     /// Calls `observe` frequently, on the job's thread.
     pub fn on_progress(self, observe: impl FnMut(Progress) + Send + 'static) -> Self {
         Self { observer: Observer::new(observe), ..self }
@@ -68,16 +83,25 @@ impl RestoreJob {
     /// # Errors
     /// [`BackupError::Read`], [`BackupError::Bootstrap`] or [`BackupError::Restore`].
     pub async fn run(self, admin: &Admin) -> Result<(Restored, BackupInfo), BackupError> {
-        let (Self { input: path, epoch, name, members, observer }, admin) = (self, admin.clone());
+        let (Self { input: path, epoch, name, members, store, observer }, admin) = (self, admin.clone());
+        let (store, access) = (store.transpose().map_err(BootstrapError::StoreUrl)?, StoreAccess::default());
+        // Verifying the file can take long, so missing credentials are reported first.
+        if let Some(store) = &store {
+            access.client(&store.to_string()).map_err(|error| unusable(store, error.cause))?;
+        }
         background::run(observer, move |mut reporter| {
             let (file, summary) = open_verified(&path, &mut reporter)?;
             let info = describe(summary.clone());
             let (name, members) = (name.as_ref().unwrap_or(&info.name), members.as_ref().unwrap_or(&info.members));
-            let plan = Plan::new(summary, name, members, epoch).map_err(BackupError::Restore)?;
+            let plan = Plan::new(summary, name, members, epoch, store.as_ref()).map_err(BackupError::Restore)?;
             let (caller, zk) = (reporter.caller(), admin.connection().operation());
+            if let Some(store) = &store {
+                caller.block_on(probe(&admin, name, store))??;
+            }
             caller.block_on(admin.create_cluster())??;
-            let input = BufReader::new(reporter.watch(Stage::Uploading, file, info.bytes));
-            match caller.block_on(plan.run(&zk, input, Uuid(rand::random())))? {
+            let input = BufReader::new(reporter.watch(Stage::Uploading, file, plan.input_bytes()));
+            let random = Random { uuid: Uuid(rand::random()), nonce: rand::random() };
+            match caller.block_on(plan.run(&zk, &access, input, random))? {
                 Ok(restored) => Ok((restored, info)),
                 Err(RestoreError::File(cause)) => Err(BackupError::read(&path, cause)),
                 Err(error) => Err(BackupError::Restore(error)),
@@ -85,6 +109,19 @@ impl RestoreJob {
         })
         .await
     }
+}
+
+/// Tests the store before its URL is bound to the name. Nothing is uploaded if the group is in use.
+async fn probe(admin: &Admin, name: &str, store: &Location) -> Result<(), BackupError> {
+    match admin::read(&admin.connection().operation(), name).await {
+        Ok(view) if !view.ballot.is_deleted() && !view.ballot.is_restoring() => Ok(()),
+        Err(error @ AdminError::NoAnswer { .. }) => Err(BackupError::Restore(error.into())),
+        _ => store_admin::probe(store).await.map_err(|cause| unusable(store, cause)),
+    }
+}
+
+fn unusable(store: &Location, cause: String) -> BackupError {
+    BootstrapError::StoreUnusable { url: store.to_string(), cause }.into()
 }
 
 /// Returns the file at its start. Keeping it open protects the second pass from a newer backup of the same name.

@@ -1,7 +1,7 @@
-//! Backs up a group from ZooKeeper.
+//! Backs up a group from ZooKeeper and its snapshot store.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bequest_recovery::backup::Metadata;
 use bequest_recovery::export::{export, ExportError, Part};
@@ -9,14 +9,19 @@ use bequest_recovery::export::{export, ExportError, Part};
 use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::error::BackupError;
 use super::info::BackupInfo;
-use super::output::{Output, Writer};
+use super::output::{directory_of, Output, Writer};
+use super::spool::Spool;
 use crate::api::admin::Admin;
+use crate::api::store_access::StoreAccess;
 
-/// Writes a group's newest snapshot and the WAL after it to a file.
+/// Writes a group's newest snapshot and the log after it to a file.
 ///
 /// The backup is consistent, and contains every write that was acknowledged before it began. The group may be under
 /// load, or have no running node. The file is readable only by its owner, and replaces an existing one only once it is
 /// complete and synced.
+///
+/// A group's snapshot store is read with this process's credentials. Its WAL is then also kept in a temporary file beside
+/// the output.
 #[derive(Debug)]
 #[must_use]
 pub struct BackupJob {
@@ -45,19 +50,20 @@ impl BackupJob {
         background::run(observer, move |reporter| {
             let unwritable = |cause| BackupError::write(&path, cause);
             let (output, caller) = (Output::create(&path).map_err(unwritable)?, reporter.caller());
-            let mut sink = Sink { output: &output, writer: None, reporter, snapshot_bytes: 0, total_bytes: None };
-            let zk = admin.connection().operation();
-            let summary =
-                match caller.block_on(export(&zk, &group, Some(rand::random()), &mut |part| sink.take(part)))? {
-                    Ok(summary) => summary,
-                    Err(ExportError::Sink(cause)) => return Err(unwritable(cause)),
-                    Err(error) => return Err(BackupError::Export(error)),
-                };
+            let mut sink = Sink { output: &output, directory: directory_of(&path), reporter, draft: None };
+            let (zk, store, mut take) =
+                (admin.connection().operation(), StoreAccess::default(), |part: Part<'_>| sink.take(part));
+            let summary = match caller.block_on(export(&zk, Some(&store), &group, Some(rand::random()), &mut take))? {
+                Ok(summary) => summary,
+                Err(ExportError::Sink(cause)) => return Err(unwritable(cause)),
+                Err(error) => return Err(BackupError::Export(error)),
+            };
             if let Some(defect) = &summary.fallback {
                 tracing::warn!(group, %defect, "the newest snapshot is corrupt; the backup uses the previous one");
             }
             let metadata = Metadata::of(&summary.view, summary.end.term);
-            sink.writer.expect("an export begins with a start").finish(&metadata).map(drop).map_err(unwritable)?;
+            let draft = sink.draft.expect("an export begins with a start");
+            draft.writer.finish(&metadata).map(drop).map_err(unwritable)?;
             Ok(BackupInfo::new(metadata, summary.end.index, output.commit().map_err(unwritable)?))
         })
         .await
@@ -66,30 +72,57 @@ impl BackupJob {
 
 struct Sink<'a> {
     output: &'a Output,
-    writer: Option<Writer>,
+    directory: &'a Path,
     reporter: Reporter,
-    snapshot_bytes: u64,
+    draft: Option<Draft>,
+}
+
+/// The file since the export last started.
+struct Draft {
+    writer: Writer,
+    /// The WAL is read first, but follows the offloaded entries in the file.
+    wal: Option<Spool>,
+    /// The size of everything but the WAL.
+    announced_bytes: u64,
     /// Known once the WAL has been read.
     total_bytes: Option<u64>,
 }
 
 impl Sink<'_> {
     fn take(&mut self, part: Part<'_>) -> io::Result<()> {
-        if let Part::Start { base, snapshot_bytes, .. } = part {
+        if let Part::Start { base, wal_base, bytes, .. } = part {
             // The old writer flushes its buffer when it is dropped.
-            self.writer = None;
-            self.writer = Some(self.output.start(base.index)?);
-            (self.snapshot_bytes, self.total_bytes) = (snapshot_bytes, None);
+            self.draft = None;
+            let wal = (base != wal_base).then(|| Spool::create(self.directory, wal_base)).transpose()?;
+            let writer = self.output.start(base.index)?;
+            self.draft = Some(Draft { writer, wal, announced_bytes: bytes, total_bytes: None });
         }
-        let writer = self.writer.as_mut().expect("an export begins with a start");
-        match part {
-            Part::Start { .. } => {}
-            Part::Entry(entry) => writer.entry(entry)?,
-            Part::Chunk(chunk) => {
-                writer.chunk(&chunk)?;
-                self.total_bytes.get_or_insert(writer.bytes() + self.snapshot_bytes.saturating_sub(chunk.len() as u64));
+        let draft = self.draft.as_mut().expect("an export begins with a start");
+        draft.add(part)?;
+        let bytes = draft.bytes();
+        self.reporter.report(Stage::Writing, bytes, draft.total_bytes.map(|total| total.max(bytes)))
+    }
+}
+
+impl Draft {
+    fn add(&mut self, part: Part<'_>) -> io::Result<()> {
+        if self.total_bytes.is_none() && matches!(part, Part::Offloaded(_) | Part::Chunk(_)) {
+            self.total_bytes = Some(self.bytes() + self.announced_bytes);
+        }
+        match (part, &mut self.wal) {
+            (Part::Start { .. }, _) => Ok(()),
+            (Part::Entry(entry), Some(wal)) => wal.push(&entry),
+            (Part::Entry(entry) | Part::Offloaded(entry), _) => self.writer.entry(entry),
+            (Part::Chunk(chunk), wal) => {
+                if let Some(wal) = wal.take() {
+                    wal.drain(|entry| self.writer.entry(entry))?;
+                }
+                self.writer.chunk(&chunk)
             }
         }
-        self.reporter.report(Stage::Writing, writer.bytes(), self.total_bytes.map(|total| total.max(writer.bytes())))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.writer.bytes() + self.wal.as_ref().map_or(0, Spool::bytes)
     }
 }

@@ -1,7 +1,7 @@
 //! Metrics, a status page and diagnostics.
 //!
 //! A running node has a [`Monitor`], and its leader can rehearse a failover with [`drill()`]. [`inspect()`] and
-//! [`doctor()`] need only ZooKeeper.
+//! [`doctor()`] need no node.
 //!
 //! ```no_run
 //! # async fn example(node: &bequest::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -25,8 +25,8 @@ mod overview;
 mod page;
 
 #[doc(inline)]
-pub use bequest_recovery::admin::{SnapshotInfo, WalUsage};
-pub use doctor::{doctor, Diagnosis, Finding, Severity};
+pub use bequest_recovery::admin::{SnapshotInfo, StoredObjects, WalUsage};
+pub use doctor::{doctor, doctor_with_read_limit, Diagnosis, Finding, Severity, STORE_READ_BYTES};
 pub use drill::{drill, DrillError, Transfer};
 pub use handle::Monitor;
 pub use inspect::{inspect, inspect_all, Inspection};

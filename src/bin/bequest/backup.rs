@@ -10,8 +10,9 @@ use bequest::backup::{self, BackupInfo, BackupJob, Progress, RescueJob, Rescued,
 use serde_json::Value;
 use tokio::signal::unix::SignalKind;
 
+use crate::limits::Snapshots;
 use crate::logging::print;
-use crate::options::{Api, Backup, LimitOptions, Restore};
+use crate::options::{format_size, Api, Backup, LimitOptions, Restore};
 use crate::output::Row;
 use crate::{limits, signals};
 
@@ -38,7 +39,7 @@ pub(crate) async fn backup(options: Backup) -> Result<()> {
 }
 
 async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions) -> Result<BackupInfo> {
-    let limits = limits::choose(limits, bequest::default_limits(), limits::Snapshots::InZooKeeper)?;
+    let limits = limits::choose(limits, bequest::default_limits(), Snapshots::InZooKeeper)?;
     tracing::info!(dir = %dir.display(), "copying the data directory");
     let job = RescueJob::open(dir, group, output).await?.limits(limits).on_progress(log_progress());
     Ok(match job.api() {
@@ -48,13 +49,17 @@ async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions)
     })
 }
 
-pub(crate) async fn restore(Restore { cluster, input, epoch, group, voters, format }: Restore) -> Result<()> {
+pub(crate) async fn restore(options: Restore) -> Result<()> {
+    let Restore { cluster, input, epoch, group, voters, snapshot_store, format } = options;
     let mut job = RestoreJob::new(input, epoch).on_progress(log_progress());
     if let Some(name) = group {
         job = job.name(name);
     }
     if !voters.is_empty() {
         job = job.members(&voters.concat());
+    }
+    if let Some(url) = snapshot_store {
+        job = job.snapshot_store(url);
     }
     let work = async { Ok(job.run(&Admin::connect(&cluster.zk).await?).await?) };
     let (restored, info) = until_signal(work, "repeat the command to finish the restore").await?;
@@ -65,6 +70,7 @@ pub(crate) async fn restore(Restore { cluster, input, epoch, group, voters, form
         ("first_index", restored.first_index.to_string().into()),
         ("backup_index", info.index.to_string().into()),
         ("uuid", restored.uuid.to_string().into()),
+        ("snapshot_store", restored.snapshot_store.clone().into()),
     ]);
     if format.json {
         row.0.push(("changed", (!restored.was_complete).into()));
@@ -73,8 +79,11 @@ pub(crate) async fn restore(Restore { cluster, input, epoch, group, voters, form
         print(&format!("already restored; nothing changed: {}", row.text()));
     } else {
         print(&format!("restored: {}", row.text()));
-        limits::report(&info.limits, limits::Snapshots::InZooKeeper);
+        limits::report(&restored.limits, Snapshots::of(restored.snapshot_store.as_deref()));
         print("Start the nodes with empty data directories. Never start the source group's nodes again.");
+    }
+    if restored.snapshot_store.is_none() {
+        warn_if_store_dropped(&info, restored.limits.state_bytes, format.json);
     }
     warn_if_rescued(&info, format.json);
     Ok(())
@@ -91,9 +100,24 @@ fn describe(info: &BackupInfo) -> Row {
         ("epoch", info.epoch.into()),
         ("bytes", info.bytes.into()),
         ("uuid", info.uuid.to_string().into()),
+        ("snapshot_store", info.snapshot_store.clone().into()),
         ("rescued_from_node", info.rescued.map(|rescued| rescued.node).into()),
         ("committed_index", info.rescued.map_or(Value::Null, |rescued| rescued.committed_index.to_string().into())),
     ])
+}
+
+fn warn_if_store_dropped(source: &BackupInfo, state_bytes: u64, is_json: bool) {
+    let lowered = match source.limits.state_bytes {
+        before if before > state_bytes => {
+            format!(", so its state limit is {} instead of {}", format_size(state_bytes), format_size(before))
+        }
+        _ if source.snapshot_store.is_some() => String::new(),
+        _ => return,
+    };
+    let line = format!(
+        "Unlike its source, the group has no snapshot store{lowered}. `bequest group store URL` moves it to one."
+    );
+    warn(&line, is_json);
 }
 
 fn warn_if_rescued(BackupInfo { index, rescued, limits, .. }: &BackupInfo, is_json: bool) {
@@ -115,12 +139,15 @@ fn warn_if_rescued(BackupInfo { index, rescued, limits, .. }: &BackupInfo, is_js
          --voters` overrides, and the limits {}.",
         limits::as_flags(limits)
     ));
-    for line in lines {
-        if is_json {
-            tracing::warn!("{line}");
-        } else {
-            print(&line);
-        }
+    lines.iter().for_each(|line| warn(line, is_json));
+}
+
+/// Keeps standard output parseable if it is JSON.
+fn warn(line: &str, is_json: bool) {
+    if is_json {
+        tracing::warn!("{line}");
+    } else {
+        print(line);
     }
 }
 

@@ -12,8 +12,10 @@ use crate::options::{Doctor, Inspect};
 const HAS_WARNINGS: u8 = 3;
 const SEVERITIES: [Severity; 4] = [Severity::Error, Severity::Warning, Severity::Unchecked, Severity::Ok];
 
-pub(crate) async fn doctor(Doctor { inspect: Inspect { cluster, group, format }, strict }: Doctor) -> Result<ExitCode> {
-    let diagnosis = monitor::doctor(&cluster.zk, group.as_deref()).await?;
+pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
+    let Doctor { inspect: Inspect { cluster, group, format }, strict, store_read_bytes } = options;
+    let store_read_bytes = store_read_bytes.unwrap_or(monitor::STORE_READ_BYTES);
+    let diagnosis = monitor::doctor_with_read_limit(&cluster.zk, group.as_deref(), store_read_bytes).await?;
     if format.json {
         print(&to_json(&diagnosis).to_string());
     } else {

@@ -95,12 +95,22 @@ impl Report {
 }
 
 fn snapshot(snapshot: &SnapshotInfo) -> Row {
-    Row(vec![
+    let mut row = Row(vec![
         ("index", exact(snapshot.index)),
         ("term", exact(snapshot.term)),
         ("bytes", snapshot.bytes.into()),
         ("chunks", snapshot.chunks.into()),
-    ])
+    ]);
+    if let Some(store) = snapshot.store {
+        row.0.extend([
+            ("state_index", exact(store.snapshot_index)),
+            ("state_bytes", store.snapshot_bytes.into()),
+            ("log_bytes", store.log_bytes.into()),
+            ("objects", store.objects.into()),
+            ("objects_bytes", store.total_bytes.into()),
+        ]);
+    }
+    row
 }
 
 /// Terms and indexes are strings, because after a restore they exceed what many JSON parsers hold exactly.

@@ -3,6 +3,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bequest_recovery::entry::Entry;
+use bequest_recovery::replay::{ReplayChunk, ReplayHeader};
 use bytes::Bytes;
 use crossbeam_channel::{RecvTimeoutError, Sender};
 use tokio::sync::oneshot;
@@ -422,6 +423,38 @@ fn a_restore_that_fails_or_is_dropped_leaves_the_old_state() {
     drop(bench.apply(2, b"new"));
     assert_eq!(bench.next(), "applied 2 ready=false");
     assert_eq!(bench.query(), Ok(Bytes::from_static(b"new")));
+}
+
+#[test]
+fn an_abandoned_replay_serves_nothing_until_a_restore_finishes() {
+    let source = Bench::joined();
+    drop(source.apply(1, b"inherited"));
+    let snapshot = source.snapshot();
+    let header = ReplayHeader { after: 1, last: 2, resume_at: 9, chunks: snapshot.len() as u64 };
+    let tail = ReplayChunk { after: 1, entries: vec![entry(2, b"replayed").entry], resume_at: 9 };
+    let chunks = [vec![header.seal()], snapshot, vec![tail.seal()]].concat();
+    let feed = |bench: &Bench, restore| {
+        bench.machine.submit(MachineJob::RestoreBegin { restore });
+        for chunk in chunks.clone() {
+            bench.machine.submit(MachineJob::RestoreChunk { restore, chunk });
+            assert_eq!(bench.next(), format!("took {restore}"));
+        }
+    };
+    let [repeated, misused] = [Bench::joined(), Bench::joined()];
+    for bench in [&repeated, &misused] {
+        feed(bench, 1);
+        bench.machine.submit(MachineJob::RestoreAbandon { restore: 1 });
+        assert_eq!(bench.query(), Err(restoring_now()));
+        bench.register.ready.store(true, Ordering::SeqCst);
+        assert_eq!(bench.next(), "applied 0 ready=true");
+    }
+    feed(&repeated, 2);
+    repeated.machine.submit(MachineJob::RestoreFinish { restore: 2, applied: 9 });
+    assert_eq!((repeated.next(), repeated.next()), ("restored 2".into(), "applied 9 ready=true".into()));
+    assert_eq!(repeated.query(), Ok(Bytes::from_static(b"replayed")));
+
+    let answer = misused.apply(1, b"lost");
+    assert!(misused.next().contains("after an interrupted restore") && answer.blocking_recv().is_err());
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Executes the jobs of one state machine, in order.
 //!
-//! A restore consumes chunks while the old state remains intact. Each snapshot is written on its own thread, as fast as
-//! the core grants credit.
+//! A restore consumes chunks while the old state remains intact, unless it [replays](replay) a backup. Each snapshot is
+//! written on its own thread, as fast as the core grants credit.
 
 use std::collections::VecDeque;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -21,8 +21,8 @@ use crate::driver::sync::lock;
 use crate::error::{GroupError, ReadError};
 use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent};
 use crate::replica::input::TICK_INTERVAL;
-use crate::state_machine::applier::{Applier, Restoring, SnapshotStream};
-use crate::state_machine::replay::Replay;
+use crate::state_machine::applier::{Applier, SnapshotStream};
+use crate::state_machine::replay::{self, Interruption, Piece};
 use crate::state_machine::traits::MachineError;
 
 // Queued jobs are merged up to this many entries, which bounds the latency of the first.
@@ -65,6 +65,8 @@ pub(super) struct Worker {
     leads: bool,
     // A poll arrived during a restore.
     poll_deferred: bool,
+    // An interrupted replay has replaced the state, which the core believes to be at this index.
+    replaced_index: Option<u64>,
     // Snapshot threads, including abandoned ones. They still use the state machine's storage.
     writers: Vec<JoinHandle<()>>,
 }
@@ -113,6 +115,7 @@ impl Worker {
             shared,
             leads: false,
             poll_deferred: false,
+            replaced_index: None,
             writers,
         }
     }
@@ -135,6 +138,15 @@ impl Worker {
                 MachineJob::Poll => {
                     poll_pending.store(false, Ordering::Release);
                     self.report_ready(applier);
+                }
+                MachineJob::Apply { .. } if self.replaced_index.is_some() => {
+                    let message = "entries to apply after an interrupted restore; restart the node".to_owned();
+                    self.fail(GroupError::Failed { message });
+                }
+                job @ (MachineJob::Query(..) | MachineJob::QueryStale { .. } | MachineJob::SnapshotTake { .. })
+                    if self.replaced_index.is_some() =>
+                {
+                    self.refuse(job);
                 }
                 job => self.execute(applier, job),
             }
@@ -288,18 +300,29 @@ impl Worker {
     pub(super) fn restore(&mut self, applier: &mut Applier, restore: u64) {
         // Told to the machine when the restore has let go of it.
         let mut leading = None;
-        let outcome = match applier.restore() {
-            Ok(restoring) => self.take_chunks(restoring, restore, &mut leading),
-            Err(error) => Some(Err(MachineError::new(error.to_string()))),
-        };
-        match outcome.map(|finished| finished?.apply(applier)) {
-            Some(Ok(())) => {
+        let (before, mut has_chunk, mut is_disturbed) = (applier.applied(), false, false);
+        let loaded = replay::load(applier, &mut || {
+            if std::mem::replace(&mut has_chunk, true) {
+                self.report(MachineEvent::RestoreTook { restore });
+            }
+            self.next_piece(restore, &mut leading, &mut is_disturbed)
+        });
+        if loaded.is_err() && applier.applied() != before {
+            self.replaced_index.get_or_insert(before);
+        }
+        let failed = |message| MachineEvent::RestoreFailed { restore, message };
+        match loaded {
+            Ok(()) => {
+                self.replaced_index = None;
                 self.shared.state_replaced(applier);
                 self.report(MachineEvent::Restored { restore });
                 self.report_applied(applier);
             }
-            Some(Err(error)) => self.report(MachineEvent::RestoreFailed { restore, message: error.to_string() }),
-            None => {}
+            Err(Interruption::Failed(error)) => self.report(failed(error.to_string())),
+            Err(Interruption::Cancelled) if is_disturbed => {
+                self.report(failed("entries to apply in the middle of a restore".to_owned()));
+            }
+            Err(Interruption::Cancelled) => {}
         }
         if let Some(leading) = leading {
             self.notify_leadership(applier, leading);
@@ -309,14 +332,8 @@ impl Worker {
         }
     }
 
-    /// Returns how the restore ended; `None` if it was dropped.
-    fn take_chunks(
-        &mut self,
-        mut restoring: Restoring<'_>,
-        restore: u64,
-        leading: &mut Option<bool>,
-    ) -> Option<Result<Replay, MachineError>> {
-        let mut replay = Replay::default();
+    /// Waits for the next piece of a snapshot. Returns `None` if the restore cannot continue.
+    fn next_piece(&mut self, restore: u64, leading: &mut Option<bool>, is_disturbed: &mut bool) -> Option<Piece> {
         loop {
             let job = match self.next.pop_front() {
                 Some(job) => job,
@@ -324,13 +341,10 @@ impl Worker {
             };
             match job {
                 MachineJob::RestoreChunk { restore: number, chunk } if number == restore => {
-                    if let Err(error) = replay.write(&mut restoring, chunk) {
-                        return Some(Err(error));
-                    }
-                    self.report(MachineEvent::RestoreTook { restore });
+                    return Some(Piece::Chunk(chunk));
                 }
                 MachineJob::RestoreFinish { restore: number, applied } if number == restore => {
-                    return Some(replay.finish(restoring, applied).map(|()| replay));
+                    return Some(Piece::Finish(applied));
                 }
                 MachineJob::RestoreAbandon { restore: number } if number == restore => return None,
                 MachineJob::RestoreChunk { .. }
@@ -340,29 +354,40 @@ impl Worker {
                 // A leader does not restore, so that term has ended.
                 MachineJob::CaughtUp { .. } => {}
                 MachineJob::Poll => self.poll_deferred = true,
-                MachineJob::Query(queries, _places) => {
-                    queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(restoring_now()))));
-                }
-                MachineJob::QueryStale { answer, permit, .. } => {
-                    drop(answer.send(Err(restoring_now())));
-                    drop(permit);
-                }
-                MachineJob::SnapshotTake { upload, .. } => {
-                    let message = "a snapshot is being restored".to_owned();
-                    self.report(MachineEvent::SnapshotFailed { upload, message });
+                MachineJob::Query(..) | MachineJob::QueryStale { .. } | MachineJob::SnapshotTake { .. } => {
+                    self.refuse(job);
                 }
                 MachineJob::SnapshotAbandon { upload } => self.abandon(upload),
                 // The core applies nothing during a restore. Continuing would silently lose the entries or the
                 // snapshot.
                 MachineJob::Apply { .. } => {
-                    return Some(Err(MachineError::new("entries to apply in the middle of a restore")));
+                    *is_disturbed = true;
+                    return None;
                 }
                 job @ (MachineJob::RestoreBegin { .. } | MachineJob::Joined | MachineJob::Stop) => {
-                    // The core has abandoned this restore. The old state remains.
+                    // The core has abandoned this restore.
                     self.next.push_front(job);
                     return None;
                 }
             }
+        }
+    }
+
+    /// Answers a job that reads the state while a restore is unfinished.
+    fn refuse(&self, job: MachineJob) {
+        match job {
+            MachineJob::Query(queries, _places) => {
+                queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(restoring_now()))));
+            }
+            MachineJob::QueryStale { answer, permit, .. } => {
+                drop(answer.send(Err(restoring_now())));
+                drop(permit);
+            }
+            MachineJob::SnapshotTake { upload, .. } => {
+                let message = "a snapshot is being restored".to_owned();
+                self.report(MachineEvent::SnapshotFailed { upload, message });
+            }
+            _ => unreachable!("only reads are refused"),
         }
     }
 
@@ -386,7 +411,7 @@ impl Worker {
         }
         let ready_to_lead = applier.ready_to_lead();
         self.ready = Some(ready_to_lead);
-        self.report(MachineEvent::Applied { index: applier.applied(), ready_to_lead });
+        self.report(MachineEvent::Applied { index: self.replaced_index.unwrap_or(applier.applied()), ready_to_lead });
     }
 
     fn report_ready(&mut self, applier: &mut Applier) {

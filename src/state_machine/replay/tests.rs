@@ -97,70 +97,136 @@ fn recover(machine: Indexes) -> Applier {
     Applier::recover_bound(Box::new(machine), Some(Uuid([1; 16]))).expect("recovers").0
 }
 
-/// The first snapshot of epoch 1, from a backup of the source whose snapshot was at `base`.
-fn restored_once(base: usize) -> Vec<Bytes> {
-    let (log, resume_at) = (source_log(), first_index(1));
+#[derive(Clone, Copy, Debug)]
+enum Layout {
+    Buffered,
+    Streamed,
+}
+
+const LAYOUTS: [Layout; 2] = [Layout::Buffered, Layout::Streamed];
+
+/// The first snapshot of a group that was restored from a snapshot at `after` and `log`, with one entry in each chunk.
+fn restored(layout: Layout, after: u64, snapshot: Vec<Bytes>, log: &[Entry], resume_at: u64) -> Vec<Bytes> {
     let part = |entry: &Entry| ReplayChunk { after: entry.index - 1, entries: vec![entry.clone()], resume_at }.seal();
-    let mut chunks: Vec<_> = log[base..].iter().map(part).collect();
-    if chunks.is_empty() {
-        chunks.push(ReplayChunk { after: base as u64, entries: Vec::new(), resume_at }.seal());
+    let tail: Vec<_> = log.iter().map(part).collect();
+    let header = ReplayHeader { after, last: after + log.len() as u64, resume_at, chunks: snapshot.len() as u64 };
+    match layout {
+        Layout::Buffered if log.is_empty() => {
+            [vec![ReplayChunk { after, entries: Vec::new(), resume_at }.seal()], snapshot].concat()
+        }
+        Layout::Buffered => [tail, snapshot].concat(),
+        Layout::Streamed => [vec![header.seal()], snapshot, tail].concat(),
     }
+}
+
+/// The first snapshot of epoch 1, from a backup of the source whose snapshot was at `base`.
+fn restored_once(layout: Layout, base: usize) -> Vec<Bytes> {
+    let (log, mut snapshot) = (source_log(), Vec::new());
     if base > 0 {
         let mut source = recover(Indexes::default());
         source.apply(log[..base].iter().cloned().map(|entry| Apply { entry, token: None }).collect()).expect("applies");
         let mut push = |chunk| {
-            chunks.push(chunk);
+            snapshot.push(chunk);
             Ok(())
         };
         source.snapshot().expect("a view").write_to(&mut push).expect("chunks");
     }
-    chunks
+    restored(layout, base as u64, snapshot, &log[base..], first_index(1))
 }
 
-fn load(applier: &mut Applier, chunks: &[Bytes], applied: u64) -> Result<(), MachineError> {
-    let (mut replay, mut restoring) = (Replay::default(), applier.restore().expect("begins"));
-    chunks.iter().try_for_each(|chunk| replay.write(&mut restoring, chunk.clone()))?;
-    replay.finish(restoring, applied)?;
-    replay.apply(applier)
+/// Snapshots of epoch 3 in every combination of layouts, from a backup of epoch 1 with one more command.
+fn restored_twice() -> Vec<(String, Vec<Bytes>)> {
+    let (first, mut all) = (first_index(1), Vec::new());
+    let log = [entry(first + 1, Command::Plain("c".into()))];
+    for (inner, outer) in LAYOUTS.into_iter().flat_map(|inner| LAYOUTS.map(|outer| (inner, outer))) {
+        for base in 0..=5 {
+            let chunks = restored(outer, first, restored_once(inner, base), &log, first_index(3));
+            all.push((format!("{inner:?} in {outer:?}, base={base}"), chunks));
+        }
+    }
+    all
+}
+
+/// Cancels after `chunks` if `applied` is `None`.
+fn feed(applier: &mut Applier, chunks: &[Bytes], applied: Option<u64>) -> Result<(), String> {
+    let mut pieces = chunks.iter().cloned().map(Piece::Chunk).chain(applied.map(Piece::Finish));
+    load(applier, &mut || pieces.next()).map_err(|interruption| match interruption {
+        Interruption::Cancelled => "cancelled".to_owned(),
+        Interruption::Failed(error) => error.to_string(),
+    })
+}
+
+fn assert_restored_twice(applier: &mut Applier, case: &str) {
+    assert_eq!(applier.query(b""), Ok(" 2 3 5 10000000000001".into()), "{case}");
+    let retry = entry(first_index(3) + 1, Command::InSession(REQUEST, "a".into()));
+    let answers = applier.apply(vec![Apply { entry: retry, token: Some(Token(0)) }]);
+    assert_eq!(answers, Ok(vec![(Token(0), Answer::SessionGone { session: 1 })]), "{case}");
 }
 
 #[test]
 fn nested_tails_keep_their_indexes_and_sessions_after_a_crash_at_any_commit() {
-    let (first, second) = (first_index(1), first_index(3));
-    let later =
-        ReplayChunk { after: first, entries: vec![entry(first + 1, Command::Plain("c".into()))], resume_at: second };
-    for base in 0..=5 {
-        let (chunks, history) =
-            ([vec![later.seal()], restored_once(base)].concat(), Arc::<Mutex<Vec<Stored>>>::default());
-        load(&mut recover(Indexes { history: history.clone(), ..Indexes::default() }), &chunks, second).expect("loads");
+    for (case, chunks) in restored_twice() {
+        let (history, finish) = (Arc::<Mutex<Vec<Stored>>>::default(), Some(first_index(3)));
+        feed(&mut recover(Indexes { history: history.clone(), ..Indexes::default() }), &chunks, finish).expect(&case);
         let crashes = std::mem::take(&mut *history.lock().expect("not poisoned"));
         for state in crashes.into_iter().chain([Stored::default()]) {
             let mut applier = recover(Indexes { state, ..Indexes::default() });
-            load(&mut applier, &chunks, second).expect("loads again");
-            assert_eq!(applier.query(b""), Ok(" 2 3 5 10000000000001".into()), "base={base}");
-            let retry =
-                Apply { entry: entry(second + 1, Command::InSession(REQUEST, "a".into())), token: Some(Token(0)) };
-            assert_eq!(applier.apply(vec![retry]), Ok(vec![(Token(0), Answer::SessionGone { session: 1 })]));
+            feed(&mut applier, &chunks, finish).expect(&case);
+            assert_restored_twice(&mut applier, &case);
         }
     }
+}
+
+#[test]
+fn a_replay_that_is_cancelled_after_any_chunk_stays_below_the_log_and_can_be_repeated() {
+    for (case, chunks) in restored_twice() {
+        for count in 0..=chunks.len() {
+            let mut applier = recover(Indexes::default());
+            assert_eq!(feed(&mut applier, &chunks[..count], None), Err("cancelled".to_owned()), "{case}");
+            assert!(applier.applied() < first_index(3), "{case} count={count}");
+            feed(&mut applier, &chunks, Some(first_index(3))).expect(&case);
+            assert_restored_twice(&mut applier, &case);
+        }
+    }
+}
+
+#[test]
+fn a_streamed_entry_is_applied_before_the_next_chunk_is_requested() {
+    let chunks = restored_once(Layout::Streamed, 2);
+    for (held_back, applied) in [(3, 2), (2, 3), (1, 4), (0, 5)] {
+        let mut applier = recover(Indexes::default());
+        feed(&mut applier, &chunks[..chunks.len() - held_back], None).expect_err("cancelled");
+        assert_eq!(applier.applied(), applied);
+    }
+}
+
+#[test]
+fn a_chunk_of_the_state_machine_is_never_taken_for_entries() {
+    let (mut chunks, first) = (restored_once(Layout::Streamed, 2), first_index(1));
+    // The state machine's only chunk becomes a copy of the first one with entries, which follows it.
+    let own = chunks.len() - 4;
+    chunks[own] = chunks[own + 1].clone();
+    let mut applier = recover(Indexes::default());
+    feed(&mut applier, &chunks, Some(first)).expect("loads");
+    assert_eq!(applier.query(b""), Ok(format!("{} 3 5", String::from_utf8_lossy(&chunks[own][8..])).into()));
 }
 
 #[test]
 fn a_later_state_is_replaced_by_a_snapshot_or_refused_without_one() {
     let first = first_index(1);
     for (base, is_loaded) in [(2, true), (0, false)] {
-        let state = Stored { applied: first + 9, indexes: "later".into(), ..Stored::default() };
-        let result = load(&mut recover(Indexes { state, ..Indexes::default() }), &restored_once(base), first);
-        assert_eq!(
-            result.map_err(|error| error.to_string().contains("cannot rewind")),
-            is_loaded.then_some(()).ok_or(true)
-        );
+        for layout in LAYOUTS {
+            let state = Stored { applied: first + 9, indexes: "later".into(), ..Stored::default() };
+            let mut applier = recover(Indexes { state, ..Indexes::default() });
+            let result = feed(&mut applier, &restored_once(layout, base), Some(first));
+            assert_eq!(result.map_err(|error| error.contains("cannot rewind")), is_loaded.then_some(()).ok_or(true));
+        }
     }
 }
 
 #[test]
-fn an_incomplete_or_misplaced_tail_is_refused() {
-    let (chunks, first) = (restored_once(2), first_index(1));
+fn an_incomplete_or_misplaced_buffered_tail_is_refused() {
+    let (chunks, first) = (restored_once(Layout::Buffered, 2), first_index(1));
     let without = |at: usize| [&chunks[..at], &chunks[at + 1..]].concat();
     for (chunks, applied, cause) in [
         (without(0), first, "another index"),
@@ -169,8 +235,22 @@ fn an_incomplete_or_misplaced_tail_is_refused() {
         (chunks.clone(), first + 1, "another index"),
     ] {
         let mut applier = recover(Indexes::default());
-        let error = load(&mut applier, &chunks, applied).expect_err(cause).to_string();
+        let error = feed(&mut applier, &chunks, Some(applied)).expect_err(cause);
         assert!(error.contains(cause) && applier.applied() == 0, "{error}");
+    }
+}
+
+#[test]
+fn a_streamed_snapshot_with_a_missing_or_repeated_chunk_never_reaches_the_log() {
+    let (chunks, first) = (restored_once(Layout::Streamed, 2), first_index(1));
+    let without = |at: usize| ([&chunks[..at], &chunks[at + 1..]].concat(), first);
+    let repeated = |at: usize| ([&chunks[..=at], &chunks[at..]].concat(), first);
+    let cases = (1..chunks.len()).map(without).chain((0..chunks.len()).map(repeated));
+    for (number, (chunks, applied)) in cases.chain([(chunks.clone(), first + 1)]).enumerate() {
+        let mut applier = recover(Indexes::default());
+        let error = feed(&mut applier, &chunks, Some(applied)).expect_err("refused");
+        let is_explained = error.contains("snapshot") || error.contains("replay chunk");
+        assert!(is_explained && applier.applied() < first, "{number}: {error}");
     }
 }
 
@@ -178,5 +258,13 @@ fn an_incomplete_or_misplaced_tail_is_refused() {
 fn format_1_is_stable() {
     let fixture = Bytes::from_static(b"bqreplay\x01\x08\x07\x12\x09\x08\x08\x10\x01\x22\x03\x0a\x01\x78\x18\x80\x80\x80\x80\x80\x80\x80\x08\x74\xeb\x0e\x5b");
     let chunk = ReplayChunk { after: 7, entries: vec![entry(8, Command::Plain("x".into()))], resume_at: 1 << 52 };
-    assert_eq!((chunk.seal(), ReplayChunk::open(&fixture)), (fixture, Ok(Some(chunk))));
+    assert_eq!((chunk.seal(), ReplayPart::open(&fixture)), (fixture, Ok(Some(ReplayPart::Entries(chunk)))));
+}
+
+#[test]
+fn format_2_is_stable() {
+    let fixture =
+        Bytes::from_static(b"bqreplay\x02\x08\x07\x10\x0a\x18\x80\x80\x80\x80\x80\x80\x80\x08\x20\x06\xcc\x9f\xe3\xca");
+    let header = ReplayHeader { after: 7, last: 10, resume_at: 1 << 52, chunks: 6 };
+    assert_eq!((header.seal(), ReplayPart::open(&fixture)), (fixture, Ok(Some(ReplayPart::Header(header)))));
 }

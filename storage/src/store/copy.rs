@@ -33,6 +33,10 @@ fn copy(from: &Path, to: &Path) -> Result<(), StorageError> {
     let unreadable = |error| io_error("read the data directory", from, error);
     let unwritable = |error| io_error("copy the data directory", to, error);
     if !fs::metadata(from).map_err(unreadable)?.is_dir() {
+        // RocksDB never changes a table file, and those are nearly all of a large state.
+        if from.extension().is_some_and(|extension| extension == "sst") && fs::hard_link(from, to).is_ok() {
+            return Ok(());
+        }
         // Unlike `fs::copy`, this leaves the copy of a read-only file writable.
         let (mut from, mut to) = (File::open(from).map_err(unreadable)?, File::create(to).map_err(unwritable)?);
         return std::io::copy(&mut from, &mut to).map(drop).map_err(unwritable);

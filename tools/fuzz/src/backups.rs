@@ -2,7 +2,7 @@
 
 use bequest_recovery::backup::{FileReader, FileWriter, Item};
 use bequest_recovery::entry::Entry;
-use bequest_recovery::replay::ReplayChunk;
+use bequest_recovery::replay::{ReplayChunk, ReplayHeader, ReplayPart};
 
 use super::source::with_crc;
 
@@ -10,8 +10,12 @@ const FIXTURE: &[u8] = include_bytes!("../../../recovery/tests/golden/backup-1.b
 
 /// The input lacks its checksum, which a fuzzer could not find. What is accepted survives being written again.
 pub fn backups(input: &[u8]) -> bool {
-    if let Ok(Some(chunk)) = ReplayChunk::open(&with_crc(input)) {
-        assert_eq!(ReplayChunk::open(&chunk.seal()), Ok(Some(chunk)));
+    if let Ok(Some(part)) = ReplayPart::open(&with_crc(input)) {
+        let sealed = match &part {
+            ReplayPart::Header(header) => header.seal(),
+            ReplayPart::Entries(chunk) => chunk.seal(),
+        };
+        assert_eq!(ReplayPart::open(&sealed), Ok(Some(part)));
         return true;
     }
     let Some(items) = read(&[input, blake3::hash(input).as_bytes()].concat()) else { return false };
@@ -41,8 +45,10 @@ fn read(file: &[u8]) -> Option<Vec<Item>> {
     Some(items)
 }
 
-/// A backup, whole and truncated, and a replay chunk.
+/// A backup, whole and truncated, and both kinds of replay chunk.
 pub fn backup_seeds() -> Vec<Vec<u8>> {
     let chunk = ReplayChunk { after: 1, entries: vec![Entry { index: 2, ..Entry::default() }], resume_at: 9 }.seal();
-    vec![FIXTURE[..FIXTURE.len() - 32].to_vec(), FIXTURE[..60].to_vec(), chunk[..chunk.len() - 4].to_vec()]
+    let header = ReplayHeader { after: 1, last: 2, resume_at: 9, chunks: 1 }.seal();
+    let [chunk, header] = [chunk, header].map(|sealed| sealed[..sealed.len() - 4].to_vec());
+    vec![FIXTURE[..FIXTURE.len() - 32].to_vec(), FIXTURE[..60].to_vec(), chunk, header]
 }

@@ -1,7 +1,7 @@
 //! Examines a ZooKeeper ensemble and the cluster on it.
 //!
 //! It dials only the servers in the address, each on a session of its own. It sends reads, and transactions that change
-//! nothing.
+//! nothing. It also contacts the snapshot store that a group names, where it writes and deletes one scratch object.
 
 mod cluster;
 mod facts;
@@ -9,6 +9,7 @@ mod rebirth;
 mod report;
 mod rules;
 mod server;
+mod store;
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, GroupView};
@@ -23,22 +24,40 @@ pub use report::{Diagnosis, Finding, Severity};
 use rules::Demands;
 use server::Reached;
 
+/// How much [`doctor`] reads from a group's snapshot store.
+pub const STORE_READ_BYTES: u64 = 2 << 30;
+
 /// Checks the ensemble at `zk://[user:password@]host:port,host:port/path`, and that its groups can be recovered.
 ///
 /// Every group, or only `group`, is read in full through each server, which takes as long as a rebirth each time. No
 /// node has to be running, and no data is changed. Servers that are down are findings, not errors. Dropping the future
 /// stops the examination.
 ///
+/// A snapshot store is checked once, with this process's credentials. If a rebirth would read more than
+/// [`STORE_READ_BYTES`] from it, every object must exist, but only a sample of that size is verified.
+///
 /// # Errors
 /// If the address is malformed or ambiguous.
 pub async fn doctor(address: &str, group: Option<&str>) -> Result<Diagnosis, AdminError> {
+    doctor_with_read_limit(address, group, STORE_READ_BYTES).await
+}
+
+/// Like [`doctor`], but reads up to about `store_read_bytes` from each group's snapshot store.
+///
+/// # Errors
+/// As for [`doctor`].
+pub async fn doctor_with_read_limit(
+    address: &str,
+    group: Option<&str>,
+    store_read_bytes: u64,
+) -> Result<Diagnosis, AdminError> {
     let (address, group, runtime) = (address.to_owned(), group.map(str::to_owned), Handle::current());
     let (mut sender, result) = oneshot::channel();
     // Hashing whole snapshots would hold up the caller's other tasks.
     tokio::task::spawn_blocking(move || {
         runtime.block_on(async {
             tokio::select! {
-                examined = Box::pin(examine(&address, group.as_deref())) => drop(sender.send(examined)),
+                examined = Box::pin(examine(&address, group.as_deref(), store_read_bytes)) => drop(sender.send(examined)),
                 () = sender.closed() => {}
             }
         });
@@ -46,7 +65,7 @@ pub async fn doctor(address: &str, group: Option<&str>) -> Result<Diagnosis, Adm
     result.await.expect("the examination does not panic")
 }
 
-async fn examine(address: &str, group: Option<&str>) -> Result<Diagnosis, AdminError> {
+async fn examine(address: &str, group: Option<&str>, store_read_bytes: u64) -> Result<Diagnosis, AdminError> {
     let (parsed, mut findings): (Address, _) = (address.parse()?, Vec::new());
     let servers = reach(&parsed, &mut findings).await;
     if servers.is_empty() {
@@ -54,7 +73,7 @@ async fn examine(address: &str, group: Option<&str>) -> Result<Diagnosis, AdminE
     } else {
         // This refuses an address that an earlier release read differently.
         Admin::connect(address).await?;
-        let demands = Box::pin(check_cluster(&parsed, &servers, group, &mut findings)).await;
+        let demands = Box::pin(check_cluster(&parsed, &servers, group, store_read_bytes, &mut findings)).await;
         for Reached { server, answers, .. } in &servers {
             findings.extend(rules::server(&server.to_string(), answers, demands));
         }
@@ -94,6 +113,7 @@ async fn check_cluster(
     address: &Address,
     servers: &[Reached],
     only: Option<&str>,
+    store_read_bytes: u64,
     findings: &mut Vec<Finding>,
 ) -> Demands {
     let mut names = cluster::group_names(servers, &address.chroot, findings).await;
@@ -117,7 +137,7 @@ async fn check_cluster(
                 demands.heap_bytes = Some(zookeeper_heap_bytes(&total));
                 if is_wanted {
                     demands.has_first_release |= check_group(server, &view, findings).await;
-                    findings.extend(rebirth::check(servers, &view).await);
+                    findings.extend(rebirth::check(servers, &view, store_read_bytes).await);
                 }
             }
             Err(error) if is_wanted => findings.push(Check::new("rebirth").group(name).failed(error)),

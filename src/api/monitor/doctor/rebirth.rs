@@ -5,13 +5,15 @@ use bequest_recovery::export::{export, ExportError, Summary};
 
 use super::report::{Check, Finding};
 use super::server::Reached;
+use super::store;
+use crate::api::store_access::StoreAccess;
 
 const REBUILD: &str =
     "another server has the data: stop this one, move its data aside, and restart it to resynchronize";
 const RESCUE: &str = "keep the nodes and their data directories, rescue the group with `bequest backup --data-dir`, \
     and restore it under a new path";
 
-pub(super) async fn check(servers: &[Reached], view: &GroupView) -> Vec<Finding> {
+pub(super) async fn check(servers: &[Reached], view: &GroupView, store_read_bytes: u64) -> Vec<Finding> {
     // A server that lacks the end of the WAL looks consistent by itself. Each read begins with a transaction, so it must
     // include whatever any server has listed before.
     let mut listed = 0;
@@ -21,14 +23,21 @@ pub(super) async fn check(servers: &[Reached], view: &GroupView) -> Vec<Finding>
     // One server at a time, to limit the load on the ensemble.
     let mut reads = Vec::new();
     for server in servers {
-        reads.push(Box::pin(export(&server.connection.operation(), &view.name, None, &mut |_| Ok(()))).await);
+        let zk = server.connection.operation();
+        reads.push(Box::pin(export(&zk, None::<&StoreAccess>, &view.name, None, &mut |_| Ok(()))).await);
     }
     let is_whole = |read: &Summary| read.fallback.is_none() && read.end.index >= listed;
-    let has_good_copy = reads.iter().flatten().any(is_whole);
-    let judge = |(server, read): (&Reached, _)| {
-        judge(&Check::new("rebirth").server(&server.server).group(&view.name), read, listed, has_good_copy)
+    let good_copy = reads.iter().position(|read| read.as_ref().is_ok_and(is_whole));
+    // The objects are the same through every server, so they are read once.
+    let readable = good_copy.or_else(|| reads.iter().position(Result::is_ok));
+    let in_store = match readable {
+        Some(server) => Box::pin(store::check(&servers[server], view, store_read_bytes)).await,
+        None => Vec::new(),
     };
-    servers.iter().zip(reads).map(judge).collect()
+    let judge = |(server, read): (&Reached, _)| {
+        judge(&Check::new("rebirth").server(&server.server).group(&view.name), read, listed, good_copy.is_some())
+    };
+    servers.iter().zip(reads).map(judge).chain(in_store).collect()
 }
 
 fn judge(check: &Check, read: Result<Summary, ExportError>, listed: u64, has_good_copy: bool) -> Finding {
@@ -49,6 +58,10 @@ fn judge(check: &Check, read: Result<Summary, ExportError>, listed: u64, has_goo
             format!("the newest snapshot is corrupt, and a rebirth depends on the previous one: {defect}"),
             remedy("run `bequest backup` now, then `bequest drill`: a new leader verifies every chunk of its next snapshot"),
         ),
+        Ok(Summary { catalog: Some(catalog), end, .. }) => {
+            let manifest = catalog.end().index;
+            check.ok(format!("verified the WAL up to index {} and the manifest at index {manifest}", end.index))
+        }
         Ok(Summary { base, end, snapshot_bytes, .. }) => {
             let snapshot = match base.index {
                 0 => "; there is no snapshot yet".to_owned(),

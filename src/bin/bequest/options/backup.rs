@@ -53,6 +53,11 @@ pub(crate) struct Restore {
     // No environment variable: the one for `init` may predate changes of the members.
     #[arg(long, value_name = "IDS", value_parser = values::node_ids)]
     pub(crate) voters: Vec<values::NodeIds>,
+    /// Object store of the new group: s3://bucket/prefix or file:///shared/dir. A backup of more than 1GiB of state needs
+    /// one [default: ZooKeeper holds everything, even if the source had a store]
+    // No environment variable: the one for `init` names the source's store, which may be what was lost.
+    #[arg(long, value_name = "URL", value_parser = values::store_url)]
+    pub(crate) snapshot_store: Option<String>,
     #[command(flatten)]
     pub(crate) format: Format,
 }

@@ -25,6 +25,9 @@ pub(crate) struct Doctor {
     /// Exit with status 3 if there are warnings but no errors.
     #[arg(long)]
     pub(crate) strict: bool,
+    /// How much to read from each group's snapshot store. Of more, only a sample is verified [default: 2GiB]
+    #[arg(long, value_name = "SIZE", value_parser = values::size, env = "BEQUEST_STORE_READ_BYTES")]
+    pub(crate) store_read_bytes: Option<u64>,
 }
 
 #[derive(Args)]
