@@ -175,7 +175,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
     let about = vec![
         format!("{} repetitions; each begins with a new ZooKeeper and new nodes", options.repeat()),
         format!("idle: {:?} without a request; ZooKeeper's transactions are counted by its zxid", options.idle()),
-        "cost per idle group: the difference between the most and the fewest groups, divided by theirs".to_owned(),
+        "per group: the cost of one more idle group, between the lowest and the highest count".to_owned(),
         format!("load: {BYTES} bytes, {:?} in flight over all groups, {} s", options.in_flight(), timing.seconds),
         "fault: kill -9 of the node that leads all groups; each is written to until it acknowledges".to_owned(),
         "both nodes are processes with the library; the load is made in the leader's".to_owned(),
