@@ -21,3 +21,4 @@ mod runbook;
 mod security;
 mod settings;
 mod single;
+mod store_admin;

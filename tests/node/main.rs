@@ -16,6 +16,7 @@ mod log_memory;
 mod membership;
 mod pair;
 mod refusals;
+mod store_admin;
 mod store_status;
 mod typed;
 mod world;
