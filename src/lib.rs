@@ -40,8 +40,9 @@
 //! # Limits
 //!
 //! A group has 1 to [`VOTERS_MAX`] nodes, a command has at most [`Group::proposal_bytes_max`] bytes, and the state must
-//! fit in ZooKeeper's heap ([`zookeeper_heap_bytes`]). Async calls need a Tokio runtime with timers. The node runs on its
-//! own threads.
+//! fit in ZooKeeper's heap ([`zookeeper_heap_bytes`]) unless the group has a
+//! [snapshot store](admin::GroupBuilder::snapshot_store). Async calls need a Tokio runtime with timers. The node runs on
+//! its own threads.
 //!
 //! # Features
 //!
