@@ -51,7 +51,8 @@
 //! | `node-lite` | [`Node`], for your own state machine | no |
 //! | `node` (default) | `node-lite` and a key-value store on RocksDB (`Node::join_key_value`) | yes |
 //! | `etcd` (default) | `node` and the module `etcd`: etcd's v3 API and coordination recipes | yes |
-//! | `programs` (default) | `etcd` and the programs `bequest` and `rebirth` | yes |
+//! | `object-store` (default) | `node-lite` and snapshot stores on S3 or in a shared directory (`StoreSettings`) | no |
+//! | `programs` (default) | `etcd`, `object-store` and the programs `bequest` and `rebirth` | yes |
 #![forbid(unsafe_code)]
 
 // Files of the tests that unit tests share call this crate by its name.

@@ -3,13 +3,12 @@
 mod options;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{stream, StreamExt};
 use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{BackoffConfig, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
 
 use super::activity::Activity;
 use super::error::{causes, Fault, LISTED_NAMES_MAX};
@@ -18,12 +17,6 @@ use super::transport::Connector;
 use crate::format::pack::ObjectName;
 use crate::format::record::Uuid;
 
-/// Covers a closed idle connection and S3's occasional 500 or 503. The caller retries everything else.
-const RETRY: RetryConfig = RetryConfig {
-    backoff: BackoffConfig { init_backoff: Duration::from_millis(50), max_backoff: Duration::from_secs(1), base: 3.0 },
-    max_retries: 2,
-    retry_timeout: Duration::from_secs(4),
-};
 const MESSAGE_CHARS_MAX: usize = 300;
 
 pub(super) struct Bucket {
@@ -36,7 +29,9 @@ pub(super) struct Bucket {
 impl Bucket {
     pub(super) fn new(name: &str, prefix: &str, settings: &Settings, activity: &Arc<Activity>) -> Result<Self, String> {
         let connector = Connector::new(settings.get("AWS_CA_BUNDLE").map(Into::into), activity.clone());
-        let builder = options::builder(settings)?.with_bucket_name(name).with_retry(RETRY);
+        // The transport retries instead. `object_store` logs each attempt, which floods the log during an outage.
+        let never = RetryConfig { max_retries: 0, ..RetryConfig::default() };
+        let builder = options::builder(settings)?.with_bucket_name(name).with_retry(never);
         let store = builder.with_http_connector(connector).build().map_err(|error| error.to_string())?;
         let secrets = ["AWS_SESSION_TOKEN", "AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID"];
         Ok(Self {

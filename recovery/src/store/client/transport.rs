@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -24,6 +24,10 @@ use super::error::{causes, Fault};
 use crate::format::pack::OBJECT_BYTES_MAX;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Enough for a closed idle connection and S3's occasional 500 or 503. The caller retries after a longer outage.
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
+/// A request that took this long to fail is not retried, so that an outage is reported soon.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(4);
 /// S3 closes a connection that has been idle for 20 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// An upload is handed to the socket in pieces, each of which counts as progress.
@@ -61,26 +65,37 @@ struct Transport {
 
 impl HttpService for Transport {
     fn call<'a: 'b, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>> {
-        Box::pin(async move {
-            let activity = &self.connector.activity;
-            let progress = Arc::new(Progress::new(activity.progress().timeout()));
-            let result = tokio::select! {
-                result = self.exchange(request, &progress) => result,
-                fault = progress.stalled() => {
-                    activity.report_stall();
-                    Err(fault)
-                }
-            };
-            result.map_err(|fault| {
-                // Every request of ours can be repeated. `object_store` retries the first kind and not the second.
-                let transient = matches!(fault, Fault::Other(_) | Fault::Refused { status: 408 | 429 | 500.., .. });
-                HttpError::new(if transient { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, fault)
-            })
-        })
+        Box::pin(async move { self.send(request).await.map_err(|fault| HttpError::new(HttpErrorKind::Unknown, fault)) })
     }
 }
 
 impl Transport {
+    /// Every request of ours can be repeated safely.
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Fault> {
+        let began = Instant::now();
+        for delay in RETRY_DELAYS {
+            match self.attempt(request.clone()).await {
+                Err(Fault::Other(_) | Fault::Refused { status: 408 | 429 | 500.., .. })
+                    if began.elapsed() < RETRY_TIME_MAX => {}
+                result => return result,
+            }
+            tokio::time::sleep(delay).await;
+        }
+        self.attempt(request).await
+    }
+
+    async fn attempt(&self, request: HttpRequest) -> Result<HttpResponse, Fault> {
+        let activity = &self.connector.activity;
+        let progress = Arc::new(Progress::new(activity.progress().timeout()));
+        tokio::select! {
+            result = self.exchange(request, &progress) => result,
+            fault = progress.stalled() => {
+                activity.report_stall();
+                Err(fault)
+            }
+        }
+    }
+
     async fn exchange(&self, request: HttpRequest, progress: &Arc<Progress>) -> Result<HttpResponse, Fault> {
         let (head, body) = request.into_parts();
         let url = Url::parse(&head.uri.to_string()).map_err(|error| Fault::Other(format!("invalid URL: {error}")))?;
