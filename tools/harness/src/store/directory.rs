@@ -13,6 +13,9 @@ use super::object::{StoredObject, ESCAPED};
 use crate::error::file_error;
 use crate::Error;
 
+/// The file with which `bequest init` marks a directory as a store. It is not an object.
+const MARKER: &str = "bequest-store";
+
 #[derive(Debug)]
 pub(super) struct Directory {
     root: PathBuf,
@@ -79,7 +82,7 @@ fn collect(dir: &Path, prefix: &str, objects: &mut Vec<StoredObject>) -> io::Res
                 return collect(&entry.path(), &format!("{name}/"), objects);
             }
             // Clients write to `NAME#N`, and rename that.
-            if !name.contains('#') {
+            if !name.contains('#') && name != MARKER {
                 objects.push(StoredObject { name, bytes: metadata.len() });
             }
             Ok(())
