@@ -20,6 +20,7 @@ mod missing;
 mod names;
 mod namespaces;
 mod network;
+mod object_store;
 mod operator;
 mod peer_port;
 mod proposal;

@@ -100,6 +100,22 @@ impl Operator {
         self.client.set_acl(&self.path(path), &anybody, None).await.unwrap_or_else(|error| panic!("{path}: {error}"));
     }
 
+    /// The path and content of a znode and of all below it, except for those that are deleted meanwhile.
+    pub(crate) async fn dump(&self, path: &str) -> Vec<(String, Vec<u8>)> {
+        let (mut found, mut pending) = (Vec::new(), vec![self.path(path)]);
+        while let Some(path) = pending.pop() {
+            match (self.client.get_data(&path).await, self.client.list_children(&path).await) {
+                (Ok((data, _)), Ok(names)) => {
+                    pending.extend(names.iter().map(|name| format!("{path}/{name}")));
+                    found.push((path, data));
+                }
+                (Err(Error::NoNode), _) | (_, Err(Error::NoNode)) => {}
+                (Err(error), _) | (_, Err(error)) => panic!("{path}: {error}"),
+            }
+        }
+        found
+    }
+
     /// The segments and marks of all WALs, oldest first.
     pub(crate) async fn segments(&self) -> Vec<String> {
         let mut segments = Vec::new();

@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bequest_harness::{wait_until_settled, Node, Process, ProcessBuilder, ZooKeeperServer, DEFAULT_GROUP};
+use bequest_harness::{wait_until_settled, Node, Process, ProcessBuilder, TestStore, ZooKeeperServer, DEFAULT_GROUP};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -255,6 +255,24 @@ impl World {
     pub(crate) async fn on(zookeeper: ZooKeeperServer, limits: &[&str]) -> Self {
         let zk = format!("zk://{}{CHROOT}", zookeeper.address());
         init(&zk, "1,2", limits).await;
+        Self::around(zookeeper, zk)
+    }
+
+    /// Like [`World::prepare`], for a group with this store.
+    pub(crate) async fn prepare_with_store(store: &TestStore, arguments: &[&str]) -> Self {
+        let zookeeper = ZooKeeperServer::builder().start().await.expect("ZooKeeper starts");
+        let zk = format!("zk://{}{CHROOT}", zookeeper.address());
+        let command = init_command(&zk, "1,2").args(["--snapshot-store", &store.url()]).args(arguments);
+        let (code, written) = run(store.configure(command)).await;
+        assert_eq!(code, Some(0), "{written}");
+        let mut world = Self::around(zookeeper, zk);
+        for node in &mut world.nodes {
+            node.environment.extend(store.environment());
+        }
+        world
+    }
+
+    fn around(zookeeper: ZooKeeperServer, zk: String) -> Self {
         let dir = tempfile::tempdir().expect("temporary folders can be made");
         let nodes = [Member::new(1, &zk, dir.path()), Member::new(2, &zk, dir.path())];
         Self { nodes, zookeeper, zk, written: Written::default(), dir }
@@ -329,28 +347,39 @@ impl Written {
     pub(crate) async fn write(&mut self, nodes: &[Member], count: usize, bytes: usize) {
         for _ in 0..count {
             self.count += 1;
-            let key = format!("k/{:05}", self.count);
-            // Text that does not compress, so that limits by bytes mean the same in memory and in ZooKeeper.
-            let mut value = format!("{key}=");
-            let mut state = self.count as u64;
-            while value.len() < bytes {
-                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                value.push_str(&format!("{:016x}", state ^ (state >> 29)));
-            }
-            let path = format!("/kv/{key}");
-            eventually("a write to be acknowledged", || async {
-                let mut refusals = String::new();
-                for node in nodes {
-                    match node.ask("PUT", &path, value.as_bytes()).await {
-                        Some(answer) if answer.status == 200 => return Ok(()),
-                        answer => refusals.push_str(&format!("node {}: {answer:?}\n", node.id)),
-                    }
-                }
-                Err(refusals)
-            })
-            .await;
-            self.values.insert(key, value);
+            self.put(nodes, format!("k/{:05}", self.count), bytes).await;
         }
+    }
+
+    /// Like [`Written::write`], but always to the same key, so that the log grows and the state does not.
+    pub(crate) async fn overwrite(&mut self, nodes: &[Member], count: usize, bytes: usize) {
+        for _ in 0..count {
+            self.count += 1;
+            self.put(nodes, "k/overwritten".to_owned(), bytes).await;
+        }
+    }
+
+    async fn put(&mut self, nodes: &[Member], key: String, bytes: usize) {
+        // Text that does not compress, so that limits by bytes mean the same in memory and in ZooKeeper.
+        let mut value = format!("{key}=");
+        let mut state = self.count as u64;
+        while value.len() < bytes {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            value.push_str(&format!("{:016x}", state ^ (state >> 29)));
+        }
+        let path = format!("/kv/{key}");
+        eventually("a write to be acknowledged", || async {
+            let mut refusals = String::new();
+            for node in nodes {
+                match node.ask("PUT", &path, value.as_bytes()).await {
+                    Some(answer) if answer.status == 200 => return Ok(()),
+                    answer => refusals.push_str(&format!("node {}: {answer:?}\n", node.id)),
+                }
+            }
+            Err(refusals)
+        })
+        .await;
+        self.values.insert(key, value);
     }
 
     /// The node leads, and reads everything.
