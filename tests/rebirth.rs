@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bequest_harness::{Installation, Process, ZooKeeperServer};
+use bequest_harness::{Installation, Process, ProcessBuilder, TestStore, ZooKeeperServer};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(400);
@@ -11,8 +11,12 @@ const PASSWORD: &str = "hunter2";
 
 /// Runs `rebirth` with `arguments` beside the usual ones; returns its results.
 async fn rebirth(dir: &Path, arguments: &[&str]) -> Value {
+    run(Process::builder(env!("CARGO_BIN_EXE_rebirth")), dir, arguments).await
+}
+
+async fn run(program: ProcessBuilder, dir: &Path, arguments: &[&str]) -> Value {
     let json = dir.join("results.json");
-    let process = Process::builder(env!("CARGO_BIN_EXE_rebirth"))
+    let process = program
         .args(["--cycles", "1", "--clients", "4"])
         // Unless a folder is named, Debian's.
         .env("ZOOKEEPER_HOME", "")
@@ -42,7 +46,15 @@ async fn rebirth(dir: &Path, arguments: &[&str]) -> Value {
     let results: Value = serde_json::from_str(&results).expect("the results are JSON");
     let rebirth = |field: &str| results["rebirths"][0][field].as_u64().unwrap_or(0);
     assert!(rebirth("snapshot") > 0 && rebirth("wal_first") > 1 && rebirth("tail_entries") > 0, "{output}");
-    assert!(output.contains(&format!("rebirth from a snapshot at index {} plus", rebirth("snapshot"))), "{output}");
+    let source = match results["snapshot_store"].as_str() {
+        Some(url) => {
+            assert!(results["rebirths"][0]["objects"]["count"].as_u64() > Some(0), "{output}");
+            assert!(report.contains(&format!("from the object store {url}")), "{report}");
+            "the object store up to"
+        }
+        None => "a snapshot at",
+    };
+    assert!(output.contains(&format!("rebirth from {source} index {} plus", rebirth("snapshot"))), "{output}");
     results
 }
 
@@ -83,6 +95,26 @@ async fn slow_clients_see_a_rebirth_on_an_existing_zookeeper_with_credentials() 
     let url = format!("zk://demo:{PASSWORD}@{}/existing", zookeeper.address());
     let results = rebirth(dir.path(), &["--zk", &url, "--steps", "h,f", "--pause", "200ms"]).await;
     assert_eq!(results["steps"].as_array().map(Vec::len), Some(1), "step h is skipped: {results}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_are_reborn_from_a_scratch_directory() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let results = rebirth(dir.path(), &["--snapshot-store", "file", "--steps", "f", "--wal-bytes", "1048576"]).await;
+    assert!(results["snapshot_store"].as_str().is_some_and(|url| url.starts_with("file:///")), "{results}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_on_an_existing_store_deletes_only_its_own_objects() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let store = TestStore::start().await.expect("the store starts");
+    store.write("rebirth-notes/1", "kept".into()).await.expect("written");
+    let program = store.configure(Process::builder(env!("CARGO_BIN_EXE_rebirth")));
+    let arguments = ["--snapshot-store", &store.url(), "--steps", "e,f", "--wal-bytes", "1048576"];
+    let results = run(program, dir.path(), &arguments).await;
+    assert!(results["snapshot_store"].as_str().is_some_and(|url| url.starts_with(&store.url())), "{results}");
+    let left: Vec<String> = store.objects().await.expect("a listing").into_iter().map(|object| object.name).collect();
+    assert_eq!(left, ["rebirth-notes/1"]);
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ use bequest_harness::client::Succession;
 
 use super::clock::{Clock, Moment};
 use super::options::Step;
+use super::stored::Objects;
 
 /// Something worth a line.
 #[derive(Clone, Debug, serde::Serialize)]
@@ -47,6 +48,9 @@ pub(crate) struct Rebirth {
     pub(crate) wal_first: u64,
     /// The entries from the snapshot to the last acknowledged write. They survived only in the WAL.
     pub(crate) tail_entries: u64,
+    /// What was restored from the object store, if the group has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) objects: Option<Objects>,
 }
 
 /// One step of one cycle.
@@ -81,12 +85,20 @@ pub(crate) struct Journal {
     pub(crate) snapshot: u64,
     /// Rebirths from a snapshot plus a WAL tail.
     pub(crate) rebirths: Vec<Rebirth>,
+    /// The URL of the group's object store, if it has one.
+    pub(crate) store: Option<String>,
 }
 
 impl Journal {
     /// An empty journal; `aloud` ones print what they are told.
     pub(crate) fn new(clock: Clock, aloud: bool) -> Self {
-        Self { clock, aloud, events: Vec::new(), steps: Vec::new(), snapshot: 0, rebirths: Vec::new() }
+        Self { clock, aloud, events: Vec::new(), steps: Vec::new(), snapshot: 0, rebirths: Vec::new(), store: None }
+    }
+
+    /// Notes that the group has this object store.
+    pub(crate) fn use_store(&mut self, url: String) {
+        self.tell(format!("snapshots and older WAL go to the object store {url}"));
+        self.store = Some(url);
     }
 
     /// Notes an event now.

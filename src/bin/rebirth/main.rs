@@ -12,6 +12,7 @@ mod password;
 mod register;
 mod report;
 mod schedule;
+mod store;
 mod stored;
 mod summary;
 mod value;
@@ -32,6 +33,7 @@ use ledger::Ledger;
 use load::Manner;
 use options::{Options, Step};
 use schedule::Run;
+use store::{Choice, Store};
 use summary::Summary;
 use world::{Processes, World};
 
@@ -50,6 +52,7 @@ fn main() -> ExitCode {
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn run(mut options: Options) -> Result<ExitCode> {
     let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
+    let choice = options.snapshot_store.as_deref().map(Choice::parse).transpose()?;
     if options.zk.is_some() && options.steps.contains(&Step::H) {
         println!("skipping step h: an existing ZooKeeper is never killed");
         options.steps.retain(|step| *step != Step::H);
@@ -63,11 +66,21 @@ async fn run(mut options: Options) -> Result<ExitCode> {
     let (dir, temporary) = data_folder("rebirth", options.dir.as_deref())?;
     println!("rebirth: seed={seed}; data and logs are in {}", dir.display());
     // Whatever ends this block, an interruption too, drops the processes, which kills and waits for them.
+    let mut store = None;
+    let demonstration = async {
+        if let Some(choice) = choice {
+            store = Some(Store::start(choice, &dir.join("store"), &world::run_name(seed)).await?);
+        }
+        demonstrate(&options, &dir, seed, store.as_ref()).await
+    };
     let outcome = tokio::select! {
-        outcome = demonstrate(&options, &dir, seed) => outcome,
+        outcome = Box::pin(demonstration) => outcome,
         () = interruption() => Err(anyhow::anyhow!("interrupted; all processes were stopped")),
     };
     let succeeded = matches!(&outcome, Ok(code) if *code == ExitCode::SUCCESS);
+    if let Some(store) = store {
+        store.close(options.keep || !succeeded);
+    }
     if temporary && !options.keep && succeeded {
         // Left behind it would be untidy and nothing else.
         let _ = std::fs::remove_dir_all(&dir);
@@ -78,8 +91,12 @@ async fn run(mut options: Options) -> Result<ExitCode> {
     outcome
 }
 
-async fn demonstrate(options: &Options, dir: &Path, seed: u64) -> Result<ExitCode> {
-    let mut world = Processes::prepare(options, dir, seed).await?;
+async fn demonstrate(options: &Options, dir: &Path, seed: u64, store: Option<&Store>) -> Result<ExitCode> {
+    let mut world = Processes::prepare(options, dir, seed, store).await?;
+    let cleanup = match store.filter(|_| !options.keep) {
+        Some(store) => Some((store, world.group_uuid().await?)),
+        None => None,
+    };
     let clock = Clock::start();
     let ledger = Arc::new(Ledger::new(clock, options.clients, load::SLOTS));
     let manner = Manner {
@@ -92,7 +109,11 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64) -> Result<ExitCod
     for node in 0..2 {
         world.start(node)?;
     }
-    let run = Run::new(world, Arc::clone(&ledger), Journal::new(clock, true), manner, options, seed);
+    let mut journal = Journal::new(clock, true);
+    if let Some(store) = store {
+        journal.use_store(store.url());
+    }
+    let run = Run::new(world, Arc::clone(&ledger), journal, manner, options, seed);
     let (journal, cycles) = run.all().await?;
     let summary = Summary::new(&journal, &ledger, cycles, seed);
     let report = report::html(&summary, &journal, &ledger.acks());
@@ -103,6 +124,9 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64) -> Result<ExitCod
         std::fs::write(path, json)
             .with_context(|| format!("cannot write the results to {}: check --json", path.display()))?;
     }
+    if let Some((store, group)) = cleanup.filter(|_| summary.succeeded()) {
+        store.clean(group).await.with_context(|| format!("the run passed, but cleaning {} failed", store.url()))?;
+    }
     println!("\n{}", summary.table());
     println!("{}", summary.rebirth_line());
     for violation in &summary.violations {
@@ -111,7 +135,8 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64) -> Result<ExitCod
     for failure in &summary.failures {
         println!("FAILED: {failure}");
     }
-    println!("report: {}   to repeat: rebirth --seed {seed}", options.report.display());
+    let flag = options.snapshot_store.as_ref().map(|store| format!(" --snapshot-store {store}")).unwrap_or_default();
+    println!("report: {}   to repeat: rebirth{flag} --seed {seed}", options.report.display());
     println!("{}", summary.last_line());
     Ok(if summary.succeeded() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -35,6 +35,13 @@ pub(crate) struct Options {
     /// Uses an existing ZooKeeper, zk://host:port,host:port/path, and creates a znode under that path. Skips step h.
     #[arg(long, value_name = "URL")]
     pub(crate) zk: Option<String>,
+    /// Keeps snapshots and older WAL in an object store: s3, file, auto or a URL.
+    ///
+    /// s3 starts SeaweedFS, and file uses a scratch directory. auto, the default for the bare flag, is s3 if SeaweedFS is
+    /// installed and file otherwise. With s3://bucket/prefix or file:///directory, the run uses a new prefix below that
+    /// URL, and deletes its objects after a success. Credentials then come from the AWS_* environment variables.
+    #[arg(long, value_name = "STORE", num_args = 0..=1, default_missing_value = "auto")]
+    pub(crate) snapshot_store: Option<String>,
     /// How many ZooKeeper servers to start.
     #[arg(long, value_name = "SERVERS", default_value_t = 1, conflicts_with = "zk", value_parser = clap::value_parser!(u32).range(1..=7))]
     pub(crate) ensemble: u32,
@@ -50,7 +57,7 @@ pub(crate) struct Options {
     /// Bytes of extra state to write before the first fault, up to 768 MiB.
     #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=STATE_BYTES_MAX))]
     pub(crate) state_bytes: u64,
-    /// WAL size limit. Defaults to --state-bytes, clamped to 8..256 MiB. Above 64 MiB, step f forces no snapshot.
+    /// WAL size limit. Defaults to --state-bytes, clamped to 8..256 MiB (8..64 MiB with a store). Above 64 MiB, step f forces no snapshot.
     #[arg(long, value_name = "BYTES")]
     wal_bytes: Option<u64>,
     /// WAL limit in segments.
@@ -65,7 +72,7 @@ pub(crate) struct Options {
     /// Directory for data and logs. Temporary by default.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Keeps the temporary directory. It is always kept after a failure.
+    /// Keeps the temporary directory, and the objects in an existing store. They are always kept after a failure.
     #[arg(long)]
     pub(crate) keep: bool,
     /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
@@ -83,7 +90,9 @@ pub(crate) const PADDED_WAL_BYTES_MAX: u64 = 64 << 20;
 impl Options {
     /// The WAL size limit. The default grows with the state, so that a large state is not snapshotted continuously.
     pub(crate) fn wal_bytes(&self) -> u64 {
-        self.wal_bytes.unwrap_or(self.state_bytes.clamp(DEFAULT_WAL_BYTES_MIN, bequest::default_limits().wal_bytes))
+        let max =
+            if self.snapshot_store.is_some() { PADDED_WAL_BYTES_MAX } else { bequest::default_limits().wal_bytes };
+        self.wal_bytes.unwrap_or(self.state_bytes.clamp(DEFAULT_WAL_BYTES_MIN, max))
     }
 
     /// Whether the run fails unless it shows a rebirth from a snapshot plus a WAL tail.

@@ -15,7 +15,7 @@ use super::ledger::Ledger;
 use super::load::{fill, Load, Loader, Manner};
 use super::options::{Options, Step};
 use super::stored::Stored;
-use super::summary::bytes;
+use super::summary::{bytes, objects_text};
 use super::value::{FILLER_BYTES, PADDING};
 use super::verify::Verifier;
 use super::world::{Address, World};
@@ -156,9 +156,12 @@ impl<W: World> Run<W> {
         let Ok(leader) = self.leader().await else { return };
         let Some(status) = self.status(leader).await else { return };
         self.journal.snapshot = status.snapshot;
+        let held = match self.journal.store {
+            Some(_) if status.snapshot > 0 => format!("a catalog of objects up to index {}", status.snapshot),
+            _ => snapshot_text(status.snapshot),
+        };
         self.journal.tell(format!(
-            "ZooKeeper holds {} and a WAL of {} in {} segments; the leader rejected {} proposals as busy",
-            snapshot_text(status.snapshot),
+            "ZooKeeper holds {held} and a WAL of {} in {} segments; the leader rejected {} proposals as busy",
             bytes(status.wal.bytes),
             status.wal.segments,
             status.busy
@@ -269,15 +272,26 @@ impl<W: World> Run<W> {
         self.world.wipe(1)?;
         self.journal.tell("killed both nodes and deleted both disks");
         // With both nodes down, this is all that they can recover from.
-        let Stored { snapshot, wal_first } = self.stored().await?;
+        let Stored { snapshot, wal_first, objects } = self.stored().await?;
         let acknowledged = self.ledger.index_max();
-        self.journal.tell(format!("ZooKeeper holds {}; the WAL starts at index {wal_first}", snapshot_text(snapshot)));
+        let held = match objects {
+            Some(objects) => {
+                format!("no snapshot data; the object store has {} up to index {snapshot}", objects_text(objects))
+            }
+            None => snapshot_text(snapshot),
+        };
+        self.journal.tell(format!("ZooKeeper holds {held}; the WAL starts at index {wal_first}"));
+        let is_elsewhere = self.journal.store.is_some() && snapshot > 0 && objects.is_none();
+        ensure!(!is_elsewhere, "no rebirth from the object store: ZooKeeper holds snapshot data");
         self.restart_both("f: both killed, both disks deleted", fault).await?;
         if wal_first > self.initial_index && acknowledged > snapshot {
             let tail_entries = acknowledged - snapshot;
-            self.journal
-                .tell(format!("rebirth from {} plus a WAL tail of {tail_entries} entries", snapshot_text(snapshot)));
-            self.journal.rebirths.push(Rebirth { snapshot, wal_first, tail_entries });
+            let source = match objects {
+                Some(_) => format!("the object store up to index {snapshot}"),
+                None => snapshot_text(snapshot),
+            };
+            self.journal.tell(format!("rebirth from {source} plus a WAL tail of {tail_entries} entries"));
+            self.journal.rebirths.push(Rebirth { snapshot, wal_first, tail_entries, objects });
         }
         Ok(())
     }

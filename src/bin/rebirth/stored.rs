@@ -3,8 +3,9 @@
 use anyhow::{anyhow, bail, Context, Result};
 use bequest_harness::DEFAULT_GROUP;
 use bequest_recovery::address::Address;
+use bequest_recovery::catalog::{open_manifest, Catalog};
 use bequest_recovery::path::{GroupPaths, WalName};
-use bequest_recovery::record::{self, Pointer};
+use bequest_recovery::record::{self, Pointer, Uuid};
 use zookeeper_client::{Client, Error};
 
 /// The part of the log that ZooKeeper holds.
@@ -14,26 +15,69 @@ pub(crate) struct Stored {
     pub(crate) snapshot: u64,
     /// The first index in the WAL. Earlier entries have been trimmed.
     pub(crate) wal_first: u64,
+    /// Present if the state at `snapshot` is in an object store, and ZooKeeper has no snapshot chunk.
+    pub(crate) objects: Option<Objects>,
+}
+
+/// What a rebirth reads from the object store.
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+pub(crate) struct Objects {
+    /// The number of objects.
+    pub(crate) count: u64,
+    /// The size of the snapshot.
+    pub(crate) snapshot_bytes: u64,
+    /// The size of the log after that snapshot.
+    pub(crate) log_bytes: u64,
 }
 
 impl Stored {
     /// Reads the demo's group on a new session.
     pub(crate) async fn read(address: &Address) -> Result<Self> {
-        let mut connector = Client::connector();
-        if let Some(credentials) = &address.credentials {
-            let secret = format!("{}:{}", credentials.user, credentials.password);
-            connector = connector.with_auth("digest", secret.as_bytes());
-        }
-        let client = connector.connect(&address.servers()).await?;
-        let client = client.chroot(address.chroot.as_str()).map_err(|_| anyhow!("invalid path: address={address}"))?;
-        let paths = GroupPaths::new(DEFAULT_GROUP);
-        // This session's server may lag behind the one that the nodes wrote to.
-        client.sync(paths.genesis()).await?;
+        let (client, paths) = connect(address).await?;
         let wal_first = wal_first(&client, &paths).await?;
-        let (pointer, _) = client.get_data(&paths.pointer()).await?;
-        let pointer: Pointer = record::open(&pointer.into(), None)?;
-        Ok(Self { snapshot: pointer.newest.map_or(0, |newest| newest.index), wal_first })
+        let Some(newest) = pointer(&client, &paths).await?.newest else {
+            return Ok(Self { snapshot: 0, wal_first, objects: None });
+        };
+        let (manifest, _) = client.get_data(&paths.manifest(newest.index, newest.term)).await?;
+        let objects = match open_manifest(&manifest.into(), None)? {
+            (_, Some(catalog)) if children(&client, &paths.chunks()).await?.is_empty() => Some(Objects::of(&catalog)),
+            _ => None,
+        };
+        Ok(Self { snapshot: newest.index, wal_first, objects })
     }
+}
+
+impl Objects {
+    fn of(catalog: &Catalog) -> Self {
+        let snapshot = catalog.snapshot();
+        let count = catalog.route(snapshot).iter().chain([snapshot]).map(|extent| u64::from(extent.packs)).sum();
+        Self { count, snapshot_bytes: snapshot.bytes, log_bytes: catalog.log_bytes() }
+    }
+}
+
+/// The UUID of the demo's group.
+pub(crate) async fn group_uuid(address: &Address) -> Result<Uuid> {
+    let (client, paths) = connect(address).await?;
+    Uuid::from_slice(&pointer(&client, &paths).await?.uuid).context("the snapshot pointer has no UUID")
+}
+
+async fn connect(address: &Address) -> Result<(Client, GroupPaths)> {
+    let mut connector = Client::connector();
+    if let Some(credentials) = &address.credentials {
+        let secret = format!("{}:{}", credentials.user, credentials.password);
+        connector = connector.with_auth("digest", secret.as_bytes());
+    }
+    let client = connector.connect(&address.servers()).await?;
+    let client = client.chroot(address.chroot.as_str()).map_err(|_| anyhow!("invalid path: address={address}"))?;
+    let paths = GroupPaths::new(DEFAULT_GROUP);
+    // This session's server may lag behind the one that the nodes wrote to.
+    client.sync(paths.genesis()).await?;
+    Ok((client, paths))
+}
+
+async fn pointer(client: &Client, paths: &GroupPaths) -> Result<Pointer> {
+    let (pointer, _) = client.get_data(&paths.pointer()).await?;
+    Ok(record::open(&pointer.into(), None)?)
 }
 
 async fn wal_first(client: &Client, paths: &GroupPaths) -> Result<u64> {

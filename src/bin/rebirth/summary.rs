@@ -8,6 +8,7 @@ use bequest_harness::stats::Spread;
 
 use super::journal::{Journal, Rebirth, StepRecord};
 use super::ledger::{Ledger, Totals, Violation};
+use super::stored::Objects;
 
 /// Downtimes of one kind of death.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
@@ -39,6 +40,8 @@ pub(crate) struct Summary {
     pub(crate) downtime_max_ms: f64,
     /// Rebirths from a snapshot plus a WAL tail.
     pub(crate) rebirths: Vec<Rebirth>,
+    /// The URL of the object store, if one was used.
+    pub(crate) store: Option<String>,
     /// Steps that were not served again, or could not be checked.
     pub(crate) failures: Vec<String>,
     /// What must never happen and did.
@@ -68,6 +71,7 @@ impl Summary {
             downtime_max_ms: spread(&all).max,
             failures: journal.steps.iter().filter_map(|step| step.failure.clone()).collect(),
             rebirths: journal.rebirths.clone(),
+            store: journal.store.clone(),
             violations: ledger.violations(),
         }
     }
@@ -88,10 +92,16 @@ impl Summary {
 
     /// The number of rebirths, and what the last one recovered from.
     pub(crate) fn rebirth_line(&self) -> String {
-        let last = self
-            .rebirths
-            .last()
-            .map(|last| format!(" (last: snapshot at index {} plus {} entries)", last.snapshot, last.tail_entries));
+        let last = self.rebirths.last().map(|last| match last.objects.zip(self.store.as_ref()) {
+            Some((objects, url)) => {
+                format!(
+                    " (last: {} from the object store {url}, plus {} entries)",
+                    objects_text(objects),
+                    last.tail_entries
+                )
+            }
+            None => format!(" (last: snapshot at index {} plus {} entries)", last.snapshot, last.tail_entries),
+        });
         format!("rebirths from snapshot plus WAL tail: {}{}", self.rebirths.len(), last.unwrap_or_default())
     }
 
@@ -128,6 +138,7 @@ impl Summary {
             "downtime_max_ms": self.downtime_max_ms,
             "table": self.rows,
             "snapshot": journal.snapshot,
+            "snapshot_store": self.store,
             "rebirths": self.rebirths,
             "failures": self.failures,
             "violations": self.violations,
@@ -145,6 +156,12 @@ fn spread(downtimes: &[Duration]) -> Spread {
 /// In milliseconds.
 pub(crate) fn ms(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
+}
+
+/// What a rebirth reads from the object store, for people.
+pub(crate) fn objects_text(Objects { count, snapshot_bytes, log_bytes }: Objects) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("a snapshot of {} and a log of {} in {count} object{plural}", bytes(snapshot_bytes), bytes(log_bytes))
 }
 
 /// A number of bytes for people.

@@ -6,10 +6,12 @@ use std::path::Path;
 use anyhow::{bail, Context, Result};
 use bequest_harness::{node_program, Cluster, Ensemble, ZooKeeperServer};
 use bequest_recovery::address::Address as ZooKeeperAddress;
+use bequest_recovery::record::Uuid;
 use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
 
 use super::options::Options;
-use super::stored::Stored;
+use super::store::Store;
+use super::stored::{self, Stored};
 
 /// Where a node is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,21 +68,33 @@ pub(crate) struct Processes {
 
 impl Processes {
     /// Starts ZooKeeper, creates the group and prepares both nodes, which are not started yet. Data and logs go to `dir`.
-    pub(crate) async fn prepare(options: &Options, dir: &Path, seed: u64) -> Result<Self> {
+    pub(crate) async fn prepare(options: &Options, dir: &Path, seed: u64, store: Option<&Store>) -> Result<Self> {
         let program = node_program(options.program.as_deref())?;
         let (keeper, url) = start_zookeeper(options, dir, seed).await?;
         let mut cluster = Cluster::new(&program, &url, dir)?;
-        let [wal_bytes, wal_segments, state_bytes] =
-            [options.wal_bytes(), options.wal_segments, state_limit(options.state_bytes)]
-                .map(|limit| limit.to_string());
-        cluster
-            .init(&["--wal-bytes", &wal_bytes, "--wal-segments", &wal_segments, "--state-bytes", &state_bytes])
-            .await?;
         for node in &mut cluster.nodes {
             node.options.push(format!("--session-timeout={}ms", options.session_timeout().as_millis()));
+            node.environment.extend(store.into_iter().flat_map(Store::environment));
         }
+        let mut arguments = vec![
+            format!("--wal-bytes={}", options.wal_bytes()),
+            format!("--wal-segments={}", options.wal_segments),
+            format!("--state-bytes={}", state_limit(options.state_bytes)),
+        ];
+        arguments.extend(store.map(|store| format!("--snapshot-store={}", store.url())));
+        cluster.init(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         Ok(Self { cluster, keeper, address: url.parse()? })
     }
+
+    /// The UUID that the group got at its creation.
+    pub(crate) async fn group_uuid(&self) -> Result<Uuid> {
+        stored::group_uuid(&self.address).await
+    }
+}
+
+/// The name of a run's znode in an existing ZooKeeper, and of its prefix in an existing store.
+pub(crate) fn run_name(seed: u64) -> String {
+    format!("rebirth-{seed}-{}-{:08x}", std::process::id(), rand::random::<u32>())
 }
 
 /// The URL, with credentials, of the znode `name` under `url`.
@@ -98,10 +112,10 @@ fn child_url(url: &str, name: &str) -> Result<String> {
 async fn start_zookeeper(options: &Options, dir: &Path, seed: u64) -> Result<(Keeper, String)> {
     if let Some(url) = &options.zk {
         // Each run needs a new group, and groups are never deleted.
-        let url = child_url(url, &format!("rebirth-{seed}-{}", std::process::id())).context("invalid --zk")?;
+        let url = child_url(url, &run_name(seed)).context("invalid --zk")?;
         return Ok((Keeper::Existing, url));
     }
-    let builder = ZooKeeperServer::builder().home(options.zookeeper.clone()).heap_mb(heap_mb(options.state_bytes));
+    let builder = ZooKeeperServer::builder().home(options.zookeeper.clone()).heap_mb(heap_mb(options));
     if options.ensemble > 1 {
         let servers = Ensemble::builder(options.ensemble).server(builder).dir(dir.join("zookeeper")).start().await?;
         let url = format!("zk://{}/rebirth", servers.addresses());
@@ -113,8 +127,10 @@ async fn start_zookeeper(options: &Options, dir: &Path, seed: u64) -> Result<(Ke
 }
 
 /// ZooKeeper holds the WAL and two snapshots, which share what did not change between them, and needs room to move.
-fn heap_mb(state_bytes: u64) -> u32 {
-    u32::try_from(512 + 6 * (state_bytes >> 20)).unwrap_or(u32::MAX)
+/// With a store it holds only the WAL.
+fn heap_mb(options: &Options) -> u32 {
+    let bytes = if options.snapshot_store.is_some() { options.wal_bytes() } else { options.state_bytes };
+    u32::try_from(512 + 6 * (bytes >> 20)).unwrap_or(u32::MAX)
 }
 
 /// Of a group that has so much, and what clients write beside it.

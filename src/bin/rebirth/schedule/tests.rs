@@ -167,7 +167,7 @@ impl World for FakeWorld {
     async fn stored(&self) -> Result<Stored> {
         let Shared { lie, index, .. } = *lock(&self.shared);
         let snapshot = if lie == Lie::NoTail { index } else { index.saturating_sub(20) };
-        Ok(Stored { snapshot, wal_first: if lie == Lie::NeverTrims { 1 } else { snapshot + 1 } })
+        Ok(Stored { snapshot, wal_first: if lie == Lie::NeverTrims { 1 } else { snapshot + 1 }, objects: None })
     }
 
     fn check(&self) -> Result<()> {
@@ -275,6 +275,11 @@ async fn status(State(node): State<FakeNode>) -> Response {
 
 /// A short run of every step in a world with one defect.
 async fn run(lie: Lie, steps: &str) -> Summary {
+    run_with_store(lie, steps, None).await
+}
+
+/// The fake world ignores `store`.
+async fn run_with_store(lie: Lie, steps: &str, store: Option<&str>) -> Summary {
     let arguments = [
         "rebirth",
         "--cycles",
@@ -299,7 +304,9 @@ async fn run(lie: Lie, steps: &str) -> Summary {
         attempt_timeout: Duration::from_secs(2),
         seed: 3,
     };
-    let run = Run::new(world, Arc::clone(&ledger), Journal::new(clock, false), manner, &options, 3);
+    let mut journal = Journal::new(clock, false);
+    journal.store = store.map(str::to_owned);
+    let run = Run::new(world, Arc::clone(&ledger), journal, manner, &options, 3);
     let (journal, cycles) = run.all().await.expect("the fake world serves at first");
     Summary::new(&journal, &ledger, cycles, 3)
 }
@@ -368,4 +375,11 @@ async fn run_fails_without_a_rebirth_from_both_snapshot_and_tail() {
 async fn run_without_step_f_needs_no_rebirth() {
     let summary = run(Lie::NeverTrims, "d").await;
     assert!(summary.succeeded(), "{summary:?}");
+}
+
+#[tokio::test]
+async fn run_with_a_store_fails_if_the_snapshot_is_in_zookeeper() {
+    let summary = run_with_store(Lie::None, "f", Some("file:///unused")).await;
+    assert!(!summary.succeeded() && summary.rebirths.is_empty(), "{summary:?}");
+    assert!(summary.failures[0].contains("no rebirth from the object store"), "{:?}", summary.failures);
 }
