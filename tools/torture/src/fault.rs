@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bequest_harness::StoreKind;
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
 pub(crate) enum Kind {
@@ -87,6 +89,18 @@ pub(crate) enum Kind {
     NodeRemove,
     /// Remove a running node from the group, then add one with a new id and an empty disk at its address.
     NodeReplace,
+    /// Kill -9 the S3 server, or make the directory unavailable.
+    StoreKill,
+    /// Pause the S3 server, then resume it.
+    StorePause,
+    /// Close a node's connections to the S3 server by RST, repeatedly.
+    StoreReset,
+    /// Delay all traffic between a node and the S3 server.
+    StoreSilence,
+    /// Forward a node's requests and drop the S3 server's replies.
+    StoreSwallow,
+    /// Cut the link between a node and the S3 server.
+    LinkStore,
 }
 
 /// What a machine must permit.
@@ -114,6 +128,8 @@ const KEEPERS: Parts = 0b11 << 2;
 const PEERS: Parts = 1 << 4;
 const CLIENTS: Parts = 0b11 << 5;
 const MEMBERS: Parts = 1 << 7;
+const STORE: Parts = 1 << 8;
+const STORE_LINKS: Parts = 0b11 << 9;
 
 impl Kind {
     /// All of them.
@@ -159,6 +175,12 @@ impl Kind {
         Kind::NodeAdd,
         Kind::NodeRemove,
         Kind::NodeReplace,
+        Kind::StoreKill,
+        Kind::StorePause,
+        Kind::StoreReset,
+        Kind::StoreSilence,
+        Kind::StoreSwallow,
+        Kind::LinkStore,
     ];
 
     /// What it is called on the command line and in reports.
@@ -205,6 +227,12 @@ impl Kind {
             Kind::NodeAdd => "node-add",
             Kind::NodeRemove => "node-remove",
             Kind::NodeReplace => "node-replace",
+            Kind::StoreKill => "store-kill",
+            Kind::StorePause => "store-pause",
+            Kind::StoreReset => "store-reset",
+            Kind::StoreSilence => "store-silence",
+            Kind::StoreSwallow => "store-swallow",
+            Kind::LinkStore => "link-store",
         }
     }
 
@@ -222,7 +250,8 @@ impl Kind {
             | Kind::FlapKeeper
             | Kind::FlapPeers
             | Kind::FlapAll
-            | Kind::LinkMember => Need::Links,
+            | Kind::LinkMember
+            | Kind::LinkStore => Need::Links,
             _ => Need::Nothing,
         }
     }
@@ -258,7 +287,9 @@ impl Kind {
             | Kind::LinkPeers
             | Kind::FlapPeers => PEERS,
             Kind::LinkClients => of(CLIENTS),
-            Kind::Unplug | Kind::FlapAll => of(KEEPERS) | PEERS | of(CLIENTS),
+            Kind::Unplug | Kind::FlapAll => of(KEEPERS) | PEERS | of(CLIENTS) | of(STORE_LINKS),
+            Kind::StoreKill | Kind::StorePause => STORE,
+            Kind::StoreReset | Kind::StoreSilence | Kind::StoreSwallow | Kind::LinkStore => of(STORE_LINKS),
             Kind::LinkMember
             | Kind::MemberKill
             | Kind::MemberLeaderKill
@@ -271,6 +302,20 @@ impl Kind {
         }
     }
 
+    /// Whether it is a fault of the object store, or of a node's connection to it.
+    pub(crate) fn is_of_store(self) -> bool {
+        self.parts(0) & !(STORE | STORE_LINKS) == 0
+    }
+
+    /// Whether a run with this store, or without one, has the part that it affects.
+    pub(crate) fn applies_to(self, store: Option<StoreKind>) -> bool {
+        match store {
+            Some(StoreKind::S3) => true,
+            Some(_) => !self.is_of_store() || self == Kind::StoreKill,
+            None => !self.is_of_store(),
+        }
+    }
+
     /// How long it lasts, in milliseconds: from, to. Sessions are two seconds.
     pub(crate) fn length_ms(self) -> (u64, u64) {
         match self {
@@ -280,6 +325,8 @@ impl Kind {
             Kind::Stop | Kind::StopBoth => (8000, 9000),
             Kind::DiskGone | Kind::DiskFull | Kind::SyncError | Kind::MemoryGroup | Kind::MemoryLimit => (3000, 6000),
             Kind::KeeperDown => (2000, 9000),
+            // Long enough to fill the WAL.
+            _ if self.is_of_store() => (1000, 12_000),
             _ => (300, 6000),
         }
     }
@@ -321,7 +368,7 @@ impl Fault {
         let aim = match self.parts() {
             MEMBERS if matches!(self.kind, Kind::KeeperDown | Kind::MemberLeaderKill | Kind::NodeAdd) => String::new(),
             MEMBERS => format!(" server {}", self.target + 1),
-            NODES => String::new(),
+            NODES | STORE => String::new(),
             PEERS if matches!(self.kind, Kind::LinkPeers | Kind::FlapPeers) => String::new(),
             _ => format!(" node {}", self.target % 2 + 1),
         };

@@ -19,6 +19,7 @@ mod network;
 mod options;
 mod plan;
 mod report;
+mod store;
 mod upgrade;
 mod verdict;
 mod world;
@@ -30,7 +31,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest_harness::{confine, data_folder, interruption};
+use bequest_harness::{confine, data_folder, interruption, StoreKind};
 use clap::Parser;
 
 use fault::Kind;
@@ -38,7 +39,7 @@ use history::{Clock, Outcome, Record, Request, Value};
 use http::Transport;
 use load::{Client, Load, Manner, Shared, SETS};
 use nemesis::Nemesis;
-use options::{Api, Options};
+use options::{Api, Options, StoreChoice};
 use plan::Plan;
 use report::Report;
 use upgrade::Releases;
@@ -93,10 +94,11 @@ async fn run(options: Options, inside: &Result<(), String>) -> Result<ExitCode> 
 async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, seed: u64) -> Result<ExitCode> {
     let links = inside.clone().and_then(|()| network::make());
     let disks = nemesis::disks_permitted(inside.is_ok(), dir);
-    let wanted = if options.faults.is_empty() { Kind::ALL } else { &options.faults };
+    let store = options.snapshot_store.map(StoreChoice::kind).transpose()?;
+    let wanted = wanted_faults(&options.faults, store)?;
     let releases = Releases::find(options.zookeeper.as_deref()).await;
     let upgrades = releases.as_ref().map(|_| ()).map_err(|error| format!("{error:#}"));
-    let (kinds, left_out) = nemesis::available(wanted, &links, &disks, &upgrades);
+    let (kinds, left_out) = nemesis::available(&wanted, &links, &disks, &upgrades);
     let releases = releases.ok().filter(|_| kinds.contains(&Kind::MemberUpgrade));
     for (kind, why) in &left_out {
         println!("skipped: {} ({why})", kind.name());
@@ -105,7 +107,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
 
     let clock = Clock::start();
     // Disks that can be filled are small, and there only where they are to be filled.
-    let permitted = Permitted { links: links.is_ok(), disks: kinds.contains(&Kind::DiskFull) };
+    let permitted = Permitted { links: links.is_ok(), disks: kinds.contains(&Kind::DiskFull), store };
     let mut world = World::start(options, &permitted, releases, dir, clock).await?;
     let zookeeper = match &world.releases {
         Some(releases) => releases.describe(),
@@ -128,7 +130,8 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
     nemesis.wait_until_served(&mut world, &shared, options.patience).await?;
     anyhow::ensure!(nemesis.served, "the group does not serve even without faults: {:?}", world.failures);
     nemesis.rounds.clear();
-    world.note(format!("serving, with ZooKeeper {zookeeper}"));
+    let and_store = world.store.as_ref().map(|store| format!(" and the store {}", store.inner.url()));
+    world.note(format!("serving, with ZooKeeper {zookeeper}{}", and_store.unwrap_or_default()));
 
     let mut plan = Plan::new(seed, &kinds, options.length);
     let began = Instant::now();
@@ -159,6 +162,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         findings.violations().for_each(|text| world.fail(text));
         etcd_fields = format!(" {}", findings.summary());
     }
+    let store_fields = inspect_store(&mut world).await;
 
     for wrong in shared.wrong() {
         world.fail(format!("invalid response: {wrong}"));
@@ -171,7 +175,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
     let clean = verdict.is_clean() && world.failures.is_empty() && served;
     let last_line = format!(
         "torture: minutes={minutes:.1} faults={} ops={} acked={} unknown={} lost={} twice={} sums={} failures={} \
-         linearizable={} served={served}{etcd_fields}",
+         linearizable={} served={served}{etcd_fields}{store_fields}",
         nemesis.spans.len(),
         verdict.operations,
         verdict.acknowledged,
@@ -209,9 +213,36 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
     tell_kinds(&kinds, &nemesis);
     println!("checks in which a follower served writes and reads: {}", nemesis.follower_checks);
     let api = if options.api == Api::Etcd { " --api etcd" } else { "" };
-    println!("report: {}   to repeat: torture{api} --seed {seed}", options.report.display());
+    let store = match store {
+        Some(StoreKind::S3) => " --snapshot-store s3",
+        Some(_) => " --snapshot-store file",
+        None => "",
+    };
+    println!("report: {}   to repeat: torture{api}{store} --seed {seed}", options.report.display());
     println!("{last_line}");
     Ok(if clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// The faults that were asked for, or else all that apply to a run with this store.
+fn wanted_faults(asked: &[Kind], store: Option<StoreKind>) -> Result<Vec<Kind>> {
+    if let Some(kind) = asked.iter().find(|kind| !kind.applies_to(store)) {
+        anyhow::bail!("the fault {} needs --snapshot-store s3", kind.name());
+    }
+    let kinds = if asked.is_empty() { Kind::ALL } else { asked };
+    Ok(kinds.iter().copied().filter(|kind| kind.applies_to(store)).collect())
+}
+
+/// Checks that the group has used its store, and returns the verdict's fields about it.
+async fn inspect_store(world: &mut World) -> String {
+    let Some(store) = &world.store else { return String::new() };
+    let objects = store.inner.objects().await.unwrap_or_else(|error| {
+        world.fail(format!("cannot list the store: {error}"));
+        Vec::new()
+    });
+    if objects.is_empty() {
+        world.fail("the store holds no object");
+    }
+    format!(" objects={} object_bytes={}", objects.len(), objects.iter().map(|object| object.bytes).sum::<u64>())
 }
 
 /// How often each kind came; one that did not is named.

@@ -107,8 +107,8 @@ impl Nemesis {
                     self.spans.push(Span { fault: *fault, from: from[at], to: self.clock.now() });
                 }
             }
-            // A command may wait for ZooKeeper. That must not shorten later faults, such as the time for a shutdown.
-            if matches!(fault.kind, Kind::NodeAdd | Kind::NodeRemove | Kind::NodeReplace) {
+            // Waiting for a command or a server must not shorten later faults, such as the time for a shutdown.
+            if matches!(fault.kind, Kind::NodeAdd | Kind::NodeRemove | Kind::NodeReplace | Kind::StoreKill) {
                 began += step_began.elapsed();
             }
         }
@@ -261,6 +261,7 @@ impl Nemesis {
             }
             Kind::NodeAdd => membership::add(world, ABSENT_NODE).await?,
             Kind::NodeRemove | Kind::NodeReplace => membership::evict(world, target).await?,
+            kind if kind.is_of_store() => world.store()?.begin(fault).await?,
             _ => proxies(world, fault, &mut random).await,
         }
         Ok(())
@@ -312,6 +313,7 @@ impl Nemesis {
                 }
                 membership::admit(world, target).await?;
             }
+            kind if kind.is_of_store() => world.store()?.end(fault).await?,
             _ => mend(world, fault).await,
         }
         if fault.kind.excuses_an_end() {
@@ -360,6 +362,7 @@ fn repetitions(fault: &Fault) -> Vec<(Duration, u32)> {
             | Kind::FlapKeeper
             | Kind::FlapPeers
             | Kind::FlapAll
+            | Kind::StoreReset
     );
     let mut random = StdRng::seed_from_u64(!fault.draw);
     let mut when = fault.begin;
@@ -384,6 +387,7 @@ fn again(world: &mut World, fault: &Fault, count: u32) -> Result<()> {
         Kind::KeeperReset => world.keepers[target].iter().for_each(|proxy| proxy.cut(Close::Reset)),
         Kind::PeerFin => world.peers[target].cut(Close::Fin),
         Kind::PeerReset => world.peers[target].cut(Close::Reset),
+        Kind::StoreReset => world.store()?.reset(target),
         _ => {}
     }
     Ok(())

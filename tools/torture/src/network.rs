@@ -1,8 +1,8 @@
 //! Hosts as network namespaces, and cables between them that can be cut one by one.
 //!
-//! Every node has three cables to this program's own network: towards ZooKeeper, towards the other node, and towards
-//! clients. At the near ends of the first two sit proxies, so that no packet passes but through them. ZooKeeper's
-//! servers are on a bridge.
+//! Every node has four cables to this program's own network: towards ZooKeeper, the other node, the object store and
+//! clients. All traffic on the first three passes through proxies at their near ends. ZooKeeper's servers are on a
+//! bridge.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -18,6 +18,8 @@ pub(crate) enum Cable {
     Peers(usize),
     /// From a node towards clients.
     Clients(usize),
+    /// From a node towards the object store.
+    Store(usize),
     /// Of a ZooKeeper server (0 to 2).
     Member(usize),
 }
@@ -29,6 +31,7 @@ impl Cable {
             Self::Keeper(node) => format!("keeper{node}"),
             Self::Peers(node) => format!("peers{node}"),
             Self::Clients(node) => format!("clients{node}"),
+            Self::Store(node) => format!("store{node}"),
             Self::Member(member) => format!("member{member}"),
         }
     }
@@ -39,6 +42,7 @@ impl Cable {
             Self::Peers(node) => 20 + node,
             Self::Clients(node) => 30 + node,
             Self::Member(_) => 40,
+            Self::Store(node) => 50 + node,
         };
         third as u8
     }
@@ -69,8 +73,8 @@ impl Cable {
 }
 
 /// All cables of a node.
-pub(crate) fn cables(node: usize) -> [Cable; 3] {
-    [Cable::Keeper(node), Cable::Peers(node), Cable::Clients(node)]
+pub(crate) fn cables(node: usize) -> [Cable; 4] {
+    [Cable::Keeper(node), Cable::Peers(node), Cable::Clients(node), Cable::Store(node)]
 }
 
 /// What runs a program on a node's host.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bequest_harness::parse_duration_in;
+use bequest_harness::{parse_duration_in, Error, StoreKind};
 use clap::{Parser, ValueEnum};
 
 use super::fault::Kind;
@@ -22,6 +22,9 @@ pub(crate) struct Options {
     /// The group's API. With etcd, transactions, revisions, watches, leases and a role's tokens are checked too.
     #[arg(long, default_value = "kv")]
     pub(crate) api: Api,
+    /// Keeps snapshots and older WAL in an object store, and injects faults into it too.
+    #[arg(long, value_name = "STORE", num_args = 0..=1, default_missing_value = "auto")]
+    pub(crate) snapshot_store: Option<StoreChoice>,
     /// Seed for the faults and the workload. Random by default.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
@@ -71,6 +74,26 @@ pub(crate) struct Options {
 pub(crate) enum Api {
     Kv,
     Etcd,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum StoreChoice {
+    /// S3 if SeaweedFS is installed, or else a directory. The default for the bare flag.
+    Auto,
+    /// SeaweedFS's S3 server.
+    S3,
+    /// A directory, whose only fault is store-kill.
+    File,
+}
+
+impl StoreChoice {
+    pub(crate) fn kind(self) -> Result<StoreKind, Error> {
+        match self {
+            Self::Auto => StoreKind::for_tests(),
+            Self::S3 => Ok(StoreKind::S3),
+            Self::File => Ok(StoreKind::File),
+        }
+    }
 }
 
 fn milliseconds(text: &str) -> Result<Duration, String> {

@@ -151,15 +151,18 @@ enum Lane {
     Peers,
     Clients,
     Members,
+    Store,
 }
 
 impl Lane {
-    const ALL: [Self; 5] = [Self::Nodes, Self::Keeper, Self::Peers, Self::Clients, Self::Members];
+    const ALL: [Self; 6] = [Self::Nodes, Self::Keeper, Self::Peers, Self::Clients, Self::Members, Self::Store];
 
     fn of(kind: Kind) -> Self {
         let parts = kind.parts(0);
         let about = |other: Kind| parts == other.parts(0);
-        if about(Kind::MemberKill) {
+        if kind.is_of_store() {
+            Self::Store
+        } else if about(Kind::MemberKill) {
             Self::Members
         } else if about(Kind::LinkKeeper) {
             Self::Keeper
@@ -179,6 +182,7 @@ impl Lane {
             Self::Peers => "peers",
             Self::Clients => "clients, all",
             Self::Members => "ZooKeeper",
+            Self::Store => "object store",
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The system under test: two supervised nodes, three ZooKeeper servers, and the proxies between them.
+//! The system under test: two supervised nodes, three ZooKeeper servers, any object store, and their proxies.
 
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use bequest_harness::client::Client;
 use bequest_harness::{
     confine, free_address, node_program, subcommand, Cluster, Ensemble, Error, Framing, Process, ProcessBuilder, Proxy,
-    ZooKeeperServer,
+    StoreKind, ZooKeeperServer,
 };
 
 use super::fault::Kind;
@@ -17,11 +17,14 @@ use super::history::{Clock, Moment};
 use super::limits;
 use super::network::{self, Cable};
 use super::options::{Api, Options};
+use super::store::Store;
 use super::upgrade::Releases;
 
 /// Limits at which a few thousand writes make a snapshot.
 const WAL_BYTES: u32 = 4 << 20;
 const WAL_SEGMENTS: u32 = 3000;
+/// With a store, the log is offloaded about once a second, and an outage of a few seconds fills the WAL.
+const WAL_SEGMENTS_WITH_STORE: u32 = 900;
 /// A node's disk, where it is one of its own.
 const DISK_MEGABYTES: u32 = 48;
 /// What a supervisor waits before it starts again what has ended.
@@ -41,6 +44,8 @@ pub(crate) struct Permitted {
     pub(crate) links: bool,
     /// A disk for each node.
     pub(crate) disks: bool,
+    /// An object store of this kind.
+    pub(crate) store: Option<StoreKind>,
 }
 
 /// Something that happened.
@@ -84,6 +89,7 @@ pub(crate) struct World {
     pub(crate) keepers: [Vec<Proxy>; 2],
     /// Towards each node, from the other.
     pub(crate) peers: [Proxy; 2],
+    pub(crate) store: Option<Store>,
     http: Client,
     /// Present if rolling upgrades are among the faults.
     pub(crate) releases: Option<Releases>,
@@ -110,11 +116,12 @@ impl World {
             server = server.installation(releases.old.installation.clone());
         }
         let ensemble = Ensemble::builder(3).server(server).hosts(hosts).dir(dir.join("zookeeper")).start().await?;
-        let cluster = Cluster::new(&program, &format!("zk://{}/torture", ensemble.addresses()), dir)?;
-        let (wal_bytes, wal_segments) = (WAL_BYTES.to_string(), WAL_SEGMENTS.to_string());
-        let mut arguments = vec!["--wal-bytes", &wal_bytes, "--wal-segments", &wal_segments];
-        arguments.extend((options.api == Api::Etcd).then_some("--api=etcd"));
-        cluster.init(&arguments).await?;
+        let store = match permitted.store {
+            Some(kind) => Some(Store::start(kind, permitted.links, &dir.join("store")).await?),
+            None => None,
+        };
+        let mut cluster = Cluster::new(&program, &format!("zk://{}/torture", ensemble.addresses()), dir)?;
+        create_group(&mut cluster, options.api, store.as_ref()).await?;
 
         let mut keepers = [Vec::new(), Vec::new()];
         let mut peers = Vec::new();
@@ -142,7 +149,7 @@ impl World {
         let (events, failures) = (Vec::new(), Vec::new());
         let http = Client::new(STATUS_LIMIT);
         let mut world =
-            Self { nodes, ensemble, down: [false; 3], keepers, peers, http, releases, clock, events, failures };
+            Self { nodes, ensemble, down: [false; 3], keepers, peers, store, http, releases, clock, events, failures };
         for node in &mut world.nodes {
             node.start()?;
         }
@@ -224,7 +231,17 @@ impl World {
     /// An administrative command, which reaches ZooKeeper without the nodes' proxies.
     pub(crate) fn admin_command(&self, arguments: &[&str]) -> ProcessBuilder {
         let node = &self.nodes[0].inner;
-        subcommand(&node.program, arguments, &format!("zk://{}/torture", self.ensemble.addresses()), &node.group)
+        let command =
+            subcommand(&node.program, arguments, &format!("zk://{}/torture", self.ensemble.addresses()), &node.group);
+        match &self.store {
+            Some(store) => store.inner.configure(command),
+            None => command,
+        }
+    }
+
+    /// The object store, for one of its faults.
+    pub(crate) fn store(&self) -> Result<&Store> {
+        self.store.as_ref().context("this fault needs --snapshot-store")
     }
 
     /// What logs tell of defects, but for lives that had no memory.
@@ -243,6 +260,20 @@ impl World {
         }
         found
     }
+}
+
+/// Runs `bequest init`, and gives each node its own route to the store.
+async fn create_group(cluster: &mut Cluster, api: Api, store: Option<&Store>) -> Result<()> {
+    let wal_segments = if store.is_some() { WAL_SEGMENTS_WITH_STORE } else { WAL_SEGMENTS };
+    let mut arguments = vec![format!("--wal-bytes={WAL_BYTES}"), format!("--wal-segments={wal_segments}")];
+    arguments.extend((api == Api::Etcd).then(|| "--api=etcd".to_owned()));
+    if let Some(store) = store {
+        arguments.push(format!("--snapshot-store={}", store.inner.url()));
+        for (at, node) in cluster.nodes.iter_mut().enumerate() {
+            node.environment.extend(store.environment(at));
+        }
+    }
+    Ok(cluster.init(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).await?)
 }
 
 impl Node {

@@ -119,3 +119,23 @@ async fn an_etcd_group_keeps_its_transactions_watches_and_tokens() {
         assert!(fields[count].parse::<u64>().is_ok_and(|count| count > 1), "too few {count}: {output}");
     }
 }
+
+#[tokio::test]
+#[ignore = "a minute of faults on a group with an object store"]
+async fn a_group_with_a_store_loses_nothing_when_the_store_fails_too() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let command = torture(dir.path(), "store-kill,kill,wipe,wipe-both,pause,stop");
+    let ran = command.args(["--snapshot-store", "--minutes", "1"]).run(PATIENCE).await;
+    let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+    assert!(status.success() && !output.contains("not injected"), "{status}:\n{output}");
+    assert_ne!(fields(output.lines().last().unwrap_or_default())["objects"], "0", "{output}");
+}
+
+#[tokio::test]
+async fn a_store_fault_without_a_store_is_refused() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let ran = torture(dir.path(), "kill,store-pause").run(PATIENCE).await;
+    let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(status.code(), Some(2), "{output}");
+    assert!(output.contains("the fault store-pause needs --snapshot-store s3"), "{output}");
+}
