@@ -197,7 +197,9 @@ impl Archive {
     /// The uploads of all named and pinned manifests, or `None` if one of them has not been read.
     #[doc(hidden)]
     pub fn needed_uploads(&self) -> Option<BTreeSet<UploadId>> {
+        // Pins are read only before a sweep, so what that has kept stays until the next, however old its pin looks.
         let mut kept = self.kept();
+        kept.extend(self.catalogs.keys());
         if planted!(CollectsThePrevious) {
             kept.retain(|name| self.pointer.0.previous.is_none_or(|previous| previous.index != name.0));
         }

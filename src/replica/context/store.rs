@@ -10,8 +10,9 @@ use crate::replica::input::StoreCall;
 
 /// The packs that all groups of a node may hold in memory.
 const PACKS_MAX: usize = 24;
-/// A group that holds none may take one up to this total, so that a few stuck groups do not block the others.
-const FIRST_PACKS_MAX: usize = 2 * PACKS_MAX;
+/// A group that holds none may still take one, unless this many groups with the same store hold some. A stuck group or an
+/// unreachable store therefore blocks no others.
+const HOLDERS_MAX: usize = 24;
 
 /// The node's settings for object stores.
 #[derive(Clone, Copy, Debug)]
@@ -75,23 +76,35 @@ impl StoreCalls {
 /// The packs that each group holds in memory or has requested.
 #[derive(Debug, Default)]
 pub(crate) struct PackBudget {
-    held: BTreeMap<GroupNumber, usize>,
+    /// By the URL of the store. A node uses few.
+    stores: BTreeMap<String, BTreeMap<GroupNumber, usize>>,
     total: usize,
 }
 
 impl PackBudget {
     /// Records how many packs the group holds now.
-    pub(crate) fn set(&mut self, group: GroupNumber, packs: usize) {
-        let before = if packs == 0 { self.held.remove(&group) } else { self.held.insert(group, packs) };
-        self.total = self.total + packs - before.unwrap_or(0);
+    pub(crate) fn set(&mut self, group: GroupNumber, url: &str, packs: usize) {
+        self.release(group);
+        if packs > 0 {
+            self.total += packs;
+            match self.stores.get_mut(url) {
+                Some(holders) => drop(holders.insert(group, packs)),
+                None => drop(self.stores.insert(url.to_owned(), [(group, packs)].into())),
+            }
+        }
+    }
+
+    pub(crate) fn release(&mut self, group: GroupNumber) {
+        self.total -= self.stores.values_mut().find_map(|holders| holders.remove(&group)).unwrap_or(0);
     }
 
     /// Takes one more pack for the group, if there is room.
-    pub(crate) fn acquire(&mut self, group: GroupNumber) -> bool {
-        let held = self.held.get(&group).copied().unwrap_or(0);
-        let has_room = self.total < if held == 0 { FIRST_PACKS_MAX } else { PACKS_MAX };
+    pub(crate) fn acquire(&mut self, group: GroupNumber, url: &str) -> bool {
+        let holders = self.stores.get(url);
+        let held = holders.and_then(|holders| holders.get(&group)).copied().unwrap_or(0);
+        let has_room = self.total < PACKS_MAX || (held == 0 && holders.map_or(0, BTreeMap::len) < HOLDERS_MAX);
         if has_room {
-            self.set(group, held + 1);
+            self.set(group, url, held + 1);
         }
         has_room
     }
@@ -102,13 +115,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_that_holds_the_budget_leaves_a_first_pack_to_others() {
+    fn a_stuck_group_or_store_leaves_a_first_pack_to_others() {
         let mut budget = PackBudget::default();
-        assert_eq!((0..100).filter(|_| budget.acquire(GroupNumber(0))).count(), PACKS_MAX);
-        let served = (1..100).filter(|group| budget.acquire(GroupNumber(*group))).count();
-        assert_eq!(served, FIRST_PACKS_MAX - PACKS_MAX);
-        assert!(!budget.acquire(GroupNumber(1)));
-        budget.set(GroupNumber(0), 0);
-        assert!(budget.acquire(GroupNumber(99)));
+        assert_eq!((0..100).filter(|_| budget.acquire(GroupNumber(0), "a")).count(), PACKS_MAX);
+        assert_eq!((1..100).filter(|group| budget.acquire(GroupNumber(*group), "a")).count(), HOLDERS_MAX - 1);
+        assert!(!budget.acquire(GroupNumber(1), "a"));
+        assert!(budget.acquire(GroupNumber(100), "b") && !budget.acquire(GroupNumber(100), "b"));
+        budget.release(GroupNumber(0));
+        assert!(budget.acquire(GroupNumber(99), "a"));
     }
 }

@@ -113,7 +113,7 @@ impl CurrentRole {
 
     fn enter(&mut self, role: impl RoleState + 'static, shared: &mut Shared, cx: &mut Context<'_>) {
         shared.info.ignore_pending_calls();
-        cx.calls.packs.set(shared.info.number(), 0);
+        cx.calls.packs.release(shared.info.number());
         self.0 = Box::new(role);
         self.start(shared, cx);
     }

@@ -113,7 +113,7 @@ impl CatchUp {
             Ok(route) if route.is_empty() => return Ok(Some(tail)),
             Ok(route) => self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route)))),
             Err(BadObject { name, what }) => {
-                let object = format!("{}/{name}", shared.ballot.current().snapshot_store().unwrap_or_default());
+                let object = format!("{}/{name}", shared.store_url());
                 let retried = self.read.snapshot_failed(shared, cx, object.clone(), tail.base.index, what.clone());
                 retried.map_err(|_| GroupError::ObjectUnreadable { object, what })?;
             }
@@ -139,7 +139,7 @@ impl CatchUp {
         match event {
             MachineEvent::RestoreTook { restore } if restore == current.id() => current.chunk_consumed(shared, cx),
             MachineEvent::Restored { restore } if restore == current.id() && current.is_finishing() => {
-                return Ok(self.restore.take().map(|restore| restore.complete(shared, cx)));
+                return Ok(self.restore.take().and_then(|restore| restore.complete(shared, cx)));
             }
             MachineEvent::RestoreFailed { restore, message } if restore == current.id() => {
                 return Err(GroupError::Failed { message });
@@ -173,7 +173,12 @@ impl CatchUp {
         match result {
             Ok(()) => {
                 let is_complete = |restore: &mut Transfer| matches!(restore, Transfer::Store(it) if it.is_complete());
-                Ok(self.restore.take_if(is_complete).map(|restore| restore.complete(shared, cx)))
+                let Some(restore) = self.restore.take_if(is_complete) else { return Ok(None) };
+                let tail = restore.complete(shared, cx);
+                if tail.is_none() {
+                    self.read.retry_later(cx);
+                }
+                Ok(tail)
             }
             Err(Failure::Fatal(error)) => Err(error),
             // The next pass finds a newer manifest or another route.
@@ -190,6 +195,12 @@ impl CatchUp {
     pub(super) fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if !cx.facts.usable() {
             return;
+        }
+        // An observer's tail is outdated by the end of a long restore, and would occupy the node's memory until then.
+        if let (Some(Transfer::Store(restore)), true) = (&mut self.restore, self.read.is_observer()) {
+            if restore.drop_tail_if_slow(shared) {
+                self.read.release();
+            }
         }
         match &mut self.restore {
             Some(restore) => restore.tick(shared, cx),

@@ -233,6 +233,15 @@ impl WalRead {
         self.set_state(State::Postponed(until));
     }
 
+    /// Frees the memory of a finished pass.
+    pub(super) fn release(&mut self) {
+        self.set_state(State::New);
+    }
+
+    pub(super) fn is_observer(&self) -> bool {
+        !self.authority.is_holder()
+    }
+
     pub(super) fn become_observer(&mut self) {
         self.authority = Authority::Observer;
     }

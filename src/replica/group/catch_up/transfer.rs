@@ -23,10 +23,10 @@ impl Transfer {
         }
     }
 
-    /// Returns the tail to replay.
-    pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
+    /// Returns the tail to replay, if it has been kept.
+    pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Option<Box<Tail>> {
         match self {
-            Self::ZooKeeper(restore) => restore.complete(shared, cx),
+            Self::ZooKeeper(restore) => Some(restore.complete(shared, cx)),
             Self::Store(restore) => restore.complete(shared, cx),
         }
     }

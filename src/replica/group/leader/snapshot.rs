@@ -114,6 +114,9 @@ impl Snapshotter {
                 propose_no_op(shared);
             }
         }
+        if is_early && !self.schedule.is_taking() {
+            self.schedule.return_early_turn(cx.now);
+        }
         self.offload(shared, cx, is_full)?;
         // After a failover of many groups, their listings are staggered to leave room for seals and appends.
         let delay = LISTING_TIME * (group.0 % cx.facts.groups.max(1));

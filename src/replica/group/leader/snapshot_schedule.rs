@@ -89,6 +89,12 @@ impl Schedule {
         self.grown_segments + if self.has_published { 0 } else { archive.inherited().saturating_sub(1) }
     }
 
+    /// No snapshot could start in this group's turn. It pauses as after a failed one, and the next group may go.
+    pub(super) fn return_early_turn(&mut self, now: Now) {
+        self.early.started(now);
+        self.early.failed();
+    }
+
     pub(super) fn is_taking(&self) -> bool {
         self.progressed_at.is_some()
     }

@@ -117,8 +117,21 @@ impl Shared {
 
     /// Sends a request to the snapshot store for the current role. The ballot must name a store.
     pub(super) fn call_store(&self, cx: &mut Context<'_>, purpose: StorePurpose, request: store::Request) {
-        let url = self.ballot.current().snapshot_store().unwrap_or_default();
-        cx.calls.store.send(self.info.store_owner(purpose), url, request);
+        cx.calls.store.send(self.info.store_owner(purpose), self.store_url(), request);
+    }
+
+    /// Records how many packs this replica has in memory or has requested.
+    pub(super) fn hold_packs(&self, cx: &mut Context<'_>, packs: usize) {
+        cx.calls.packs.set(self.info.number(), self.store_url(), packs);
+    }
+
+    /// Takes the memory for one more pack, if the node's budget allows it.
+    pub(super) fn acquire_pack(&self, cx: &mut Context<'_>) -> bool {
+        cx.calls.packs.acquire(self.info.number(), self.store_url())
+    }
+
+    pub(super) fn store_url(&self) -> &str {
+        self.ballot.current().snapshot_store().unwrap_or_default()
     }
 
     /// Puts the replica into the state of a restarted one, whose state machine may be ahead of its log.

@@ -48,10 +48,8 @@ impl Download {
 
     /// Sends the requests that are due. `in_use` is the number of returned packs that are still in memory.
     pub(super) fn request(&mut self, shared: &Shared, cx: &mut Context<'_>, in_use: usize) {
-        let group = shared.info.number();
-        cx.calls.packs.set(group, self.slots.len() + in_use);
-        while self.slots.len() < (self.objects.len() - self.taken).min(WINDOW - in_use) && cx.calls.packs.acquire(group)
-        {
+        shared.hold_packs(cx, self.slots.len() + in_use);
+        while self.slots.len() < (self.objects.len() - self.taken).min(WINDOW - in_use) && shared.acquire_pack(cx) {
             self.slots.push_back(Slot { state: State::RetryAt(cx.now), defects: 0, failure: None });
         }
         for (place, slot) in (self.taken..).zip(&mut self.slots) {

@@ -54,8 +54,10 @@ enum Stage {
 
 #[derive(Debug)]
 pub(super) struct StoreRestore {
-    /// The manifest and the entries after it.
-    tail: Box<Tail>,
+    /// The position of the manifest.
+    end: Position,
+    /// The entries after it, unless they have been dropped to save memory.
+    tail: Option<Box<Tail>>,
     pub(super) pin: Pin,
     download: Download,
     stage: Stage,
@@ -80,7 +82,8 @@ impl StoreRestore {
         };
         let mut restore = Self {
             pin: Pin::create(shared, cx, tail.base),
-            tail,
+            end: tail.base,
+            tail: Some(tail),
             download: Download::new(route.extents().flat_map(|extent| extent.objects(shared.info.uuid())).collect()),
             stage,
             queued: VecDeque::new(),
@@ -209,7 +212,7 @@ impl StoreRestore {
     ) -> Result<(), Failure> {
         let (begins_in_time, end) = (log.prev.index <= position.index, log.end);
         let is_last = self.download.is_finished();
-        if end.index > self.tail.base.index || (is_last && end != self.tail.base) {
+        if end.index > self.end.index || (is_last && end != self.end) {
             return Err(misfit(name, "object does not end where its manifest does"));
         }
         let position = match log.entries.iter().take_while(|entry| entry.index <= position.index) {
@@ -237,19 +240,25 @@ impl StoreRestore {
 
     /// Whether the state machine has received everything up to the manifest's index.
     pub(super) fn is_complete(&self) -> bool {
-        matches!(self.stage, Stage::Replaying { position, .. } if position == self.tail.base)
+        matches!(self.stage, Stage::Replaying { position, .. } if position == self.end)
     }
 
-    /// Returns the tail to replay.
-    pub(super) fn complete(self, shared: &Shared, cx: &mut Context<'_>) -> Box<Tail> {
-        cx.calls.packs.set(shared.info.number(), 0);
+    /// Drops the tail if the restore will take long. Returns whether it did.
+    pub(super) fn drop_tail_if_slow(&mut self, shared: &Shared) -> bool {
+        let is_slow = self.progress.total_bytes > shared.info.limits().wal_bytes || self.problem().is_some();
+        self.tail.take_if(|_| is_slow).is_some()
+    }
+
+    /// Returns the tail to replay, if it has been kept.
+    pub(super) fn complete(self, shared: &Shared, cx: &mut Context<'_>) -> Option<Box<Tail>> {
+        cx.calls.packs.release(shared.info.number());
         self.pin.release(shared, cx);
         self.tail
     }
 
     /// Entries that have been passed on stay applied, and the next restore continues after them.
     pub(super) fn cancel(self, shared: &Shared, cx: &mut Context<'_>) {
-        cx.calls.packs.set(shared.info.number(), 0);
+        cx.calls.packs.release(shared.info.number());
         if let Stage::Loading { id, .. } | Stage::Installing { id, .. } = self.stage {
             cx.push(Effect::RestoreAbandon { group: shared.info.number(), restore: id });
         }

@@ -21,6 +21,8 @@ use crate::replica::group::shared::{BadObject, Shared};
 /// The longest time between two listings. They also find late PUTs, and an outage while the group is idle.
 const INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay doubles up to this while deletions fail, because each retry lists all objects.
+const DELETE_RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// What a leader knows at one moment about the uploads that it must keep.
 #[derive(Debug)]
@@ -73,7 +75,8 @@ pub(super) struct Collector {
     needed: BTreeSet<UploadId>,
     /// One of them has been released since the last listing began.
     has_garbage: bool,
-    failure: Option<String>,
+    /// Why the last round failed, and the delay after it. Only a complete round clears it.
+    failure: Option<(String, Duration)>,
 }
 
 impl Collector {
@@ -107,21 +110,24 @@ impl Collector {
     }
 
     pub(super) fn reply(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, reply: Reply) {
-        self.failure = None;
         match (std::mem::replace(&mut self.state, State::Waiting(cx.now + INTERVAL)), reply) {
             (State::Listing(keep), Reply::Names(names)) => {
                 let garbage = keep.examine(shared, &names.into_iter().collect());
-                if planted!(CollectionUnconfirmed) {
+                if garbage.is_empty() || planted!(CollectionUnconfirmed) {
                     self.delete(shared, cx, garbage);
-                } else if !garbage.is_empty() {
+                } else {
                     self.state = State::Confirming(garbage);
                     shared.info.call(cx, Urgency::Normal, RoleCall::Collect, archive.confirmation());
                 }
             }
             (State::Deleting(rest), Reply::Done) => self.delete(shared, cx, rest),
-            (_, reply) => {
+            (state, reply) => {
                 let Reply::Failed(cause) = reply else { return self.skip(cx.now) };
-                (self.state, self.failure) = (State::Waiting(cx.now + RETRY_DELAY), Some(cause));
+                let delay = match (state, &self.failure) {
+                    (State::Deleting(_), Some((_, delay))) => (*delay * 2).min(DELETE_RETRY_DELAY_MAX),
+                    _ => RETRY_DELAY,
+                };
+                (self.state, self.failure) = (State::Waiting(cx.now + delay), Some((cause, delay)));
             }
         }
     }
@@ -136,7 +142,7 @@ impl Collector {
     fn delete(&mut self, shared: &Shared, cx: &mut Context<'_>, mut garbage: Vec<ObjectName>) {
         let batch = garbage.split_off(garbage.len().saturating_sub(DELETE_NAMES_MAX));
         if batch.is_empty() {
-            self.state = State::Waiting(cx.now + INTERVAL);
+            (self.state, self.failure) = (State::Waiting(cx.now + INTERVAL), None);
         } else {
             self.state = State::Deleting(garbage);
             shared.call_store(cx, StorePurpose::Delete, Request::Delete(batch));
@@ -144,6 +150,6 @@ impl Collector {
     }
 
     pub(super) fn problem(&self) -> Option<&str> {
-        self.failure.as_deref()
+        self.failure.as_ref().map(|(cause, _)| cause.as_str())
     }
 }

@@ -29,6 +29,8 @@ use snapshot_upload::SnapshotUpload;
 
 /// The delay before a snapshot that the state machine has failed is tried again.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(4);
+/// After this many failures in a row, only the growth of the WAL leads to another attempt. Each adds a log extent.
+const PROMPT_RETRIES: u32 = 8;
 /// A manifest waits for a snapshot of up to this many packs, which saves a second publication.
 const SMALL_SNAPSHOT_PACKS: u32 = 2;
 
@@ -39,6 +41,7 @@ pub(super) struct Offloader {
     snapshot: Option<SnapshotUpload>,
     /// When and why the last snapshot failed, until one is published.
     snapshot_failure: Option<(Now, String)>,
+    snapshot_failures: u32,
     /// The uploads of manifests that may have been published, or may still be, since the pointer last moved.
     in_doubt: BTreeSet<UploadId>,
     /// The highest index of such a manifest. A late request could replace another manifest of the same index.
@@ -66,6 +69,7 @@ impl Offloader {
             log: None,
             snapshot: None,
             snapshot_failure: None,
+            snapshot_failures: 0,
             in_doubt: BTreeSet::new(),
             attempted: 0,
             collector: Collector::new(),
@@ -83,6 +87,7 @@ impl Offloader {
     pub(super) fn wants_publication(&self, now: Now) -> bool {
         match &self.snapshot {
             Some(snapshot) => snapshot.extent().is_some(),
+            None if self.snapshot_failures > PROMPT_RETRIES => false,
             None => (self.needs.snapshot || self.needs.publication) && self.may_retry_snapshot(now),
         }
     }
@@ -95,7 +100,7 @@ impl Offloader {
         let unpacked = |catalog: &Catalog| shared.log.engine().log().bytes_behind(catalog.end().index);
         let is_due = self.needs.snapshot || catalog.is_none_or(|old| policy::snapshot_is_due(old, unpacked(old)));
         if is_due && self.snapshot.is_none() && self.may_retry_snapshot(cx.now) {
-            if !cx.calls.packs.acquire(shared.info.number()) {
+            if !shared.acquire_pack(cx) {
                 return false;
             }
             let id = self.open_upload();
@@ -114,7 +119,7 @@ impl Offloader {
     /// Continues the uploads and the collection.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive) {
         let held = self.log.iter().map(LogUpload::held).chain(self.snapshot.iter().map(SnapshotUpload::held)).sum();
-        cx.calls.packs.set(shared.info.number(), held);
+        shared.hold_packs(cx, held);
         // The log goes first, because writes wait for it.
         self.log.iter_mut().for_each(|log| log.advance(shared, cx));
         self.snapshot.iter_mut().for_each(|snapshot| snapshot.advance(shared, cx));
@@ -234,7 +239,7 @@ impl Offloader {
         };
         if self.snapshot.as_ref().and_then(SnapshotUpload::index).is_some_and(is_obsolete) {
             self.drop_snapshot(shared, cx);
-            self.snapshot_failure = None;
+            (self.snapshot_failure, self.snapshot_failures) = (None, 0);
         }
         let is_broken = |catalog: &Catalog| catalog.extents().any(|extent| !is_readable(shared, extent));
         self.needs = Needs { snapshot: catalog.is_none_or(is_broken), publication: archive.keeps_chunks() };
@@ -273,6 +278,7 @@ impl Offloader {
     fn snapshot_failed(&mut self, shared: &Shared, cx: &mut Context<'_>, cause: &str) {
         self.drop_snapshot(shared, cx);
         self.snapshot_failure = Some((cx.now, format!("snapshot failed: {cause}")));
+        self.snapshot_failures += 1;
         self.is_stale = true;
     }
 

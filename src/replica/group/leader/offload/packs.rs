@@ -53,7 +53,7 @@ impl Packs {
 
     /// Takes the memory for one more pack, if the window and the node's budget allow it.
     pub(super) fn reserve(&self, shared: &Shared, cx: &mut Context<'_>) -> bool {
-        self.pending.len() < WINDOW && cx.calls.packs.acquire(shared.info.number())
+        self.pending.len() < WINDOW && shared.acquire_pack(cx)
     }
 
     pub(super) fn push(&mut self, pack: Pack) {
