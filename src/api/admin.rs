@@ -248,7 +248,7 @@ impl Admin {
             return Ok(false);
         }
         let unusable = |cause| AdminError::StoreUnusable { url: store.to_string(), cause };
-        Box::pin(store_admin::probe(&store)).await.map_err(unusable)?;
+        Box::pin(store_admin::probe(&self.connection, &store)).await.map_err(unusable)?;
         self.change(name, change).await
     }
 

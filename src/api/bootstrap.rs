@@ -368,7 +368,7 @@ impl<'a> NewGroup<'a> {
             Err(error @ AdminError::NoAnswer { .. }) => Err(from_admin(zk, error)),
             _ => {
                 let unusable = |cause| BootstrapError::StoreUnusable { url: store.to_string(), cause };
-                store_admin::probe(store).await.map_err(unusable)
+                store_admin::probe(zk, store).await.map_err(unusable)
             }
         }
     }

@@ -474,6 +474,8 @@ impl Node {
             Some(uuid) => self.join_budget.load(local_store::load_group(&self.store, uuid, applied)).await?,
             None => (None, None),
         };
+        // An audit can wait for the snapshot store, and must not hold up other joins.
+        let loaded = loaded.filter(|_| audit.is_none());
         if let Some(audit) = &audit {
             self.audit(audit, &name, uuid, local.as_deref()).await?;
         }

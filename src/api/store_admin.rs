@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use bequest_recovery::admin::{self, AdminError};
 use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Location, Reply, Request, DELETE_NAMES_MAX};
 
+use super::connection::Connection;
 #[cfg(feature = "object-store")]
 pub(super) use bequest_recovery::store::Client;
 
@@ -14,8 +16,33 @@ pub(super) const UPLOAD_GRACE: Duration = Duration::from_secs(1);
 const LISTINGS_MAX: usize = 8;
 
 /// Prepares a store that an operator has named. Writes, reads, lists and deletes a scratch object.
-pub(crate) async fn probe(location: &Location) -> Result<(), String> {
-    open(location)?.probe().await.map_err(|error| error.to_string())
+pub(super) async fn probe(zk: &Connection, location: &Location) -> Result<(), String> {
+    let client = open(location)?;
+    if location.directory().is_some() {
+        let Err(error) = client.check().await else { return Ok(()) };
+        // Marking an empty mount point would let that group's leader write to the wrong disk.
+        if let Some(name) = group_using(zk, location).await.map_err(|error| error.to_string())? {
+            return Err(format!("{error}; group {name} uses this directory, so it is not created again"));
+        }
+    }
+    client.probe().await.map_err(|error| error.to_string())
+}
+
+async fn group_using(zk: &Connection, location: &Location) -> Result<Option<String>, AdminError> {
+    let names = match admin::group_names(&zk.operation()).await {
+        Err(AdminError::NoSuchCluster) => return Ok(None),
+        names => names?,
+    };
+    let url = location.to_string();
+    for name in names {
+        match admin::read(&zk.operation(), &name).await {
+            Ok(view) if !view.ballot.is_deleted() && view.snapshot_store() == Some(&url) => return Ok(Some(name)),
+            Err(error @ AdminError::NoAnswer { .. }) => return Err(error),
+            // Another tenant's group may be unreadable.
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 /// Deletes a deleted group's objects until a listing shows none.

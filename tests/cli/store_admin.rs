@@ -49,6 +49,20 @@ async fn uuid_of(zk: &str, group: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_second_group_does_not_mark_an_empty_mount_point() {
+    let (zookeeper, store) = (zookeeper().await, Store::new());
+    let zk = &format!("zk://{}/mount", zookeeper.address());
+    let init =
+        |group: &str| command(zk, &format!("init --voters 1 --group {group}")).args(["--snapshot-store", &store.url]);
+    check(init("first"), 0, "is created").await;
+    check(init("second"), 0, "is created").await;
+    fs::remove_dir_all(&store.dir).expect("removed");
+    fs::create_dir(&store.dir).expect("a directory");
+    check(init("third"), 1, "group first uses this directory").await;
+    assert_eq!(files_in(&store.dir), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn init_tests_the_store_and_compares_it_when_repeated() {
     let (zookeeper, store, other) = (zookeeper().await, Store::new(), Store::new());
     let (zk, url) = (&format!("zk://{}/init", zookeeper.address()), &store.url);

@@ -116,7 +116,7 @@ async fn probe(admin: &Admin, name: &str, store: &Location) -> Result<(), Backup
     match admin::read(&admin.connection().operation(), name).await {
         Ok(view) if !view.ballot.is_deleted() && !view.ballot.is_restoring() => Ok(()),
         Err(error @ AdminError::NoAnswer { .. }) => Err(BackupError::Restore(error.into())),
-        _ => store_admin::probe(store).await.map_err(|cause| unusable(store, cause)),
+        _ => store_admin::probe(admin.connection(), store).await.map_err(|cause| unusable(store, cause)),
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{stream, StreamExt};
 use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{Attribute, ObjectStore, ObjectStoreExt, RetryConfig};
 
 use super::activity::Activity;
 use super::error::{causes, Fault, LISTED_NAMES_MAX};
@@ -31,7 +31,7 @@ impl Bucket {
         let connector = Connector::new(settings.get("AWS_CA_BUNDLE").map(Into::into), activity.clone());
         // The transport retries instead. `object_store` logs each attempt, which floods the log during an outage.
         let never = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-        let builder = options::builder(settings)?.with_bucket_name(name).with_retry(never);
+        let builder = options::builder(name, settings)?.with_retry(never);
         let store = builder.with_http_connector(connector).build().map_err(|error| error.to_string())?;
         let secrets = ["AWS_SESSION_TOKEN", "AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID"];
         Ok(Self {
@@ -47,10 +47,15 @@ impl Bucket {
 
     pub(super) async fn read(&self, name: ObjectName) -> Result<Option<Bytes>, Fault> {
         let path = self.path(name)?;
-        match async { self.store.get(&path).await?.bytes().await }.await.map_err(|error| self.fault(&error)) {
-            Err(fault) if fault.is_no_such_key() => Ok(None),
-            result => result.map(Some),
+        let object = match self.store.get(&path).await.map_err(|error| self.fault(&error)) {
+            Err(fault) if fault.is_no_such_key() => return Ok(None),
+            result => result?,
+        };
+        // A console or a maintenance page says nothing about the object, so it must not count as corruption.
+        if object.attributes.get(&Attribute::ContentType).is_some_and(|kind| kind.starts_with("text/html")) {
+            return Err(Fault::Other("the server answered with a web page; check AWS_ENDPOINT_URL".to_owned()));
         }
+        object.bytes().await.map(Some).map_err(|error| self.fault(&error))
     }
 
     pub(super) async fn list(&self, group: Uuid) -> Result<Vec<ObjectName>, Fault> {

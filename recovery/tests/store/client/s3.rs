@@ -53,6 +53,13 @@ async fn a_server_error_is_retried_twice_and_a_refusal_never() {
 }
 
 #[tokio::test]
+async fn a_web_page_is_not_taken_for_a_corrupt_object() {
+    let page = "HTTP/1.1 200 X\r\ncontent-type: text/html; charset=utf-8\r\ncontent-length: 6\r\n\r\n<html>";
+    let server = Mock::start(move |_, _| Answer::Raw(page.to_owned()));
+    assert_failed(&server.client().execute(Request::Get(name(1, 0))).await, "web page");
+}
+
+#[tokio::test]
 async fn a_redirect_is_not_followed() {
     let elsewhere = Mock::start(|_, _| error(404, "NoSuchKey"));
     let redirect = format!("HTTP/1.1 307 X\r\nlocation: {}/\r\ncontent-length: 0\r\n\r\n", elsewhere.endpoint);

@@ -16,13 +16,16 @@ enum Form {
 }
 
 /// Variables, with the name of `object_store`'s option. Of several variables for one option, the last that is set wins.
-const VARIABLES: [(&str, &str, Form); 22] = [
+const VARIABLES: [(&str, &str, Form); 24] = [
     ("AWS_ACCESS_KEY_ID", "access_key_id", Form::Token),
     ("AWS_SECRET_ACCESS_KEY", "secret_access_key", Form::Any),
     ("AWS_SESSION_TOKEN", "session_token", Form::Token),
     ("AWS_WEB_IDENTITY_TOKEN_FILE", "web_identity_token_file", Form::Any),
     ("AWS_ROLE_ARN", "role_arn", Form::Token),
     ("AWS_ROLE_SESSION_NAME", "role_session_name", Form::Token),
+    // Without these two, a token meant for the user's own server would go to Amazon.
+    ("AWS_ENDPOINT", "endpoint_url_sts", Form::Url),
+    ("AWS_ENDPOINT_URL", "endpoint_url_sts", Form::Url),
     ("AWS_ENDPOINT_URL_STS", "endpoint_url_sts", Form::Url),
     ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "container_credentials_relative_uri", Form::Path),
     ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "container_credentials_full_uri", Form::Url),
@@ -42,9 +45,9 @@ const VARIABLES: [(&str, &str, Form); 22] = [
 ];
 
 /// Returns a builder with these settings. An error names the variable, never its value.
-pub(super) fn builder(settings: &Settings) -> Result<AmazonS3Builder, String> {
+pub(super) fn builder(bucket: &str, settings: &Settings) -> Result<AmazonS3Builder, String> {
     require_credentials(settings)?;
-    let mut builder = AmazonS3Builder::new().with_allow_http(true);
+    let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_allow_http(true);
     for (name, option, form) in VARIABLES {
         if let Some(value) = read(settings, name, form)? {
             builder = builder.with_config(option.parse().expect("an option of object_store"), value);
@@ -55,7 +58,21 @@ pub(super) fn builder(settings: &Settings) -> Result<AmazonS3Builder, String> {
         let plain = builder.get_config_value(&Key::Endpoint).is_some_and(|url| url.starts_with("http:"));
         builder = builder.with_unsigned_payload(!plain);
     }
+    // `object_store` leaves the bucket out of these requests, as if the endpoint named it.
+    let is_virtual = builder.get_config_value(&Key::VirtualHostedStyleRequest).is_some_and(|flag| flag == "true");
+    if let Some(endpoint) = builder.get_config_value(&Key::Endpoint).filter(|_| is_virtual) {
+        builder = builder.with_config(Key::Endpoint, virtual_host(&endpoint, bucket)?);
+    }
     Ok(builder)
+}
+
+/// Puts the bucket's name before the endpoint's host.
+fn virtual_host(endpoint: &str, bucket: &str) -> Result<String, String> {
+    let has_domain = Url::parse(endpoint).is_ok_and(|url| url.domain().is_some());
+    url(&endpoint.replacen("://", &format!("://{bucket}."), 1)).filter(|_| has_domain).ok_or_else(|| {
+        "AWS_VIRTUAL_HOSTED_STYLE_REQUEST needs an endpoint and a bucket whose names form a host name; unset it"
+            .to_owned()
+    })
 }
 
 /// `object_store` asks the instance metadata service unless one of these sources is complete.
@@ -107,5 +124,29 @@ fn flag(text: &str) -> Option<bool> {
         "true" | "yes" | "on" | "1" => Some(true),
         "false" | "no" | "off" | "0" => Some(false),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn option(endpoint: &str, variable: (&str, &str), key: Key) -> Result<Option<String>, String> {
+        let settings = Settings::new().with_credentials("key", "secret").with_endpoint(endpoint);
+        Ok(builder("bucket", &settings.with_variable(variable.0, variable.1))?.get_config_value(&key))
+    }
+
+    #[test]
+    fn a_virtual_host_names_the_bucket_of_the_url() {
+        let endpoint = |url| option(url, ("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "Yes"), Key::Endpoint);
+        assert_eq!(endpoint("https://s3.example:9000/"), Ok(Some("https://bucket.s3.example:9000".to_owned())));
+        assert!(endpoint("http://127.0.0.1:9000").is_err_and(|error| error.contains("unset it")));
+    }
+
+    #[test]
+    fn a_web_identity_goes_to_the_named_server() {
+        let sts = |variable| option("https://s3.example", variable, Key::StsEndpoint);
+        assert_eq!(sts(("AWS_ENDPOINT_URL", "https://s3.example")), Ok(Some("https://s3.example".to_owned())));
+        assert_eq!(sts(("AWS_ENDPOINT_URL_STS", "https://sts.example")), Ok(Some("https://sts.example".to_owned())));
     }
 }

@@ -62,6 +62,10 @@ impl Download {
 
     /// I6: a store that does not answer says nothing about an object, so the request is repeated without limit.
     pub(super) fn reply(&mut self, now: Now, place: usize, reply: Reply) {
+        // The store works again. The other packs may take long to arrive.
+        if matches!(reply, Reply::Pack(_)) {
+            self.slots.iter_mut().for_each(|slot| slot.failure = None);
+        }
         let Some(slot) = place.checked_sub(self.taken).and_then(|at| self.slots.get_mut(at)) else { return };
         (slot.state, slot.failure) = (State::RetryAt(now + RETRY_DELAY), None);
         let defect = match reply {
