@@ -20,7 +20,11 @@ pub(crate) struct Single {
 
 impl Single {
     pub(crate) async fn start(init_arguments: &[&str]) -> Self {
-        let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
+        Self::start_on(zookeeper().await, init_arguments).await
+    }
+
+    pub(crate) async fn start_on(zookeeper: ZooKeeperServer, init_arguments: &[&str]) -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
         let zk = format!("zk://{}/single", zookeeper.address());
         let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_bequest")), &zk, dir.path()).expect("free ports");
         cluster.init(init_arguments).await.expect("the group is created");

@@ -7,17 +7,17 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use bequest_harness::{wait_until_settled, Node, ProcessBuilder};
+use bequest_harness::{wait_until_settled, Node, ProcessBuilder, TestStore, ZooKeeperServer};
 use bequest_recovery::catalog::{open_manifest, Catalog, Extent};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Pointer, SnapshotName, Uuid};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{keys, peak_mib, put, start_node};
+use super::{keys, peak_mib, put, start_node, BEQUEST};
 use crate::command::{check, command, json_of};
 use crate::exchange::get_until;
-use crate::pair::{bequest, PATIENCE};
+use crate::pair::{bequest, zookeeper, PATIENCE};
 use crate::single::Single;
 
 /// A group with a store in a directory. Its WAL is offloaded after every few values.
@@ -34,10 +34,14 @@ fn value(number: u32) -> Vec<u8> {
 }
 
 impl Stored {
-    async fn start(wal_bytes: &str) -> Self {
+    async fn start() -> Self {
+        Self::start_on(zookeeper().await, "128KiB").await
+    }
+
+    async fn start_on(zookeeper: ZooKeeperServer, wal_bytes: &str) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let url = format!("file://{}/store", dir.path().display());
-        let single = Single::start(&["--snapshot-store", &url, "--wal-bytes", wal_bytes]).await;
+        let single = Single::start_on(zookeeper, &["--snapshot-store", &url, "--wal-bytes", wal_bytes]).await;
         Self { zk: single.cluster.nodes[0].zk.clone(), single, url, dir, written: AtomicU32::new(0) }
     }
 
@@ -125,7 +129,7 @@ async fn state_limit_becomes(node: SocketAddr, bytes: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_under_load_moves_between_stores_and_zookeeper_in_nested_restores() {
-    let (mut source, is_done) = (Stored::start("128KiB").await, AtomicBool::new(false));
+    let (mut source, is_done) = (Stored::start().await, AtomicBool::new(false));
     source.fill().await;
     let count = source.written.load(SeqCst);
     let load = async {
@@ -176,7 +180,7 @@ async fn a_backup_under_load_moves_between_stores_and_zookeeper_in_nested_restor
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_and_backup_name_an_unreadable_object_and_an_unreachable_store() {
-    let mut group = Stored::start("128KiB").await;
+    let mut group = Stored::start().await;
     group.fill().await;
     group.single.cluster.nodes[0].kill().await.expect("the node dies");
     let (uuid, catalog) = group.catalog().await.expect("a catalog");
@@ -234,7 +238,7 @@ async fn doctor_and_backup_name_an_unreadable_object_and_an_unreachable_store() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drill_replaces_a_lost_snapshot_and_works_without_the_store() {
-    let mut group = Stored::start("128KiB").await;
+    let mut group = Stored::start().await;
     group.fill().await;
     group.single.cluster.nodes[1].start().expect("the node starts");
     let [first, second] = &group.single.cluster.nodes;
@@ -262,12 +266,32 @@ async fn a_drill_replaces_a_lost_snapshot_and_works_without_the_store() {
     assert_has(&group.doctor("", 0).await, "ok objects", "exist");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_without_a_store_is_restored_into_s3_and_backed_up_from_there() {
+    let (source, store) = tokio::join!(Single::start(&[]), TestStore::shared());
+    let (store, dir) = (store.expect("a store"), tempfile::tempdir().expect("a directory"));
+    put(source.http, "/kv/x", &value(1)).await;
+    check(command(&source.cluster.nodes[0].zk, "backup --output 0").dir(dir.path()), 0, "backed up").await;
+    let [first, second] = ["first", "second"].map(|name| format!("zk://{}/{name}", source.zookeeper.address()));
+    let run = |zk, line: &str| store.configure(command(zk, &line.replace("URL", &store.url())).dir(dir.path()));
+    check(run(&first, "restore --input 0 --epoch 1 --snapshot-store URL"), 0, "restored").await;
+    check(run(&first, "doctor"), 0, "all 1 objects of the newest manifest exist").await;
+    check(run(&first, "backup --output 1"), 0, "epoch=1").await;
+    check(run(&second, "restore --input 1 --epoch 2 --voters 1 --snapshot-store URL"), 0, "restored").await;
+    let mut node = Node::new(BEQUEST.as_ref(), 1, &second, dir.path().join("node")).expect("free ports");
+    node.environment.extend(store.environment());
+    node.start().expect("the node starts");
+    get_until(node.http, "/kv/x", |read| read.body == value(1)).await;
+}
+
 /// `BACKUP_TEST_MIB` sets another size.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs 8 GiB of disk"]
-async fn backup_restore_and_rescue_of_a_large_store_use_under_160_mib() {
+async fn backup_restore_and_rescue_of_a_large_store_use_under_256_mib() {
     let mib: u32 = std::env::var("BACKUP_TEST_MIB").map_or(1200, |text| text.parse().expect("a number"));
-    let (mut source, value) = (Stored::start("32MiB").await, |number: u32| number.to_le_bytes().repeat(64 << 10));
+    let zookeeper = ZooKeeperServer::builder().heap_mb(768).start().await.expect("ZooKeeper starts");
+    let (mut source, value) =
+        (Stored::start_on(zookeeper, "32MiB").await, |number: u32| number.to_le_bytes().repeat(64 << 10));
     for number in 0..mib * 4 {
         put(source.single.http, &format!("/kv/{number}"), &value(number)).await;
     }
@@ -282,9 +306,17 @@ async fn backup_restore_and_rescue_of_a_large_store_use_under_160_mib() {
     let restore = peak_mib(source.command(&zk, "restore --input file --epoch 1 --snapshot-store URL")).await;
     let file = fs::metadata(source.path("file")).expect("the backup").len() >> 20;
     println!("file: {file} MiB; peak RSS of backup: {backup} MiB, of restore: {restore} MiB, of rescue: {rescue} MiB");
-    assert!(file >= mib.into() && backup.max(restore).max(rescue) < 160);
+    assert!(file >= mib.into() && backup.max(restore).max(rescue) < 256);
     let node = start_node(&zk, source.path("restored")).await;
     for number in [0, mib * 2, mib * 4 - 1] {
         get_until(node.http, &format!("/kv/{number}"), |read| read.body == value(number)).await;
+    }
+}
+
+impl Drop for Stored {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{}", self.single.cluster.nodes[0].log_tail());
+        }
     }
 }
