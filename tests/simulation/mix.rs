@@ -221,7 +221,7 @@ pub fn named(name: &str) -> Option<&'static Mix> {
 /// extension does not change.
 pub const BASE_SEEDS: u64 = 500;
 pub const EXTENSION_SEEDS: u64 = 150;
-pub const STORE_SEEDS: u64 = 80;
+pub const STORE_SEEDS: u64 = 110;
 
 /// The mix of a seed. Within a block, each mix gets its share.
 pub fn of_seed(seed: u64) -> &'static Mix {

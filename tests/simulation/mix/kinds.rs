@@ -468,6 +468,15 @@ pub const STORES: &[Mix] = &[
         ..TIME
     },
     Mix { name: "store-groups", groups: 3, clients: 2, ..STORE },
+    Mix {
+        name: "store-budgets",
+        groups: 2,
+        log_memory: Some(2 << 10),
+        early_snapshots: Some(10 * MILLI),
+        wal_bytes: 16 << 10,
+        wal_segments: 200,
+        ..STORE
+    },
     Mix { name: "store-move", nodes: 3, administration: Administration::Membership, ..STORE },
     Mix { name: "store-deletion", nodes: 3, administration: Administration::Deletion, ..STORE },
     Mix { name: "store-backwards", store: Some(UNRELIABLE), wal_bytes: 4 * 1024, wal_segments: 24, ..BACKWARDS },
