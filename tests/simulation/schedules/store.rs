@@ -59,6 +59,17 @@ impl Stage {
         self.write_until(node, "a request is held", |stage| stage.0.store.is_holding());
     }
 
+    /// Without a newer snapshot, the shortest route for a lagging node begins at its own state.
+    fn hold_snapshots(&mut self, node: u64) {
+        self.0.store.hold(self.pid(node), |request| matches!(request, Request::Put(_, Pack::Chunks(_))));
+    }
+
+    /// Kills n2 with its present state on disk. One more entry makes sure that its stored commit index covers that.
+    fn kill_follower_with_verified_state(&mut self) {
+        self.0.disks.get_mut(&Self::place(2)).expect("it has run").flush_machines();
+        self.play("propose n1; pass 100ms; kill n2");
+    }
+
     fn count(&self, what: &str) -> u64 {
         self.0.counts.get(what)
     }
@@ -226,18 +237,15 @@ pub fn nothing_is_deleted_after_a_rollback() {
 pub fn log_packs_are_not_applied_to_another_history() {
     stage(&STORED, |stage| {
         stage.start_with_store();
-        stage.write_until(1, "the state is large", |stage| stage.end() > 300);
-        let snapshots = stage.count("store: snapshot published");
-        stage.write_until(1, "there is a new snapshot", |stage| stage.count("store: snapshot published") > snapshots);
-        stage.publish(1, 1);
-        stage.play("pass 100ms");
         let (backup, reached) = (stage.0.zoo.backup(), stage.end());
-        stage.play("propose n1; pass 100ms; shut down n2; until n2 ends; kill n1; wipe n1");
+        stage.play("propose n1; pass 100ms");
         let known = stage.end();
+        stage.kill_follower_with_verified_state();
+        stage.play("kill n1; wipe n1");
         stage.0.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
         stage.play("start n1; until n1 leads");
-        // Nothing new is collected or replaced from here on, so the shortest route starts at n2's state.
-        stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last > known + 13);
+        stage.hold_snapshots(1);
+        stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last > known + 40);
         stage.play("pass 100ms; start n2; pass 5s");
         let applied = stage.process(2).replicas[0].host.applied();
         assert_eq!(applied, known, "I4: entries of another history were applied");
@@ -263,10 +271,8 @@ pub fn the_log_is_offloaded_while_a_snapshot_is_stuck() {
 pub fn a_lagging_follower_reads_only_the_log() {
     stage(&STORED, |stage| {
         stage.start_with_store();
-        stage.write_until(1, "the state is large", |stage| stage.end() > 300);
-        let snapshots = stage.count("store: snapshot published");
-        stage.write_until(1, "there is a new snapshot", |stage| stage.count("store: snapshot published") > snapshots);
-        stage.play("pass 100ms; shut down n2; until n2 ends");
+        stage.kill_follower_with_verified_state();
+        stage.hold_snapshots(1);
         stage.publish(1, 3);
         let restores = stage.count("restore finished");
         stage.play("start n2");
