@@ -110,8 +110,12 @@ async fn every_procedure_keeps_the_data_and_indexes_only_rise() {
         }
     }
     assert_eq!(last_index >> 52, 3);
-    let status = get_until(hosts[2].node.http, "/status", |status| status.status == 200).await.json();
-    assert!(status["applied"].as_u64() >= Some(last_index) && status["term"].as_u64() > Some(3 << 52), "{status}");
+    // A status publishes its counters at a limited rate, so they can lag behind a read.
+    let status = get_until(hosts[2].node.http, "/status", |status| {
+        status.status == 200 && status.json()["applied"].as_u64() >= Some(last_index)
+    });
+    let status = status.await.json();
+    assert!(status["term"].as_u64() > Some(3 << 52), "{status}");
     for field in ["term", "last", "commit", "applied", "snapshot"] {
         assert_eq!(status["exact"][field], status[field].to_string());
     }
