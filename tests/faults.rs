@@ -21,6 +21,12 @@ fn defines_test(source: &str, name: &str) -> bool {
     })
 }
 
+/// The simulator's macro `schedules!` makes a test of each function that it lists.
+fn lists_schedule(source: &str, name: &str) -> bool {
+    let list = source.split_once("\nschedules! {").and_then(|(_, rest)| rest.split_once('}'));
+    list.is_some_and(|(list, _)| list.contains(&format!("::{name},")))
+}
+
 /// Checks a citation: a script, or a Rust file followed by tests in it, each in backticks.
 fn check(citation: &str) -> Result<(), String> {
     let words: Vec<&str> = citation.split('`').skip(1).step_by(2).collect();
@@ -30,7 +36,7 @@ fn check(citation: &str) -> Result<(), String> {
     if path.ends_with(".rs") && tests.is_empty() {
         return Err(format!("{path}: no test is named"));
     }
-    match tests.iter().find(|test| !defines_test(&source, test)) {
+    match tests.iter().find(|test| !defines_test(&source, test) && !lists_schedule(&source, test)) {
         Some(test) => Err(format!("{path}: no test {test}")),
         None => Ok(()),
     }
