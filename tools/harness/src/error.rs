@@ -33,18 +33,6 @@ pub enum Error {
     /// etcd is not installed.
     #[error("no etcd in PATH: run `scripts/install bench` or `apt-get install etcd-server`, or measure without it")]
     NoEtcd,
-    /// SeaweedFS is not installed.
-    #[error(
-        "SeaweedFS (weed) is not installed: install seaweedfs from conda-forge, as `scripts/install test` does, or use \
-         a file store"
-    )]
-    NoSeaweed,
-    /// `BEQUEST_TEST_STORE` has an unknown value.
-    #[error("invalid BEQUEST_TEST_STORE={value:?}: use s3 or file, or unset it")]
-    StoreKind {
-        /// The value.
-        value: String,
-    },
     /// The node program is not where it should be.
     #[error("no bequest executable at {}: install or build it next to this program, or pass --program", .program.display())]
     NoNodeProgram {
@@ -142,6 +130,18 @@ pub enum Error {
     NoLeader {
         /// What each server said.
         modes: String,
+    },
+    /// SeaweedFS is not installed.
+    #[error(
+        "SeaweedFS (weed) is not installed: install seaweedfs from conda-forge, as `scripts/install test` does, or use \
+         a file store"
+    )]
+    NoSeaweed,
+    /// `BEQUEST_TEST_STORE` has an unknown value.
+    #[error("invalid BEQUEST_TEST_STORE={value:?}: use s3 or file, or unset it")]
+    StoreKind {
+        /// The value.
+        value: String,
     },
 }
 
