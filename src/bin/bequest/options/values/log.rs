@@ -48,8 +48,8 @@ pub(crate) fn log_filter(text: &str) -> Result<LogFilter, String> {
     let text = super::text(text)?;
     let (mut directives, mut unknown_targets) = (Vec::new(), Vec::new());
     if text.contains('[') {
-        // Span and field filters have their own commas and are case-sensitive.
-        directives.push(text);
+        // Span and field filters are case-sensitive. `EnvFilter` misreads a directive that starts with a blank, or panics.
+        directives.extend(text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned));
     } else {
         for directive in text.to_ascii_lowercase().split([',', ';']).map(str::trim).filter(|item| !item.is_empty()) {
             if let Some(level) = level(directive) {
@@ -103,6 +103,8 @@ mod tests {
             ("bequest::driver", "bequest::driver=trace"),
             ("warn, Bequest-Storage = Debug,", "warn,bequest_storage=debug"),
             ("info,[{group}]=debug", "info,[{group}]=debug"),
+            ("info, [{group}]=debug", "info,[{group}]=debug"),
+            ("info, \u{e9}[group]=debug", "info,\u{e9}[group]=debug"),
         ] {
             assert_eq!(
                 log_filter(text),
