@@ -128,6 +128,7 @@ mod chosen {
         NoOlderSnapshot: "a restore tries only the newest snapshot of a catalog",
         MissingLogPackSkipped: "a restore continues after a log pack that it cannot read",
         AnyHistoryIsContinued: "log packs are applied to a state without comparing its hash",
+        StoreHidesRollback: "the history in the store is not compared with the local log",
         WaitingIsProgress: "a candidate keeps the ballot while it waits for the store",
     }
 

@@ -109,6 +109,7 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         OutageIsDamage => By::Schedule("a_rebirth_waits_for_the_store"),
         NoOlderSnapshot | MissingLogPackSkipped => By::Schedule("a_damaged_object_is_avoided_or_named"),
         AnyHistoryIsContinued => By::Schedule("log_packs_are_not_applied_to_another_history"),
+        StoreHidesRollback => By::Schedule("a_rollback_is_detected_after_the_wal_has_moved_to_the_store"),
         WaitingIsProgress => By::Schedule("a_candidate_that_waits_for_the_store_makes_way"),
         _ => By::Lives(50),
     }

@@ -102,6 +102,7 @@ schedules! {
     store::a_manifest_of_unknown_outcome_keeps_its_objects,
     store::nothing_is_deleted_after_a_rollback,
     store::log_packs_are_not_applied_to_another_history,
+    store::a_rollback_is_detected_after_the_wal_has_moved_to_the_store,
     store::the_log_is_offloaded_while_a_snapshot_is_stuck,
     store::a_lagging_follower_reads_only_the_log,
     store::a_pin_keeps_the_objects_of_a_slow_restore,

@@ -253,6 +253,32 @@ pub fn log_packs_are_not_applied_to_another_history() {
     });
 }
 
+/// n2's state precedes the rollback, so only its log has the lost entries. One lost entry lies inside a pack, and several
+/// span the end of an extent.
+pub fn a_rollback_is_detected_after_the_wal_has_moved_to_the_store() {
+    for lost in [1, 2, 3, 6] {
+        stage(&STORED, |stage| {
+            stage.start_with_store();
+            let (backup, reached) = (stage.0.zoo.backup(), stage.end());
+            stage.0.disks.get_mut(&Stage::place(2)).expect("it has run").flush_machines();
+            // The objects of the backup must outlive it.
+            stage.0.store.hold(stage.pid(1), |_| true);
+            (0..lost).for_each(|_| stage.play("propose n1; pass 100ms"));
+            let known = stage.end();
+            stage.play("kill n1 n2; wipe n1");
+            stage.0.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+            stage.play("start n1; until n1 leads");
+            stage.hold_snapshots(1);
+            stage.write_until(1, "the WAL is trimmed beyond n2's index", |stage| stage.status(1).last > known + 40);
+            stage.play("pass 100ms; start n2; pass 5s");
+            assert!(matches!(stage.0.stops[..], [(_, GroupError::WentBackwards { .. })]), "I6: {:?}", stage.0.stops);
+            let applied = stage.process(2).replicas[0].host.applied();
+            assert!(applied <= reached, "I4: entries of another history were applied: {applied} > {reached}");
+            stage.0.check_found(false);
+        });
+    }
+}
+
 pub fn the_log_is_offloaded_while_a_snapshot_is_stuck() {
     stage(&STORED, |stage| {
         stage.start_with_store();

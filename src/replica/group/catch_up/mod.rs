@@ -30,7 +30,7 @@ use read::WalRead;
 pub(super) use read::{read_ahead, Progress};
 pub(super) use replay::replay;
 use restore::Restore;
-use store_restore::{Failure, Route, StoreRestore};
+use store_restore::{check_catalog, Failure, Route, StoreRestore};
 use transfer::Transfer;
 
 #[derive(Debug)]
@@ -109,6 +109,7 @@ impl CatchUp {
         catalog: &Catalog,
     ) -> Result<Option<Box<Tail>>, GroupError> {
         shared.suspend_log(cx);
+        check_catalog(shared, catalog)?;
         match Route::choose(shared, catalog, &tail) {
             Ok(route) if route.is_empty() => return Ok(Some(tail)),
             Ok(route) => self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route)))),

@@ -4,6 +4,7 @@
 //! replica is in the position of one whose state was flushed ahead of its log, so it may stop or crash after any pack.
 
 mod download;
+mod history;
 mod route;
 
 use std::collections::VecDeque;
@@ -24,6 +25,7 @@ use crate::replica::event::{Apply, Effect, MachineEvent, Now};
 use crate::replica::group::shared::{wal_rolled_back, BadObject, Condition, Shared};
 use crate::replica::status::RestoreProgress;
 use download::Download;
+pub(super) use history::check_catalog;
 use route::Origin;
 pub(super) use route::Route;
 
@@ -220,6 +222,7 @@ impl StoreRestore {
             skipped if planted!(AnyHistoryIsContinued) => skipped.fold(log.prev, |reached, entry| reached.next(entry)),
             _ => position,
         };
+        let agrees_with_local_log = history::check_pack(shared, &log);
         let entries = match log.after(position) {
             Some(entries) => entries,
             None if begins_in_time && !is_verified => {
@@ -228,6 +231,7 @@ impl StoreRestore {
             }
             None => return Err(misfit(name, "object does not continue the log")),
         };
+        agrees_with_local_log.map_err(Failure::Fatal)?;
         if !entries.is_empty() {
             let list = entries.into_iter().map(|entry| Apply { entry, token: None }).collect();
             cx.push(Effect::Apply(shared.info.number(), list));
