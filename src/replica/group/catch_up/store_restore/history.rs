@@ -28,7 +28,7 @@ pub(super) fn check_pack(shared: &Shared, pack: &LogPack) -> Result<(), GroupErr
 }
 
 fn check(shared: &Shared, found: Position) -> Result<(), GroupError> {
-    if planted!(StoreHidesRollback) || planted!(AnyHistoryIsContinued) {
+    if planted!(StoreHidesRollback | AnyHistoryIsContinued) {
         return Ok(());
     }
     match seen_at(shared, found.index) {
