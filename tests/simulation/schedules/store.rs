@@ -253,10 +253,10 @@ pub fn log_packs_are_not_applied_to_another_history() {
     });
 }
 
-/// n2's state precedes the rollback, so only its log has the lost entries. One lost entry lies inside a pack, and several
-/// span the end of an extent.
+/// n2's state precedes the rollback, so only its log has the lost entries. Their number moves the last one within its
+/// pack. With two or more, n2's stored commit index covers one.
 pub fn a_rollback_is_detected_after_the_wal_has_moved_to_the_store() {
-    for lost in [1, 2, 3, 6] {
+    for lost in [2, 3, 4, 6] {
         stage(&STORED, |stage| {
             stage.start_with_store();
             let (backup, reached) = (stage.0.zoo.backup(), stage.end());
