@@ -83,6 +83,7 @@ schedules! {
     elections::a_group_without_candidates_waits_for_one,
     elections::fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link,
     elections::a_needless_fast_failover_slows_both_nodes_down,
+    elections::fast_timers_apply_during_a_small_snapshot,
     membership::all_members_are_replaced_without_failing_a_call,
     membership::dead_members_are_replaced_without_losing_a_write,
     membership::a_removed_node_does_not_win_with_a_delayed_seal,

@@ -77,24 +77,37 @@ const UPLOADS_MAX: usize = 4;
 /// A snapshot of which nothing is heard for so long holds up no others. That of a leadership that ended is not heard of again.
 const UPLOAD_SILENCE: Duration = Duration::from_secs(5);
 
+/// A snapshot of up to this size takes no longer than a few full segments.
+const SMALL_UPLOAD_BYTES: u64 = 4 << 20;
+
+#[derive(Debug)]
+struct Upload {
+    moved: Now,
+    is_small: bool,
+}
+
 /// Snapshots on their way, and when they last got on.
 #[derive(Debug, Default)]
-pub(crate) struct Uploads(BTreeMap<GroupNumber, Now>);
+pub(crate) struct Uploads(BTreeMap<GroupNumber, Upload>);
 
 impl Uploads {
-    /// Whether any snapshot is being uploaded.
-    pub(crate) fn are_active(&self, now: Now) -> bool {
-        self.0.values().any(|moved| now.since(*moved) < UPLOAD_SILENCE)
+    /// Whether a snapshot that may be large is being uploaded.
+    pub(crate) fn any_large(&self, now: Now) -> bool {
+        self.0.values().any(|upload| !upload.is_small && now.since(upload.moved) < UPLOAD_SILENCE)
     }
 
     /// Whether the group may begin with one.
     pub(crate) fn allow(&mut self, group: GroupNumber, now: Now) -> bool {
-        self.0.retain(|_, moved| now.since(*moved) < UPLOAD_SILENCE);
+        self.0.retain(|_, upload| now.since(upload.moved) < UPLOAD_SILENCE);
         self.0.len() < UPLOADS_MAX || self.0.contains_key(&group)
     }
 
+    pub(crate) fn started(&mut self, group: GroupNumber, now: Now, expected_bytes: u64) {
+        self.0.insert(group, Upload { moved: now, is_small: expected_bytes <= SMALL_UPLOAD_BYTES });
+    }
+
     pub(crate) fn moved(&mut self, group: GroupNumber, now: Now) {
-        self.0.insert(group, now);
+        self.0.entry(group).or_insert(Upload { moved: now, is_small: false }).moved = now;
     }
 
     pub(crate) fn ended(&mut self, group: GroupNumber) {
@@ -118,6 +131,19 @@ mod tests {
         assert!(uploads.allow(GroupNumber(4), at(1)));
         uploads.moved(GroupNumber(4), at(4));
         assert!(uploads.allow(GroupNumber(5), at(5)), "three of them are silent");
+    }
+
+    #[test]
+    fn an_upload_counts_as_large_from_its_expected_size_until_it_ends() {
+        let (mut uploads, at) = (Uploads::default(), |seconds| Now(Duration::from_secs(seconds)));
+        uploads.started(GroupNumber(0), at(0), SMALL_UPLOAD_BYTES);
+        uploads.moved(GroupNumber(0), at(1));
+        assert!(!uploads.any_large(at(1)));
+        uploads.started(GroupNumber(1), at(1), SMALL_UPLOAD_BYTES + 1);
+        uploads.moved(GroupNumber(1), at(5));
+        assert!(uploads.any_large(at(9)));
+        uploads.ended(GroupNumber(1));
+        assert!(!uploads.any_large(at(9)));
     }
 
     #[test]

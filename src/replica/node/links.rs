@@ -56,10 +56,10 @@ pub(super) fn event(env: &mut Environment, replicas: &mut Replicas, peer: NodeId
 
 pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas) {
     let (mut beat, facts) = (replicas.heartbeat(cx), cx.facts);
-    // A needless failover would restart a snapshot, and its chunks delay the answer to a challenge.
+    // A needless failover would restart a large snapshot, and its chunks delay the answer to a challenge.
     // A leader that is reconnecting to ZooKeeper cannot answer one at all.
     let fast_timeout =
-        facts.fast.timeout(cx.config, facts.groups).filter(|_| facts.connected && !cx.calls.uploads.are_active(cx.now));
+        facts.fast.timeout(cx.config, facts.groups).filter(|_| facts.connected && !cx.calls.uploads.any_large(cx.now));
     beat.fast_timeout_micros = fast_timeout.map(|timeout| timeout.as_micros() as u64);
     for peer in facts.peers.keys().filter(|peer| facts.is_linked(**peer)) {
         cx.send(*peer, Body::Beat(beat.clone()));

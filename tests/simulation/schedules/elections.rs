@@ -10,6 +10,7 @@ use crate::mix::{Forwarding, Mix, MILLI};
 
 const THREE: Mix = Mix { nodes: 3, forwarding: Forwarding::MustSucceed, ..CALM };
 const FAST: Mix = Mix { fast_timeout: Some(30 * MILLI), ..CALM };
+const FAST_WITH_SNAPSHOTS: Mix = Mix { early_snapshots: Some(10 * MILLI), ..FAST };
 const START_THREE: &str = "start n1; until n1 leads; start n2 n3; until n2 follows; until n3 follows; until quiet";
 /// The first term lasts too long to count as a flap.
 const START_FAST: &str = "start n1; until n1 leads; start n2; until n2 follows; pass 1600ms";
@@ -70,5 +71,16 @@ pub fn a_needless_fast_failover_slows_both_nodes_down() {
         assert_eq!(stage.term(), 2);
         stage.play("pause n2; pass 150ms");
         assert_eq!(stage.role(1), Role::Leader);
+    });
+}
+
+pub fn fast_timers_apply_during_a_small_snapshot() {
+    stage(&FAST_WITH_SNAPSHOTS, |stage| {
+        stage.play(START_FAST);
+        // The writes make a snapshot due, which the held state machine cannot finish.
+        stage.play("propose n1 x16; until n1 applied 17; hold n1 machine; pass 100ms");
+        assert_eq!(stage.0.counts.get("snapshot pointer moved"), 0);
+        stage.play("pause n1; pass 80ms");
+        assert_eq!(stage.role(2), Role::Leader);
     });
 }

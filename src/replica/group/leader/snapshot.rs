@@ -136,7 +136,7 @@ impl Snapshotter {
         } else {
             cx.push(Effect::SnapshotTake { group, upload: shared.snapshots.next_upload_id(), credit: INITIAL_CREDIT });
         }
-        cx.calls.uploads.moved(group, cx.now);
+        cx.calls.uploads.started(group, cx.now, self.archive.newest_bytes() + bytes_since_snapshot(shared));
         self.schedule.started(cx.now);
     }
 
