@@ -167,8 +167,12 @@ fn sides<'a>(
 ) -> Vec<Entry> {
     let entries = contenders.flat_map(|contender| {
         // More connections than requests are idle.
-        let useful = connections(*contender).into_iter().filter(|connections| *connections <= case.in_flight);
-        useful.map(|connections| Entry { servers, case, contender: *contender, connections })
+        let mut useful = connections(*contender);
+        useful.retain(|connections| *connections <= case.in_flight);
+        if useful.is_empty() {
+            useful.push(case.in_flight);
+        }
+        useful.into_iter().map(|connections| Entry { servers, case, contender: *contender, connections })
     });
     entries.collect()
 }
@@ -230,6 +234,15 @@ mod tests {
         assert!(segments.iter().all(|one| (one.case.bytes, one.case.in_flight) == SEGMENT));
         assert_eq!(all.len(), 5, "four loads and the ceiling");
         assert!(all[0].iter().all(|one| one.connections == 1), "one request in flight needs one connection");
+    }
+
+    #[test]
+    fn a_contender_with_more_connections_than_requests_is_still_measured() {
+        let all = entries(Kind::Read, 1, &[100], &[1], &[Contender::Etcd], |_| vec![4]);
+        assert_eq!(
+            all[0].iter().map(|one| (one.contender, one.connections)).collect::<Vec<_>>(),
+            [(Contender::Etcd, 1)]
+        );
     }
 
     #[test]
