@@ -10,7 +10,7 @@ use crate::replica::context::{Context, EarlyRule};
 use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::Shared;
 
-// Costs are in bytes of state that take as long to restore, at about 8 ns each (docs/performance.md, Rebirth).
+// Costs are in bytes of state that take as long to restore. The times are of a host that restores a byte in 8 ns.
 /// Verifying, logging and applying an entry takes about 4 µs.
 const ENTRY_COST: u64 = 512;
 /// Listing and fetching a segment takes about 26 µs.
