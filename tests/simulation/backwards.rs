@@ -253,7 +253,7 @@ fn life(seed: u64, keep_trace: bool) -> World {
 }
 
 /// Every step is met by it, again and again.
-#[cfg_attr(not(planted), test)]
+#[test]
 fn a_zookeeper_that_goes_back_at_any_step_is_refused_by_whoever_knew_more() {
     if let Some(seed) = setting("BEQUEST_SEED_BACKWARDS") {
         println!("{}", life(seed, true).counts);

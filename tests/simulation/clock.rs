@@ -59,7 +59,7 @@ impl Clock {
     }
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 fn a_clock_that_stood_still_or_changed_its_rate_never_goes_back() {
     let mut clock = Clock::showing(1_000, 10);
     assert_eq!(clock.reading(110), 1_100);

@@ -251,7 +251,7 @@ impl RngCore for Roll {
     }
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 fn what_a_part_draws_depends_on_no_other_part() {
     let place = Place { node: 1, host: 0 };
     let parts = [Part::Faults, Part::Driver, Part::Births(place), Part::Server(1), Part::Path(1, 2), Part::Path(2, 1)];

@@ -84,7 +84,7 @@ pub fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 fn every_golden_script_happens_as_written() {
     let update = std::env::var("BEQUEST_UPDATE_GOLDEN").is_ok_and(|value| value == "1");
     let scripts = scripts();
@@ -116,7 +116,7 @@ fn small() -> String {
     stage::play(SMALL).expect("it can be played")
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 fn a_script_plays_the_same_twice() {
     let played = small();
     assert!(played.lines().count() > SMALL.lines().count() + 5, "{played}");
@@ -124,7 +124,7 @@ fn a_script_plays_the_same_twice() {
     assert_eq!(check("small.txt", &played), Ok(()));
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 fn a_wrong_expectation_fails_and_shows_the_difference() {
     let played = small();
     let line = played.lines().find(|line| line.contains("seal b1.n1")).expect("somebody seals").to_owned();
@@ -139,7 +139,7 @@ fn a_wrong_expectation_fails_and_shows_the_difference() {
     assert!(check("small.txt", &long).is_err_and(|complaint| complaint.contains("- n1  does more\n")));
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 fn what_is_no_script_is_refused_with_file_and_line() {
     for (text, complaint) in [
         ("# A rule.\nstart n1\nfly n1\n---\n", "no.txt:3: unknown command: \"fly n1\""),
@@ -161,7 +161,7 @@ fn what_is_no_script_is_refused_with_file_and_line() {
     assert!(never.starts_with("no.txt:3: still not: zookeeper holds 9; "), "{never}");
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 fn every_command_is_read_as_it_is_written() {
     let written =
         "set nodes 3; start n1 n2; start n1 elsewhere; kill n1; wipe n2; pause n1; continue n1; shut down n1; \

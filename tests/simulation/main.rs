@@ -9,9 +9,8 @@
 
 // Nothing of a test program is exported; `pub` says what other files of it use.
 #![allow(unreachable_pub)]
-// The same world, around a core with bugs in it. Only the test that they are found runs there.
-#![cfg_attr(planted, allow(dead_code))]
 
+// The ordinary tests run this file in `tools/planted/core`, which is optimized and can also inject bugs.
 #[cfg(planted)]
 extern crate bequest_planted as bequest;
 
@@ -43,9 +42,7 @@ mod pairs;
 #[cfg(planted)]
 mod planted;
 mod process;
-#[cfg(not(planted))]
 mod replayed;
-#[cfg(not(planted))]
 mod scenarios;
 mod schedules;
 mod sessions;
@@ -53,7 +50,6 @@ mod shrink;
 mod shrunk;
 mod steps;
 mod store;
-#[cfg(not(planted))]
 #[path = "../model/succession/mod.rs"]
 #[allow(dead_code)]
 mod succession;
@@ -130,7 +126,7 @@ fn complaint(seed: u64, what: &str) -> String {
     )
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 fn every_seed_keeps_the_invariants() {
     let seeds = setting("BEQUEST_SEEDS").unwrap_or(SEEDS);
     let first = setting("BEQUEST_FIRST_SEED").unwrap_or(0);
@@ -152,7 +148,8 @@ fn every_seed_keeps_the_invariants() {
     assert!(impossible.is_empty(), "faults that cannot strike in a step, and did: {impossible:?}");
 }
 
-#[cfg_attr(not(planted), test, ignore = "replays the life that BEQUEST_SEED names")]
+#[test]
+#[ignore = "replays the life that BEQUEST_SEED names"]
 fn one_seed() {
     let Some(seed) = setting("BEQUEST_SEED") else { return };
     let names = std::env::var("BEQUEST_WITHOUT").unwrap_or_default();
@@ -169,7 +166,7 @@ fn one_seed() {
     }
 }
 
-#[cfg_attr(not(planted), test)]
+#[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10).chain(SEEDS - 4..SEEDS) {
         // Whether its trace is kept makes no difference either.
@@ -179,7 +176,8 @@ fn the_same_seed_gives_the_same_run() {
     }
 }
 
-#[cfg_attr(not(planted), test, ignore = "replays the script that BEQUEST_KEEP names")]
+#[test]
+#[ignore = "replays the script that BEQUEST_KEEP names"]
 fn one_script() {
     if let Some(script) = shrunk::asked_for() {
         shrunk::replay(&script);

@@ -52,8 +52,8 @@ pub fn totals(counts: &Counts) -> String {
     )
 }
 
-#[cfg_attr(not(planted), test)]
-#[cfg_attr(not(planted), ignore = "takes hours")]
+#[test]
+#[ignore = "takes hours"]
 fn ten_million_faults_break_nothing() {
     let (first, seeds) = (setting("BEQUEST_FIRST_SEED").unwrap_or(0), setting("BEQUEST_SEEDS").unwrap_or(SEEDS));
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);

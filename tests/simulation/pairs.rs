@@ -5,8 +5,6 @@
 //!
 //! `BEQUEST_STRIKES="17:late 93:crash-before"` with the test `one_pair` replays a run, and `BEQUEST_TRACE=1` prints it.
 
-#[cfg(not(planted))]
 mod every;
-#[cfg(not(planted))]
 mod story;
 pub mod strike;

@@ -33,7 +33,6 @@ macro_rules! schedules {
         #[cfg(planted)]
         pub const ALL: &[(&str, fn())] = &[$((stringify!($name), $file::$name),)*];
 
-        #[cfg(not(planted))]
         mod tests {
             $(
                 #[test]

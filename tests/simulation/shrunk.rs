@@ -174,5 +174,4 @@ pub fn replay(script: &Script) {
     }
 }
 
-#[cfg(not(planted))]
 mod tests;

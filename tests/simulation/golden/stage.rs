@@ -111,7 +111,6 @@ impl Stage {
 }
 
 /// A world without chance, to be told what to do.
-#[cfg(not(planted))]
 pub fn empty() -> World {
     calm(&CALM)
 }
