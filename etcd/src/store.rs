@@ -40,6 +40,7 @@ mod machine;
 mod plan;
 mod published;
 mod reader;
+mod retention;
 mod rows;
 mod snapshot;
 mod state;
@@ -178,7 +179,7 @@ impl Store {
             self.database().flush()?;
         }
         let keys = &self.machine.keys;
-        self.published.advance(&keys.meta, keys.size_bytes());
+        self.published.advance(&keys.meta, keys.size_bytes(), keys.oldest_readable());
         let revision = keys.meta.revision;
         self.revisions.send_if_modified(|shown| std::mem::replace(shown, revision) != revision);
         if self.last_flush.elapsed() >= FLUSH_INTERVAL {

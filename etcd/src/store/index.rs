@@ -67,6 +67,10 @@ impl Index {
         let mut from_key = self.keys.range_mut::<[u8], _>((Bound::Included(key), Bound::Unbounded));
         if let Some((key, versions)) = from_key.next().filter(|(found, _)| *found == key) {
             let previous = versions.back().copied().filter(|previous| !previous.is_deletion());
+            if versions.len() == 1 {
+                // Most keys never have a third version, and the default growth would make room for four.
+                versions.reserve_exact(1);
+            }
             versions.push_back(version);
             return Change { key: key.clone(), version, previous, value };
         }
@@ -83,8 +87,9 @@ impl Index {
         }
     }
 
-    /// Accounts for all changes of one revision.
-    pub(super) fn seal(&mut self, changes: &[Change]) {
+    /// Accounts for all changes of one revision, and returns the size of the history that they add.
+    pub(super) fn seal(&mut self, changes: &[Change]) -> u64 {
+        let retired_before = self.retired_bytes;
         for Change { key, version, previous, .. } in changes {
             if !version.is_deletion() {
                 self.live_bytes += version.size(key);
@@ -98,6 +103,7 @@ impl Index {
         for Change { key, version, .. } in changes.iter().filter(|change| change.version.is_deletion()) {
             self.retire(key, version, version.revision + 1);
         }
+        self.retired_bytes - retired_before
     }
 
     /// The size of the current versions of existing keys.

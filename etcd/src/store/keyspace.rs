@@ -9,6 +9,7 @@ use super::draft::Draft;
 use super::error::{Failure, Fault, StoreError};
 use super::index::Change;
 use super::limits::history_bytes_max;
+use super::retention::Retention;
 use super::rows::{Meta, Version};
 use super::state::State;
 use crate::placement::{self, Placer};
@@ -21,6 +22,7 @@ pub(super) struct Keyspace {
     pub(super) pending: Vec<Change>,
     pub(super) state_bytes_max: u64,
     placer: Placer,
+    pub(super) retention: Retention,
 }
 
 impl Keyspace {
@@ -34,7 +36,14 @@ impl Keyspace {
             }
         }
         drop(index);
-        Ok(Self { state: Arc::new(state), meta, pending: Vec::new(), state_bytes_max, placer })
+        Ok(Self {
+            state: Arc::new(state),
+            meta,
+            pending: Vec::new(),
+            state_bytes_max,
+            placer,
+            retention: Retention::default(),
+        })
     }
 
     /// Runs a client's request as one revision, or as none if it changes nothing or fails.
@@ -71,14 +80,20 @@ impl Keyspace {
     }
 
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), StoreError> {
-        if revision <= self.meta.compacted {
-            return Err(StoreError::Compacted);
-        }
         if revision > self.meta.revision {
             return Err(StoreError::FutureRevision);
         }
+        self.retention.release(revision);
+        if revision <= self.meta.compacted {
+            return Err(StoreError::Compacted);
+        }
         self.meta.compacted = revision;
         Ok(())
+    }
+
+    /// The oldest revision that this replica's readers may name. Commands use `meta.compacted`.
+    pub(super) fn oldest_readable(&self) -> i64 {
+        self.retention.oldest(self.meta.compacted)
     }
 
     /// The size of the keys and of their readable history.
@@ -105,7 +120,8 @@ impl Keyspace {
         }
         self.meta.revision += 1;
         self.meta.full = false;
-        self.state.index_mut().seal(changes);
+        let retired_bytes = self.state.index_mut().seal(changes);
+        self.retention.add(retired_bytes, self.meta.compacted, history_bytes_max(self.state_bytes_max));
         for Change { key, version, previous, value } in changes {
             let previous_lease = previous.map_or(0, |previous| previous.lease);
             if previous_lease != version.lease {

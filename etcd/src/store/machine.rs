@@ -185,6 +185,7 @@ impl Machine {
         meta.epoch = epoch;
         meta.revision = (meta.revision + 1).max((epoch << REVISION_EPOCH_SHIFT) as i64);
         meta.compacted = meta.revision;
+        self.keys.retention.release(meta.revision);
         let pause = Duration::from_secs(meta.longest_ttl_seconds).min(GRANT_PAUSE_MAX);
         meta.grants_resume_nanoseconds = nanoseconds(meta.now() + pause);
         let leases: Vec<_> = self.keys.state.leases().by_deadline().collect();

@@ -16,7 +16,9 @@ pub(super) struct Head {
     pub(super) size_bytes: u64,
     /// When the group time last changed on this node.
     pub(super) time_seen: Instant,
-    /// No sweep has gone beyond this compacted revision. It is at most `meta.compacted`.
+    /// The oldest readable revision. It is below `meta.compacted` while a large revision's history is retained.
+    pub(super) oldest: i64,
+    /// No sweep has gone beyond this compacted revision. It is at most `oldest`.
     pub(super) swept: i64,
 }
 
@@ -38,12 +40,12 @@ impl Published {
     }
 
     /// Shows a later commit of the same state.
-    pub(super) fn advance(&self, meta: &Meta, size_bytes: u64) {
+    pub(super) fn advance(&self, meta: &Meta, size_bytes: u64, oldest: i64) {
         let head = &mut self.lock().head;
         if head.meta.now_nanoseconds != meta.now_nanoseconds {
             head.time_seen = Instant::now();
         }
-        (head.meta, head.size_bytes) = (meta.clone(), size_bytes);
+        (head.meta, head.size_bytes, head.oldest) = (meta.clone(), size_bytes, oldest);
     }
 
     /// Shows a restored state. Reads in progress finish on the old one.
@@ -65,7 +67,7 @@ impl Published {
         let mut inner = self.lock();
         let state = inner.state.clone().filter(|state| state.database.check().is_ok()).ok_or(StoreError::Stopped)?;
         let head = inner.head.clone();
-        let pin = self.pin_locked(&mut inner, head.meta.compacted);
+        let pin = self.pin_locked(&mut inner, head.oldest);
         Ok(Reading { state, head, _pin: pin })
     }
 
@@ -80,7 +82,7 @@ impl Published {
     pub(super) fn begin_sweep(&self) -> Option<(Arc<State>, i64)> {
         let inner = &mut *self.lock();
         let pinned = inner.pins.first_key_value().map_or(i64::MAX, |(revision, _)| *revision);
-        let horizon = inner.head.meta.compacted.min(pinned);
+        let horizon = inner.head.oldest.min(pinned);
         inner.head.swept = inner.head.swept.max(horizon);
         Some((inner.state.clone()?, horizon))
     }
@@ -91,7 +93,13 @@ impl Published {
     }
 
     fn first_head(meta: &Meta, size_bytes: u64) -> Head {
-        Head { meta: meta.clone(), size_bytes, time_seen: Instant::now(), swept: meta.compacted }
+        Head {
+            meta: meta.clone(),
+            size_bytes,
+            time_seen: Instant::now(),
+            oldest: meta.compacted,
+            swept: meta.compacted,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -124,8 +132,7 @@ pub(super) struct Reading {
 
 impl Reading {
     pub(super) fn view(&self) -> View<'_> {
-        let Meta { revision, compacted, .. } = self.head.meta;
-        View { state: &self.state, revision, compacted, pending: &[] }
+        View { state: &self.state, revision: self.head.meta.revision, compacted: self.head.oldest, pending: &[] }
     }
 
     /// Returns the error for the client. A fault also stops the replica, so that it reopens its database.

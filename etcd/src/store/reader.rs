@@ -40,7 +40,7 @@ impl Reader {
 
     /// Returns the oldest revision that can be read or watched, or -1 if nothing was ever compacted.
     pub fn compacted(&self) -> i64 {
-        self.published.head(|head| head.meta.compacted)
+        self.published.head(|head| head.oldest)
     }
 
     /// Returns the size of the keys and their history, which is the same on all replicas.
@@ -142,7 +142,7 @@ impl Reader {
     pub fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, StoreError> {
         // Clients take 0 for a missing hash, so an empty history must not have it.
         let (reading, mut hash) = (self.published.read()?, 1);
-        let view = reading.view();
+        let view = View { compacted: reading.head.meta.compacted, ..reading.view() };
         let revision = if revision > 0 { revision } else { view.revision };
         view.check_revision(revision)?;
         let scanned =
@@ -185,7 +185,7 @@ impl Reader {
         interest: &mut dyn FnMut(&[u8]) -> Interest,
     ) -> Result<Events, StoreError> {
         let reading = self.published.read()?;
-        events::read(&reading, from, reading.head.meta.compacted, bytes_max, interest)
+        events::read(&reading, from, reading.head.oldest, bytes_max, interest)
     }
 
     /// Starts following the revisions after the current one.

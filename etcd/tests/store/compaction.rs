@@ -2,9 +2,10 @@
 
 use bequest_etcd::proto::event::EventType;
 use bequest_etcd::proto::request_op::Request as Operation;
-use bequest_etcd::store::{Interest, StoreError};
+use bequest_etcd::proto::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest};
+use bequest_etcd::store::{Command, Interest, StoreError};
 
-use crate::replica::{compact, delete, everything, put, put_request, txn, Replica, AMPLE};
+use crate::replica::{compact, delete, everything, grant, put, put_request, txn, Replica, AMPLE};
 
 #[test]
 fn the_compacted_revision_stays_readable_with_its_deletions() {
@@ -31,6 +32,51 @@ fn history_is_compacted_automatically_at_an_eighth_of_the_limit() {
         assert!(history <= limit / 8 && (writes <= 101 || history >= limit / 8 * 3 / 4), "{history} after {writes}");
         assert_eq!(replica.reader.compacted() > 0, writes > 101);
     }
+}
+
+/// 200 keys under lease 1 that fill a quarter of the limit, which is twice the history's share.
+fn with_many_keys() -> Replica {
+    let mut replica = Replica::new(800_000);
+    replica.run(grant(1, 60));
+    for key in 0..200 {
+        replica.run(Command::Put(PutRequest { lease: 1, ..put_request(&format!("k{key:03}"), vec![0; 868]) }));
+    }
+    replica
+}
+
+#[test]
+fn a_large_deletion_keeps_its_history_until_later_writes_have_filled_theirs() {
+    let range = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    for deletion in [Command::DeleteRange(range), Command::LeaseRevoke(LeaseRevokeRequest { id: 1 })] {
+        let mut replica = with_many_keys();
+        replica.run(deletion);
+        let deleted_at = replica.reader.revision();
+        let overwrite = |replica: &mut Replica| (0..60).for_each(|_| drop(replica.run(put("x", vec![0; 871]))));
+        overwrite(&mut replica);
+        replica.reader.defragment().expect("the store works");
+        assert_eq!(replica.keys_at(deleted_at - 1).expect("retained").len(), 200);
+        let events = replica.events_from(deleted_at - 1).expect("retained");
+        let deletions = events.iter().filter(|event| event.r#type() == EventType::Delete && event.prev_kv.is_some());
+        assert_eq!(deletions.count(), 200);
+
+        // A replica without the retained history has the same replicated state.
+        let mut restored = Replica::new(800_000);
+        restored.restore(&replica.chunks(), replica.index).expect("a valid snapshot");
+        assert_eq!(restored.keys_at(deleted_at - 1).err(), Some(StoreError::Compacted));
+        assert_eq!(restored.reader.hash_kv(0), replica.reader.hash_kv(0));
+
+        overwrite(&mut replica);
+        assert_eq!(replica.keys_at(deleted_at - 1).err(), Some(StoreError::Compacted));
+    }
+}
+
+#[test]
+fn a_client_can_compact_the_history_of_a_large_deletion() {
+    let mut replica = with_many_keys();
+    replica.run(Command::LeaseRevoke(LeaseRevokeRequest { id: 1 }));
+    let deleted_at = replica.reader.revision();
+    replica.run(compact(deleted_at));
+    assert_eq!((replica.reader.compacted(), replica.keys_at(deleted_at - 1)), (deleted_at, Err(StoreError::Compacted)));
 }
 
 #[test]
