@@ -24,6 +24,7 @@
 //! # }
 //! ```
 
+pub(crate) mod admission;
 mod check;
 mod chunk;
 mod command;
