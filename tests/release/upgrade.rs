@@ -92,7 +92,7 @@ enum Stop {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released program in BEQUEST_RELEASED_BIN"]
 async fn rolling_upgrade_under_load_loses_no_acknowledged_write() -> TestResult {
-    let released = std::env::var("BEQUEST_RELEASED_BIN").or(Err("set BEQUEST_RELEASED_BIN to e0cc4cf's `bequest`"))?;
+    let released = std::env::var("BEQUEST_RELEASED_BIN").or(Err("set BEQUEST_RELEASED_BIN to a released `bequest`"))?;
     let (old, new) = (Path::new(&released), Path::new(env!("CARGO_BIN_EXE_bequest")));
     let (dir, zookeeper) = (tempfile::tempdir()?, ZooKeeperServer::builder().start().await?);
     let mut cluster = Cluster::new(old, &format!("zk://{}/upgrade", zookeeper.address()), dir.path())?;
