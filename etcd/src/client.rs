@@ -16,6 +16,7 @@ mod call;
 mod endpoint;
 mod error;
 mod rotation;
+mod token;
 mod watch;
 
 use std::fmt;
@@ -38,6 +39,7 @@ pub use watch::Watch;
 use crate::proto::WatchCreateRequest;
 use endpoint::{Dialer, Transport};
 use rotation::{Retry, Rotation, Timeouts};
+use token::Token;
 
 /// A client of one group, or of an etcd cluster. Clones share their connections.
 ///
@@ -128,7 +130,7 @@ impl Client {
 #[must_use]
 pub struct Builder {
     connector: Option<endpoint::Connector>,
-    token: Option<String>,
+    token: Option<Token>,
 }
 
 impl Builder {
@@ -146,7 +148,16 @@ impl Builder {
 
     /// Sends a bearer token with every call.
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token = Some(token.into());
+        self.token = Some(Token::Fixed(token.into()));
+        self
+    }
+
+    /// Sends the bearer token that `current` returns, which it asks for every call.
+    ///
+    /// Once a call has succeeded, a refused token counts as a failure of that endpoint, and is retried: during a
+    /// rotation, the nodes and the client do not get the new token at the same moment.
+    pub fn token_source(mut self, current: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        self.token = Some(Token::Rotating(Box::new(current)));
         self
     }
 

@@ -1,8 +1,10 @@
 //! TLS and authentication on real processes.
 
+mod certificates;
 mod clients;
 mod etcd;
 mod files;
+mod formats;
 mod monitoring;
 mod peers;
 mod raw;

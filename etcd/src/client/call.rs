@@ -42,6 +42,7 @@ calls! {
     HASH: HashRequest -> HashResponse, true;
     HASH_KV: HashKvRequest -> HashKvResponse, true;
     MOVE_LEADER: MoveLeaderRequest -> MoveLeaderResponse, false;
+    AUTHENTICATE: AuthenticateRequest -> AuthenticateResponse, true;
     LOCK: LockRequest -> LockResponse, false;
     UNLOCK: UnlockRequest -> UnlockResponse, false;
     CAMPAIGN: CampaignRequest -> CampaignResponse, false;

@@ -9,7 +9,6 @@ use std::{fmt, io};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
-use http::header::{HeaderValue, AUTHORIZATION};
 use http::uri::{PathAndQuery, Uri};
 use http::StatusCode;
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -23,6 +22,7 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::error::Error;
+use super::token::Token;
 
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -66,15 +66,17 @@ pub fn parse_endpoint(text: &str) -> Result<(bool, &str), Error> {
 /// What all endpoints of a client share.
 pub(super) struct Dialer {
     connector: Option<Connector>,
-    authorization: Option<HeaderValue>,
+    token: Option<Token>,
 }
 
 impl Dialer {
-    pub(super) fn new(connector: Option<Connector>, token: Option<String>) -> Result<Self, Error> {
-        let header = token.map(|token| HeaderValue::try_from(format!("Bearer {token}"))).transpose();
-        let mut authorization = header.map_err(|_| Error::invalid("the token contains a control character"))?;
-        authorization.iter_mut().for_each(|header| header.set_sensitive(true));
-        Ok(Self { connector, authorization })
+    pub(super) fn new(connector: Option<Connector>, token: Option<Token>) -> Result<Self, Error> {
+        token.as_ref().map(Token::headers).transpose()?;
+        Ok(Self { connector, token })
+    }
+
+    pub(super) fn has_rotating_token(&self) -> bool {
+        matches!(self.token, Some(Token::Rotating(_)))
     }
 
     async fn dial(&self, address: &str) -> io::Result<SendRequest<Body>> {
@@ -182,10 +184,12 @@ impl Connection {
     ) -> BoxFuture<'static, Result<Streaming<R>, Status>> {
         let Self { mut sender, endpoint } = self;
         let origin = endpoint.origin.clone();
+        let headers = match endpoint.dialer.token.as_ref().map(Token::headers).transpose() {
+            Ok(headers) => headers.unwrap_or_default(),
+            Err(error) => return Box::pin(std::future::ready(Err(Status::unauthenticated(error.to_string())))),
+        };
         let transport = tower::service_fn(move |mut request: http::Request<Body>| {
-            if let Some(header) = &endpoint.dialer.authorization {
-                request.headers_mut().insert(AUTHORIZATION, header.clone());
-            }
+            request.headers_mut().extend(headers.clone());
             sender.send_request(request).map(check_http_status)
         });
         let mut grpc = Grpc::with_origin(transport, origin).max_decoding_message_size(RESPONSE_BYTES_MAX);

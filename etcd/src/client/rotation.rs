@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout, Instant};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::endpoint::{Connection, Dialer, Endpoint};
 use super::error::Error;
@@ -35,11 +36,14 @@ pub(super) struct Rotation {
     dialer: Arc<Dialer>,
     /// Never empty. The first one is in use.
     endpoints: watch::Sender<VecDeque<Arc<Endpoint>>>,
+    /// Whether a call has succeeded, so that the credentials were right once.
+    has_succeeded: AtomicBool,
 }
 
 impl Rotation {
     pub(super) fn new(dialer: Dialer, endpoints: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, Error> {
-        let rotation = Self { dialer: Arc::new(dialer), endpoints: watch::Sender::default() };
+        let rotation =
+            Self { dialer: Arc::new(dialer), endpoints: watch::Sender::default(), has_succeeded: false.into() };
         rotation.replace(endpoints)?;
         Ok(rotation)
     }
@@ -79,10 +83,18 @@ impl Rotation {
                 Err(_) => "connecting timed out".to_owned(),
                 Ok(Err(error)) => error.to_string(),
                 Ok(Ok(connection)) => {
-                    was_sent = true;
+                    let was_sent_before = std::mem::replace(&mut was_sent, true);
                     let limit = if retry == Retry::Never { left() } else { attempt.min(left()) };
                     match timeout(limit, send(connection)).await {
-                        Ok(Ok(response)) => return Ok(response),
+                        Ok(Ok(response)) => {
+                            self.has_succeeded.store(true, Ordering::Relaxed);
+                            return Ok(response);
+                        }
+                        Ok(Err(status)) if self.may_be_token_rotation(&status) => {
+                            // A refused request has no effect.
+                            was_sent = was_sent_before;
+                            "the token is no longer accepted; update it here or on that node".to_owned()
+                        }
                         Ok(Err(status)) => Error::refusal(&status).map_or_else(|| Ok(describe(&status)), Err)?,
                         Err(_) => "timed out".to_owned(),
                     }
@@ -119,6 +131,12 @@ impl Rotation {
     /// Completes when `endpoint` is not the one in use.
     pub(super) async fn moved_from(&self, endpoint: &Arc<Endpoint>) {
         let _ = self.endpoints.subscribe().wait_for(|endpoints| !Arc::ptr_eq(&endpoints[0], endpoint)).await;
+    }
+
+    fn may_be_token_rotation(&self, status: &Status) -> bool {
+        status.code() == Code::Unauthenticated
+            && self.dialer.has_rotating_token()
+            && self.has_succeeded.load(Ordering::Relaxed)
     }
 
     fn len(&self) -> usize {

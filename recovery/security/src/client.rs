@@ -3,21 +3,23 @@
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::SystemTime;
 
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::ClientConfig;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
 use tokio_rustls::TlsConnector;
 
-use crate::files::Files;
-use crate::pem::{self, IdentityPaths};
+use crate::material::{provider, IdentityPaths, Material};
 use crate::refusal::Refusal;
 use crate::reload::{FileStatus, Reloading};
-use crate::tokens::check_token;
+use crate::tokens::parse_token;
 use crate::SecurityError;
 
 /// A connection, with or without TLS.
@@ -35,23 +37,25 @@ impl ClientTls {
     /// Loads the CA certificates, and the client's certificate chain and key.
     ///
     /// # Errors
-    /// If a file is unreadable or invalid, or the certificate has expired.
+    /// If a file is unreadable or invalid, or the chain or every CA has expired.
     pub fn load(ca: impl AsRef<Path>, certificate_and_key: Option<(&Path, &Path)>) -> Result<Self, SecurityError> {
         let ca = ca.as_ref().to_owned();
         let identity = certificate_and_key.map(|(certificate, key)| IdentityPaths::new(certificate, key));
         let paths = identity.iter().flat_map(IdentityPaths::to_vec).chain([ca.clone()]).collect();
         let config = Reloading::start("client's TLS files", paths, move |files| {
-            let identity = identity.as_ref().map(|identity| identity.parse(files)).transpose()?;
-            let builder = ClientConfig::builder_with_provider(pem::provider())
+            let mut material = Material::new();
+            let roots = material.authorities(files, &ca)?;
+            let identity = identity.as_ref().map(|paths| material.identity(files, paths)).transpose()?;
+            let builder = ClientConfig::builder_with_provider(provider())
                 .with_safe_default_protocol_versions()
                 .expect("the provider has the default versions")
-                .with_root_certificates(pem::authorities(files, &ca)?);
+                .with_root_certificates(roots);
             let mut config = match &identity {
                 Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
                 None => builder.with_no_client_auth(),
             };
             config.resumption = Resumption::disabled();
-            Ok((Arc::new(config), identity.and_then(|identity| identity.expiry)))
+            Ok((Arc::new(config), material.accept()))
         });
         config.map(Self)
     }
@@ -61,7 +65,7 @@ impl ClientTls {
         Arc::clone(&self.0.get().0)
     }
 
-    /// Returns the expiry of the client's certificate, and whether reloading fails.
+    /// Returns the first expiry among the client's chain and the CAs, and whether reloading fails.
     pub fn status(&self) -> FileStatus {
         self.0.status(self.0.get().1)
     }
@@ -71,7 +75,9 @@ impl ClientTls {
 #[derive(Clone, Default)]
 pub struct ClientCredentials {
     tls: Option<ClientTls>,
+    /// The token as it was given or first read.
     token: Option<Arc<str>>,
+    token_file: Option<Reloading<String>>,
 }
 
 impl ClientCredentials {
@@ -84,19 +90,18 @@ impl ClientCredentials {
     /// Uses a bearer token.
     #[must_use]
     pub fn with_token(self, token: &str) -> Self {
-        Self { token: Some(token.into()), ..self }
+        Self { token: Some(token.into()), token_file: None, ..self }
     }
 
-    /// Uses the bearer token that is the only content of a file. The file is read once.
+    /// Uses the bearer token that is the only content of a file. The file is reloaded when it changes.
     ///
     /// # Errors
     /// If the file is unreadable, or holds anything else.
     pub fn with_token_file(self, path: impl AsRef<Path>) -> Result<Self, SecurityError> {
-        let path = path.as_ref();
-        Files::read(&[path.to_owned()])?.parse(path, |text| {
-            let token = text.trim_start_matches('\u{feff}').trim();
-            check_token(token).map(|()| self.with_token(token))
-        })
+        let path = path.as_ref().to_owned();
+        let file =
+            Reloading::start("client's token", vec![path.clone()], move |files| files.parse(&path, parse_token))?;
+        Ok(Self { token: Some(file.get().as_str().into()), token_file: Some(file), ..self })
     }
 
     /// Returns whether connections use TLS.
@@ -104,7 +109,15 @@ impl ClientCredentials {
         self.tls.is_some()
     }
 
-    /// Returns the token, to be sent as `Authorization: Bearer TOKEN`.
+    /// Returns the token, to be sent as `Authorization: Bearer TOKEN`. Call this for each request, so that reloads take
+    /// effect.
+    pub fn current_token(&self) -> Option<String> {
+        let reloaded = self.token_file.as_ref().map(|file| String::clone(&file.get()));
+        reloaded.or_else(|| self.token.as_deref().map(str::to_owned))
+    }
+
+    /// Returns the token as it was given or first read.
+    #[deprecated(since = "0.1.1", note = "use `current_token`, which follows the token file")]
     pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
@@ -129,12 +142,35 @@ impl ClientCredentials {
             ServerName::try_from(host.to_owned()).map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))?;
         let mut config = ClientConfig::clone(&tls.config());
         config.alpn_protocols = vec![alpn.to_vec()];
-        match Box::pin(TlsConnector::from(Arc::new(config)).connect(name, stream)).await {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => {
-                Err(Refusal::of_io(&error).map_or(error, |why| io::Error::new(ErrorKind::PermissionDenied, why)))
-            }
-        }
+        let stream = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, stream)).await;
+        Ok(Box::new(Explained(stream.map_err(explain)?)))
+    }
+}
+
+fn explain(error: io::Error) -> io::Error {
+    Refusal::of_io(&error).map_or(error, |why| io::Error::new(ErrorKind::PermissionDenied, why))
+}
+
+/// Explains errors after the handshake: in TLS 1.3, the rejection of a client's certificate arrives with the first read.
+struct Explained(TlsStream<TcpStream>);
+
+impl AsyncRead for Explained {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, to).map_err(explain)
+    }
+}
+
+impl AsyncWrite for Explained {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, from)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }
 

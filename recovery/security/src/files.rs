@@ -8,6 +8,7 @@ use crate::SecurityError;
 
 /// A system's whole CA bundle has about 200 KiB.
 const FILE_BYTES_MAX: usize = 4 << 20;
+pub(crate) const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// The content of some files. It may be secret, so there is no `Debug`.
 #[derive(PartialEq, Eq)]
@@ -25,6 +26,14 @@ impl Files {
         Ok(Self(files))
     }
 
+    /// Returns the current content of the files. That of `pipes` is kept, because they can be read only once.
+    pub(crate) fn read_again(&self, pipes: &[PathBuf]) -> Result<Self, SecurityError> {
+        let current = |(path, old): &(PathBuf, Vec<u8>)| {
+            Ok((path.clone(), if pipes.contains(path) { old.clone() } else { read(path)? }))
+        };
+        self.0.iter().map(current).collect::<Result<_, _>>().map(Self)
+    }
+
     /// Returns the content of `path`.
     ///
     /// # Panics
@@ -36,11 +45,28 @@ impl Files {
     /// Parses the text of `path`.
     ///
     /// # Errors
-    /// If it is not UTF-8, or `parse` returns a problem.
+    /// If it is neither UTF-8 nor UTF-16 with a byte order mark, or `parse` returns a problem.
     pub fn parse<T>(&self, path: &Path, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, SecurityError> {
-        let text = std::str::from_utf8(self.bytes(path)).map_err(|_| "not UTF-8 text".to_owned());
-        text.and_then(parse).map_err(|problem| SecurityError::invalid(path, problem))
+        let text =
+            decode(self.bytes(path)).ok_or_else(|| "not text in one known encoding; save it as UTF-8".to_owned());
+        text.and_then(|text| parse(&text)).map_err(|problem| SecurityError::invalid(path, problem))
     }
+}
+
+fn decode(bytes: &[u8]) -> Option<String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let (pairs, []) = bytes.as_chunks() else { return None };
+        // UTF-8 that was appended to the file would be misread as a run of other characters.
+        let is_utf8 = |pair: &[u8; 2]| pair.iter().all(|byte| (b' '..=b'~').contains(byte));
+        let is_mixed = pairs.windows(6).any(|run| run.iter().all(is_utf8));
+        String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok().filter(|_| !is_mixed)
+    };
+    let text = match bytes {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8(bytes.to_vec()).ok(),
+    };
+    text.filter(|text| !text.contains('\0'))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {
@@ -69,7 +95,10 @@ fn shown(path: &Path) -> PathBuf {
 
 /// Returns the line number, the first word and the rest of each line that is not empty or a `#` comment.
 pub fn entries(text: &str) -> impl Iterator<Item = (usize, &str, &str)> {
-    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    let lines = (1..).zip(text.split(if text.contains('\n') { '\n' } else { '\r' }));
+    // A byte order mark starts a file that was appended, perhaps to a line without an end.
+    let lines =
+        lines.flat_map(|(number, line)| line.split(['\r', BYTE_ORDER_MARK]).map(move |line| (number, line.trim())));
     lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).map(|(number, line)| {
         let (word, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         (number, word, rest.trim_start())

@@ -11,10 +11,13 @@
 //! about a second of a change. If the new content is invalid, the old content stays in use and a warning is logged. A
 //! reload affects new connections; established ones stay open.
 
+mod certificate;
 mod client;
 mod error;
+mod explain;
 mod files;
 mod handshake;
+mod material;
 mod peer;
 mod pem;
 mod port;
@@ -35,6 +38,7 @@ pub use tokens::{Access, Tokens};
 pub use {
     files::{entries, Files},
     handshake::{is_tls, Handshakes, Slot},
+    material::parse_authorities,
     reload::Reloading,
     tokens::TokenTable,
 };

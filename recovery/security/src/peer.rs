@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 
 use crate::files::Files;
-use crate::pem::{self, IdentityPaths};
+use crate::material::{check_name, provider, IdentityPaths, Material};
 use crate::refusal::{Cause, Refusal, Refusals};
 use crate::reload::{FileStatus, Reloading};
 use crate::{handshake, SecurityError};
@@ -60,7 +60,7 @@ impl PeerTls {
         self.node
     }
 
-    /// Returns the certificate's expiry, and whether reloading fails.
+    /// Returns the first expiry among the chain and the CAs, and whether reloading fails.
     pub fn status(&self) -> FileStatus {
         self.configs.status(self.configs.get().expiry)
     }
@@ -88,7 +88,7 @@ impl PeerTls {
     #[doc(hidden)]
     pub fn check_node(stream: &TlsStream<TcpStream>, peer: u64) -> Result<(), Refusal> {
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).ok_or(Cause::NoCertificate)?;
-        pem::check_name(certificate, &node_name(peer)).map_err(|error| Refusal::of_tls(&error))
+        check_name(certificate, &node_name(peer)).map_err(|error| Refusal::of_tls(&error))
     }
 }
 
@@ -98,7 +98,8 @@ fn node_name(node: u64) -> ServerName<'static> {
 }
 
 fn configs(node: u64, paths: &IdentityPaths, ca: &Path, files: &Files) -> Result<Configs, SecurityError> {
-    let (identity, roots, provider) = (paths.parse(files)?, pem::authorities(files, ca)?, pem::provider());
+    let mut material = Material::new();
+    let (roots, identity, provider) = (material.authorities(files, ca)?, material.identity(files, paths)?, provider());
     let of_clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
     let of_clients = of_clients.build().expect("there is a CA");
     let of_servers = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
@@ -129,5 +130,5 @@ fn configs(node: u64, paths: &IdentityPaths, ca: &Path, files: &Files) -> Result
     // A resumed session would skip the check of the certificate, which may have expired since.
     client.resumption = Resumption::disabled();
     server.send_tls13_tickets = 0;
-    Ok(Configs { client: Arc::new(client), server: Arc::new(server), expiry: identity.expiry })
+    Ok(Configs { client: Arc::new(client), server: Arc::new(server), expiry: material.accept() })
 }

@@ -1,125 +1,86 @@
-//! Parses and checks certificates and keys.
+//! Splits a PEM file into blocks.
+//!
+//! The parser of `rustls` skips every line that it does not recognize, and with it a CA behind a byte order mark. This
+//! one finds a block wherever it starts, and refuses a file that has the remains of one. No error quotes the file.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use base64::Engine;
 
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, Error, RootCertStore};
+const BEGIN: &str = "-----BEGIN ";
+const DASHES: &str = "-----";
+const LABEL_BYTES_MAX: usize = 40;
+/// The start of an X.500 attribute's OID, which the names in every binary certificate have.
+const DER_NAME: &str = "\x06\x03\x55";
 
-use crate::files::Files;
-use crate::SecurityError;
-
-/// The provider is always named, because an application may have enabled another one as well.
-#[allow(deprecated, reason = "ring lacks post-quantum key exchange, but builds far faster than aws-lc")]
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+/// One block. It may be a key, so there is no `Debug`.
+pub(crate) struct Block {
+    pub(crate) line: usize,
+    pub(crate) label: String,
+    body: String,
 }
 
-/// The files of a certificate chain and its private key.
-#[derive(Clone)]
-pub(crate) struct IdentityPaths {
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
-}
-
-/// A certificate chain that is valid now, and its key.
-pub(crate) struct Identity {
-    key: Arc<CertifiedKey>,
-    pub(crate) expiry: Option<SystemTime>,
-}
-
-impl IdentityPaths {
-    pub(crate) fn new(certificate: &Path, key: &Path) -> Self {
-        Self { certificate: certificate.to_owned(), key: key.to_owned() }
+impl Block {
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.label.starts_with("ENCRYPTED") || self.body.contains("Proc-Type:")
     }
 
-    pub(crate) fn to_vec(&self) -> Vec<PathBuf> {
-        vec![self.certificate.clone(), self.key.clone()]
-    }
-
-    pub(crate) fn parse(&self, files: &Files) -> Result<Identity, SecurityError> {
-        let chain = certificates(files, &self.certificate)?;
-        let expiry = check_validity(&chain[0]).map_err(|problem| SecurityError::invalid(&self.certificate, problem))?;
-        // The parser's errors can quote the file.
-        let key = PrivateKeyDer::from_pem_slice(files.bytes(&self.key)).map_err(|_| {
-            SecurityError::invalid(&self.key, "no private key found; expected unencrypted PEM (PKCS#8, PKCS#1 or SEC1)")
-        })?;
-        let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
-            let problem = match error {
-                Error::InconsistentKeys(_) => {
-                    format!("the key does not belong to the first certificate in {}", self.certificate.display())
-                }
-                _ => "unsupported key; use ECDSA P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits".to_owned(),
-            };
-            SecurityError::invalid(&self.key, problem)
-        })?;
-        Ok(Identity { key: Arc::new(key), expiry })
+    pub(crate) fn decode(&self) -> Result<Vec<u8>, String> {
+        let text: String = self.body.split_whitespace().collect();
+        STANDARD_NO_PAD
+            .decode(text.trim_end_matches('='))
+            .map_err(|_| format!("line {}: the {} is not valid Base64; copy the file again", self.line, self.label))
     }
 }
 
-impl Identity {
-    /// The certificate and its intermediates.
-    pub(crate) fn chain(&self) -> (&CertificateDer<'static>, &[CertificateDer<'static>]) {
-        self.key.cert.split_first().expect("an empty chain is refused")
-    }
-
-    pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
-        Arc::new(Arc::clone(&self.key).into())
-    }
-}
-
-/// Parses a bundle of CA certificates. It is never empty.
-pub(crate) fn authorities(files: &Files, path: &Path) -> Result<Arc<RootCertStore>, SecurityError> {
-    let mut roots = RootCertStore::empty();
-    for (number, certificate) in (1..).zip(certificates(files, path)?) {
-        let unusable = |error| SecurityError::invalid(path, format!("certificate {number} is unusable: {error}"));
-        roots.add(certificate).map_err(unusable)?;
-    }
-    Ok(Arc::new(roots))
-}
-
-/// Checks that `name` is among the certificate's subject alternative names.
-pub(crate) fn check_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
-    verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
-}
-
-fn certificates(files: &Files, path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
-    match CertificateDer::pem_slice_iter(files.bytes(path)).collect::<Result<Vec<_>, _>>() {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(SecurityError::invalid(path, "no certificate found; expected PEM with BEGIN CERTIFICATE")),
-        Err(_) => Err(SecurityError::invalid(path, "malformed PEM; check that the file is complete")),
-    }
-}
-
-/// Returns when the certificate expires, or why it is not valid now.
-fn check_validity(certificate: &CertificateDer<'_>) -> Result<Option<SystemTime>, String> {
-    let parsed = ParsedCertificate::try_from(certificate)
-        .map_err(|error| format!("{error}; expected an X.509 version 3 certificate with subject alternative names"))?;
-    // rustls has no accessor for the validity period, but checks it first and reports it in the error.
-    let verify_at =
-        |time| match verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], time, &[]) {
-            Err(Error::InvalidCertificate(error)) => Some(error),
-            _ => None,
+/// Returns all blocks, except those in lines that start with `#`.
+pub(crate) fn blocks(bytes: &[u8]) -> Result<Vec<Block>, String> {
+    let text = ascii_without_comments(bytes);
+    let (mut blocks, mut line, mut rest) = (Vec::new(), 1, text.as_str());
+    loop {
+        let (outside, inside) = rest.split_at(rest.find(BEGIN).unwrap_or(rest.len()));
+        (line..).zip(outside.lines()).try_for_each(|(line, text)| check_outside(line, text))?;
+        line += outside.matches('\n').count();
+        let Some(inside) = inside.strip_prefix(BEGIN) else { return Ok(blocks) };
+        let Some((label, body, after)) = split_block(inside) else {
+            return Err(format!(
+                "line {line}: malformed PEM: BEGIN has no matching END; check that the file is complete"
+            ));
         };
-    let to_time = |time: UnixTime| UNIX_EPOCH + Duration::from_secs(time.as_secs());
-    let to_text = |time| humantime::format_rfc3339_seconds(to_time(time));
-    match verify_at(UnixTime::now()) {
-        Some(CertificateError::ExpiredContext { not_after, .. }) => {
-            return Err(format!("the certificate expired at {}; renew it", to_text(not_after)));
-        }
-        Some(CertificateError::NotValidYetContext { not_before, .. }) => {
-            return Err(format!("the certificate is not valid before {}; check the clock", to_text(not_before)));
-        }
-        _ => {}
+        blocks.push(Block { line, label: label.to_owned(), body: body.to_owned() });
+        line += body.matches('\n').count();
+        rest = after;
     }
-    match verify_at(UnixTime::since_unix_epoch(Duration::MAX)) {
-        Some(CertificateError::ExpiredContext { not_after, .. }) => Ok(Some(to_time(not_after))),
-        _ => Ok(None),
-    }
+}
+
+/// PEM is ASCII. Dropping all other bytes reads UTF-8, UTF-16 and byte order marks, also mixed in one file.
+fn ascii_without_comments(bytes: &[u8]) -> String {
+    let text: String = bytes.iter().filter(|byte| (1..0x80).contains(*byte)).map(|byte| char::from(*byte)).collect();
+    let text = text.replace("\r\n", "\n");
+    let lines = text.split(['\n', '\r']).map(|line| if line.trim_start().starts_with('#') { "" } else { line });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Splits the text after `BEGIN` into the label, the body and what follows the block.
+fn split_block(text: &str) -> Option<(&str, &str, &str)> {
+    let (label, rest) = text.split_once(DASHES)?;
+    let is_label =
+        label.len() <= LABEL_BYTES_MAX && label.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | ' ' | '.'));
+    let (body, rest) = rest.split_once(DASHES).filter(|_| is_label)?;
+    Some((label, body, rest.strip_prefix("END ")?.strip_prefix(label)?.strip_prefix(DASHES)?))
+}
+
+/// Text between blocks is allowed, as OpenSSL writes it, unless it looks like a certificate or a key.
+fn check_outside(line: usize, text: &str) -> Result<(), String> {
+    let mut words =
+        text.split(|c: char| !c.is_ascii_alphanumeric() && c != '+' && c != '/').filter(|word| word.len() >= 60);
+    let problem = if text.contains(DER_NAME) {
+        "binary data instead of PEM; convert it with `openssl x509 -inform der` or `openssl pkcs12 -noenc`"
+    } else if words.clone().any(|word| word.starts_with("LS0t")) {
+        "PEM that is encoded in Base64 once more; decode it with `base64 -d`"
+    } else if words.any(|word| word.starts_with("MI")) || text.contains("-----END") || text.contains("-----BEGIN") {
+        "malformed PEM: a block lacks its first line, such as -----BEGIN CERTIFICATE-----; repair or remove the block"
+    } else {
+        return Ok(());
+    };
+    Err(format!("line {line}: {problem}"))
 }

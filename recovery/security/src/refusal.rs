@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rustls::{CertificateError, Error};
+use crate::explain::explain;
 
 /// Anybody can cause refusals, so each cause is logged at most once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -95,24 +95,9 @@ impl Refusal {
         error.get_ref()?.downcast_ref().map(Self::of_tls)
     }
 
-    pub(crate) fn of_tls(error: &Error) -> Self {
-        use CertificateError as Bad;
-        let (cause, detail) = match error {
-            Error::NoCertificatesPresented => return Cause::NoCertificate.into(),
-            // A signature fails if another CA has the same subject as a trusted one.
-            Error::InvalidCertificate(Bad::UnknownIssuer | Bad::BadSignature) => return Cause::UnknownCa.into(),
-            Error::InvalidCertificate(
-                bad @ (Bad::Expired | Bad::ExpiredContext { .. } | Bad::NotValidYet | Bad::NotValidYetContext { .. }),
-            ) => (Cause::Expired, bad.to_string()),
-            Error::InvalidCertificate(bad @ (Bad::NotValidForName | Bad::NotValidForNameContext { .. })) => {
-                (Cause::WrongName, bad.to_string())
-            }
-            Error::AlertReceived(alert) => (Cause::Handshake, format!("the other side rejected it with {alert:?}")),
-            Error::InvalidMessage(_) => (Cause::Handshake, "the other side does not use TLS".to_owned()),
-            other => (Cause::Handshake, other.to_string()),
-        };
-        // The detail can quote names from a stranger's certificate.
-        Self { cause, detail: Some(detail.chars().filter(|c| !c.is_control()).take(300).collect()) }
+    pub(crate) fn of_tls(error: &rustls::Error) -> Self {
+        let (cause, detail) = explain(error);
+        Self { cause, detail: Some(detail) }
     }
 }
 

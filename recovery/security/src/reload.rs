@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(400);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FileStatus {
-    /// When the certificate in use expires, if there is one.
+    /// When the first of the certificates in use expires, including intermediates and CAs.
     pub expiry: Option<SystemTime>,
     /// Whether the files are unreadable or invalid, so that older content is in use.
     pub is_reload_failing: bool,
@@ -36,7 +36,7 @@ struct Shared<T> {
 }
 
 impl<T: Send + Sync + 'static> Reloading<T> {
-    /// Loads the files, and reloads them if all are regular files. `what` names them in the log.
+    /// Loads the files, and reloads those that are regular files. `what` names them in the log.
     ///
     /// # Errors
     /// If a file cannot be read, or `parse` fails.
@@ -49,8 +49,9 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         let current = watch::Sender::new(Arc::new(parse(&loaded)?));
         let shared = Arc::new(Shared { paths, current, is_failing: AtomicBool::new(false) });
         // A pipe, as from `<(command)`, can be read only once.
-        if shared.paths.iter().all(|path| path.is_file()) {
-            let poller = Poller { what, parse, loaded, candidate: None, warning: None };
+        let pipes: Vec<_> = shared.paths.iter().filter(|path| !path.is_file()).cloned().collect();
+        if pipes.len() < shared.paths.len() {
+            let poller = Poller { what, parse, pipes, loaded, candidate: None, warning: None };
             let shared = Arc::downgrade(&shared);
             let thread = std::thread::Builder::new().name("bequest-reload".to_owned());
             thread.spawn(move || poller.run(&shared)).map_err(SecurityError::Thread)?;
@@ -90,6 +91,7 @@ impl<T> fmt::Debug for Reloading<T> {
 struct Poller<P> {
     what: &'static str,
     parse: P,
+    pipes: Vec<PathBuf>,
     loaded: Files,
     /// What the previous poll read, if that differed from `loaded`.
     candidate: Option<Files>,
@@ -113,7 +115,7 @@ impl<T, P: Fn(&Files) -> Result<T, SecurityError>> Poller<P> {
 
     /// Invalid content is parsed again at every poll, because a certificate can become valid with time.
     fn poll(&mut self, shared: &Shared<T>) -> Result<(), SecurityError> {
-        let files = Files::read(&shared.paths)?;
+        let files = self.loaded.read_again(&self.pipes)?;
         if files == self.loaded {
             self.candidate = None;
         } else if self.candidate.as_ref() != Some(&files) {

@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::ServerConfig;
 
-use crate::pem::{self, IdentityPaths};
+use crate::material::{check_name, provider, IdentityPaths, Material};
 use crate::reload::{FileStatus, Reloading};
 use crate::tokens::Access;
 use crate::SecurityError;
@@ -31,7 +31,7 @@ impl ServerTls {
     /// Loads the certificate chain and its key, and the CA certificates that clients are verified against.
     ///
     /// # Errors
-    /// If a file is unreadable or invalid, or the certificate has expired.
+    /// If a file is unreadable or invalid, or the chain or every CA has expired.
     pub fn load(
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
@@ -40,15 +40,17 @@ impl ServerTls {
         let (identity, ca) = (IdentityPaths::new(certificate.as_ref(), key.as_ref()), client_ca.map(Path::to_owned));
         let paths = identity.to_vec().into_iter().chain(ca.clone()).collect();
         let config = Reloading::start("client port's certificate", paths, move |files| {
-            let identity = identity.parse(files)?;
-            let verifier = match &ca {
-                Some(ca) => WebPkiClientVerifier::builder_with_provider(pem::authorities(files, ca)?, pem::provider())
+            let mut material = Material::new();
+            let roots = ca.as_ref().map(|ca| material.authorities(files, ca)).transpose()?;
+            let identity = material.identity(files, &identity)?;
+            let verifier = match roots {
+                Some(roots) => WebPkiClientVerifier::builder_with_provider(roots, provider())
                     .allow_unauthenticated()
                     .build()
                     .expect("there is a CA"),
                 None => WebPkiClientVerifier::no_client_auth(),
             };
-            let mut config = ServerConfig::builder_with_provider(pem::provider())
+            let mut config = ServerConfig::builder_with_provider(provider())
                 .with_safe_default_protocol_versions()
                 .expect("the provider has the default versions")
                 .with_client_cert_verifier(verifier)
@@ -57,12 +59,12 @@ impl ServerTls {
             // A resumed session would skip the check of the client's certificate, which may have expired since.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
-            Ok((Arc::new(config), identity.expiry))
+            Ok((Arc::new(config), material.accept()))
         })?;
         Ok(Self { config, verifies_clients: client_ca.is_some() })
     }
 
-    /// Returns the certificate's expiry, and whether reloading fails.
+    /// Returns the first expiry among the chain and the CAs, and whether reloading fails.
     pub fn status(&self) -> FileStatus {
         self.config.status(self.config.get().1)
     }
@@ -79,7 +81,7 @@ impl ServerTls {
 /// The access that a verified client certificate grants.
 pub(crate) fn access_of(certificate: &CertificateDer<'_>) -> Access {
     let name = ServerName::try_from(READ_ONLY_NAME).expect("a valid DNS name");
-    match pem::check_name(certificate, &name) {
+    match check_name(certificate, &name) {
         Err(rustls::Error::InvalidCertificate(
             rustls::CertificateError::NotValidForName | rustls::CertificateError::NotValidForNameContext { .. },
         )) => Access::ReadWrite,

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::files::entries;
+use crate::files::{entries, BYTE_ORDER_MARK};
 use crate::reload::{FileStatus, Reloading};
 use crate::SecurityError;
 
@@ -30,7 +30,7 @@ impl Tokens {
     /// Loads a token file.
     ///
     /// # Errors
-    /// If it is unreadable, blank, or has an invalid line. A file with only comments is valid, and admits nobody.
+    /// If it is unreadable, has an invalid line, or has no token.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, SecurityError> {
         let path = path.as_ref().to_owned();
         Reloading::start("token file", vec![path.clone()], move |files| files.parse(&path, TokenTable::parse)).map(Self)
@@ -56,10 +56,6 @@ impl TokenTable {
     /// # Errors
     /// The first problem, by line number. It never quotes the file.
     pub fn parse(text: &str) -> Result<Self, String> {
-        // More likely a failed deployment than the wish to lock everybody out.
-        if text.trim().is_empty() {
-            return Err("the file is empty; add a line `read-write TOKEN`, or a # comment to admit nobody".to_owned());
-        }
         let mut tokens = Vec::new();
         let mut lines = std::collections::HashMap::new();
         for (line, word, token) in entries(text) {
@@ -74,6 +70,14 @@ impl TokenTable {
             }
             tokens.push((blake3::hash(token.as_bytes()), access));
         }
+        // More likely a failed deployment than the wish to lock everybody out.
+        if tokens.is_empty() {
+            return Err(
+                "the file is empty or has only comments; add a line `read-write TOKEN`, and revoke the last token \
+                        by replacing it"
+                    .to_owned(),
+            );
+        }
         Ok(Self(tokens))
     }
 
@@ -84,7 +88,18 @@ impl TokenTable {
     }
 }
 
-pub(crate) fn check_token(token: &str) -> Result<(), String> {
+/// Parses a client's file, which holds only a token.
+pub(crate) fn parse_token(text: &str) -> Result<String, String> {
+    match text.trim_matches(|c: char| c.is_whitespace() || c == BYTE_ORDER_MARK) {
+        "" => Err("the file is empty; write the token into it".to_owned()),
+        token if token.contains(char::is_whitespace) => {
+            Err("expected only the token, without `read-write`, comments or further tokens".to_owned())
+        }
+        token => check_token(token).map(|()| token.to_owned()),
+    }
+}
+
+fn check_token(token: &str) -> Result<(), String> {
     let problem = if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         "a token is one word of visible ASCII characters".to_owned()
     } else if !TOKEN_LENGTH.contains(&token.len()) {

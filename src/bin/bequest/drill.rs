@@ -59,9 +59,9 @@ pub(crate) async fn drill(Drill { place, to, format, security }: Drill) -> Resul
 }
 
 /// The client ports of a group's nodes.
-struct Nodes<'a> {
-    group: &'a str,
-    credentials: ClientCredentials,
+pub(crate) struct Nodes<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) credentials: ClientCredentials,
 }
 
 impl Nodes<'_> {
@@ -96,13 +96,20 @@ impl Nodes<'_> {
     }
 
     /// Returns the body of a successful response.
-    async fn send(&self, node: &MemberInfo, method: Method, path: &str, body: Bytes, limit: Duration) -> Result<Bytes> {
+    pub(crate) async fn send(
+        &self,
+        node: &MemberInfo,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes> {
         let address =
             node.addresses.as_ref().map(|addresses| addresses.client.as_str()).filter(|text| !text.is_empty());
         let address = address.context("it has no client address; an embedded node calls bequest::monitor::drill")?;
         let host = address.split_once("://").map_or(address, |(_, host)| host);
         let mut request = Request::builder().method(method).uri(path).header(HOST, host);
-        if let Some(token) = self.credentials.token() {
+        if let Some(token) = self.credentials.current_token() {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(body));

@@ -7,9 +7,10 @@ use bequest_harness::Issued;
 use tokio::net::TcpListener;
 
 use super::raw::{self, assert_has, exchange, http};
-use super::world::{logged, World, READER, WRITER};
+use super::world::{eventually, logged, World, READER, WRITER};
 use crate::command::check;
 use crate::etcd::etcdctl;
+use crate::pair::PATIENCE;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_and_the_gateway_authenticate_by_certificate_or_token() {
@@ -66,6 +67,40 @@ async fn etcdctl_and_the_gateway_authenticate_by_certificate_or_token() {
     check(with_token("drill", READER), 1, "read-only").await;
     check(with_token("drill", WRITER), 0, "leads again").await;
     world.assert_no_secret_is_logged();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_running_command_follows_its_token_also_if_the_nodes_change_first() {
+    let mut world = World::new().await;
+    let tokens = world.secure_nodes();
+    world.start(&["--api", "etcd"]).await;
+    let (token, new) = (world.file("token", WRITER), "rotated-s3cr3t-0123456789");
+    let client = |line: &str| {
+        let command = crate::command::command(&world.cluster.nodes[0].zk, line).arg("--cacert").arg(world.ca.ca());
+        command.env("BEQUEST_TOKEN_FILE", &token)
+    };
+    let list = || client("service list --service web").env("BEQUEST_TOKEN_FILE", world.file("new", new));
+    let register = client("service register --service web --name a --ttl 2s").env("BEQUEST_LOG", "info");
+    let register = register.log(world.dir.path().join("register.log")).spawn().expect("the program starts");
+    let shows = async |text| register.wait_for_log(text, PATIENCE).await.unwrap_or_else(|error| panic!("{error}"));
+    shows("instance registered").await;
+
+    std::fs::write(&tokens, format!("read-write {new}\n")).expect("a writable file");
+    shows("the token is no longer accepted").await;
+    eventually(async || match crate::pair::run(list()).await {
+        (Some(0), output) if !output.contains("name=a") => Ok(()),
+        (_, output) => Err(output),
+    })
+    .await;
+    world.file("token", new);
+    eventually(async || match crate::pair::run(list()).await {
+        (Some(0), output) if output.contains("name=a") => Ok(()),
+        (_, output) => Err(output + &register.log_tail()),
+    })
+    .await;
+    world.file("token", WRITER);
+    check(client("run --role r").args(["--", "true"]), 1, "invalid auth token").await;
+    assert!(!register.log_tail().contains("s3cr3t"), "{}", register.log_tail());
 }
 
 #[tokio::test(flavor = "multi_thread")]

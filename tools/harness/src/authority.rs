@@ -32,12 +32,30 @@ pub struct Issued {
 impl Authority {
     /// Creates `dir` and the CA's certificate in it.
     pub fn create(dir: impl Into<PathBuf>) -> Self {
-        let dir = dir.into();
+        Self::create_until(dir, 4096)
+    }
+
+    /// Creates a CA that expires when `year` begins.
+    pub fn create_until(dir: impl Into<PathBuf>, year: i32) -> Self {
+        Self::signed_by(None, dir.into(), year)
+    }
+
+    /// Creates an intermediate CA that expires when `year` begins.
+    pub fn intermediate_until(&self, dir: impl Into<PathBuf>, year: i32) -> Self {
+        Self::signed_by(Some(self), dir.into(), year)
+    }
+
+    fn signed_by(parent: Option<&Self>, dir: PathBuf, year: i32) -> Self {
         std::fs::create_dir_all(&dir).expect("the directory can be created");
         let mut parameters = parameters(&format!("{} CA", dir.file_name().unwrap_or_default().display()), &[]);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let issuer = CertifiedIssuer::self_signed(parameters, new_key()).expect("valid parameters");
+        parameters.not_after = date_time_ymd(year, 1, 1);
+        let issuer = match parent {
+            Some(parent) => CertifiedIssuer::signed_by(parameters, new_key(), &parent.issuer),
+            None => CertifiedIssuer::self_signed(parameters, new_key()),
+        };
+        let issuer = issuer.expect("valid parameters");
         let authority = Self { dir, issuer };
         write(&authority.ca(), &authority.issuer.pem());
         authority

@@ -26,6 +26,12 @@ impl Identities {
                 Some((user, password)) if !user.is_empty() && !password.is_empty() => (user, password),
                 _ => return Err(format!("line {line}: {FORM}")),
             };
+            if ["digest ", "sasl "]
+                .iter()
+                .any(|word| password.split_once(word).is_some_and(|(_, rest)| rest.contains(':')))
+            {
+                return Err(format!("line {line}: two entries seem to share this line; put a line break between them"));
+            }
             let credentials = Credentials { user: user.to_owned(), password: password.to_owned() };
             match scheme {
                 "digest" => identities.digests.push(credentials),

@@ -25,8 +25,13 @@ pub(super) async fn connect(target: Target) -> Result<Client> {
     }
 }
 
-fn secured(credentials: ClientCredentials) -> Builder {
-    let builder = credentials.token().into_iter().fold(Client::builder(), Builder::token);
+/// Returns the settings of a client that follows the files of `credentials`.
+pub(crate) fn secured(credentials: ClientCredentials) -> Builder {
+    let mut builder = Client::builder();
+    if credentials.current_token().is_some() {
+        let credentials = credentials.clone();
+        builder = builder.token_source(move || credentials.current_token().unwrap_or_default());
+    }
     if !credentials.is_tls() {
         return builder;
     }

@@ -29,7 +29,7 @@ impl Collector for Security {
             ("zookeeper", self.zookeeper.tls().map(ClientTls::status)),
             ("zookeeper_credentials", self.zookeeper.credentials_status()),
         ];
-        let help = "When the certificate in use expires.";
+        let help = "When the first of the certificates in use expires, including intermediates and CAs.";
         gauges(&mut encoder, "bequest_certificate_expiry_timestamp_seconds", help, &files, |status| {
             status.expiry?.duration_since(UNIX_EPOCH).ok()?.as_secs().try_into().ok()
         })?;
