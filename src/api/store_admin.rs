@@ -1,5 +1,7 @@
 //! An administrator's requests to a snapshot store. Errors are causes, for the caller's own error type.
 
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use bequest_recovery::admin::{self, AdminError};
@@ -12,20 +14,35 @@ pub(super) use bequest_recovery::store::Client;
 
 /// Time for a deposed leader to notice the tombstone, and for its last uploads to arrive.
 pub(super) const UPLOAD_GRACE: Duration = Duration::from_secs(1);
+/// How long a short command repeats a request that may yet succeed.
+pub(super) const RETRY_TIME: Duration = Duration::from_secs(30);
 /// Objects that appear after this many listings come from a node that has not seen the tombstone.
 const LISTINGS_MAX: usize = 8;
 
 /// Prepares a store that an operator has named. Writes, reads, lists and deletes a scratch object.
 pub(super) async fn probe(zk: &Connection, location: &Location) -> Result<(), String> {
-    let client = open(location)?;
-    if location.directory().is_some() {
-        let Err(error) = client.check().await else { return Ok(()) };
+    let client = open(location, RETRY_TIME)?;
+    let Some(directory) = location.directory() else { return client.probe().await.map_err(|error| error.to_string()) };
+    // A new store fails this check, so it is not repeated.
+    if let Err(error) = open(location, Duration::ZERO)?.check().await {
         // Marking an empty mount point would let that group's leader write to the wrong disk.
         if let Some(name) = group_using(zk, location).await.map_err(|error| error.to_string())? {
             return Err(format!("{error}; group {name} uses this directory, so it is not created again"));
         }
+        client.probe().await.map_err(|error| error.to_string())?;
     }
-    client.probe().await.map_err(|error| error.to_string())
+    if fs::metadata(directory).is_ok_and(|found| is_root_only(&found)) {
+        tracing::warn!(
+            store = %location,
+            "only root may write to the store; unless the nodes run as root, run `chown -R USER` with their user on it"
+        );
+    }
+    Ok(())
+}
+
+/// Returns whether no user but root may write to a directory.
+pub(super) fn is_root_only(directory: &Metadata) -> bool {
+    directory.uid() == 0 && directory.mode() & 0o022 == 0
 }
 
 async fn group_using(zk: &Connection, location: &Location) -> Result<Option<String>, AdminError> {
@@ -47,7 +64,7 @@ async fn group_using(zk: &Connection, location: &Location) -> Result<Option<Stri
 
 /// Deletes a deleted group's objects until a listing shows none.
 pub(super) async fn remove_objects(url: &str, group: Uuid) -> Result<(), String> {
-    let client = open(&Location::parse(url).map_err(|error| error.to_string())?)?;
+    let client = open(&Location::parse(url).map_err(|error| error.to_string())?, RETRY_TIME)?;
     for _ in 0..LISTINGS_MAX {
         let names = match client.execute(Request::List(group)).await {
             Reply::Names(names) if names.is_empty() => return Ok(()),
@@ -65,8 +82,8 @@ pub(super) async fn remove_objects(url: &str, group: Uuid) -> Result<(), String>
     Err("new objects keep appearing; stop the group's nodes".to_owned())
 }
 
-pub(super) fn open(location: &Location) -> Result<Client, String> {
-    Client::open(location).map_err(|error| error.to_string())
+pub(super) fn open(location: &Location, retry_time: Duration) -> Result<Client, String> {
+    Client::open(location).map(|client| client.with_retry_time(retry_time)).map_err(|error| error.to_string())
 }
 
 fn cause(reply: Reply) -> String {
@@ -84,6 +101,18 @@ pub(super) enum Client {}
 impl Client {
     fn open(_: &Location) -> Result<Self, &'static str> {
         Err("cannot use a snapshot store: this program was built without the feature `object-store` of the bequest crate")
+    }
+
+    fn with_retry_time(self, _: Duration) -> Self {
+        self
+    }
+
+    pub(super) fn ignored_settings(&self) -> &[String] {
+        match *self {}
+    }
+
+    pub(super) async fn list_empty(&self, _: Uuid) -> Reply {
+        match *self {}
     }
 
     async fn probe(&self) -> Result<(), String> {

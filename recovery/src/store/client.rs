@@ -4,24 +4,28 @@
 //! while a client does.
 
 mod activity;
+mod backoff;
 mod bucket;
 mod directory;
 mod error;
+mod ignored;
 mod runtime;
 mod settings;
 mod transport;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::activity::Activity;
 pub use self::activity::Traffic;
+use self::backoff::Backoff;
 use self::bucket::Bucket;
 use self::directory::Directory;
 pub use self::error::ClientError;
@@ -36,6 +40,10 @@ use crate::format::record::Uuid;
 const IN_FLIGHT_MAX: usize = 16;
 /// Ends a request that makes progress, but too little. A pack needs about 30 KB/s to be written and read back in time.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
+/// A store that has never been reached is probably misconfigured, and the caller should hear that soon.
+const FIRST_CONTACT_TIME_MAX: Duration = Duration::from_secs(2);
+/// Far more than the uploads of a node. The names of abandoned uploads are forgotten at this number.
+const UNVERIFIED_MAX: usize = 1_024;
 
 /// A client for one store. Clones share their connections and their limit of 16 requests in flight.
 ///
@@ -45,6 +53,7 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
 pub struct Client {
     shared: Arc<Shared>,
     runtime: Arc<Runtime>,
+    retry_time: Duration,
 }
 
 struct Shared {
@@ -52,6 +61,17 @@ struct Shared {
     backend: Backend,
     slots: Arc<Semaphore>,
     activity: Arc<Activity>,
+    ignored: Vec<String>,
+    first_success: OnceLock<Instant>,
+    /// Objects that were written, but could not be read back. A versioned bucket would keep each further upload.
+    unverified: Mutex<BTreeSet<ObjectName>>,
+}
+
+/// The objects that a listing returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listed {
+    All,
+    Empty,
 }
 
 enum Backend {
@@ -74,15 +94,41 @@ impl Client {
     /// If the settings are invalid, or S3 has no credentials.
     pub fn open_with(location: &Location, settings: &Settings) -> Result<Self, ClientError> {
         let activity = Arc::new(Activity::new(settings.timeout()));
+        let mut ignored = Vec::new();
         let backend = match location.bucket() {
-            Some(name) => Bucket::new(name, location.prefix(), settings, &activity).map(Backend::Bucket),
-            None => Directory::new(location.prefix(), &activity).map(Backend::Directory),
+            Some(name) => Bucket::new(name, location.prefix(), settings, &activity, &mut ignored).map(Backend::Bucket),
+            None => {
+                ignored = ignored::in_directory(settings);
+                Ok(Backend::Directory(Directory::new(location.prefix(), &activity)))
+            }
         };
         let unusable = |reason| ClientError::Open { url: location.to_string(), reason };
-        let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-        let shared = Shared { location: location.clone(), backend: backend.map_err(unusable)?, slots, activity };
+        let shared = Shared {
+            location: location.clone(),
+            backend: backend.map_err(unusable)?,
+            slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            activity,
+            ignored,
+            first_success: OnceLock::new(),
+            unverified: Mutex::default(),
+        };
+        ignored::log_once(&shared.ignored);
         let runtime = Runtime::shared().map_err(|error| unusable(format!("cannot start threads: {error}")))?;
-        Ok(Self { shared: Arc::new(shared), runtime })
+        Ok(Self { shared: Arc::new(shared), runtime, retry_time: Duration::ZERO })
+    }
+
+    /// Makes each request outlast an outage of up to `time`, with exponential back-off. Without this, a request is retried
+    /// for about a second.
+    ///
+    /// A store that has never been reached gets 2 s. A refusal is retried only for as long as the store has worked before.
+    #[must_use]
+    pub fn with_retry_time(self, time: Duration) -> Self {
+        Self { retry_time: time, ..self }
+    }
+
+    /// Returns a warning for each setting that has no effect. A process logs each of them once.
+    pub fn ignored_settings(&self) -> &[String] {
+        &self.shared.ignored
     }
 
     /// Returns the store's location.
@@ -100,7 +146,14 @@ impl Client {
     /// The reply is [`Reply::Failed`] once the store has been silent for the [timeout](Settings::with_timeout).
     /// [`Reply::Missing`] means that the store itself was found.
     pub async fn execute(&self, request: Request) -> Reply {
-        let reply = self.run(|shared| async move { shared.backend.execute(request).await }).await;
+        let reply = self.retry(move |shared| shared.execute(request.clone())).await;
+        reply.unwrap_or_else(|fault| Reply::Failed(fault.to_string()))
+    }
+
+    /// Like [`Request::List`], but lists only the objects without contents.
+    #[doc(hidden)]
+    pub async fn list_empty(&self, group: Uuid) -> Reply {
+        let reply = self.retry(move |shared| async move { shared.backend.list(group, Listed::Empty).await }).await;
         reply.unwrap_or_else(|fault| Reply::Failed(fault.to_string()))
     }
 
@@ -148,6 +201,36 @@ impl Client {
 
     fn failed(&self, step: &'static str, reason: String) -> ClientError {
         ClientError::Check { url: self.location().to_string(), step, reason }
+    }
+
+    async fn retry<F>(&self, work: impl Fn(Arc<Shared>) -> F) -> Result<Reply, Fault>
+    where
+        F: Future<Output = Result<Reply, Fault>> + Send + 'static,
+    {
+        let worked_for = self.shared.first_success.get().map(Instant::elapsed);
+        let (mut backoff, mut was_reached, mut has_warned) = (Backoff::new(), worked_for.is_some(), false);
+        loop {
+            let fault = match self.run(&work).await {
+                Ok(reply) => {
+                    self.shared.first_success.get_or_init(Instant::now);
+                    return Ok(reply);
+                }
+                Err(fault) => fault,
+            };
+            was_reached |= fault.is_transient();
+            let limit = match (fault.is_transient() || fault.is_outage(), was_reached) {
+                (true, true) => self.retry_time,
+                (true, false) => self.retry_time.min(FIRST_CONTACT_TIME_MAX),
+                // An operation that has run for hours must outlast a proxy that refuses it while the store restarts.
+                (false, _) => self.retry_time.min(worked_for.unwrap_or_default()),
+            };
+            let Some(delay) = backoff.within(limit) else { return Err(fault) };
+            if limit > FIRST_CONTACT_TIME_MAX && !std::mem::replace(&mut has_warned, true) {
+                let (url, cause) = (self.location().to_string(), fault.to_string());
+                tracing::warn!(url, cause, "the snapshot store has failed; retrying for up to {limit:.0?}");
+            }
+            self.runtime.run(async move { tokio::time::sleep(delay).await }).await?;
+        }
     }
 
     async fn run<T, F>(&self, work: impl FnOnce(Arc<Shared>) -> F) -> Result<T, Fault>
@@ -202,35 +285,71 @@ impl Shared {
             },
         }
     }
-}
 
-impl Backend {
-    async fn execute(&self, request: Request) -> Result<Reply, Fault> {
-        match (request, self) {
+    async fn execute(self: Arc<Self>, request: Request) -> Result<Reply, Fault> {
+        match (request, &self.backend) {
             (Request::Put(name, pack), _) => self.put(name, pack).await.map(|()| Reply::Done),
-            (Request::Get(name), _) => self.get(name).await,
-            (Request::List(group), Self::Bucket(bucket)) => bucket.list(group).await.map(names),
-            (Request::List(group), Self::Directory(directory)) => directory.list(group).await.map(names),
-            (Request::Delete(names), Self::Bucket(bucket)) => bucket.delete(names).await.map(|()| Reply::Done),
-            (Request::Delete(names), Self::Directory(directory)) => directory.delete(names).await.map(|()| Reply::Done),
+            (Request::Get(name), backend) => backend.get(name).await,
+            (Request::List(group), backend) => backend.list(group, Listed::All).await,
+            (Request::Delete(names), Backend::Bucket(bucket)) => bucket.delete(names).await.map(|()| Reply::Done),
+            (Request::Delete(names), Backend::Directory(directory)) => {
+                directory.delete(names).await.map(|()| Reply::Done)
+            }
         }
     }
 
     async fn put(&self, name: ObjectName, pack: Pack) -> Result<(), Fault> {
+        if self.unverified().contains(&name) {
+            let found = self.backend.get(name).await?;
+            self.unverified().remove(&name);
+            if matches!(found, Reply::Pack(stored) if stored == pack) {
+                return Ok(());
+            }
+        }
+        self.backend.write(name, pack).await?;
+        match self.backend.get(name).await {
+            Ok(Reply::Pack(_)) => Ok(()),
+            Ok(Reply::Corrupt(why)) => {
+                Err(Fault::Transient(format!("{name} is corrupt right after it was written: {why}")))
+            }
+            Ok(_) => Err(Fault::Other(format!("{name} is missing right after it was written"))),
+            Err(fault) => {
+                let mut unverified = self.unverified();
+                if unverified.len() >= UNVERIFIED_MAX {
+                    unverified.clear();
+                }
+                unverified.insert(name);
+                Err(fault)
+            }
+        }
+    }
+
+    fn unverified(&self) -> MutexGuard<'_, BTreeSet<ObjectName>> {
+        self.unverified.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Backend {
+    async fn write(&self, name: ObjectName, pack: Pack) -> Result<(), Fault> {
         let bytes = pack::encode(name, &pack);
         drop(pack);
         if bytes.len() as u64 > OBJECT_BYTES_MAX {
             return Err(Fault::TooLarge(bytes.len() as u64));
         }
         match self {
-            Self::Bucket(bucket) => bucket.write(name, bytes).await?,
-            Self::Directory(directory) => directory.write(name, bytes).await?,
+            Self::Bucket(bucket) => bucket.write(name, bytes).await,
+            Self::Directory(directory) => directory.write(name, bytes).await,
         }
-        match self.get(name).await? {
-            Reply::Pack(_) => Ok(()),
-            Reply::Corrupt(why) => Err(Fault::Other(format!("{name} is corrupt right after it was written: {why}"))),
-            _ => Err(Fault::Other(format!("{name} is missing right after it was written"))),
-        }
+    }
+
+    async fn list(&self, group: Uuid, which: Listed) -> Result<Reply, Fault> {
+        let mut names = match self {
+            Self::Bucket(bucket) => bucket.list(group, which).await?,
+            Self::Directory(directory) => directory.list(group, which).await?,
+        };
+        names.sort_unstable();
+        names.dedup();
+        Ok(Reply::Names(names))
     }
 
     async fn get(&self, name: ObjectName) -> Result<Reply, Fault> {
@@ -247,10 +366,4 @@ impl Backend {
             Err(fault) => Err(fault),
         }
     }
-}
-
-fn names(mut names: Vec<ObjectName>) -> Reply {
-    names.sort_unstable();
-    names.dedup();
-    Reply::Names(names)
 }

@@ -2,6 +2,7 @@
 
 mod directory;
 mod mock;
+mod retries;
 mod s3;
 mod settings;
 

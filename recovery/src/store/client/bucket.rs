@@ -11,11 +11,14 @@ use object_store::path::Path;
 use object_store::{Attribute, ObjectStore, ObjectStoreExt, RetryConfig};
 
 use super::activity::Activity;
+use super::backoff::Backoff;
 use super::error::{causes, Fault, LISTED_NAMES_MAX};
 use super::settings::Settings;
 use super::transport::Connector;
+use super::Listed;
 use crate::format::pack::ObjectName;
 use crate::format::record::Uuid;
+use crate::store::DELETE_NAMES_MAX;
 
 const MESSAGE_CHARS_MAX: usize = 300;
 
@@ -27,11 +30,18 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    pub(super) fn new(name: &str, prefix: &str, settings: &Settings, activity: &Arc<Activity>) -> Result<Self, String> {
+    /// Adds the settings that have no effect to `ignored`.
+    pub(super) fn new(
+        name: &str,
+        prefix: &str,
+        settings: &Settings,
+        activity: &Arc<Activity>,
+        ignored: &mut Vec<String>,
+    ) -> Result<Self, String> {
         let connector = Connector::new(settings.get("AWS_CA_BUNDLE").map(Into::into), activity.clone());
         // The transport retries instead. `object_store` logs each attempt, which floods the log during an outage.
         let never = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-        let builder = options::builder(name, settings)?.with_retry(never);
+        let builder = options::builder(name, settings, ignored)?.with_retry(never);
         let store = builder.with_http_connector(connector).build().map_err(|error| error.to_string())?;
         let secrets = ["AWS_SESSION_TOKEN", "AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID"];
         Ok(Self {
@@ -58,12 +68,12 @@ impl Bucket {
         object.bytes().await.map(Some).map_err(|error| self.fault(&error))
     }
 
-    pub(super) async fn list(&self, group: Uuid) -> Result<Vec<ObjectName>, Fault> {
+    pub(super) async fn list(&self, group: Uuid, which: Listed) -> Result<Vec<ObjectName>, Fault> {
         let (mut names, mut listing) = (Vec::new(), self.store.list(Some(&self.path(group)?)));
         while let Some(object) = listing.next().await {
-            let key = object.map_err(|error| self.fault(&error))?.location;
-            let name = key.as_ref().strip_prefix(&self.prefix).and_then(ObjectName::parse);
-            names.extend(name.filter(|name| name.group == group));
+            let object = object.map_err(|error| self.fault(&error))?;
+            let name = object.location.as_ref().strip_prefix(&self.prefix).and_then(ObjectName::parse);
+            names.extend(name.filter(|name| name.group == group && (which == Listed::All || object.size == 0)));
             if names.len() > LISTED_NAMES_MAX {
                 return Err(Fault::TooMany);
             }
@@ -71,13 +81,43 @@ impl Bucket {
         Ok(names)
     }
 
-    pub(super) async fn delete(&self, names: Vec<ObjectName>) -> Result<(), Fault> {
-        let paths = names.into_iter().map(|name| self.path(name)).collect::<Result<Vec<_>, _>>()?;
-        let mut results = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
-        while let Some(result) = results.next().await {
-            match result.map_err(|error| self.fault(&error)) {
-                Err(fault) if !fault.is_no_such_key() => return Err(fault),
-                _ => {}
+    /// Repeats only the objects that are left, for as long as that makes progress.
+    pub(super) async fn delete(&self, mut names: Vec<ObjectName>) -> Result<(), Fault> {
+        let mut backoff = Backoff::new();
+        loop {
+            let before = names.len();
+            let Err(fault) = self.delete_once(&mut names).await else { return Ok(()) };
+            let has_progressed = names.len() < before;
+            if has_progressed {
+                backoff = Backoff::new();
+            }
+            // The transport has repeated any other failure already.
+            let is_new = has_progressed || matches!(fault, Fault::Undeleted { .. });
+            if !(fault.is_transient() && is_new && backoff.wait_briefly().await) {
+                return Err(fault);
+            }
+        }
+    }
+
+    /// After a failure, `names` lacks the objects that are known to be gone.
+    async fn delete_once(&self, names: &mut Vec<ObjectName>) -> Result<(), Fault> {
+        for start in (0..names.len()).step_by(DELETE_NAMES_MAX).rev() {
+            let paths = names[start..].iter().rev().map(|name| self.path(name)).collect::<Result<Vec<_>, _>>()?;
+            // The results are in the order of the paths.
+            let mut results = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
+            while let Some(result) = results.next().await {
+                match result.map_err(|error| self.fault(&error)) {
+                    Err(fault) if !fault.is_no_such_key() => {
+                        if let Fault::Undeleted { names: left, .. } = &fault {
+                            // A name that was not asked for must not be deleted by the next attempt.
+                            let batch = names.split_off(start);
+                            let is_understood = left.iter().all(|name| batch.contains(name));
+                            names.extend(if is_understood { left } else { &batch });
+                        }
+                        return Err(fault);
+                    }
+                    _ => drop(names.pop()),
+                }
             }
         }
         Ok(())
@@ -91,7 +131,9 @@ impl Bucket {
     fn fault(&self, error: &object_store::Error) -> Fault {
         causes(error).find_map(|cause| cause.downcast_ref::<Fault>()).cloned().unwrap_or_else(|| {
             let text = self.secrets.iter().fold(error.to_string(), |text, secret| text.replace(secret, "***"));
-            Fault::Other(text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MESSAGE_CHARS_MAX).collect())
+            Fault::Transient(
+                text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MESSAGE_CHARS_MAX).collect(),
+            )
         })
     }
 }

@@ -3,18 +3,20 @@
 //! The directory holds a marker file. Without it, the directory is taken for an empty mount point: nothing is written
 //! there, and no object is reported as missing.
 
+mod access;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use object_store::local::LocalFileSystem;
-use object_store::ObjectStoreExt;
 
+use self::access::{failed, inherit};
 use super::activity::Activity;
-use super::error::{causes, Fault, LISTED_NAMES_MAX};
+use super::error::{Fault, LISTED_NAMES_MAX};
+use super::Listed;
 use crate::format::pack::{ObjectName, OBJECT_BYTES_MAX};
 use crate::format::record::Uuid;
 
@@ -26,62 +28,61 @@ const DEPTH: usize = 3;
 const WRITE_ATTEMPTS_MAX: usize = 5;
 
 pub(super) struct Directory {
-    store: LocalFileSystem,
     root: Arc<Root>,
-    prefix: object_store::path::Path,
 }
 
 impl Directory {
     /// `prefix` is the absolute path without its first slash.
-    pub(super) fn new(prefix: &str, activity: &Arc<Activity>) -> Result<Self, String> {
-        Ok(Self {
-            store: LocalFileSystem::new().with_fsync(true),
-            root: Arc::new(Root { path: Path::new("/").join(prefix), activity: activity.clone() }),
-            prefix: object_store::path::Path::parse(prefix).map_err(|error| error.to_string())?,
-        })
+    pub(super) fn new(prefix: &str, activity: &Arc<Activity>) -> Self {
+        Self { root: Arc::new(Root { path: Path::new("/").join(prefix), activity: activity.clone() }) }
     }
 
     pub(super) async fn create(&self) -> Result<(), Fault> {
-        if self.blocking(Root::require_marker).await.is_ok() {
-            return Ok(());
-        }
-        let text = "Marks a snapshot store of bequest. Do not delete this file.\n";
-        self.store.put(&self.path(MARKER), text.into()).await.map(drop).map_err(|error| self.fault("write", &error))
+        self.blocking(|root| {
+            if root.require_marker().is_ok() {
+                return Ok(());
+            }
+            let (marker, text) =
+                (root.path.join(MARKER), "Marks a snapshot store of bequest. Do not delete this file.\n");
+            let missing = root.path.ancestors().take_while(|directory| !directory.exists()).count();
+            root.write(&marker, missing, text.as_bytes()).map_err(failed("write", &marker))
+        })
+        .await
     }
 
     pub(super) async fn write(&self, name: ObjectName, bytes: Bytes) -> Result<(), Fault> {
-        for attempt in 1.. {
-            self.blocking(Root::require_marker).await?;
-            match self.store.put(&self.path(&name.to_string()), bytes.clone().into()).await {
-                Ok(_) => break,
-                Err(error) if attempt < WRITE_ATTEMPTS_MAX && lost_directory(&error) => {}
-                Err(error) => return Err(self.fault("write", &error)),
+        self.blocking(move |root| {
+            let path = root.path.join(name.to_string());
+            for attempt in 1.. {
+                root.require_marker()?;
+                match root.write(&path, DEPTH, &bytes) {
+                    Ok(()) => break,
+                    Err(error) if attempt < WRITE_ATTEMPTS_MAX && error.kind() == ErrorKind::NotFound => {}
+                    Err(error) => return Err(failed("write", &path)(error)),
+                }
             }
-        }
-        self.root.activity.sent(bytes.len());
-        self.blocking(move |root| root.sync_ancestors(name).and_then(|()| root.require_marker())).await
+            root.activity.sent(bytes.len());
+            root.require_marker()
+        })
+        .await
     }
 
     pub(super) async fn read(&self, name: ObjectName) -> Result<Option<Bytes>, Fault> {
-        let object = match self.store.get(&self.path(&name.to_string())).await {
-            Ok(object) if object.meta.size > OBJECT_BYTES_MAX => return Err(Fault::TooLarge(object.meta.size)),
-            Ok(object) => object,
-            Err(object_store::Error::NotFound { .. }) => {
-                return self.blocking(Root::require_marker).await.map(|()| None)
-            }
-            Err(error) => return Err(self.fault("read", &error)),
-        };
-        let bytes = object.bytes().await.map_err(|error| self.fault("read", &error))?;
-        self.root.activity.received(bytes.len());
-        Ok(Some(bytes))
+        self.blocking(move |root| root.read(&root.path.join(name.to_string()))).await
     }
 
     /// Includes objects of which only a staging file exists, so that what a crashed writer left is deleted too.
-    pub(super) async fn list(&self, group: Uuid) -> Result<Vec<ObjectName>, Fault> {
+    pub(super) async fn list(&self, group: Uuid, which: Listed) -> Result<Vec<ObjectName>, Fault> {
         self.blocking(move |root| {
             let mut names = Vec::new();
             root.require_marker()?;
             root.collect(&group.to_string(), DEPTH, &mut names)?;
+            if which == Listed::Empty {
+                names.retain(|name| {
+                    root.activity.progress().note();
+                    fs::metadata(root.path.join(name.to_string())).is_ok_and(|file| file.len() == 0)
+                });
+            }
             root.require_marker().map(|()| names)
         })
         .await
@@ -89,15 +90,6 @@ impl Directory {
 
     pub(super) async fn delete(&self, names: Vec<ObjectName>) -> Result<(), Fault> {
         self.blocking(move |root| root.delete(&names.into_iter().collect())).await
-    }
-
-    fn path(&self, name: &str) -> object_store::path::Path {
-        self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
-    }
-
-    fn fault(&self, action: &str, error: &object_store::Error) -> Fault {
-        let cause = causes(error).last().map(ToString::to_string).unwrap_or_default();
-        Fault::Other(format!("cannot {action} in {}: {cause}", self.root.path.display()))
     }
 
     async fn blocking<T: Send + 'static>(
@@ -109,7 +101,7 @@ impl Directory {
     }
 }
 
-/// The blocking operations that `object_store` lacks.
+/// The blocking operations.
 struct Root {
     path: PathBuf,
     activity: Arc<Activity>,
@@ -119,22 +111,49 @@ impl Root {
     fn require_marker(&self) -> Result<(), Fault> {
         let marker = self.path.join(MARKER);
         match fs::metadata(&marker) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Err(Fault::Other(format!(
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(Fault::Unreachable(format!(
                 "the store's marker file is missing: path={}; mount the shared directory on this host, or create the \
-                 file again if it was deleted",
+                 file again if it was deleted. The systemd unit hides /home and /tmp",
                 marker.display()
             ))),
             result => result.map(drop).map_err(failed("read", &marker)),
         }
     }
 
-    /// Makes the path to an object durable. `object_store` syncs only the directories that the same call created.
-    fn sync_ancestors(&self, name: ObjectName) -> Result<(), Fault> {
-        for directory in self.path.join(name.to_string()).ancestors().skip(2).take(DEPTH) {
-            File::open(directory).and_then(|file| file.sync_all()).map_err(failed("sync", directory))?;
+    /// Replaces a file atomically and durably. Creates the `depth` directories above it, as far as they are missing.
+    fn write(&self, path: &Path, depth: usize, bytes: &[u8]) -> io::Result<()> {
+        let ancestors: Vec<_> = path.ancestors().skip(1).take(depth + 1).collect();
+        for directory in ancestors.iter().take(depth).rev() {
+            match fs::create_dir(directory) {
+                Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+                // Its creator may have crashed before this step.
+                _ => inherit(&File::open(directory)?, directory)?,
+            }
+        }
+        let (mut file, staged) = stage(path)?;
+        let written = inherit(&file, &staged).and_then(|()| file.write_all(bytes)).and_then(|()| file.sync_all());
+        written.and_then(|()| fs::rename(&staged, path)).inspect_err(|_| drop(fs::remove_file(&staged)))?;
+        for directory in ancestors {
             self.activity.progress().note();
+            File::open(directory)?.sync_all()?;
         }
         Ok(())
+    }
+
+    fn read(&self, path: &Path) -> Result<Option<Bytes>, Fault> {
+        let (size, file) = match File::open(path).and_then(|file| Ok((file.metadata()?.len(), file))) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return self.require_marker().map(|()| None),
+            opened => opened.map_err(failed("read", path))?,
+        };
+        if size > OBJECT_BYTES_MAX {
+            return Err(Fault::TooLarge(size));
+        }
+        let mut bytes = Vec::with_capacity(size as usize);
+        match file.take(size).read_to_end(&mut bytes) {
+            Err(error) if error.kind() == ErrorKind::IsADirectory => return Ok(None),
+            read => self.activity.received(read.map_err(failed("read", path))?),
+        }
+        Ok(Some(bytes.into()))
     }
 
     fn collect(&self, directory: &str, depth: usize, names: &mut Vec<ObjectName>) -> Result<(), Fault> {
@@ -188,20 +207,23 @@ impl Root {
     }
 }
 
-/// Returns the object that a file holds or is being written for. `object_store` stages `NAME` as `NAME#1`.
+/// Creates the first free one of the files `PATH#1`, `PATH#2` and so on.
+fn stage(path: &Path) -> io::Result<(File, PathBuf)> {
+    let mut attempt = 0_u64;
+    loop {
+        attempt += 1;
+        let staged = PathBuf::from(format!("{}#{attempt}", path.display()));
+        match File::create_new(&staged) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+            file => return Ok((file?, staged)),
+        }
+    }
+}
+
+/// Returns the object that a file holds or is staged for.
 fn object_of(file: &str) -> Option<ObjectName> {
     match file.split_once('#') {
         Some((name, attempt)) => attempt.parse::<u64>().ok().and(ObjectName::parse(name)),
         None => ObjectName::parse(file),
     }
-}
-
-/// `create_dir_all` reports a directory that another writer created, and a deletion removed, as existing.
-fn lost_directory(error: &object_store::Error) -> bool {
-    let mut errors = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
-    errors.any(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists))
-}
-
-fn failed<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault + 'a {
-    move |error| Fault::Other(format!("cannot {action} {}: {error}", path.display()))
 }

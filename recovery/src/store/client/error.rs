@@ -3,10 +3,26 @@
 use std::error::Error;
 use std::time::Duration;
 
-use crate::format::pack::OBJECT_BYTES_MAX;
+use crate::format::pack::{ObjectName, OBJECT_BYTES_MAX};
 
 /// The names in one listing: over 7 TiB of packs.
 pub(super) const LISTED_NAMES_MAX: usize = 1_000_000;
+
+/// Error codes that ask for a retry although their status does not.
+const TRANSIENT_CODES: [&str; 12] = [
+    "BadDigest",
+    "ConditionalRequestConflict",
+    "IDPCommunicationError",
+    "IncompleteBody",
+    "KMS.ThrottlingException",
+    "OperationAborted",
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "RequestTimeout",
+    "SlowDown",
+    "Throttling",
+    "ThrottlingException",
+];
 
 /// Why a store cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,14 +59,44 @@ pub(super) enum Fault {
     TooLarge(u64),
     #[error("the group has more than {LISTED_NAMES_MAX} objects; delete those of old terms")]
     TooMany,
-    /// An HTTP status other than success, and S3's error code if there was one.
+    /// An error response, and S3's error code if there was one.
     #[error("the server answered HTTP {status}{}", explain(*status, code.as_deref()))]
     Refused { status: u16, code: Option<String> },
+    /// A bulk deletion has removed all but these objects.
+    #[error("cannot delete {} objects: {cause}", names.len())]
+    Undeleted { names: Vec<ObjectName>, cause: Box<Fault> },
+    /// The store was not reached, which is either an outage or a wrong setting.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The store was reached, and another attempt may succeed.
+    #[error("{0}")]
+    Transient(String),
+    /// An operator has to act.
     #[error("{0}")]
     Other(String),
 }
 
 impl Fault {
+    /// Returns whether the store was reached, and another attempt may succeed.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::Refused { status, code } => match (status, code.as_deref().unwrap_or_default()) {
+                (501, _) | (_, "AccessDenied" | "NoSuchBucket") => false,
+                (200 | 408 | 429 | 500.., _) => true,
+                (_, code) => TRANSIENT_CODES.contains(&code),
+            },
+            Self::Undeleted { cause, .. } => cause.is_transient(),
+            Self::Transient(_) => true,
+            Self::Stalled(_) | Self::TooSlow(_) | Self::Unreachable(_) => false,
+            Self::TooLarge(_) | Self::TooMany | Self::Other(_) => false,
+        }
+    }
+
+    /// Returns whether the store has not answered.
+    pub(super) fn is_outage(&self) -> bool {
+        matches!(self, Self::Stalled(_) | Self::TooSlow(_) | Self::Unreachable(_))
+    }
+
     /// Returns whether S3 reported that the bucket exists and the object does not. A 404 alone could come from a proxy.
     pub(super) fn is_no_such_key(&self) -> bool {
         matches!(self, Self::Refused { status: 404, code: Some(code) } if code == "NoSuchKey")
@@ -75,8 +121,12 @@ fn explain(status: u16, code: Option<&str>) -> String {
         (_, "ExpiredToken" | "InvalidToken") => "; renew AWS_SESSION_TOKEN and restart the process",
         (_, "RequestTimeTooSkewed") => "; correct this host's clock",
         (300..400, _) | (_, "AuthorizationHeaderMalformed") => "; set AWS_REGION to the bucket's region",
-        (401 | 403, _) => "; check the credentials, which must allow GetObject, PutObject, DeleteObject and ListBucket",
-        (400..500, "") => "; check that AWS_ENDPOINT_URL names an S3 server",
+        (_, code) if code.starts_with("KMS.") => "; check AWS_SSE_KMS_KEY_ID and the key's policy",
+        (501, _) => "; check the encryption settings, or set AWS_DISABLE_BULK_DELETE=true if a deletion failed",
+        (401 | 403, _) | (_, "AccessDenied") => {
+            "; check the credentials, which must allow GetObject, PutObject, DeleteObject and ListBucket"
+        }
+        (400..=499, "") => "; check that AWS_ENDPOINT_URL names an S3 server",
         _ => "",
     };
     format!("{}{remedy}", code.map(|code| format!(" {code}")).unwrap_or_default())

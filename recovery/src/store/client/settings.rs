@@ -1,6 +1,6 @@
 //! Credentials and connection settings, and the process-wide table of which stores they apply to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -31,15 +31,21 @@ struct Table {
 /// | `AWS_REGION`, `AWS_DEFAULT_REGION` | The region; `us-east-1` by default |
 /// | `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, `AWS_ENDPOINT` | A server other than Amazon's, as `https://host:port` or `http://host:port` |
 /// | `AWS_CA_BUNDLE` | A PEM file of certificate authorities to trust instead of the system's |
-/// | `AWS_SERVER_SIDE_ENCRYPTION`, `AWS_SSE_KMS_KEY_ID`, `AWS_SSE_BUCKET_KEY_ENABLED` | Server-side encryption |
+/// | `AWS_SERVER_SIDE_ENCRYPTION`, `AWS_SSE_KMS_KEY_ID`, `AWS_SSE_BUCKET_KEY_ENABLED` | Server-side encryption: `AES256`, `aws:kms` or `aws:kms:dsse`. A key alone means `aws:kms` |
+/// | `AWS_CHECKSUM_ALGORITHM` | A checksum for the server to verify: `sha256` or `crc64nvme` |
+/// | `AWS_REQUEST_PAYER=requester` | For a Requester Pays bucket |
+/// | `AWS_ALLOW_HTTP=false` | Refuses an endpoint without TLS |
 /// | `AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true` | The bucket is part of the host name, not of the path |
 /// | `AWS_DISABLE_BULK_DELETE=true` | For servers without `DeleteObjects` |
 /// | `AWS_UNSIGNED_PAYLOAD` | Whether to leave uploads out of the signature; by default only with TLS |
 ///
-/// The first source of credentials in this table is used. Profiles in `~/.aws` are not read.
+/// The first source of credentials in this table is used. Profiles in `~/.aws` are not read. A variable that has no
+/// effect is logged as a warning, and so is an empty one in the environment.
 #[derive(Clone, Default)]
 pub struct Settings {
     variables: BTreeMap<String, String>,
+    /// Variables that are empty in the environment, which often means that a substitution has failed.
+    empty: BTreeSet<String>,
     timeout: Option<Duration>,
 }
 
@@ -51,10 +57,15 @@ impl Settings {
 
     /// Returns the settings in the environment.
     pub fn from_env() -> Self {
-        let variables = std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_"));
-        variables.fold(Self::new(), |settings, (name, value)| {
-            settings.with_variable(name.to_string_lossy(), value.to_string_lossy())
-        })
+        let mut settings = Self::new();
+        for (name, value) in std::env::vars_os() {
+            let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+            if name.to_ascii_uppercase().starts_with("AWS_") {
+                settings = settings.with_variable(&*name, &value);
+                settings.empty.extend(value.trim().is_empty().then(|| name.into_owned()));
+            }
+        }
+        settings
     }
 
     /// Returns the settings that apply to a store: those registered closest to it, or the default, or the environment's.
@@ -88,10 +99,12 @@ impl Settings {
     /// Sets any variable in the table above, without changing the environment. An empty value unsets it.
     #[must_use]
     pub fn with_variable(mut self, name: impl Into<String>, value: impl AsRef<str>) -> Self {
+        let name = name.into();
+        self.empty.remove(&name);
         // A value that was read from a file often ends in a newline.
         match value.as_ref().trim() {
-            "" => self.variables.remove(&name.into()),
-            value => self.variables.insert(name.into(), value.to_owned()),
+            "" => self.variables.remove(&name),
+            value => self.variables.insert(name, value.to_owned()),
         };
         self
     }
@@ -114,6 +127,11 @@ impl Settings {
 
     pub(super) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(TIMEOUT)
+    }
+
+    /// The variables that are set, including empty ones.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.variables.keys().chain(&self.empty).map(String::as_str)
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {

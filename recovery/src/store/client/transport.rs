@@ -3,10 +3,13 @@
 //! Its own transport can only limit the total time of an upload, follows redirects, reads bodies of any size, and
 //! quotes error responses, in which S3 repeats the access key and the session token.
 
+mod document;
+
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -16,18 +19,16 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
-use reqwest::{Certificate, Url};
+use reqwest::header::CONTENT_LENGTH;
+use reqwest::{Certificate, Method, StatusCode, Url};
 use tokio::sync::OnceCell;
 
 use super::activity::{Activity, Progress};
+use super::backoff::Backoff;
 use super::error::{causes, Fault};
 use crate::format::pack::OBJECT_BYTES_MAX;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Enough for a closed idle connection and S3's occasional 500 or 503. The caller retries after a longer outage.
-const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
-/// A request that took this long to fail is not retried, so that an outage is reported soon.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(4);
 /// S3 closes a connection that has been idle for 20 s.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// An upload is handed to the socket in pieces, each of which counts as progress.
@@ -50,7 +51,8 @@ impl Connector {
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let https_only = options.get_config_value(&ClientConfigKey::AllowHttp).is_none_or(|allowed| allowed != "true");
-        Ok(HttpClient::new(Transport { connector: self.clone(), https_only, client: OnceCell::new() }))
+        let (connector, client, uploads_fail) = (self.clone(), OnceCell::new(), false.into());
+        Ok(HttpClient::new(Transport { connector, https_only, client, uploads_fail }))
     }
 }
 
@@ -61,6 +63,8 @@ struct Transport {
     https_only: bool,
     /// Built at the first request, because that reads certificates from disk.
     client: OnceCell<reqwest::Client>,
+    /// The last upload has failed. Until one succeeds, the caller's back-off alone decides when megabytes are sent again.
+    uploads_fail: AtomicBool,
 }
 
 impl HttpService for Transport {
@@ -72,16 +76,22 @@ impl HttpService for Transport {
 impl Transport {
     /// Every request of ours can be repeated safely.
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Fault> {
-        let began = Instant::now();
-        for delay in RETRY_DELAYS {
-            match self.attempt(request.clone()).await {
-                Err(Fault::Other(_) | Fault::Refused { status: 408 | 429 | 500.., .. })
-                    if began.elapsed() < RETRY_TIME_MAX => {}
-                result => return result,
+        let (mut backoff, is_upload) = (Backoff::new(), request.method() == Method::PUT);
+        let may_retry = !(is_upload && self.uploads_fail.load(Ordering::Relaxed));
+        loop {
+            let result = self.attempt(request.clone()).await;
+            let is_worth_retrying = match &result {
+                // The bucket repeats only the keys that are left.
+                Ok(_) | Err(Fault::Undeleted { .. }) => false,
+                Err(fault) => fault.is_transient() || matches!(fault, Fault::Unreachable(_)),
+            };
+            if !(is_worth_retrying && may_retry && backoff.wait_briefly().await) {
+                if is_upload {
+                    self.uploads_fail.store(result.is_err(), Ordering::Relaxed);
+                }
+                return result;
             }
-            tokio::time::sleep(delay).await;
         }
-        self.attempt(request).await
     }
 
     async fn attempt(&self, request: HttpRequest) -> Result<HttpResponse, Fault> {
@@ -97,19 +107,29 @@ impl Transport {
     }
 
     async fn exchange(&self, request: HttpRequest, progress: &Arc<Progress>) -> Result<HttpResponse, Fault> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let url = Url::parse(&head.uri.to_string()).map_err(|error| Fault::Other(format!("invalid URL: {error}")))?;
         let body = body.collect().await.map_err(|error| Fault::Other(error.to_string()))?.to_bytes();
+        if !body.is_empty() {
+            // A body in pieces would otherwise be sent with chunked encoding, which S3 refuses.
+            head.headers.insert(CONTENT_LENGTH, body.len().into());
+        }
         let client = self.client.get_or_try_init(|| self.build_client(&url)).await?;
         let request = client.request(head.method, url).headers(head.headers).body(self.upload(body, progress));
         let mut response = request.send().await.map_err(|error| self.broken(error))?;
 
         let status = response.status();
         if !status.is_success() {
-            let body = self.download(&mut response, ERROR_BYTES_MAX, progress).await.unwrap_or_default();
-            return Err(Fault::Refused { status: status.as_u16(), code: error_code(&body) });
+            let body = match self.download(&mut response, ERROR_BYTES_MAX, progress).await {
+                // Only the body says whether the object is missing.
+                Err(fault @ Fault::Transient(_)) if status == StatusCode::NOT_FOUND => return Err(fault),
+                body => body.unwrap_or_default(),
+            };
+            let code = document::error_code(&String::from_utf8_lossy(&body));
+            return Err(Fault::Refused { status: status.as_u16(), code });
         }
-        let mut answer = HttpResponse::new(self.download(&mut response, OBJECT_BYTES_MAX, progress).await?.into());
+        let body = self.download(&mut response, OBJECT_BYTES_MAX, progress).await?;
+        let mut answer = HttpResponse::new(document::check(head.uri.query().unwrap_or_default(), body)?.into());
         *answer.status_mut() = status;
         *answer.headers_mut() = std::mem::take(response.headers_mut());
         Ok(answer)
@@ -153,11 +173,13 @@ impl Transport {
         if error.is_timeout() {
             self.connector.activity.report_stall();
         }
-        Fault::Other(match error.is_connect() {
-            true if cause.contains("certificate") => format!("cannot connect: {cause}; check AWS_CA_BUNDLE"),
-            true => format!("cannot connect: {cause}; check the server and AWS_ENDPOINT_URL"),
-            false => format!("connection failed: {cause}"),
-        })
+        match error.is_connect() {
+            true if cause.contains("certificate") => {
+                Fault::Other(format!("cannot connect: {cause}; check AWS_CA_BUNDLE"))
+            }
+            true => Fault::Unreachable(format!("cannot connect: {cause}; check the server and AWS_ENDPOINT_URL")),
+            false => Fault::Transient(format!("connection failed: {cause}")),
+        }
     }
 
     async fn build_client(&self, url: &Url) -> Result<reqwest::Client, Fault> {
@@ -199,7 +221,10 @@ fn client(url: &Url, authorities: Option<&Path>, https_only: bool) -> Result<req
 fn read_authorities(path: &Path) -> Result<Vec<Certificate>, Fault> {
     let invalid = |why: String| Fault::Other(format!("cannot use AWS_CA_BUNDLE: {why}: path={}", path.display()));
     let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-    let certificates = Certificate::from_pem_bundle(&pem).ok().filter(|certificates| !certificates.is_empty());
+    // The parser skips a certificate that does not start a line, as after a byte order mark or in joined files.
+    let pem = String::from_utf8_lossy(&pem).replace("-----BEGIN", "\n-----BEGIN");
+    let certificates =
+        Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|certificates| !certificates.is_empty());
     certificates.ok_or_else(|| invalid("expected certificates in PEM format".to_owned()))
 }
 
@@ -210,12 +235,4 @@ fn is_local(host: &str) -> bool {
         Ok(IpAddr::V6(address)) => address.is_loopback(),
         Err(_) => host == "localhost",
     }
-}
-
-/// Returns the code in an S3 error document, such as `NoSuchKey`.
-fn error_code(body: &[u8]) -> Option<String> {
-    let (_, rest) = std::str::from_utf8(body).ok()?.split_once("<Code>")?;
-    let (code, _) = rest.split_once("</Code>")?;
-    let word = (1..=64).contains(&code.len()) && code.chars().all(|c| c.is_ascii_alphabetic() || c == '.');
-    word.then(|| code.to_owned())
 }

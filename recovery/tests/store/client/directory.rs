@@ -1,6 +1,7 @@
 //! Stores in a directory.
 
 use std::fs;
+use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -102,6 +103,7 @@ async fn a_truncated_misplaced_or_huge_object_is_corrupt() {
         let reply = client.execute(Request::Get(name(1, pack))).await;
         assert!(matches!(&reply, Reply::Corrupt(why) if why.contains(expected)), "{reply:?}");
     }
+    assert_eq!(client.list_empty(GROUP).await, Reply::Names(vec![name(1, 2)]));
     assert_failed(&put(&client, name(2, 0), &chunks(OBJECT_BYTES_MAX as usize)).await, "too large");
 }
 
@@ -122,4 +124,31 @@ async fn a_hung_file_system_fails_every_request_and_blocks_a_bounded_number_of_t
     let _writer = fs::File::options().read(true).write(true).open(&pipe).expect("opened");
     let recovered = async { while client.execute(Request::Get(name(1, 0))).await != Reply::Pack(chunks(10)) {} };
     tokio::time::timeout(Duration::from_secs(60), recovered).await.expect("the client recovers");
+}
+
+#[tokio::test]
+async fn new_files_belong_to_those_who_may_write_to_the_directory_above() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    for (mode, in_directories, in_files) in [(0o700, 0, 0), (0o770, 0o070, 0o040), (0o777, 0o077, 0o044)] {
+        let shared = temporary.path().join(format!("{mode:o}"));
+        fs::create_dir(&shared)
+            .and_then(|()| fs::set_permissions(&shared, PermissionsExt::from_mode(mode)))
+            .expect("made");
+        // Only root can do this. For any other user, the owners are equal anyway.
+        let _ = chown(&shared, Some(4321), Some(1234));
+        let (owner, root) = (fs::metadata(&shared).expect("a directory"), shared.join("a/store"));
+        let client = open(&root, &Settings::new());
+        client.probe().await.expect("the directory is created");
+        assert_eq!(put(&client, name(1, 0), &chunks(10)).await, Reply::Done);
+        let (object, marker) = (root.join(name(1, 0).to_string()), root.join("bequest-store"));
+        for path in object.ancestors().take_while(|path| *path != shared).chain([&*marker]) {
+            let found = fs::metadata(path).expect("it exists");
+            let rights = if found.is_dir() { in_directories } else { in_files };
+            assert_eq!(
+                (found.uid(), found.gid(), found.mode() & rights),
+                (owner.uid(), owner.gid(), rights),
+                "{path:?}"
+            );
+        }
+    }
 }

@@ -20,6 +20,8 @@ pub(super) enum Answer {
     Full(u16, Bytes),
     /// These bytes, and then silence.
     Raw(String),
+    /// These bytes, and then the end of the connection.
+    Cut(String),
 }
 
 pub(super) struct Mock {
@@ -115,6 +117,7 @@ async fn serve(
         }
         match answer(head, body.into()) {
             Answer::Raw(text) => stream.write_all(text.as_bytes()).await?,
+            Answer::Cut(text) => return stream.write_all(text.as_bytes()).await,
             Answer::Full(status, body) => {
                 let head = format!("HTTP/1.1 {status} X\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n", body.len());
                 stream.write_all(head.as_bytes()).await?;

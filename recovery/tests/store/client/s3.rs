@@ -1,10 +1,7 @@
 //! S3 servers that misbehave.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
-
-use bequest_recovery::pack;
 
 use super::mock::{self, error, Answer, Mock, KEY, TOKEN};
 use super::*;
@@ -34,21 +31,45 @@ async fn a_failure_inside_a_successful_delete_response_is_a_failure() {
     let key = format!("<Key>prefix/{}</Key>", name(1, 0));
     let refused = format!("<Error>{key}<Code>AccessDenied</Code><Message>{KEY}\n{TOKEN}</Message></Error>");
     let server = Mock::start(move |_, _| Answer::Full(200, format!("<DeleteResult>{refused}</DeleteResult>").into()));
-    assert_failed(&server.client().execute(Request::Delete(vec![name(1, 0)])).await, "*** *** (code: AccessDenied)");
+    let reply = server.client().execute(Request::Delete(vec![name(1, 0)])).await;
+    assert_failed(&reply, "cannot delete 1 objects: the server answered HTTP 200 AccessDenied; check the credentials");
+    assert!(server.requests() == 1 && !format!("{reply:?}").contains("hunter2"), "{reply:?}");
 }
 
 #[tokio::test]
-async fn a_server_error_is_retried_twice_and_a_refusal_never() {
-    let (calls, object) = (AtomicUsize::new(0), pack::encode(name(1, 0), &chunks(10)));
-    let flaky = Mock::start(move |_, _| match calls.fetch_add(1, Ordering::Relaxed) {
-        0 => error(500, "InternalError"),
-        _ => Answer::Full(200, object.clone()),
-    });
-    assert_eq!(flaky.client().execute(Request::Get(name(1, 0))).await, Reply::Pack(chunks(10)));
-    for (status, requests) in [(500, 2..=3), (403, 1..=1)] {
-        let server = Mock::start(move |_, _| error(status, "Refused"));
-        assert_failed(&put(&server.client(), name(1, 0), &chunks(10)).await, "Refused");
-        assert!(requests.contains(&server.requests()), "{status}: {}", server.requests());
+async fn every_request_with_a_body_states_its_length() {
+    let server = Mock::start(|_, _| error(403, "AccessDenied"));
+    let location = Location::parse(&format!("s3://bucket/{}", "p".repeat(700))).expect("a URL");
+    let client = Client::open_with(&location, &server.settings()).expect("valid settings");
+    let puts = [0, 128 << 10, 1 << 20].map(|bytes| Request::Put(name(1, 0), chunks(bytes)));
+    let deletes = [1, 1_000, 2_500].map(|count| Request::Delete((0..count).map(|pack| name(1, pack)).collect()));
+    for request in puts.into_iter().chain(deletes) {
+        assert_failed(&client.execute(request).await, "AccessDenied");
+    }
+    assert_eq!(server.requests(), 6);
+    for head in server.seen.lock().expect("no panic").iter() {
+        assert!(head.matches("content-length: ").count() == 1 && !head.contains("chunked"), "{head}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_whole_listing_says_that_a_group_has_no_objects() {
+    let list = async |body: &'static str| {
+        Mock::start(move |_, _| Answer::Full(200, body.into())).client().execute(Request::List(GROUP)).await
+    };
+    let bodies = [
+        "",
+        "<html></html>",
+        "<Error><Code>InternalError</Code></Error>",
+        "<ListAllMyBucketsResult></ListAllMyBucketsResult>",
+        "<ListBucketResult><Name>bucket</Name>",
+        "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>",
+    ];
+    join_all(bodies.map(list)).await.iter().for_each(|reply| assert_failed(reply, ""));
+    for body in
+        ["<?xml version=\"1.0\"?>\n<ListBucketResult xmlns=\"a/b\"/>", " <ListBucketResult></ListBucketResult>\n"]
+    {
+        assert_eq!(list(body).await, Reply::Names(vec![]));
     }
 }
 

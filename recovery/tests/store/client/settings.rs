@@ -129,11 +129,13 @@ async fn a_tls_server_is_trusted_only_through_its_authority() {
     let [ours, other] = ["ours", "other"].map(|name| Authority::create(dir.path().join(name)));
     let server = Mock::start(|_, _| error(403, "AccessDenied"));
     let endpoint = server.behind_tls(&ours.issue("s3", &["127.0.0.1"])).await;
+    let (read, joined) = (|path| std::fs::read_to_string(path).expect("a file"), dir.path().join("joined.pem"));
+    std::fs::write(&joined, format!("\u{feff}{}{}", read(other.ca()).trim(), read(ours.ca()))).expect("written");
     for (bundle, expected) in [
         (other.ca(), "; check AWS_CA_BUNDLE"),
         (dir.path().join("absent.pem"), "cannot use AWS_CA_BUNDLE: No such file"),
         (ours.issue("key", &["127.0.0.1"]).key, "expected certificates in PEM format"),
-        (ours.ca(), "AccessDenied"),
+        (joined, "AccessDenied"),
     ] {
         assert_eq!(server.requests(), 0);
         let settings =
@@ -144,4 +146,61 @@ async fn a_tls_server_is_trusted_only_through_its_authority() {
     let seen = server.seen.lock().expect("no panic");
     let unsigned: Vec<_> = seen.iter().map(|head| head.contains("unsigned-payload")).collect();
     assert_eq!(unsigned, [true, false], "the body is signed unless TLS protects it");
+}
+
+#[tokio::test]
+async fn each_setting_reaches_the_server_on_its_own() {
+    for (variable, value, headers) in [
+        ("AWS_SSE_KMS_KEY_ID", "alias/a", &["encryption: aws:kms\r", "kms-key-id: alias/a"][..]),
+        ("AWS_SERVER_SIDE_ENCRYPTION", "aes256", &["encryption: aes256"]),
+        ("AWS_REQUEST_PAYER", "requester", &["x-amz-request-payer: requester"]),
+        ("AWS_CHECKSUM_ALGORITHM", "SHA256", &["x-amz-checksum-sha256: "]),
+        ("AWS_CHECKSUM_ALGORITHM", "crc64nvme", &["x-amz-checksum-crc64nvme: "]),
+    ] {
+        let server = Mock::start(|_, _| error(403, ""));
+        let client = mock::client(&server.settings().with_variable(variable, value));
+        assert_failed(&put(&client, name(1, 0), &chunks(10)).await, "HTTP 403");
+        let head = &server.seen.lock().expect("no panic")[0];
+        assert!(headers.iter().all(|header| head.contains(header)), "{variable}: {head}");
+        assert_eq!(client.ignored_settings(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_setting_without_effect_is_refused_or_reported() {
+    let local =
+        [("AWS_ENDPOINT_URL", "http://127.0.0.1:1"), ("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
+    let settings = |more: &[(&str, &str)]| with(&[&local, more].concat());
+    for (variables, expected) in [
+        (&[("AWS_SSE_KMS_KEY_ID", "k"), ("AWS_SERVER_SIDE_ENCRYPTION", "AES256")][..], "AWS_SSE_KMS_KEY_ID needs"),
+        (&[("AWS_SERVER_SIDE_ENCRYPTION", "kms")], "expected AES256 or aws:kms"),
+        (&[("AWS_SSE_CUSTOMER_KEY_BASE64", "a2V5")], "AWS_SSE_CUSTOMER_KEY_BASE64 is not supported"),
+        (&[("AWS_ALLOW_HTTP", "false")], "has no TLS"),
+        (&[("AWS_USE_FIPS_ENDPOINT", "true"), ("AWS_ENDPOINT_URL", "")], "AWS_ENDPOINT_URL_S3"),
+        (&[("AWS_ACCESS_KEY_ID", ""), ("AWS_ACCESS_KEY", "a")], "AWS_ACCESS_KEY is ignored"),
+    ] {
+        let error = open(&settings(variables)).expect_err(expected);
+        assert!(error.contains(expected), "{error}");
+    }
+    let ignored = |url, variables: &[(&str, &str)]| {
+        let client = Client::open_with(&Location::parse(url).expect("a URL"), &settings(variables)).expect("a client");
+        client.ignored_settings().join("\n")
+    };
+    for (name, value) in [
+        ("AWS_PROFILE", "hunter2"),
+        ("AWS_ROLE_ARN", "hunter2"),
+        ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "/hunter2"),
+        ("AWS_SSE_BUCKET_KEY_ENABLED", "true"),
+        ("AWS_ENDPOINT", "http://127.0.0.1:2"),
+        ("AWS_S3_ENDPOINT", "hunter2"),
+        ("AWS_MAX_ATTEMPTS", "9"),
+        ("aws_region", "hunter2"),
+    ] {
+        let warnings = ignored("s3://bucket", &[(name, value)]);
+        assert!(warnings.starts_with(&format!("{name} is ignored: ")) && !warnings.contains("hunter2"), "{warnings}");
+    }
+    let harmless = [("AWS_REGION", "a"), ("AWS_DEFAULT_REGION", "a"), ("AWS_PAGER", "less"), ("AWS_ALLOW_HTTP", "1")];
+    assert_eq!(ignored("s3://bucket", &harmless), "");
+    assert_eq!(ignored("file:///store", &harmless), "");
+    assert!(ignored("file:///store", &[("AWS_SSE_KMS_KEY_ID", "k")]).contains("not encrypted"));
 }

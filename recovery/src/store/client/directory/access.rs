@@ -1,0 +1,69 @@
+//! Ownership and permissions in a shared directory, to which nodes and commands write as different users.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{fchown, MetadataExt, PermissionsExt};
+use std::path::Path;
+
+use crate::store::client::error::Fault;
+
+const STICKY: u32 = 0o1000;
+
+/// Gives the file or directory at `path`, which is open as `entry`, to those who may write to its parent.
+///
+/// Only root can change an owner, and some file systems have none, so a refusal is not an error. A node reports it if it
+/// lacks access.
+pub(super) fn inherit(entry: &File, path: &Path) -> io::Result<()> {
+    let (own, parent) = (entry.metadata()?, fs::metadata(path.parent().unwrap_or(path))?);
+    // Root must not give away what a symbolic link leads to.
+    let named = fs::symlink_metadata(path)?;
+    if (named.dev(), named.ino()) != (own.dev(), own.ino()) {
+        return Ok(());
+    }
+    let is_shared = parent.mode() & 0o020 != 0 && parent.mode() & STICKY == 0;
+    let is_public = parent.mode() & 0o002 != 0 && parent.mode() & STICKY == 0;
+    let mut has_group = own.gid() == parent.gid();
+    if own.uid() == 0 && parent.uid() != 0 {
+        has_group |= fchown(entry, Some(parent.uid()), Some(parent.gid())).is_ok();
+    }
+    if is_shared && !has_group {
+        has_group = fchown(entry, None, Some(parent.gid())).is_ok();
+    }
+    let rights = if own.is_dir() { 0o7 } else { 0o4 };
+    let wanted = (if is_shared && has_group { rights << 3 } else { 0 }) | (if is_public { rights } else { 0 });
+    if own.mode() & wanted != wanted {
+        // Without the setgid bit, which the systemd unit may not set.
+        let _ = entry.set_permissions(Permissions::from_mode(own.mode() & 0o777 | wanted));
+    }
+    Ok(())
+}
+
+/// Describes a failed operation on `path`, with its remedy.
+pub(super) fn failed<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault + 'a {
+    move |error| {
+        let text = format!("cannot {action} {}: {error}", path.display());
+        Fault::Other(match error.kind() {
+            ErrorKind::ReadOnlyFilesystem => format!(
+                "{text}; mount the store for writing, and under systemd add its directory to the unit's ReadWritePaths"
+            ),
+            ErrorKind::PermissionDenied => format!(
+                "{text}{}; the store must belong to the nodes' user: run `chown -R USER` on its directory",
+                owner(path).unwrap_or_default()
+            ),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => format!("{text}; free space in the store"),
+            _ => return Fault::Unreachable(text),
+        })
+    }
+}
+
+/// Describes the closest part of `path` that this process can see.
+fn owner(path: &Path) -> Option<String> {
+    let (path, found) = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)))?;
+    Some(format!(
+        ", and {} has uid={} gid={} mode={:o}",
+        path.display(),
+        found.uid(),
+        found.gid(),
+        found.mode() & 0o7777
+    ))
+}
