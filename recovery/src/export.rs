@@ -106,8 +106,8 @@ pub enum ExportError {
     /// The group cannot be recovered from its snapshot store.
     #[error(
         "missing or corrupt object in the snapshot store: {0}; check that this host sees the nodes' store. Otherwise \
-         delete the object and transfer leadership, so that a new snapshot is taken, or rescue the group from a node \
-         with `bequest backup --data-dir`"
+         wait for a running leader to replace the object, or rescue the group from a node with `bequest backup \
+         --data-dir`"
     )]
     Object(Defect),
     /// The snapshot store refuses or does not answer.
@@ -149,14 +149,24 @@ pub async fn export(
     pin: Option<u64>,
     sink: &mut impl FnMut(Part<'_>) -> io::Result<()>,
 ) -> Result<Summary, ExportError> {
-    let view = read_group(zk, name).await?;
-    let pin = Pin::new(&view, pin);
-    let mut export = Export { zk, store, sink, view, pin, read: None, previous: None, unreadable: BTreeMap::new() };
+    let mut export = Export::new(zk, store, sink, read_group(zk, name).await?, pin);
     let summary = export.run().await;
     if !matches!(summary, Err(ExportError::Admin(AdminError::NoAnswer { .. }))) {
         export.pin.release(zk).await;
     }
     summary
+}
+
+/// Reads what an [`export`] falls back to: the previous snapshot or manifest, and the log after it.
+#[doc(hidden)]
+pub async fn verify_fallback(
+    zk: &impl Session,
+    store: Option<&impl ObjectStore>,
+    name: &str,
+) -> Result<Summary, ExportError> {
+    let mut sink = |_: Part<'_>| Ok(());
+    let export = Export::new(zk, store, &mut sink, read_group(zk, name).await?, None);
+    Export { skips_newest: true, ..export }.run().await
 }
 
 async fn read_group(zk: &impl Transport, name: &str) -> Result<GroupView, AdminError> {
@@ -209,12 +219,18 @@ struct Export<'a, Z, O, S> {
     view: GroupView,
     pin: Pin,
     read: Option<Received>,
+    skips_newest: bool,
     /// Why the previous manifest is read.
     previous: Option<Defect>,
     unreadable: BTreeMap<UploadId, Defect>,
 }
 
-impl<Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_, Z, O, S> {
+impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Export<'a, Z, O, S> {
+    fn new(zk: &'a Z, store: Option<&'a O>, sink: &'a mut S, view: GroupView, pin: Option<u64>) -> Self {
+        let (pin, unreadable) = (Pin::new(&view, pin), BTreeMap::new());
+        Self { zk, store, sink, view, pin, read: None, skips_newest: false, previous: None, unreadable }
+    }
+
     async fn run(&mut self) -> Result<Summary, ExportError> {
         let (mut last_path, mut repeats, mut races) = (String::new(), 0, 0);
         loop {
@@ -239,6 +255,7 @@ impl<Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_
                     self.unreadable.insert(upload, defect);
                     self.read = None;
                 }
+                Attempt::Snapshot(defect) | Attempt::NoRoute(defect) if self.skips_newest => return Err(defect.into()),
                 Attempt::Snapshot(defect) | Attempt::NoRoute(defect) => {
                     if let Some(newest) = self.previous.replace(defect) {
                         return Err(newest.into());
@@ -267,7 +284,7 @@ impl<Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Export<'_
             sealed: None,
             committed: self.read.as_ref().map_or(Position::START, |read| read.end),
             restore: false,
-            previous: self.previous.is_some(),
+            previous: self.skips_newest || self.previous.is_some(),
             certain: true,
         };
         let zk = self.zk;

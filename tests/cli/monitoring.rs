@@ -1,7 +1,7 @@
 //! Metrics, the status page, `bequest status`, `bequest doctor` and `bequest drill`.
 
 mod browser;
-mod doctor;
+pub(crate) mod doctor;
 mod drill;
 mod etcd;
 mod metrics;

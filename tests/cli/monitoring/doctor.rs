@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bequest::monitor::Severity;
-use bequest_harness::{Ensemble, Installation, ZooKeeperServer};
+use bequest_harness::{Ensemble, Installation, ProcessBuilder, ZooKeeperServer};
 use bequest_recovery::record::{self, Manifest};
 use serde_json::Value;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
@@ -15,12 +15,16 @@ use crate::single::Single;
 
 const GROUP: &str = "/single/groups/kv";
 
-struct Findings(Vec<Value>);
+pub(crate) struct Findings(Vec<Value>);
 
 impl Findings {
     /// Runs the doctor, and checks its exit code and that every finding has a remedy.
-    async fn of(zk: &str, code: i32) -> Self {
-        let output = check(command(zk, "doctor --json"), code, "findings").await;
+    pub(crate) async fn of(zk: &str, code: i32) -> Self {
+        Self::with(command(zk, "doctor"), code).await
+    }
+
+    pub(crate) async fn with(doctor: ProcessBuilder, code: i32) -> Self {
+        let output = check(doctor.arg("--json"), code, "findings").await;
         let report: Value = serde_json::from_str(&output).expect(&output);
         let findings = report["findings"].as_array().expect("findings").clone();
         assert!(findings.iter().all(|found| (found["severity"] == "ok") == found["remedy"].is_null()), "{output}");
@@ -29,7 +33,7 @@ impl Findings {
 
     /// Asserts that there is such a finding, and that one of its fields contains each part.
     #[track_caller]
-    fn has(&self, severity: &str, check: &str, parts: &[&str]) -> &Self {
+    pub(crate) fn has(&self, severity: &str, check: &str, parts: &[&str]) -> &Self {
         let mut matching = self.0.iter().filter(|found| found["severity"] == severity && found["check"] == check);
         let has_parts = |found: &Value| parts.iter().all(|part| found.to_string().contains(part));
         assert!(
@@ -97,6 +101,7 @@ async fn corrupt_and_missing_data_is_named_and_nothing_is_changed() {
     let before = tree(&client, "/single").await;
     (Findings::of(zk, 0).await)
         .has("ok", "rebirth", &["and the snapshot at index"])
+        .has("ok", "fallback", &["the previous snapshot at index"])
         .has("ok", "request_size", &["1048575"])
         .has("ok", "write_access", &[])
         .has("warning", "members", &["none of the nodes"])
@@ -120,6 +125,15 @@ async fn corrupt_and_missing_data_is_named_and_nothing_is_changed() {
         [pointer.newest, pointer.previous].map(|name| paths.chunk(&first_chunks[&name.expect("two").index]));
     let segment = segments(&before).into_iter().nth_back(2).expect("segments");
 
+    // The fallback also needs the WAL between the two snapshots.
+    let between = segments(&before).into_iter().rev().find(|path| {
+        path.rsplit('/').next().and_then(|first| first.parse().ok()) <= pointer.previous.map(|name| name.index + 1)
+    });
+    for path in [&format!("/single{previous}"), between.expect("a segment")] {
+        client.set_data(path, b"", None).await.expect("a write");
+        Findings::of(zk, 0).await.has("warning", "fallback", &[&path["/single".len()..]]);
+        client.set_data(path, &before[path].0, None).await.expect("a write");
+    }
     client.set_data(segment, b"corrupt", None).await.expect("a write");
     Findings::of(zk, 1).await.has("error", "rebirth", &["would fail", &segment["/single".len()..], "--data-dir"]);
     client.delete(segment, None).await.expect("a deletion");

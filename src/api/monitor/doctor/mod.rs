@@ -5,6 +5,7 @@
 
 mod cluster;
 mod facts;
+mod owner;
 mod rebirth;
 mod report;
 mod rules;
@@ -29,12 +30,12 @@ pub const STORE_READ_BYTES: u64 = 2 << 30;
 
 /// Checks the ensemble at `zk://[user:password@]host:port,host:port/path`, and that its groups can be recovered.
 ///
-/// Every group, or only `group`, is read in full through each server, which takes as long as a rebirth each time. No
-/// node has to be running, and no data is changed. Servers that are down are findings, not errors. Dropping the future
-/// stops the examination.
+/// Every group, or only `group`, is read through each server from its newest snapshot and from the fallback, which takes
+/// as long as a rebirth each time. No node has to be running, and no data is changed. Servers that are down are
+/// findings, not errors. Dropping the future stops the examination.
 ///
-/// A snapshot store is checked once, with this process's credentials. If a rebirth would read more than
-/// [`STORE_READ_BYTES`] from it, every object must exist, but only a sample of that size is verified.
+/// A snapshot store is checked once, with this process's credentials. If it holds more than
+/// [`STORE_READ_BYTES`], no object may be missing or empty, but only a sample of that size is verified.
 ///
 /// # Errors
 /// If the address is malformed or ambiguous.
@@ -80,8 +81,9 @@ async fn examine(address: &str, group: Option<&str>, store_read_bytes: u64) -> R
         let answers: Vec<_> = servers.iter().map(|server| &server.answers).collect();
         findings.extend(rules::ensemble(&answers, parsed.servers.len(), demands));
     }
-    findings.sort_by_key(|finding| (finding.severity, finding.check));
-    Ok(Diagnosis { findings })
+    let mut diagnosis = Diagnosis { findings };
+    diagnosis.sort();
+    Ok(diagnosis)
 }
 
 /// Returns the servers that answer.
@@ -145,8 +147,8 @@ async fn check_cluster(
         }
     }
     findings.push(Check::new("rebirth").unchecked(
-        "the data is not loaded into a state machine, and a previous snapshot is read only if the newest is corrupt",
-        "to test a whole recovery, restart a follower with an empty data directory",
+        "the data is not loaded into a state machine",
+        "to test a whole recovery, replace a follower's data as the runbook shows under \"Replace a node\"",
     ));
     let reached = Address { servers: servers.iter().map(|server| server.server.clone()).collect(), ..address.clone() };
     findings.push(cluster::acls(&reached).await);

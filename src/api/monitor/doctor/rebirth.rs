@@ -1,7 +1,7 @@
 //! Verifies that a group can be recovered through every server, by reading it as a node without a disk would.
 
 use bequest_recovery::admin::{self, GroupView};
-use bequest_recovery::export::{export, ExportError, Summary};
+use bequest_recovery::export::{export, verify_fallback, ExportError, Summary};
 
 use super::report::{Check, Finding};
 use super::server::Reached;
@@ -28,6 +28,10 @@ pub(super) async fn check(servers: &[Reached], view: &GroupView, store_read_byte
     }
     let is_whole = |read: &Summary| read.fallback.is_none() && read.end.index >= listed;
     let good_copy = reads.iter().position(|read| read.as_ref().is_ok_and(is_whole));
+    let mut fallbacks = Vec::new();
+    for (server, _) in servers.iter().zip(&reads).filter(|(_, read)| read.as_ref().is_ok_and(is_whole)) {
+        fallbacks.extend(Box::pin(check_fallback(server, view)).await);
+    }
     // The objects are the same through every server, so they are read once.
     let readable = good_copy.or_else(|| reads.iter().position(Result::is_ok));
     let in_store = match readable {
@@ -37,7 +41,27 @@ pub(super) async fn check(servers: &[Reached], view: &GroupView, store_read_byte
     let judge = |(server, read): (&Reached, _)| {
         judge(&Check::new("rebirth").server(&server.server).group(&view.name), read, listed, good_copy.is_some())
     };
-    servers.iter().zip(reads).map(judge).chain(in_store).collect()
+    servers.iter().zip(reads).map(judge).chain(fallbacks).chain(in_store).collect()
+}
+
+/// Reads the previous snapshot or manifest, if there is one, and the WAL from there.
+async fn check_fallback(server: &Reached, view: &GroupView) -> Option<Finding> {
+    let (check, zk) = (Check::new("fallback").server(&server.server).group(&view.name), server.connection.operation());
+    if admin::snapshots(&zk, view).await.is_ok_and(|snapshots| snapshots.len() < 2) {
+        return None;
+    }
+    Some(match verify_fallback(&zk, None::<&StoreAccess>, &view.name).await {
+        Ok(Summary { catalog: Some(_), .. }) => check.ok("verified the previous manifest and the WAL after it"),
+        Ok(read) => {
+            check.ok(format!("verified the previous snapshot at index {} and the WAL after it", read.base.index))
+        }
+        Err(ExportError::Corrupt(defect)) => check.warning(
+            format!("a rebirth would fail if the newest snapshot were corrupt too: {defect}"),
+            "the leader's next snapshot replaces the fallback; until then, keep a recent `bequest backup`",
+        ),
+        Err(error @ ExportError::Overtaken) => check.unchecked(error, "run this again under less write load"),
+        Err(error) => check.failed(error),
+    })
 }
 
 fn judge(check: &Check, read: Result<Summary, ExportError>, listed: u64, has_good_copy: bool) -> Finding {

@@ -59,6 +59,28 @@ impl Diagnosis {
     pub fn count(&self, severity: Severity) -> usize {
         self.findings.iter().filter(|finding| finding.severity == severity).count()
     }
+
+    /// Adds the problem that a node has with its snapshot store, if any, or why the node could not be asked.
+    #[doc(hidden)]
+    pub fn add_store_report(&mut self, group: &str, node: u64, problem: Result<Option<String>, String>) {
+        let check = Check::new("store").group(group);
+        self.findings.push(match problem {
+            Ok(None) => check.ok(format!("node {node} reports no problem with the store")),
+            Ok(Some(problem)) => {
+                let (cause, remedy) = problem.split_once("; ").unwrap_or((&problem, "restore its access to the store"));
+                check.error(format!("node {node} reports: {cause}"), remedy)
+            }
+            Err(cause) => check.unchecked(
+                format!("node {node} may have other access to the store than this process: {cause}"),
+                "run this again while the node serves, with a token and TLS options if it needs them",
+            ),
+        });
+        self.sort();
+    }
+
+    pub(super) fn sort(&mut self) {
+        self.findings.sort_by_key(|finding| (finding.severity, finding.check));
+    }
 }
 
 /// A check and its subject, from which findings are made.
