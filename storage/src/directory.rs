@@ -10,6 +10,7 @@
 //! rocksdb/condemned-state  a reason for the next open to quarantine RocksDB's files
 //! condemned                a reason for the next open to quarantine all of rocksdb/
 //! damaged-<n>/             quarantined files and the reason; never deleted by the program
+//! old-*/                   what an operator has renamed rocksdb/ to, which empties the directory
 //! ```
 //!
 //! Quarantined files stay inside the directory, which may be a mount point or have a read-only parent.
@@ -29,6 +30,7 @@ pub(crate) const LOG: &str = "raft";
 pub(crate) const MACHINES: &str = "machines";
 pub(crate) const CONDEMNED_FILE: &str = "condemned";
 const DAMAGED_PREFIX: &str = "damaged-";
+const OLD_PREFIX: &str = "old-";
 pub(crate) const IDENTITY_FILE: &str = "node-identity";
 
 /// The formats that this version reads. Lower numbers were never released and are quarantined.
@@ -66,6 +68,10 @@ pub(crate) struct Moved {
 impl Directory {
     /// Locks `path`, creating it if necessary.
     pub(crate) fn lock(path: &Path) -> Result<Self, StorageError> {
+        // The target of a link is not created, because it may be on a volume that is not mounted.
+        if path.is_symlink() {
+            fs::metadata(path).map_err(|error| io_error("follow the link to the data directory", path, error))?;
+        }
         fs::create_dir_all(path).map_err(|error| io_error("create the data directory", path, error))?;
         if !exists(&path.join(FORMAT_FILE))? {
             // Look before the lock file is made: a foreign directory is left exactly as it was.
@@ -211,8 +217,10 @@ fn refuse_foreign(path: &Path) -> Result<(), StorageError> {
     }
     names.sort();
     let ours = |name: &str| {
-        // A file system of its own has lost+found.
-        matches!(name, LOCK_FILE | DATABASE | CONDEMNED_FILE | "lost+found")
+        matches!(name, LOCK_FILE | DATABASE | CONDEMNED_FILE)
+            // These belong to a file system that is mounted here.
+            || matches!(name, "lost+found" | ".snapshot" | ".snapshots" | ".zfs")
+            || name.starts_with(OLD_PREFIX)
             || name.starts_with(DAMAGED_PREFIX)
             || name == temporary(FORMAT_FILE)
             || name == temporary(CONDEMNED_FILE)

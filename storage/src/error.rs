@@ -17,7 +17,7 @@ pub enum StorageError {
         dir: PathBuf,
     },
     /// The directory holds files that this crate did not write. Nothing was touched.
-    #[error("data directory holds foreign files: dir={}, found={found}; choose an empty directory", dir.display())]
+    #[error("data directory holds foreign files: dir={}, found={found}; choose an empty directory, such as a new one inside it", dir.display())]
     ForeignDirectory {
         /// The directory.
         dir: PathBuf,

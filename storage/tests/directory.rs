@@ -169,6 +169,28 @@ fn an_empty_directory_and_a_fresh_file_system_are_accepted() {
     assert_eq!(open(&dir).expect("opens").1, Opened::Created);
 }
 
+#[test]
+fn a_directory_behind_a_link_is_emptied_and_quarantined_in_place() {
+    let (_scratch, dir) = scratch();
+    let volume = dir.with_extension("volume");
+    std::os::unix::fs::symlink(&volume, &dir).expect("links");
+    assert!(open(&dir).expect_err("is not mounted").to_string().contains("cannot follow the link"));
+    ["lost+found", ".snapshot"].iter().for_each(|name| fs::create_dir_all(volume.join(name)).expect("creates"));
+    for (old, is_interrupted) in [("old-1", false), ("old-2", true)] {
+        filled(&dir);
+        fs::rename(dir.join("rocksdb"), dir.join(old)).expect("renames");
+        if is_interrupted {
+            fs::remove_file(dir.join("format")).expect("removes");
+        }
+        let (store, opened) = open(&dir).expect("opens");
+        assert_eq!((opened, store.identity().expect("reads")), (Opened::Created, None));
+        assert!(store.groups().expect("reads").is_empty());
+    }
+    open(&dir).expect("opens").0.condemn("a test");
+    assert!(matches!(open(&dir).expect("opens").1, Opened::Quarantined { .. }));
+    assert!(["lost+found", "old-1", "old-2", "damaged-1"].iter().all(|name| volume.join(name).is_dir()));
+}
+
 /// Writes the format file of a version that writes this one.
 fn made_by(dir: &Path, format: u32) {
     let body = format!("bequest-storage format={format}");

@@ -1,6 +1,7 @@
 //! Runs the commands of `docs/runbook.md`, and checks the files that it installs.
 
 use std::fs;
+use std::os::unix::fs::{symlink, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use bequest_harness::{Node, Process};
@@ -18,6 +19,8 @@ const SETTINGS: &str = include_str!("../../examples/bequest.env");
 struct Host {
     root: PathBuf,
     node: Node,
+    /// The inode of the data directory, which stands for a mount point and so must stay in place.
+    volume: u64,
 }
 
 impl Host {
@@ -26,9 +29,15 @@ impl Host {
         for folder in ["etc/bequest", "etc/bash_completion.d", "var/lib"] {
             fs::create_dir_all(root.join(folder)).expect("a writable directory");
         }
-        let mut node = Node::new(Path::new(BEQUEST), id, "", root.join("var/lib/bequest")).expect("free ports");
+        let data = root.join("var/lib/bequest");
+        if id == 2 {
+            fs::create_dir(root.join("volume")).and_then(|()| symlink(root.join("volume"), &data)).expect("a link");
+        }
+        fs::create_dir_all(data.join("lost+found")).expect("a writable directory");
+        let volume = fs::metadata(&data).expect("a directory").ino();
+        let mut node = Node::new(Path::new(BEQUEST), id, "", data).expect("free ports");
         node.options.push("--forward".to_owned());
-        Self { root, node }
+        Self { root, node, volume }
     }
 
     fn configure(&self, zk: &str) {
@@ -43,6 +52,7 @@ impl Host {
     async fn run(&mut self, line: &str, new_zk: &str) {
         match line {
             "systemctl start bequest" => {
+                assert_eq!(fs::metadata(&self.node.data_dir).expect("the data directory").ino(), self.volume);
                 self.node.zk = self.zk();
                 self.node.start().expect("the node starts");
                 get_until(self.node.http, "/health", |health| health.status == 200).await;
@@ -133,6 +143,9 @@ async fn the_systemd_unit_is_valid_and_its_settings_exist() {
     // An unknown key is only a warning.
     let output = check(Process::builder("systemd-analyze").arg("verify").arg(&unit), 0, "").await;
     assert!(!output.contains("bequest.service"), "{output}");
+
+    let page = include_str!("../../docs/object-store.md");
+    assert!(UNIT.contains("\nReadWritePaths=-/mnt/bequest\n") && page.contains("file:///mnt/bequest"));
 
     let help = check(bequest().args(["serve", "--help"]), 0, "--data-dir").await;
     for (variable, _) in SETTINGS.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='))
