@@ -1,5 +1,6 @@
 //! Reads from other threads.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -73,16 +74,44 @@ impl Reader {
         self.view(|view| view.range(request, &mut Budget::new(bytes_max)))
     }
 
+    /// Like [`range`](Self::range), but a request with a limit gets fewer keys and `more` if it exceeds `bytes_max`.
+    pub(crate) fn range_page(&self, request: &RangeRequest, bytes_max: usize) -> Result<RangeResponse, StoreError> {
+        check::range(request)?;
+        let mut budget = Budget::new(bytes_max);
+        budget.page_bytes_max = Some(bytes_max);
+        self.view(|view| view.range(request, &mut budget))
+    }
+
     /// Runs a transaction that [only reads](super::is_read_only).
     ///
     /// # Errors
     /// As [`range`](Self::range), or if the chosen branch writes.
     pub fn txn(&self, request: &TxnRequest, bytes_max: usize) -> Result<TxnResponse, StoreError> {
+        self.read_txn(request, bytes_max, false)
+    }
+
+    /// Like [`txn`](Self::txn). If that exceeds `bytes_max`, each range with a limit is cut to an equal share of it.
+    pub(crate) fn txn_pages(&self, request: &TxnRequest, bytes_max: usize) -> Result<TxnResponse, StoreError> {
+        match self.txn(request, bytes_max) {
+            Err(StoreError::ResponseTooLarge { .. }) => self.read_txn(request, bytes_max, true),
+            whole => whole,
+        }
+    }
+
+    fn read_txn(&self, request: &TxnRequest, bytes_max: usize, shortens: bool) -> Result<TxnResponse, StoreError> {
         check::txn(request)?;
         self.view(|view| {
             let budget = &mut Budget::new(bytes_max);
             let plan = Plan::choose(request, view, budget)?;
             plan.check_revisions(view)?;
+            if shortens {
+                let ranges = Cell::new(0);
+                plan.check(&|_| {
+                    ranges.set(ranges.get() + 1);
+                    Ok(())
+                })?;
+                budget.page_bytes_max = bytes_max.checked_div(ranges.get());
+            }
             let response = plan.run(&mut |operation| match operation {
                 Operation::Range(range) => Ok(Response::ResponseRange(view.range(range, budget)?)),
                 Operation::Put(_) | Operation::Delete(_) => {

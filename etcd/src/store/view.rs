@@ -22,12 +22,14 @@ pub(super) const FRAMING_BYTES: usize = 64;
 pub(super) struct Budget {
     answer_bytes_max: usize,
     answer_bytes: usize,
+    /// If set, a range with a limit returns only the first keys that fit into this size, and at least one.
+    pub(super) page_bytes_max: Option<usize>,
     work: usize,
 }
 
 impl Budget {
     pub(super) fn new(answer_bytes_max: usize) -> Self {
-        Self { answer_bytes_max, answer_bytes: 0, work: 0 }
+        Self { answer_bytes_max, answer_bytes: 0, page_bytes_max: None, work: 0 }
     }
 
     pub(super) fn add_to_answer(&mut self, bytes: usize) -> Result<(), StoreError> {
@@ -136,6 +138,7 @@ impl View<'_> {
         let revision = if request.revision > 0 { request.revision } else { self.revision };
         self.check_revision(revision)?;
         let (mut selection, mut count) = (Selection::new(request), 0);
+        let page_bytes_max = budget.page_bytes_max.filter(|_| request.limit > 0);
         let past = Self { revision, ..*self };
         past.scan((&request.key, &request.range_end), budget, |key, version, budget| {
             count += 1;
@@ -147,12 +150,15 @@ impl View<'_> {
             selection.add(Candidate { key, version, value });
             // A selection holds about twice its limit at most. If it is this large, the answer cannot fit either.
             if selection.bytes / 3 > budget.answer_bytes_max {
-                return Err(budget.too_large().into());
+                selection.shorten(page_bytes_max.ok_or_else(|| budget.too_large())?);
             }
             Ok(())
         })?;
+        match page_bytes_max {
+            Some(bytes_max) => selection.shorten(bytes_max),
+            None => selection.prune(),
+        }
         let more = selection.matches > selection.limit;
-        selection.prune();
         let mut kvs = Vec::with_capacity(selection.candidates.len());
         for Candidate { key, version, .. } in selection.candidates {
             kvs.push(if request.keys_only {
@@ -281,5 +287,21 @@ impl<'a> Selection<'a> {
         });
         self.candidates.truncate(self.limit);
         self.bytes = self.candidates.iter().map(Candidate::bytes).sum();
+    }
+
+    /// Prunes, and lowers the limit to the keys whose answer fits into `bytes_max`, or to one.
+    fn shorten(&mut self, bytes_max: usize) {
+        self.prune();
+        let (mut answer_bytes, mut held_bytes) = (0, 0);
+        let excess = self.candidates.iter().position(|candidate| {
+            let value_bytes = if self.request.keys_only { 0 } else { candidate.version.value_bytes as usize };
+            answer_bytes += FRAMING_BYTES + candidate.key.len() + value_bytes;
+            held_bytes += candidate.bytes();
+            answer_bytes.max(held_bytes) > bytes_max
+        });
+        if let Some(fitting) = excess {
+            self.limit = fitting.max(1);
+            self.prune();
+        }
     }
 }
