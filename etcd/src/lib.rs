@@ -11,4 +11,4 @@ mod server;
 pub mod store;
 
 pub use backend::{Backend, BackendError, BackendStatus};
-pub use server::{is_call, is_login, unauthenticated, Access, Server, ServerConfig, ServerStats};
+pub use server::{is_call, is_login, unauthenticated, Access, Connection, Server, ServerConfig, ServerStats};

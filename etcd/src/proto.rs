@@ -8,6 +8,7 @@
 
 #[macro_use]
 mod declare;
+pub(crate) mod health;
 pub(crate) mod json;
 pub mod path;
 

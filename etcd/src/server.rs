@@ -3,6 +3,7 @@
 //! `call` decodes a request with `wire` and passes it to the module of its service. The services reach the log and
 //! the store through `replica`.
 
+mod answer;
 mod auth;
 mod budget;
 mod call;
@@ -17,13 +18,16 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod memory;
 mod queue;
+mod read;
 mod replica;
 mod stats;
 mod watch;
 mod wire;
 
 use std::fmt;
+use std::future::Future;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -35,6 +39,7 @@ use http::HeaderMap;
 
 pub use self::caller::Access;
 pub use self::config::ServerConfig;
+pub use self::memory::Connection;
 use self::replica::Replica;
 pub use self::stats::ServerStats;
 use self::wire::Wire;
@@ -42,7 +47,7 @@ use crate::store::Reader;
 use crate::Backend;
 
 /// The gRPC services and the gateway's prefixes. Calls under them that are not supported answer Unimplemented.
-const PREFIXES: [&str; 10] = [
+const PREFIXES: [&str; 11] = [
     "etcdserverpb.KV",
     "etcdserverpb.Watch",
     "etcdserverpb.Lease",
@@ -51,6 +56,7 @@ const PREFIXES: [&str; 10] = [
     "etcdserverpb.Auth",
     "v3lockpb.Lock",
     "v3electionpb.Election",
+    "grpc.health.v1.Health",
     "v3",
     "v3beta",
 ];
@@ -75,7 +81,7 @@ impl Server {
     /// The routes of gRPC, the JSON gateway and `/version`, without a fallback.
     ///
     /// gRPC needs a listener that speaks HTTP/2. Every watch stream occupies one HTTP/2 stream, so the listener
-    /// should allow thousands on a connection.
+    /// should allow thousands on a connection. It should also give each request its [`Connection`].
     pub fn router(&self) -> Router {
         let version = format!(r#"{{"etcdserver":"{}","etcdcluster":"3.5.0"}}"#, cluster::VERSION);
         let router = Router::new().route("/version", get(([(CONTENT_TYPE, "application/json")], version)));
@@ -85,9 +91,17 @@ impl Server {
         router.with_state(self.replica.clone())
     }
 
+    /// Completes when this node has caught up with a leader for the first time, or the server shuts down.
+    ///
+    /// Calls wait until then. A listener that also delays its HTTP/2 handshake keeps gRPC clients on the other nodes.
+    pub fn ready(&self) -> impl Future<Output = ()> + Send + 'static {
+        self.replica.health.startup()
+    }
+
     /// Ends all current and later streams and waits for locks with Unavailable, so that clients move to another node.
     ///
-    /// Other calls work for as long as the backend does, which lets the listener drain its connections.
+    /// The health service reports `NOT_SERVING`. Other calls work for as long as the backend does, which lets the
+    /// listener drain its connections.
     pub fn shutdown(&self) {
         self.replica.health.stop();
     }

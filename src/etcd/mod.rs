@@ -18,7 +18,7 @@ mod backend;
 pub(crate) mod machine;
 mod replica;
 
-pub use bequest_etcd::{client, proto, recipes, Access, Server, ServerConfig, ServerStats};
+pub use bequest_etcd::{client, proto, recipes, Access, Connection, Server, ServerConfig, ServerStats};
 pub use replica::Etcd;
 
 use crate::backup::{BackupError, BackupInfo, RescueJob};

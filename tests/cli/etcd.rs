@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::command::{check, command, json_of};
 use crate::exchange::{get_until, send};
-use crate::pair::{run, zookeeper, NodeProcess, PATIENCE};
+use crate::pair::{zookeeper, PATIENCE};
 use crate::single::Single;
 
 pub(crate) fn etcdctl(endpoints: &str, arguments: &str) -> ProcessBuilder {
@@ -151,17 +151,4 @@ async fn a_group_keeps_its_api_until_it_is_deleted() {
     node.cluster.nodes[0].start().expect("the node starts");
     get_until(node.http, "/kv/x", |read| read.json()["error"] == "not_found").await;
     check(etcdctl(&endpoint, "get x"), 1, "bequest init --api etcd").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn calls_are_unavailable_until_the_group_is_joined() {
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut node = NodeProcess::new(1, dir.path());
-    node.start(&format!("zk://{}/silent", silent.local_addr().expect("an address")));
-    get_until(node.http, "/status", |status| status.status == 200).await;
-    let response = send(node.http, "POST", "/v3/kv/range", &[], b"{}").await;
-    assert_eq!((response.status, &response.json()["code"]), (503, &json!(14)));
-    let (code, output) = run(etcdctl(&node.http.to_string(), "put x y")).await;
-    assert!(code == Some(1) && output.contains("etcdserver: no leader"), "{output}");
 }

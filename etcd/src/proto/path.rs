@@ -28,3 +28,5 @@ pub const PROCLAIM: &str = "/v3electionpb.Election/Proclaim";
 pub const LEADER: &str = "/v3electionpb.Election/Leader";
 pub const OBSERVE: &str = "/v3electionpb.Election/Observe";
 pub const RESIGN: &str = "/v3electionpb.Election/Resign";
+pub const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+pub const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";

@@ -35,10 +35,6 @@ impl Budget {
     pub(super) fn is_exhausted(&self) -> bool {
         self.used.load(Relaxed) >= self.max
     }
-
-    pub(super) fn is_exhausted_twice(&self) -> bool {
-        self.used.load(Relaxed) / 2 >= self.max
-    }
 }
 
 impl Charge {

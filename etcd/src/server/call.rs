@@ -1,6 +1,6 @@
 //! Takes a request to its handler, and the handler's result back to the client.
 
-use std::future::{ready, Future};
+use std::future::{pending, ready, Future};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::task::Poll;
@@ -15,13 +15,20 @@ use tonic::Status;
 
 use super::budget::Charge;
 use super::caller::Caller;
-use super::replica::{Replica, SMALL_RESPONSE_BYTES_MAX};
-use super::wire::{Inbound, Message, Messages, Wire};
-use super::{auth, cluster, election, errors, kv, lease, lock, maintenance, watch};
+use super::memory::{Class, Reply, Reservation, SMALL_BYTES_MAX};
+use super::replica::Replica;
+use super::wire::{Inbound, Message, Messages, Outlet, Wire};
+use super::{auth, cluster, election, errors, health, kv, lease, lock, maintenance, watch};
 use crate::proto::path;
 
 /// How long a client may take to send a request, during which the request holds memory.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Larger responses are encoded off the async workers.
+const INLINE_ENCODING_BYTES_MAX: usize = 256 << 10;
+
+/// What a waiting call takes beside its request.
+const CALL_BYTES: usize = 2 << 10;
 
 pub(super) async fn serve(replica: Arc<Replica>, request: Request) -> Response {
     replica.counters.requests.fetch_add(1, Relaxed);
@@ -45,10 +52,10 @@ fn dispatch(path: &str, call: Call) -> Outcome {
         path::DELETE_RANGE => call.unary(kv::delete_range),
         path::TXN => call.unary(kv::txn),
         path::COMPACT => call.unary(kv::compact),
-        path::WATCH => call.bidirectional(watch::watch),
+        path::WATCH => call.bidirectional(Class::Stream, watch::watch),
         path::LEASE_GRANT => call.unary(lease::grant),
         path::LEASE_REVOKE => call.unary(lease::revoke),
-        path::LEASE_KEEP_ALIVE => call.bidirectional(lease::keep_alive),
+        path::LEASE_KEEP_ALIVE => call.bidirectional(Class::Small, lease::keep_alive),
         path::LEASE_TIME_TO_LIVE => call.unary(lease::time_to_live),
         path::LEASE_LEASES => call.unary(lease::leases),
         path::MEMBER_LIST => call.unary(cluster::member_list),
@@ -61,13 +68,15 @@ fn dispatch(path: &str, call: Call) -> Outcome {
         path::SNAPSHOT => call.server_streaming(maintenance::snapshot),
         path::AUTHENTICATE => call.unary(auth::authenticate),
         path::AUTH_STATUS => call.unary(auth::status),
-        path::LOCK => call.unary(lock::lock),
+        path::LOCK => call.waiting(lock::lock),
         path::UNLOCK => call.unary(lock::unlock),
-        path::CAMPAIGN => call.unary(election::campaign),
+        path::CAMPAIGN => call.waiting(election::campaign),
         path::PROCLAIM => call.unary(election::proclaim),
         path::LEADER => call.unary(election::leader),
         path::OBSERVE => call.server_streaming(election::observe),
         path::RESIGN => call.unary(election::resign),
+        path::HEALTH_CHECK => call.unary(health::check),
+        path::HEALTH_WATCH => call.health_watch(),
         _ => ready(Err(Status::unimplemented(format!("bequest does not implement {path:.200}")))).boxed(),
     }
 }
@@ -114,24 +123,61 @@ struct Call {
     body: Body,
 }
 
+/// What the handler of a unary call returns: a small message, or a [`Reply`].
+trait IntoReply: Send {
+    type Message: Message;
+
+    fn into_reply(self) -> Reply<Self::Message>;
+}
+
+impl<R: Message> IntoReply for R {
+    type Message = R;
+
+    fn into_reply(self) -> Reply<R> {
+        Reply { message: self, memory: None }
+    }
+}
+
+impl<R: Message> IntoReply for Reply<R> {
+    type Message = R;
+
+    fn into_reply(self) -> Self {
+        self
+    }
+}
+
 impl Call {
-    fn unary<Q: Message, R: Message, F>(self, handler: fn(Caller, Q) -> F) -> Outcome
+    fn unary<Q: Message, R: IntoReply, F>(self, handler: fn(Caller, Q) -> F) -> Outcome
+    where
+        F: Future<Output = Result<R, Status>> + Send + 'static,
+    {
+        self.answer(SMALL_BYTES_MAX, handler)
+    }
+
+    /// A unary call that may wait for ever. It counts as a stream, and holds no response memory meanwhile.
+    fn waiting<Q: Message, R: IntoReply, F>(self, handler: fn(Caller, Q) -> F) -> Outcome
+    where
+        F: Future<Output = Result<R, Status>> + Send + 'static,
+    {
+        self.answer(0, handler)
+    }
+
+    fn answer<Q: Message, R: IntoReply, F>(self, reserved_bytes: usize, handler: fn(Caller, Q) -> F) -> Outcome
     where
         F: Future<Output = Result<R, Status>> + Send + 'static,
     {
         Box::pin(async move {
             let Self { caller, wire, body } = self;
             let (request, _request_memory) = receive(&caller, wire, body).await?;
-            let replica = caller.replica.clone();
-            let response = handler(caller, request).await?;
-            let size = response.encoded_len();
-            if size <= SMALL_RESPONSE_BYTES_MAX {
-                return Ok(wire.success(wire.encode(&response, size).into()));
-            }
-            let charge = replica.response_memory.overdraw(size);
-            let encoded = tokio::task::spawn_blocking(move || wire.encode(&response, size));
-            let bytes = encoded.await.map_err(|_| errors::stopped())?;
-            Ok(wire.success(bytes::Bytes::from_owner(Charged { bytes, _charge: charge })))
+            let small = admit(&caller, &request, reserved_bytes).await?;
+            let Reply { message, memory } = handler(caller, request).await?.into_reply();
+            let (memory, size) = (memory.unwrap_or(small), prost::Message::encoded_len(&message));
+            let encode = move || memory.fill(wire.encode(&message, size));
+            Ok(wire.success(match size {
+                ..=INLINE_ENCODING_BYTES_MAX => encode(),
+                // The call may have had its effect, so the error must leave that open.
+                _ => tokio::task::spawn_blocking(encode).await.map_err(|_| errors::timed_out())?,
+            }))
         })
     }
 
@@ -139,19 +185,45 @@ impl Call {
         Box::pin(async move {
             let Self { caller, wire, body } = self;
             let (request, _request_memory) = receive(&caller, wire, body).await?;
-            let slot = caller.admit_stream()?;
-            wire.stream(supervise(&caller, slot, handler(caller.clone(), request))).await
+            let (slot, outlet) = (caller.admit_stream()?, Outlet::new(caller.account.clone(), Class::Stream));
+            let responses = outlet.pace(handler(caller.clone(), request));
+            wire.stream(supervise(&caller, slot, caller.interruption(), responses), outlet).await
         })
     }
 
-    fn bidirectional<Q: Message, R: Message>(self, handler: fn(Caller, Messages<Q>) -> Messages<R>) -> Outcome {
+    fn bidirectional<Q: Message, R: Message>(
+        self,
+        class: Class,
+        handler: fn(Caller, Messages<Q>) -> Messages<R>,
+    ) -> Outcome {
         Box::pin(async move {
             let Self { caller, wire, body } = self;
-            let slot = caller.admit_stream()?;
+            let (slot, outlet) = (caller.admit_stream()?, Outlet::new(caller.account.clone(), class).coalescing());
             let requests = Inbound::new(wire, body, caller.replica.request_memory.clone()).into_stream();
-            wire.stream(supervise(&caller, slot, handler(caller.clone(), requests))).await
+            let responses = outlet.pace(handler(caller.clone(), requests));
+            wire.stream(supervise(&caller, slot, caller.interruption(), responses), outlet).await
         })
     }
+
+    /// Unlike other streams, it reports what would interrupt them.
+    fn health_watch(self) -> Outcome {
+        Box::pin(async move {
+            let Self { caller, wire, body } = self;
+            let (request, _request_memory) = receive(&caller, wire, body).await?;
+            let (slot, outlet) = (caller.admit_stream()?, Outlet::new(caller.account.clone(), Class::Small));
+            wire.stream(supervise(&caller, slot, pending(), health::watch(caller.clone(), request)), outlet).await
+        })
+    }
+}
+
+/// Reserves the memory for a small response. A call that must wait for it counts as request memory.
+async fn admit(caller: &Caller, request: &impl Message, bytes: usize) -> Result<Reservation, Status> {
+    let mut _waiting = None;
+    if !caller.account.has_room(Class::Small) {
+        _waiting =
+            Some(caller.replica.request_memory.charge(CALL_BYTES + request.encoded_len()).ok_or_else(errors::busy)?);
+    }
+    caller.reserve(Class::Small, bytes).await
 }
 
 async fn receive<Q: Message>(caller: &Caller, wire: Wire, body: Body) -> Result<(Q, Option<Charge>), Status> {
@@ -162,9 +234,14 @@ async fn receive<Q: Message>(caller: &Caller, wire: Wire, body: Body) -> Result<
     Ok(received)
 }
 
-/// Ends `responses` when the caller is interrupted, and holds `slot` as long as they exist.
-fn supervise<R: Message>(caller: &Caller, slot: Charge, mut responses: Messages<R>) -> Messages<R> {
-    let (mut interruption, counters) = (caller.interruption().boxed().fuse(), caller.replica.counters.clone());
+/// Ends `responses` at the `interruption`, and holds `slot` as long as they exist.
+fn supervise<R: Message>(
+    caller: &Caller,
+    slot: Charge,
+    interruption: impl Future<Output = Status> + Send + 'static,
+    mut responses: Messages<R>,
+) -> Messages<R> {
+    let (mut interruption, counters) = (interruption.boxed().fuse(), caller.replica.counters.clone());
     Box::pin(stream::poll_fn(move |context| {
         let _slot = &slot;
         let next = match interruption.poll_unpin(context) {
@@ -176,16 +253,4 @@ fn supervise<R: Message>(caller: &Caller, slot: Charge, mut responses: Messages<
         }
         next
     }))
-}
-
-/// An encoded response that is charged until the connection has sent its last byte.
-struct Charged {
-    bytes: Vec<u8>,
-    _charge: Charge,
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
 }

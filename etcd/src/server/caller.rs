@@ -7,8 +7,9 @@ use http::request::Parts;
 use tonic::Status;
 
 use super::budget::Charge;
-use super::errors;
+use super::memory::{Account, Class, Reply, Reservation, SMALL_BYTES_MAX};
 use super::replica::Replica;
+use super::{answer, errors};
 use crate::store::{Answer, Command};
 
 /// What a caller may do. A layer around the router sets it as a request extension; without one, all is allowed.
@@ -25,6 +26,7 @@ pub enum Access {
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) replica: Arc<Replica>,
+    pub(super) account: Arc<Account>,
     access: Access,
     needs_leader: bool,
 }
@@ -33,7 +35,8 @@ impl Caller {
     pub(super) fn new(replica: Arc<Replica>, request: &Parts) -> Self {
         let is_set = |name: &str| request.headers.get(name).is_some_and(|value| value == "true");
         let needs_leader = is_set("hasleader") || is_set("grpc-metadata-hasleader");
-        Self { replica, access: request.extensions.get().copied().unwrap_or_default(), needs_leader }
+        let account = replica.response_memory.account(request.extensions.get());
+        Self { replica, account, access: request.extensions.get().copied().unwrap_or_default(), needs_leader }
     }
 
     pub(super) fn check_write(&self) -> Result<(), Status> {
@@ -44,8 +47,7 @@ impl Caller {
     }
 
     pub(super) fn check_leader(&self) -> Result<(), Status> {
-        let replica = &self.replica;
-        if self.needs_leader && replica.backend.status().leader.is_none() && replica.health.is_leader_overdue() {
+        if self.needs_leader && self.replica.health.is_leader_overdue() {
             return Err(errors::no_leader());
         }
         Ok(())
@@ -54,6 +56,21 @@ impl Caller {
     pub(super) async fn propose(&self, command: Command) -> Result<Answer, Status> {
         self.check_write()?;
         self.replica.commit(command).await
+    }
+
+    /// Like [`propose`](Self::propose), for a command whose answer may contain keys.
+    pub(super) async fn write(&self, command: Command) -> Result<Reply<Answer>, Status> {
+        self.check_write()?;
+        let memory = match answer::bytes_max(&command) {
+            ..=SMALL_BYTES_MAX => None,
+            bytes => Some(self.reserve(Class::Ordinary, bytes).await?),
+        };
+        Ok(Reply { message: self.replica.commit(command).await?, memory })
+    }
+
+    /// Waits for memory for a response. A write must have it before it is proposed.
+    pub(super) async fn reserve(&self, class: Class, bytes: usize) -> Result<Reservation, Status> {
+        self.account.reserve(class, bytes, self.replica.config.request_timeout).await.ok_or_else(errors::busy)
     }
 
     /// Counts the call as a stream until the charge is dropped.

@@ -51,6 +51,8 @@ impl ServerConfig {
     }
 
     /// Limits the response to a read, and one message of a watch. The default is 128 MiB, the maximum 1 GiB.
+    ///
+    /// A range with a limit that exceeds it gets fewer keys and `more`. Other reads are refused.
     #[must_use]
     pub fn response_bytes_max(self, response_bytes_max: usize) -> Self {
         Self { response_bytes_max: response_bytes_max.min(1 << 30), ..self }
@@ -62,10 +64,13 @@ impl ServerConfig {
         Self { request_memory_bytes_max, ..self }
     }
 
-    /// Refuses large reads while clients have not yet received this much of earlier ones. The default is 256 MiB.
+    /// Limits the responses that clients have not yet received. The default is 256 MiB, the minimum 1 MiB.
+    ///
+    /// Reads over 4 MiB may take this much, and so may the other responses with data. Small responses and the messages
+    /// of streams may take a quarter of it each. One [`Connection`](crate::Connection) gets half of each limit.
     #[must_use]
     pub fn response_memory_bytes_max(self, response_memory_bytes_max: usize) -> Self {
-        Self { response_memory_bytes_max, ..self }
+        Self { response_memory_bytes_max: response_memory_bytes_max.max(1 << 20), ..self }
     }
 
     /// Limits how long a call waits for the group, for example during a failover. The default is 7 s.

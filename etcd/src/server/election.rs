@@ -6,6 +6,7 @@ use futures::{stream, TryStreamExt};
 use tonic::{Code, Status};
 
 use super::caller::Caller;
+use super::memory::{Class, Reply};
 use super::queue::{self, Queue};
 use super::replica::revision_of;
 use super::wire::Messages;
@@ -15,7 +16,8 @@ use crate::proto::event::EventType;
 use crate::proto::request_op::Request;
 use crate::proto::{
     CampaignRequest, CampaignResponse, Compare, Event, KeyValue, LeaderKey, LeaderRequest, LeaderResponse,
-    ProclaimRequest, ProclaimResponse, PutRequest, RangeRequest, ResignRequest, ResignResponse, WatchResponse,
+    ProclaimRequest, ProclaimResponse, PutRequest, RangeRequest, RangeResponse, ResignRequest, ResignResponse,
+    WatchResponse,
 };
 
 pub(super) async fn campaign(caller: Caller, request: CampaignRequest) -> Result<CampaignResponse, Status> {
@@ -29,7 +31,7 @@ pub(super) async fn proclaim(caller: Caller, request: ProclaimRequest) -> Result
     let put = PutRequest { key: leader.key.clone(), value: request.value, lease: leader.lease, ..Default::default() };
     // An absent key has the creation revision 0, and must not be created here.
     if leader.rev > 0 {
-        let response = kv::txn(caller, queue::only_if(still_exists(&leader), Request::RequestPut(put))).await?;
+        let response = kv::txn(caller, queue::only_if(still_exists(&leader), Request::RequestPut(put))).await?.message;
         if response.succeeded {
             return Ok(ProclaimResponse { header: response.header });
         }
@@ -39,14 +41,14 @@ pub(super) async fn proclaim(caller: Caller, request: ProclaimRequest) -> Result
 
 pub(super) async fn resign(caller: Caller, request: ResignRequest) -> Result<ResignResponse, Status> {
     let leader = request.leader.ok_or_else(missing_leader)?;
-    let response = kv::txn(caller, queue::only_if(still_exists(&leader), queue::delete(leader.key))).await?;
+    let response = kv::txn(caller, queue::only_if(still_exists(&leader), queue::delete(leader.key))).await?.message;
     Ok(ResignResponse { header: response.header })
 }
 
-pub(super) async fn leader(caller: Caller, request: LeaderRequest) -> Result<LeaderResponse, Status> {
-    let mut response = kv::range(caller, Queue::named(&request.name).owner()).await?;
+pub(super) async fn leader(caller: Caller, request: LeaderRequest) -> Result<Reply<LeaderResponse>, Status> {
+    let Reply { message: mut response, memory } = kv::range(caller, Queue::named(&request.name).owner()).await?;
     let leader = response.kvs.pop().ok_or_else(|| Status::unknown("election: no leader"))?;
-    Ok(LeaderResponse { header: response.header, kv: Some(leader) })
+    Ok(Reply { message: LeaderResponse { header: response.header, kv: Some(leader) }, memory })
 }
 
 pub(super) fn observe(caller: Caller, request: LeaderRequest) -> Messages<LeaderResponse> {
@@ -63,6 +65,17 @@ fn missing_leader() -> Status {
 
 fn still_exists(leader: &LeaderKey) -> Compare {
     queue::equals(leader.key.clone(), CompareTarget::Create, TargetUnion::CreateRevision(leader.rev))
+}
+
+/// Reads for a stream. Many may read at once, so one that then has no room drops its result and waits.
+async fn read_with_room(caller: &Caller, request: RangeRequest) -> Result<RangeResponse, Status> {
+    loop {
+        caller.account.room(&[Class::Stream]).await;
+        let reply = kv::range(caller.clone(), request.clone()).await?;
+        if caller.account.has_room(Class::Stream) {
+            return Ok(reply.message);
+        }
+    }
 }
 
 /// Reports every leader of an election and every value that it proclaims.
@@ -107,16 +120,16 @@ impl Observer {
                 return Ok((Some(changed), revision));
             }
             let then = RangeRequest { revision, serializable: true, ..self.queue.owner() };
-            match kv::range(self.caller.clone(), then).await {
+            match read_with_room(&self.caller, then).await {
                 Ok(mut response) => return Ok((response.kvs.pop(), revision)),
                 Err(compacted) if compacted.code() == Code::OutOfRange => break,
                 Err(status) => return Err(status),
             }
         }
-        let mut response = kv::range(self.caller.clone(), self.queue.owner()).await?;
+        let mut response = read_with_room(&self.caller, self.queue.owner()).await?;
         let revision = revision_of(&response.header);
         self.events.clear();
-        self.changes = Some(queue::follow(&self.caller.replica, vec![self.queue.changes(revision + 1)]));
+        self.changes = Some(queue::follow(&self.caller, vec![self.queue.changes(revision + 1)]));
         Ok((response.kvs.pop(), revision))
     }
 }

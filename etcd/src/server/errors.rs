@@ -27,6 +27,12 @@ pub(super) fn stopped() -> Status {
     Status::unavailable("etcdserver: server stopped")
 }
 
+/// A write had no effect because this node is starting or stopping. On this text alone, etcd's Go client repeats a
+/// write at its next endpoint.
+pub(super) fn try_another_node() -> Status {
+    Status::unavailable("there is no connection available")
+}
+
 pub(super) fn permission_denied() -> Status {
     Status::permission_denied("etcdserver: permission denied")
 }

@@ -1,15 +1,21 @@
-//! Tracks how long the node has had no leader, and whether the server is stopping.
+//! Tracks whether the node can serve, and reports that through gRPC's health service.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::time::{sleep, Instant};
 use tonic::Status;
 
+use super::caller::Caller;
 use super::errors;
+use super::wire::Messages;
+use crate::proto::health::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
+use crate::proto::AlarmType;
+use crate::store::Reader;
 use crate::Backend;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -20,48 +26,79 @@ const CALL_GRACE: Duration = Duration::from_secs(1);
 /// Streams are spared for longer, because Kubernetes lists everything again when a watch ends for lack of a leader.
 const STREAM_GRACE: Duration = Duration::from_secs(5);
 
-/// Replaces [`STREAM_GRACE`] until the first leader, since recovery from ZooKeeper takes longer than a failover.
-const STARTUP_GRACE: Duration = Duration::from_secs(30);
-
-/// Ordered by severity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Condition {
+    /// Before the first barrier. The store may be older than what this node showed before it restarted. Another node
+    /// may well lead, so no caller is told that there is no leader.
+    Starting,
     Serving,
+    /// The store refuses reads and writes.
+    StoreUnusable,
     LeaderMissing,
     LeaderLost,
-    Stopping,
+}
+
+#[derive(Clone, Copy)]
+struct State {
+    condition: Condition,
+    is_stopping: bool,
+}
+
+impl State {
+    fn serving_status(&self) -> ServingStatus {
+        match self {
+            Self { condition: Condition::Serving, is_stopping: false } => ServingStatus::Serving,
+            _ => ServingStatus::NotServing,
+        }
+    }
 }
 
 pub(super) struct Health {
-    condition: watch::Sender<Condition>,
+    backend: Arc<dyn Backend>,
+    state: watch::Sender<State>,
     poller: AbortHandle,
 }
 
 impl Health {
-    pub(super) fn start(backend: Arc<dyn Backend>) -> Self {
-        let condition = watch::Sender::new(Condition::Serving);
-        let poller = tokio::spawn(poll(backend, condition.clone())).abort_handle();
-        Self { condition, poller }
+    pub(super) fn start(backend: Arc<dyn Backend>, reader: Reader) -> Self {
+        let state = watch::Sender::new(State { condition: Condition::Starting, is_stopping: false });
+        let poller = tokio::spawn(poll(backend.clone(), reader, state.clone())).abort_handle();
+        Self { backend, state, poller }
     }
 
     pub(super) fn stop(&self) {
-        self.condition.send_replace(Condition::Stopping);
+        self.state.send_modify(|state| state.is_stopping = true);
+    }
+
+    pub(super) fn is_started(&self) -> bool {
+        self.state.borrow().condition != Condition::Starting
+    }
+
+    /// Completes after the first barrier, or when the server stops.
+    pub(super) fn startup(&self) -> impl Future<Output = ()> + Send + 'static {
+        let mut state = self.state.subscribe();
+        async move { drop(state.wait_for(|state| state.condition != Condition::Starting || state.is_stopping).await) }
     }
 
     /// Whether the lack of a leader has outlasted an ordinary failover.
     pub(super) fn is_leader_overdue(&self) -> bool {
-        *self.condition.borrow() >= Condition::LeaderMissing
+        let is_overdue = matches!(self.state.borrow().condition, Condition::LeaderMissing | Condition::LeaderLost);
+        is_overdue && self.backend.status().leader.is_none()
     }
 
     /// Completes, with the reason, when a stream or an open-ended wait must end.
     pub(super) fn interruption(&self, needs_leader: bool) -> impl Future<Output = Status> + Send + 'static {
-        let threshold = if needs_leader { Condition::LeaderLost } else { Condition::Stopping };
-        let mut condition = self.condition.subscribe();
+        let (mut state, backend) = (self.state.subscribe(), self.backend.clone());
+        let ends = move |state: &State| state.is_stopping || (needs_leader && state.condition == Condition::LeaderLost);
         async move {
-            match condition.wait_for(|condition| *condition >= threshold).await.as_deref() {
-                Ok(Condition::LeaderLost) => errors::no_leader(),
-                _ => errors::stopped(),
+            while state.wait_for(ends).await.is_ok_and(|state| !state.is_stopping) {
+                // A leader may have appeared since the last poll.
+                if backend.status().leader.is_none() {
+                    return errors::no_leader();
+                }
+                sleep(POLL_INTERVAL).await;
             }
+            errors::stopped()
         }
     }
 }
@@ -72,18 +109,44 @@ impl Drop for Health {
     }
 }
 
-async fn poll(backend: Arc<dyn Backend>, condition: watch::Sender<Condition>) {
-    let (mut leader_seen, mut stream_grace) = (Instant::now(), STARTUP_GRACE);
+async fn poll(backend: Arc<dyn Backend>, reader: Reader, state: watch::Sender<State>) {
+    while backend.barrier().await.is_err() {
+        sleep(POLL_INTERVAL).await;
+    }
+    let is_usable = || reader.alarms().is_ok_and(|all| all.alarms.iter().all(|one| one.alarm() != AlarmType::Corrupt));
+    let mut leader_seen = Instant::now();
     loop {
         if backend.status().leader.is_some() {
-            (leader_seen, stream_grace) = (Instant::now(), STREAM_GRACE);
+            leader_seen = Instant::now();
         }
         let next = match leader_seen.elapsed() {
-            absence if absence >= stream_grace => Condition::LeaderLost,
+            absence if absence >= STREAM_GRACE => Condition::LeaderLost,
             absence if absence >= CALL_GRACE => Condition::LeaderMissing,
-            _ => Condition::Serving,
+            _ if is_usable() => Condition::Serving,
+            _ => Condition::StoreUnusable,
         };
-        condition.send_if_modified(|now| *now != Condition::Stopping && std::mem::replace(now, next) != next);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        state.send_if_modified(|state| std::mem::replace(&mut state.condition, next) != next);
+        sleep(POLL_INTERVAL).await;
     }
+}
+
+/// As in etcd, only the server as a whole has a status, under the empty name.
+pub(super) async fn check(caller: Caller, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
+    if !request.service.is_empty() {
+        return Err(Status::not_found("unknown service; use the empty name for the whole server"));
+    }
+    let status = caller.replica.health.state.borrow().serving_status();
+    Ok(HealthCheckResponse { status: status.into() })
+}
+
+/// Reports the status and each change of it. At shutdown, it reports that and then ends.
+pub(super) fn watch(caller: Caller, request: HealthCheckRequest) -> Messages<HealthCheckResponse> {
+    let is_known = request.service.is_empty();
+    let status = move |state: &State| if is_known { state.serving_status() } else { ServingStatus::ServiceUnknown };
+    Box::pin(stream::try_unfold((caller.replica.health.state.subscribe(), None), move |(mut state, last)| async move {
+        let next = state.wait_for(|state| state.is_stopping || Some(status(state)) != last).await;
+        let next = next.ok().map(|state| status(&state)).filter(|next| Some(*next) != last);
+        let response = HealthCheckResponse { status: next.ok_or_else(errors::stopped)?.into() };
+        Ok(Some((response, (state, next))))
+    }))
 }

@@ -1,9 +1,9 @@
 //! Delivers the store's events to watch streams.
 //!
 //! One thread owns all watches. It reads each new revision once, and puts references to it into the inboxes of the
-//! streams that want it. It never waits for a stream: when an inbox is full, its watches are set aside, and later
-//! catch up from the store's history. Every response passes through the inbox in the order in which the thread decided
-//! it, so that progress cannot overtake events.
+//! streams that want it. It never waits for a stream: when an inbox is full or its connection is behind, its watches
+//! are set aside, and later catch up from the store's history. Every response passes through the inbox in the order in
+//! which the thread decided it, so that progress cannot overtake events.
 
 mod dispatcher;
 mod inbox;
@@ -27,8 +27,10 @@ use tonic::Status;
 use self::dispatcher::{Dispatcher, Order};
 use self::index::StreamId;
 use self::responses::Responses;
+use super::budget::Budget;
 use super::config::ServerConfig;
 use super::errors;
+use super::memory::{Account, Class, ORDINARY_BYTES_MAX};
 use super::stats::Counters;
 use super::wire::Messages;
 use crate::proto::{WatchRequest, WatchResponse};
@@ -47,9 +49,10 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn start(reader: Reader, config: &ServerConfig, counters: Arc<Counters>) -> Self {
+    pub(super) fn start(reader: Reader, config: &ServerConfig, memory: Arc<Budget>, counters: Arc<Counters>) -> Self {
         let (orders, receiver) = mpsc::unbounded_channel();
-        let (dispatcher, runtime) = (Dispatcher::new(reader, config.watches_max, counters.clone()), Handle::current());
+        let (dispatcher, runtime) =
+            (Dispatcher::new(reader, config.watches_max, memory, counters.clone()), Handle::current());
         let thread = std::thread::Builder::new().name("etcd-watch".into());
         thread.spawn(move || dispatcher.run(receiver, &runtime)).expect("the watch thread can be created");
         let ServerConfig { progress_interval, response_bytes_max, .. } = *config;
@@ -57,9 +60,9 @@ impl Watches {
     }
 
     /// Opens a stream, which outlives its requests. The headers of its responses have only the revision.
-    pub(super) fn open(&self, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
+    pub(super) fn open(&self, requests: Messages<WatchRequest>, account: Arc<Account>) -> Messages<WatchResponse> {
         let link = Link { stream: StreamId(self.next_stream.fetch_add(1, Relaxed)), orders: self.orders.clone() };
-        let (sender, inbox) = inbox::channel();
+        let (sender, inbox) = inbox::channel(account.clone());
         link.send(Order::Open(sender));
         let mut ticks = interval_at(Instant::now() + self.progress_interval, self.progress_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -69,6 +72,8 @@ impl Watches {
             link,
             inbox,
             ticks,
+            account,
+            room: None,
         };
         Box::pin(futures::stream::poll_fn(move |context| stream.poll_next(context).map(Some)))
     }
@@ -102,12 +107,15 @@ struct WatchStream {
     inbox: inbox::Receiver,
     responses: Responses,
     ticks: Interval,
+    account: Arc<Account>,
+    room: Option<BoxFuture<'static, ()>>,
 }
 
 impl WatchStream {
     /// Reads requests only when all earlier responses are taken, so a client that does not read cannot add work.
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchResponse, Status>> {
         loop {
+            ready!(self.poll_room(context));
             if let Some(response) = self.responses.next() {
                 return Poll::Ready(response);
             }
@@ -124,6 +132,22 @@ impl WatchStream {
             }
             self.responses.refill(taken.items);
         }
+    }
+
+    /// One event wakes many idle streams at once, so each checks for room right before it builds a response.
+    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let is_large = self.responses.next_batch_bytes() > ORDINARY_BYTES_MAX;
+        let classes: &[_] = if is_large { &[Class::Stream, Class::Large] } else { &[Class::Stream] };
+        while !classes.iter().all(|class| self.account.has_room(*class)) {
+            let account = self.account.clone();
+            ready!(self
+                .room
+                .get_or_insert_with(|| Box::pin(async move { account.room(classes).await }))
+                .poll_unpin(context));
+            self.room = None;
+        }
+        self.room = None;
+        Poll::Ready(())
     }
 }
 

@@ -4,56 +4,62 @@ use tonic::Status;
 
 use super::caller::Caller;
 use super::errors;
+use super::memory::Reply;
+use super::read::{read, Limit};
 use super::replica::Replica;
 use crate::proto::request_op::Request;
 use crate::proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use crate::store::{is_read_only, Answer, Command, StoreError};
+use crate::store::{is_read_only, Answer, Command, Reader};
 
-pub(super) async fn range(caller: Caller, request: RangeRequest) -> Result<RangeResponse, Status> {
+pub(super) async fn range(caller: Caller, request: RangeRequest) -> Result<Reply<RangeResponse>, Status> {
     let replica = &caller.replica;
     prepare_read(replica, request.serializable.then_some(request.revision)).await?;
-    // Reading one key costs less than a handoff to another thread.
-    let inline = request.range_end.is_empty().then(|| replica.reader.range(&request, replica.ordinary_bytes_max()));
-    let response = match inline {
-        None | Some(Err(StoreError::ResponseTooLarge { .. })) => {
-            replica.read(move |reader, bytes_max| reader.range(&request, bytes_max)).await?
-        }
-        Some(result) => result.map_err(errors::of_store)?,
+    let is_one_key = request.range_end.is_empty();
+    let attempt = move |reader: &Reader, limit| match limit {
+        Limit::Provisional(bytes_max) => reader.range(&request, bytes_max),
+        Limit::Final(bytes_max) => reader.range_page(&request, bytes_max),
     };
-    Ok(RangeResponse { header: replica.complete(response.header), ..response })
+    let reply = read(&caller, is_one_key, attempt).await?;
+    Ok(reply.map(|response| RangeResponse { header: replica.complete(response.header), ..response }))
 }
 
-pub(super) async fn put(caller: Caller, request: PutRequest) -> Result<PutResponse, Status> {
-    match caller.propose(Command::Put(request)).await? {
-        Answer::Put(response) => Ok(PutResponse { header: caller.replica.complete(response.header), ..response }),
-        _ => Err(errors::mismatched_answer()),
-    }
+pub(super) async fn put(caller: Caller, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
+    let Reply { message: Answer::Put(response), memory } = caller.write(Command::Put(request)).await? else {
+        return Err(errors::mismatched_answer());
+    };
+    Ok(Reply { message: PutResponse { header: caller.replica.complete(response.header), ..response }, memory })
 }
 
-pub(super) async fn delete_range(caller: Caller, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
-    match caller.propose(Command::DeleteRange(request)).await? {
-        Answer::DeleteRange(response) => {
-            Ok(DeleteRangeResponse { header: caller.replica.complete(response.header), ..response })
-        }
-        _ => Err(errors::mismatched_answer()),
-    }
+pub(super) async fn delete_range(
+    caller: Caller,
+    request: DeleteRangeRequest,
+) -> Result<Reply<DeleteRangeResponse>, Status> {
+    let Reply { message: Answer::DeleteRange(response), memory } = caller.write(Command::DeleteRange(request)).await?
+    else {
+        return Err(errors::mismatched_answer());
+    };
+    Ok(Reply { message: DeleteRangeResponse { header: caller.replica.complete(response.header), ..response }, memory })
 }
 
-pub(super) async fn txn(caller: Caller, request: TxnRequest) -> Result<TxnResponse, Status> {
+pub(super) async fn txn(caller: Caller, request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
     let replica = &caller.replica;
-    let response = if is_read_only(&request) {
+    let reply = if is_read_only(&request) {
         prepare_read(replica, serializable_revision(&request)).await?;
-        replica.read(move |reader, bytes_max| reader.txn(&request, bytes_max)).await?
+        let attempt = move |reader: &Reader, limit| match limit {
+            Limit::Provisional(bytes_max) => reader.txn(&request, bytes_max),
+            Limit::Final(bytes_max) => reader.txn_pages(&request, bytes_max),
+        };
+        read(&caller, false, attempt).await?
     } else {
-        let Answer::Txn(response) = caller.propose(Command::Txn(request)).await? else {
+        let Reply { message: Answer::Txn(message), memory } = caller.write(Command::Txn(request)).await? else {
             return Err(errors::mismatched_answer());
         };
-        response
+        Reply { message, memory }
     };
-    Ok(TxnResponse { header: replica.complete(response.header), ..response })
+    Ok(reply.map(|response| TxnResponse { header: replica.complete(response.header), ..response }))
 }
 
 pub(super) async fn compact(caller: Caller, request: CompactionRequest) -> Result<CompactionResponse, Status> {

@@ -5,16 +5,20 @@ use tonic::Status;
 
 use super::caller::Caller;
 use super::errors;
+use super::memory::{Class, Reply};
 use super::replica::Lane;
 use super::wire::Messages;
 use crate::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::store::{Answer, Command, LeaseRenewRequest, Reader};
+use crate::store::{Answer, Command, LeaseRenewRequest, Reader, ANSWER_BYTES_MAX, LEASES_MAX};
 
 /// The renewals of one stream that share a command.
 const RENEWAL_BATCH_MAX: usize = 256;
+
+/// The encoded size of a lease in a listing.
+const LISTED_LEASE_BYTES_MAX: usize = 13;
 
 pub(super) async fn grant(caller: Caller, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     match caller.propose(Command::LeaseGrant(request)).await? {
@@ -54,17 +58,19 @@ async fn renew(caller: Caller, requests: Vec<LeaseKeepAliveRequest>) -> Result<V
 pub(super) async fn time_to_live(
     caller: Caller,
     request: LeaseTimeToLiveRequest,
-) -> Result<LeaseTimeToLiveResponse, Status> {
+) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
     let replica = &caller.replica;
     replica.barrier().await?;
+    let memory = if request.keys { Some(caller.reserve(Class::Ordinary, ANSWER_BYTES_MAX).await?) } else { None };
     let read = move |reader: &Reader| reader.lease_time_to_live(&request);
     let response = replica.run(Lane::OrdinaryRead, read).await?.map_err(errors::of_store)?;
-    Ok(LeaseTimeToLiveResponse { header: replica.complete(response.header), ..response })
+    Ok(Reply { message: LeaseTimeToLiveResponse { header: replica.complete(response.header), ..response }, memory })
 }
 
-pub(super) async fn leases(caller: Caller, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
+pub(super) async fn leases(caller: Caller, _: LeaseLeasesRequest) -> Result<Reply<LeaseLeasesResponse>, Status> {
     let replica = &caller.replica;
     replica.barrier().await?;
+    let memory = Some(caller.reserve(Class::Ordinary, LEASES_MAX * LISTED_LEASE_BYTES_MAX).await?);
     let response = replica.run(Lane::OrdinaryRead, Reader::leases).await?.map_err(errors::of_store)?;
-    Ok(LeaseLeasesResponse { header: replica.complete(response.header), ..response })
+    Ok(Reply { message: LeaseLeasesResponse { header: replica.complete(response.header), ..response }, memory })
 }

@@ -15,5 +15,5 @@ pub(super) async fn lock(caller: Caller, request: LockRequest) -> Result<LockRes
 
 pub(super) async fn unlock(caller: Caller, request: UnlockRequest) -> Result<UnlockResponse, Status> {
     let deleted = kv::delete_range(caller, DeleteRangeRequest { key: request.key, ..Default::default() }).await?;
-    Ok(UnlockResponse { header: deleted.header })
+    Ok(UnlockResponse { header: deleted.message.header })
 }

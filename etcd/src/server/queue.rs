@@ -7,7 +7,7 @@ use futures::{stream, StreamExt, TryStreamExt};
 use tonic::Status;
 
 use super::caller::Caller;
-use super::replica::{revision_of, Replica};
+use super::replica::revision_of;
 use super::wire::Messages;
 use super::{errors, kv, lease};
 use crate::proto::compare::{CompareTarget, TargetUnion};
@@ -72,7 +72,7 @@ impl Queue {
         // A repeated call keeps its position, but writes the key again to void the cleanup of the earlier call.
         let put = Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..PutRequest::default() });
         let success = operations([put, read(key), Request::RequestRange(self.owner())]);
-        let response = kv::txn(caller.clone(), TxnRequest { success, ..TxnRequest::default() }).await?;
+        let response = kv::txn(caller.clone(), TxnRequest { success, ..TxnRequest::default() }).await?.message;
         let (Some(kv), Some(owner)) = (found(&response, 1), found(&response, 2)) else {
             return Err(errors::mismatched_answer());
         };
@@ -89,13 +89,13 @@ impl Queue {
         let success = operations([read(own.key.clone()), Request::RequestRange(predecessor)]);
         loop {
             let request = TxnRequest { success: success.clone(), ..TxnRequest::default() };
-            let response = kv::txn(caller.clone(), request).await?;
+            let response = kv::txn(caller.clone(), request).await?.message;
             if found(&response, 0).is_none_or(|current| current.create_revision != own.create_revision) {
                 return Err(Status::unknown("mutex: session is expired"));
             }
             let revision = revision_of(&response.header);
             let Some(predecessor) = found(&response, 1) else { return Ok(revision) };
-            await_deletion(&caller.replica, [predecessor.key, own.key.clone()], revision + 1).await?;
+            await_deletion(caller, [predecessor.key, own.key.clone()], revision + 1).await?;
         }
     }
 
@@ -129,17 +129,17 @@ impl Drop for Place {
 }
 
 /// Returns when one of the keys has been deleted, or when compaction hides whether it was.
-async fn await_deletion(replica: &Replica, keys: [Bytes; 2], start_revision: i64) -> Result<(), Status> {
+async fn await_deletion(caller: &Caller, keys: [Bytes; 2], start_revision: i64) -> Result<(), Status> {
     let filters = vec![FilterType::Noput.into()];
     let watches =
         keys.map(|key| WatchCreateRequest { key, start_revision, filters: filters.clone(), ..Default::default() });
-    follow(replica, watches.into()).try_next().await.map(drop)
+    follow(caller, watches.into()).try_next().await.map(drop)
 }
 
 /// The responses of the given watches that have events or report a compaction.
-pub(super) fn follow(replica: &Replica, watches: Vec<WatchCreateRequest>) -> Messages<WatchResponse> {
+pub(super) fn follow(caller: &Caller, watches: Vec<WatchCreateRequest>) -> Messages<WatchResponse> {
     let create = |watch| Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch)) });
-    let responses = replica.watches.open(stream::iter(watches).map(create).boxed());
+    let responses = caller.replica.watches.open(stream::iter(watches).map(create).boxed(), caller.account.clone());
     Box::pin(responses.try_filter_map(|response| async move {
         match response {
             WatchResponse { created: true, canceled: true, .. } => {

@@ -1,7 +1,6 @@
 //! The state that all calls share, and their way to the log and the store.
 
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,16 +13,12 @@ use super::config::ServerConfig;
 use super::errors;
 use super::health::Health;
 use super::hub::Watches;
+use super::memory::ResponseMemory;
 use super::stats::Counters;
 use crate::proto::ResponseHeader;
-use crate::store::{Answer, Command, Reader, StoreError};
+use crate::store::admission::{self, DELETIONS_MAX};
+use crate::store::{Answer, Command, Reader};
 use crate::{Backend, BackendError};
-
-/// A read whose response exceeds this starts again as a large read.
-const ORDINARY_READ_BYTES_MAX: usize = 4 << 20;
-
-/// Larger responses are encoded off the async workers, and count as response memory until they are sent.
-pub(super) const SMALL_RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// How long a call that also works without a leader waits for a barrier.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,23 +43,21 @@ pub(super) struct Replica {
     pub(super) watches: Watches,
     pub(super) streams: Arc<Budget>,
     pub(super) request_memory: Arc<Budget>,
-    pub(super) response_memory: Arc<Budget>,
+    pub(super) response_memory: ResponseMemory,
     lanes: [Arc<Semaphore>; 3],
-    /// Set by the first barrier. Until then the store may be older than what this node showed before it restarted.
-    recovered: AtomicBool,
 }
 
 impl Replica {
     pub(super) fn start(backend: Arc<dyn Backend>, reader: Reader, config: ServerConfig) -> Self {
         let counters = Arc::new(Counters::default());
+        let response_memory = ResponseMemory::start(config.response_memory_bytes_max);
         Self {
-            health: Health::start(backend.clone()),
-            watches: Watches::start(reader.clone(), &config, counters.clone()),
+            health: Health::start(backend.clone(), reader.clone()),
+            watches: Watches::start(reader.clone(), &config, response_memory.events.clone(), counters.clone()),
             streams: Budget::new(config.streams_max),
             request_memory: Budget::new(config.request_memory_bytes_max),
-            response_memory: Budget::new(config.response_memory_bytes_max),
             lanes: LANE_WIDTHS.map(|width| Arc::new(Semaphore::new(width))),
-            recovered: AtomicBool::new(false),
+            response_memory,
             backend,
             reader,
             config,
@@ -94,30 +87,48 @@ impl Replica {
     /// Commits a command. Handlers use [`Caller::propose`](super::caller::Caller::propose), which checks access.
     pub(super) async fn commit(&self, command: Command) -> Result<Answer, Status> {
         let encoded = command.encode().map_err(errors::of_store)?;
-        drop(command);
-        Answer::decode(self.await_backend(self.backend.propose(encoded)).await?).map_err(errors::of_store)
+        // A starting replica may restore a snapshot, which would leave the outcome of a proposal unknown.
+        self.recover().await.map_err(|_| errors::try_another_node())?;
+        self.admit(command).await?;
+        let answer = match timeout(self.config.request_timeout, self.backend.propose(encoded)).await {
+            Ok(Err(BackendError::Stopped)) => Err(errors::try_another_node()),
+            Ok(result) => result.map_err(errors::of_backend),
+            Err(_) => Err(errors::timed_out()),
+        };
+        Answer::decode(answer?).map_err(errors::of_store)
+    }
+
+    /// Refuses a command that would delete too many keys at once.
+    async fn admit(&self, command: Command) -> Result<(), Status> {
+        if !admission::deletes_a_range(&command) {
+            return admission::admit(&self.reader, &command, DELETIONS_MAX).map_err(errors::of_store);
+        }
+        let check = |command| {
+            self.run(Lane::OrdinaryRead, move |reader| (admission::admit(reader, &command, DELETIONS_MAX), command))
+        };
+        let (admitted, command) = check(command).await?;
+        if admitted.is_ok() {
+            return Ok(());
+        }
+        // This replica may not have applied an acknowledged deletion yet.
+        self.barrier().await?;
+        check(command).await?.0.map_err(errors::of_store)
     }
 
     /// Returns once the store has every write that was acknowledged before the call.
     pub(super) async fn barrier(&self) -> Result<(), Status> {
-        self.await_backend(self.backend.barrier()).await?;
-        if !self.is_recovered() {
-            self.recovered.store(true, Ordering::Release);
-        }
-        Ok(())
-    }
-
-    pub(super) fn is_recovered(&self) -> bool {
-        self.recovered.load(Ordering::Acquire)
+        self.recover().await?;
+        self.await_backend(self.backend.barrier()).await
     }
 
     /// Returns once the store is at least as new as anything that this node has shown before.
     pub(super) async fn recover(&self) -> Result<(), Status> {
-        if self.is_recovered() {
+        if self.health.is_started() {
             return Ok(());
         }
         // "No leader" would make the Go client abandon its watches, which it resumes after any other Unavailable.
-        self.barrier().await.map_err(|_| errors::timed_out())
+        timeout(self.config.request_timeout, self.health.startup()).await.map_err(|_| errors::timed_out())?;
+        self.health.is_started().then_some(()).ok_or_else(errors::stopped)
     }
 
     /// Brings the store up to date if a leader answers soon.
@@ -142,35 +153,6 @@ impl Replica {
         });
         task.await
             .map_err(|error| if error.is_panic() { Status::internal(error.to_string()) } else { errors::stopped() })
-    }
-
-    /// The limit on a read that is not treated as large. It shrinks if even such reads pile up unsent.
-    pub(super) fn ordinary_bytes_max(&self) -> usize {
-        let limit =
-            if self.response_memory.is_exhausted_twice() { SMALL_RESPONSE_BYTES_MAX } else { ORDINARY_READ_BYTES_MAX };
-        limit.min(self.config.response_bytes_max)
-    }
-
-    /// Runs a read of unknown size, passing it the limit on its response.
-    pub(super) async fn read<T, F>(&self, read: F) -> Result<T, Status>
-    where
-        T: Send + 'static,
-        F: Fn(&Reader, usize) -> Result<T, StoreError> + Send + 'static,
-    {
-        let bytes_max = self.config.response_bytes_max;
-        let first_max = self.ordinary_bytes_max();
-        let (first, read) = self.run(Lane::OrdinaryRead, move |reader| (read(reader, first_max), read)).await?;
-        if first_max == bytes_max || !matches!(first, Err(StoreError::ResponseTooLarge { .. })) {
-            return first.map_err(errors::of_store);
-        }
-        let memory = self.response_memory.clone();
-        let large = move |reader: &Reader| {
-            if memory.is_exhausted() {
-                return Err(errors::busy());
-            }
-            read(reader, bytes_max).map_err(errors::of_store)
-        };
-        self.run(Lane::LargeRead, large).await?
     }
 }
 

@@ -21,6 +21,7 @@ use tonic::Status;
 use super::budget::{Budget, Charge};
 use super::config::REQUEST_BYTES_MAX;
 use super::errors;
+use super::memory::{Account, Class, Pieces, ORDINARY_BYTES_MAX};
 use crate::proto::json::Json;
 
 /// Requests up to this size are not charged, so that large writes cannot crowd out reads and lease renewals.
@@ -58,7 +59,7 @@ impl Wire {
         }
     }
 
-    pub(super) fn success(self, encoded: Bytes) -> Response {
+    pub(super) fn success(self, encoded: Pieces) -> Response {
         match self {
             Self::Grpc => grpc::success(encoded),
             Self::Json => gateway::success(encoded),
@@ -72,15 +73,54 @@ impl Wire {
         }
     }
 
-    pub(super) async fn stream<R: Message>(self, mut responses: Messages<R>) -> Result<Response, Status> {
+    pub(super) async fn stream<R: Message>(
+        self,
+        mut responses: Messages<R>,
+        outlet: Outlet,
+    ) -> Result<Response, Status> {
         match self {
-            Self::Grpc => Ok(grpc::stream(responses)),
+            Self::Grpc => Ok(grpc::stream(responses, outlet)),
             Self::Json => {
                 // An early error needs an HTTP status: Patroni takes a 200 without a TTL for a lost lease.
                 let first = responses.next().await.transpose()?;
-                Ok(gateway::stream(stream::iter(first.map(Ok)).chain(responses).boxed()))
+                Ok(gateway::stream(stream::iter(first.map(Ok)).chain(responses).boxed(), outlet))
             }
         }
+    }
+}
+
+/// Charges the messages of a stream to its connection.
+pub(super) struct Outlet {
+    account: Arc<Account>,
+    class: Class,
+    coalesces: bool,
+}
+
+impl Outlet {
+    pub(super) fn new(account: Arc<Account>, class: Class) -> Self {
+        Self { account, class, coalesces: false }
+    }
+
+    /// Lets small gRPC messages share a frame. Some HTTP/2 clients close a connection that sends thousands of small ones.
+    ///
+    /// The stream is then polled ahead and may be left pending, so it must not wait for a reservation or a lane.
+    pub(super) fn coalescing(self) -> Self {
+        Self { coalesces: true, ..self }
+    }
+
+    /// Asks for each message only when there is room.
+    pub(super) fn pace<R: Message>(&self, responses: Messages<R>) -> Messages<R> {
+        let class = self.class;
+        Box::pin(stream::unfold((self.account.clone(), responses), move |(account, mut responses)| async move {
+            account.room(&[class]).await;
+            Some((responses.next().await?, (account, responses)))
+        }))
+    }
+
+    fn charge(&self, encoded: Vec<u8>) -> Pieces {
+        // One very large message must not hold up all streams. The factor leaves room for JSON.
+        let class = if encoded.len() > 4 * ORDINARY_BYTES_MAX { Class::Large } else { self.class };
+        self.account.overdraw(class).fill(encoded)
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bequest_etcd::proto::request_op::Request;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::Command;
-use bequest_etcd::{Access, ServerConfig};
-use futures::{stream, TryStreamExt};
+use bequest_etcd::{Access, BackendError, ServerConfig};
+use futures::{stream, FutureExt, TryStreamExt};
 use prost::Message;
 use tonic::Code;
 
@@ -101,6 +101,39 @@ async fn a_node_shows_no_revision_before_its_first_barrier() {
 }
 
 #[tokio::test]
+async fn a_starting_node_never_says_that_there_is_no_leader() {
+    let node =
+        Node { needs_leader: true, ..Node::with(ServerConfig::default().request_timeout(Duration::from_secs(2))) };
+    node.log.has_leader.send_replace(false);
+    let mut watcher = node.watcher().await;
+    // Together, these outlast the times after which calls and streams are told of a lost leader.
+    for _ in 0..3 {
+        let (write, read) =
+            tokio::join!(node.refusal(path::PUT, put("a", "1")), node.refusal(path::RANGE, prefix("a")));
+        assert_eq!(write, (Code::Unavailable, "there is no connection available".into()));
+        assert_eq!(read, (Code::Unavailable, "etcdserver: request timed out".into()));
+    }
+    assert!(node.server.ready().now_or_never().is_none());
+    let (revision, _) = tokio::join!(node.put("a", "2"), async { node.log.has_leader.send_replace(true) });
+    assert_eq!(revision, 2, "the write waits for the start, and the refused ones had no effect");
+    soon(node.server.ready()).await;
+    assert!(watcher.create(key_from("a", 0)).await.created);
+}
+
+#[tokio::test]
+async fn only_a_write_without_effect_is_sent_to_another_node() {
+    let node = Node::new();
+    for (failure, text) in [
+        (BackendError::Stopped, "there is no connection available"),
+        (BackendError::Unknown, "etcdserver: request timed out"),
+        (BackendError::NoLeader, "etcdserver: no leader"),
+    ] {
+        *node.log.failure.lock().unwrap() = Some(failure);
+        assert_eq!(node.refusal(path::PUT, put("a", "1")).await, (Code::Unavailable, text.into()));
+    }
+}
+
+#[tokio::test]
 async fn only_callers_that_require_a_leader_are_refused_without_one() {
     let patient = Node::new();
     let strict = Node { needs_leader: true, ..patient.clone() };
@@ -118,6 +151,7 @@ async fn only_callers_that_require_a_leader_are_refused_without_one() {
     let status: StatusResponse = patient.call(path::STATUS, ()).await.unwrap();
     assert_eq!((status.leader, status.errors), (0, vec![no_leader.1]));
     patient.log.has_leader.send_replace(true);
+    assert!(strict.watcher().await.create(key_from("b", 0)).await.created, "the new leader counts at once");
     let revision = strict.put("a", "1").await;
     assert_eq!(revisions(&kept.next().await), [revision]);
 }

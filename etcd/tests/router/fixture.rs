@@ -10,7 +10,7 @@ use axum::Router;
 use bequest_etcd::proto::watch_request::RequestUnion;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::{Command, Fault, Store};
-use bequest_etcd::{Access, Backend, BackendError, BackendStatus, Server, ServerConfig};
+use bequest_etcd::{Access, Backend, BackendError, BackendStatus, Connection, Server, ServerConfig};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{stream, Stream, StreamExt};
@@ -28,6 +28,8 @@ pub(crate) struct Log {
     pub(crate) unapplied: Mutex<Vec<Command>>,
     /// Without a leader, proposals and barriers wait.
     pub(crate) has_leader: watch::Sender<bool>,
+    /// Proposals fail with this, if it is set.
+    pub(crate) failure: Mutex<Option<BackendError>>,
     _directory: tempfile::TempDir,
 }
 
@@ -39,6 +41,7 @@ impl Log {
             state,
             unapplied: Mutex::default(),
             has_leader: watch::Sender::new(true),
+            failure: Mutex::default(),
             _directory: directory,
         })
     }
@@ -66,7 +69,10 @@ impl Log {
 
 impl Backend for Log {
     fn propose(&self, command: Bytes) -> BoxFuture<'_, Result<Bytes, BackendError>> {
-        Box::pin(async move { self.barrier().await.map(|()| self.apply(&command)) })
+        Box::pin(async move {
+            self.barrier().await?;
+            self.failure.lock().unwrap().clone().map_or_else(|| Ok(self.apply(&command)), Err)
+        })
     }
 
     fn barrier(&self) -> BoxFuture<'_, Result<(), BackendError>> {
@@ -100,6 +106,7 @@ pub(crate) struct Node {
     pub(crate) log: Arc<Log>,
     pub(crate) access: Access,
     pub(crate) needs_leader: bool,
+    pub(crate) connection: Connection,
 }
 
 impl Node {
@@ -111,12 +118,18 @@ impl Node {
         let log = Log::new();
         let reader = log.state.lock().unwrap().0.reader();
         let server = Server::new(log.clone(), reader, config);
-        Self { router: server.router(), server, log, access: Access::ReadWrite, needs_leader: false }
+        let connection = Connection::default();
+        Self { router: server.router(), server, log, access: Access::ReadWrite, needs_leader: false, connection }
+    }
+
+    /// Another client of the same node.
+    pub(crate) fn connect(&self) -> Self {
+        Self { connection: Connection::default(), ..self.clone() }
     }
 
     pub(crate) async fn post(&self, path: &str, content_type: &str, body: impl Into<Body>) -> http::Response<Body> {
-        let request = http::Request::post(path).header("content-type", content_type).body(body.into()).unwrap();
-        soon(self.router.clone().oneshot(request)).await.unwrap()
+        let request = http::Request::post(path).header("content-type", content_type).extension(self.connection.clone());
+        soon(self.router.clone().oneshot(request.body(body.into()).unwrap())).await.unwrap()
     }
 
     /// Calls with tonic's client, which checks the server's framing.
@@ -127,6 +140,7 @@ impl Node {
     ) -> Result<Streaming<R>, Status> {
         let mut request = tonic::Request::new(requests);
         request.extensions_mut().insert(self.access);
+        request.extensions_mut().insert(self.connection.clone());
         if self.needs_leader {
             request.metadata_mut().insert("hasleader", "true".parse().unwrap());
         }
@@ -221,6 +235,14 @@ pub(crate) fn operation(request: request_op::Request) -> RequestOp {
 
 pub(crate) fn revisions(response: &WatchResponse) -> Vec<i64> {
     response.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect()
+}
+
+pub(crate) fn busy() -> (Code, String) {
+    (Code::ResourceExhausted, "etcdserver: too many requests".into())
+}
+
+pub(crate) fn framed(message: &impl Message) -> Vec<u8> {
+    [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat()
 }
 
 /// A body that arrives in these pieces.

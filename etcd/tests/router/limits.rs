@@ -11,14 +11,6 @@ use tonic::Code;
 
 use crate::fixture::*;
 
-fn busy() -> (Code, String) {
-    (Code::ResourceExhausted, "etcdserver: too many requests".into())
-}
-
-fn framed(message: &impl Message) -> Vec<u8> {
-    [&[0][..], &(message.encoded_len() as u32).to_be_bytes(), &message.encode_to_vec()].concat()
-}
-
 #[tokio::test]
 async fn a_request_may_have_one_and_a_half_mebibytes() {
     let node = Node::new();
@@ -72,24 +64,6 @@ async fn unfinished_large_requests_refuse_only_other_large_ones() {
     for _ in 0..3 {
         node.call::<PutResponse>(path::PUT, large.clone()).await.unwrap();
     }
-}
-
-#[tokio::test]
-async fn responses_are_limited_singly_and_while_unread() {
-    let node = Node::with(ServerConfig::default().response_bytes_max(6 << 20).response_memory_bytes_max(3 << 20));
-    for key in ["ka1", "ka2", "ka3", "ka4", "ka5", "kb1", "kb2"] {
-        node.put(key, vec![0; 1 << 20]).await;
-    }
-    let (code, text) = node.refusal(path::RANGE, prefix("k")).await;
-    assert!(code == Code::ResourceExhausted && text.contains("6291456"), "{text}");
-    let unread = node.post(path::RANGE, "application/grpc", framed(&prefix("ka"))).await;
-    assert_eq!(node.refusal(path::RANGE, prefix("ka")).await, busy());
-    assert_eq!(node.count("kb").await, 2);
-    let also_unread = node.post(path::RANGE, "application/grpc", framed(&prefix("kb"))).await;
-    assert_eq!(node.refusal(path::RANGE, RangeRequest { key: bytes("kb1"), ..Default::default() }).await, busy());
-    assert_eq!(node.count("none").await, 0);
-    drop((unread, also_unread));
-    assert_eq!(node.count("ka").await, 5);
 }
 
 #[tokio::test]

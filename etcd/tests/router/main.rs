@@ -3,6 +3,9 @@
 mod calls;
 mod fixture;
 mod gateway;
+mod health;
 mod limits;
 mod locks;
+mod pages;
+mod unread;
 mod watches;

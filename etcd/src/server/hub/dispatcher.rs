@@ -15,6 +15,7 @@ use super::stream::{Phase, Stream, Watch, NO_WATCH};
 use super::table::{move_to, Table};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::server::budget::Budget;
 use crate::server::stats::Counters;
 use crate::store::{Feed, Reader, StoreError};
 
@@ -46,13 +47,15 @@ pub(super) struct Dispatcher {
     ticked: Vec<StreamId>,
     watches: usize,
     watches_max: usize,
+    /// Counts the batches that streams still hold.
+    memory: Arc<Budget>,
     counters: Arc<Counters>,
 }
 
 impl Dispatcher {
-    pub(super) fn new(reader: Reader, watches_max: usize, counters: Arc<Counters>) -> Self {
+    pub(super) fn new(reader: Reader, watches_max: usize, memory: Arc<Budget>, counters: Arc<Counters>) -> Self {
         let (index, table, asking, ticked) = Default::default();
-        Self { reader, feed: None, index, table, asking, ticked, watches: 0, watches_max, counters }
+        Self { reader, feed: None, index, table, asking, ticked, watches: 0, watches_max, memory, counters }
     }
 
     pub(super) fn run(mut self, mut orders: mpsc::UnboundedReceiver<(StreamId, Order)>, runtime: &Handle) {
@@ -181,7 +184,12 @@ impl Dispatcher {
         while feed.position() <= target {
             let (from, mut matched) = (feed.position(), BTreeMap::new());
             match feed.next(STEP_BYTES, &mut |key| self.index.find(key, &mut matched)) {
-                Ok(read) => self.table.deliver(&matched, Batch::new(read.events, read.next - 1), Phase::Synced, from),
+                Ok(read) => self.table.deliver(
+                    &matched,
+                    Batch::new(read.events, read.next - 1, &self.memory),
+                    Phase::Synced,
+                    from,
+                ),
                 // A restore replaced the store. Each watch finds out for itself whether its history is still there.
                 Err(StoreError::Compacted) => {
                     let ids: Vec<_> = self.table.streams.keys().copied().collect();
@@ -204,7 +212,12 @@ impl Dispatcher {
         let mut matched = BTreeMap::new();
         match self.reader.events(from, STEP_BYTES, &mut |key| self.index.find(key, &mut matched)) {
             Ok(read) => {
-                self.table.deliver(&matched, Batch::new(read.events, read.next - 1), Phase::Lagging, from);
+                self.table.deliver(
+                    &matched,
+                    Batch::new(read.events, read.next - 1, &self.memory),
+                    Phase::Lagging,
+                    from,
+                );
                 self.table.advance(from, read.next, position);
             }
             Err(StoreError::Compacted) => {

@@ -10,7 +10,9 @@ use super::index::KeyRange;
 use crate::proto::event::EventType;
 use crate::proto::watch_create_request::FilterType;
 use crate::proto::{Event, WatchCreateRequest, WatchResponse};
+use crate::server::budget::{Budget, Charge};
 use crate::server::errors;
+use crate::server::memory::{Account, Class};
 
 /// An inbox that holds this much accepts no further batch. It counts whole batches, since it keeps them in memory.
 const INBOX_BYTES_MAX: usize = 1 << 20;
@@ -22,15 +24,16 @@ pub(super) struct Batch {
     by_key: Vec<usize>,
     /// The last revision that the batch covers.
     pub(super) revision: i64,
-    bytes: usize,
+    pub(super) bytes: usize,
+    _memory: Charge,
 }
 
 impl Batch {
-    pub(super) fn new(events: Vec<Event>, revision: i64) -> Self {
+    pub(super) fn new(events: Vec<Event>, revision: i64, memory: &Arc<Budget>) -> Self {
         let mut by_key: Vec<_> = (0..events.len()).collect();
         by_key.sort_unstable_by_key(|position| key_of(&events[*position]));
         let bytes = events.iter().map(|event| event.encoded_len() + size_of::<Event>()).sum();
-        Self { events, by_key, revision, bytes }
+        Self { events, by_key, revision, bytes, _memory: memory.overdraw(bytes) }
     }
 }
 
@@ -110,9 +113,9 @@ struct State {
     end: Option<Status>,
 }
 
-pub(super) fn channel() -> (Sender, Receiver) {
+pub(super) fn channel(account: Arc<Account>) -> (Sender, Receiver) {
     let state = Arc::<Mutex<State>>::default();
-    (Sender(state.clone()), Receiver(state))
+    (Sender { state: state.clone(), account }, Receiver(state))
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
@@ -128,16 +131,20 @@ fn wake(mut state: MutexGuard<'_, State>) {
 }
 
 /// Dropping it ends the stream, after the queued items.
-pub(super) struct Sender(Arc<Mutex<State>>);
+pub(super) struct Sender {
+    state: Arc<Mutex<State>>,
+    account: Arc<Account>,
+}
 
 impl Sender {
-    /// Queues a delivery and returns true, unless the inbox is full.
+    /// Queues a delivery and returns true, unless the inbox is full or its connection is behind.
     pub(super) fn offer(&self, delivery: Delivery) -> bool {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         let last = state.content.items.last();
         if !matches!(last, Some(Item::Events(last)) if Arc::ptr_eq(&last.batch, &delivery.batch)) {
-            if state.bytes >= INBOX_BYTES_MAX {
+            if state.bytes >= INBOX_BYTES_MAX || self.account.is_behind(Class::Stream) {
                 state.content.was_full = true;
+                wake(state);
                 return false;
             }
             state.bytes += delivery.batch.bytes;
@@ -150,13 +157,13 @@ impl Sender {
 
     /// Queues a notice even if the inbox is full. Notices answer requests, which a stalled stream does not read.
     pub(super) fn notify(&self, response: WatchResponse) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.content.items.push(Item::Notice(Box::new(response)));
         wake(state);
     }
 
     pub(super) fn fail(&self, status: Status) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.end.get_or_insert(status);
         wake(state);
     }
@@ -173,7 +180,7 @@ pub(super) struct Receiver(Arc<Mutex<State>>);
 impl Receiver {
     pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<Taken, Status>> {
         let mut state = lock(&self.0);
-        if !state.content.items.is_empty() {
+        if !state.content.items.is_empty() || state.content.was_full {
             state.bytes = 0;
             return Poll::Ready(Ok(std::mem::take(&mut state.content)));
         }

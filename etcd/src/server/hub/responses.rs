@@ -45,6 +45,14 @@ impl Responses {
         self.items = items.into();
     }
 
+    /// The size of the batch from which the next response takes its events, or 0.
+    pub(super) fn next_batch_bytes(&self) -> usize {
+        match self.items.front() {
+            Some(Item::Events(delivery)) if self.fragments.is_empty() => delivery.batch.bytes,
+            _ => 0,
+        }
+    }
+
     pub(super) fn next(&mut self) -> Option<Result<WatchResponse, Status>> {
         loop {
             if let Some(fragment) = self.fragments.pop_front() {

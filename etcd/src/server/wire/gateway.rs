@@ -1,6 +1,8 @@
 //! The JSON gateway's framing: a sequence of objects in each direction.
 
 use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use axum::body::Body;
 use axum::response::Response;
@@ -8,12 +10,14 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures::{stream, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
+use hyper::body::{Frame, SizeHint};
 use serde_json::json;
 use tonic::{Code, Status};
 
-use super::{Message, Messages};
+use super::{Message, Messages, Outlet};
 use crate::server::config::REQUEST_BYTES_MAX;
 use crate::server::errors;
+use crate::server::memory::Pieces;
 use crate::store::NESTING_MAX;
 
 /// Leaves room for base64 and field names.
@@ -87,8 +91,28 @@ pub(super) fn encode(message: &impl Message, size: usize) -> Vec<u8> {
     out
 }
 
-pub(super) fn success(encoded: Bytes) -> Response {
-    respond(StatusCode::OK, encoded.into())
+pub(super) fn success(encoded: Pieces) -> Response {
+    respond(StatusCode::OK, Body::new(SizedBody(encoded)))
+}
+
+/// Unlike a stream of the pieces, it has a `Content-Length`.
+struct SizedBody(Pieces);
+
+impl hyper::body::Body for SizedBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Ready(self.0.next().map(|piece| Ok(Frame::data(piece))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.remaining_bytes() == 0
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.remaining_bytes() as u64)
+    }
 }
 
 pub(super) fn failure(status: &Status) -> Response {
@@ -98,7 +122,7 @@ pub(super) fn failure(status: &Status) -> Response {
 }
 
 /// Sends each message as one line in its own HTTP chunk. etcd3gw parses chunks, and other clients lines.
-pub(super) fn stream<R: Message>(responses: Messages<R>) -> Response {
+pub(super) fn stream<R: Message>(responses: Messages<R>, outlet: Outlet) -> Response {
     let lines = stream::unfold(Some(responses), |responses| async move {
         let mut responses = responses?;
         Some(match responses.next().await? {
@@ -106,7 +130,10 @@ pub(super) fn stream<R: Message>(responses: Messages<R>) -> Response {
             Err(status) => (error_line(&status), None),
         })
     });
-    respond(StatusCode::OK, Body::from_stream(lines.map(Ok::<_, Infallible>)))
+    respond(
+        StatusCode::OK,
+        Body::from_stream(lines.map(move |line| Ok::<_, Infallible>(outlet.charge(line).into_one()))),
+    )
 }
 
 fn result_line(message: &impl Message) -> Vec<u8> {

@@ -2,11 +2,12 @@
 
 use std::any::TypeId;
 use std::convert::Infallible;
+use std::pin::Pin;
 
 use axum::body::Body;
 use axum::response::Response;
 use bytes::{Buf, Bytes, BytesMut};
-use futures::{stream, Stream, StreamExt};
+use futures::{stream, FutureExt, Stream, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue};
 use http_body_util::StreamBody;
@@ -15,13 +16,17 @@ use prost::encoding::{decode_key, decode_varint, skip_field, DecodeContext, Wire
 use prost::DecodeError;
 use tonic::Status;
 
-use super::{Message, Messages};
+use super::{Message, Messages, Outlet};
 use crate::proto::TxnRequest;
 use crate::server::config::REQUEST_BYTES_MAX;
 use crate::server::errors;
+use crate::server::memory::Pieces;
 use crate::store::{StoreError, NESTED_OPERATIONS_MAX, NESTING_MAX};
 
 const PREFIX_BYTES: usize = 5;
+
+/// A frame of this size takes no further message.
+const COALESCED_BYTES_MAX: usize = 8 << 10;
 
 /// Removes the first message from `buffer`, if it is complete.
 pub(super) fn split(buffer: &mut BytesMut) -> Result<Option<Bytes>, Status> {
@@ -90,26 +95,39 @@ fn for_each_message(mut encoded: &[u8], visit: Visit<'_>) -> Result<(), Status> 
 }
 
 pub(super) fn encode(message: &impl Message, size: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(PREFIX_BYTES + size);
-    out.push(0);
-    out.extend_from_slice(&u32::try_from(size).expect("responses are limited to less than 4 GiB").to_be_bytes());
-    message.encode_raw(&mut out);
+    let mut out = Vec::new();
+    append(&mut out, message, size);
     out
 }
 
-pub(super) fn success(encoded: Bytes) -> Response {
-    respond(stream::iter([Frame::data(encoded), trailers(None)]))
+fn append(out: &mut Vec<u8>, message: &impl Message, size: usize) {
+    out.reserve(PREFIX_BYTES + size);
+    out.push(0);
+    out.extend_from_slice(&u32::try_from(size).expect("responses are limited to less than 4 GiB").to_be_bytes());
+    message.encode_raw(out);
 }
 
-pub(super) fn stream<R: Message>(responses: Messages<R>) -> Response {
-    respond(stream::unfold(Some(responses), |responses| async move {
-        let mut responses = responses?;
-        Some(match responses.next().await {
-            Some(Ok(message)) => (Frame::data(encode(&message, message.encoded_len()).into()), Some(responses)),
-            Some(Err(status)) => (trailers(Some(&status)), None),
-            None => (trailers(None), None),
-        })
-    }))
+pub(super) fn success(encoded: Pieces) -> Response {
+    respond(stream::iter(encoded.map(Frame::data).chain([trailers(None)])))
+}
+
+pub(super) fn stream<R: Message>(responses: Messages<R>, outlet: Outlet) -> Response {
+    let frames = stream::unfold(Some((responses.peekable(), outlet)), |state| async move {
+        let (mut responses, outlet) = state?;
+        let mut encoded = match responses.next().await {
+            Some(Ok(message)) => encode(&message, message.encoded_len()),
+            end => {
+                let last = trailers(end.and_then(Result::err).as_ref());
+                return Some((stream::iter([last]).right_stream(), None));
+            }
+        };
+        while outlet.coalesces && encoded.len() < COALESCED_BYTES_MAX {
+            let Some(Some(Ok(message))) = Pin::new(&mut responses).next_if(Result::is_ok).now_or_never() else { break };
+            append(&mut encoded, &message, message.encoded_len());
+        }
+        Some((stream::iter(outlet.charge(encoded).map(Frame::data)).left_stream(), Some((responses, outlet))))
+    });
+    respond(frames.flatten())
 }
 
 fn trailers(error: Option<&Status>) -> Frame<Bytes> {
