@@ -12,7 +12,8 @@ use crate::http::Lines;
 use crate::HttpClient;
 
 /// The errors which promise that a request had no effect.
-const REFUSALS: [&str; 2] = ["etcdserver: no leader", "etcdserver: too many requests"];
+const REFUSALS: [&str; 3] =
+    ["etcdserver: no leader", "etcdserver: too many requests", "there is no connection available"];
 
 /// Sends each request once. Paths are relative to `/v3/`.
 #[derive(Clone, Debug)]
