@@ -185,7 +185,7 @@ impl Options {
         let matches = environment::prepare(Self::command()).try_get_matches_from(&arguments);
         let matches = matches.map_err(|error| errors::explain(error, &arguments, &Self::command()))?;
         let mut options = Self::from_arg_matches(&matches)?;
-        options.warnings = environment::check_names(&Self::command(), &matches)?;
+        options.warnings = environment::check(&Self::command(), &matches)?;
         let unknown_targets = options.log.unknown_targets.iter();
         options.warnings.extend(unknown_targets.map(|target| format!("log filter has an unknown target: {target}")));
         Ok(options)

@@ -11,7 +11,8 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::net::TcpListener;
 
-use crate::command::check;
+use crate::command::{check, command};
+use crate::pair::bequest;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unusable_files_stop_a_node_at_startup_with_the_cause_and_no_secret() {
@@ -52,6 +53,39 @@ async fn unusable_files_stop_a_node_at_startup_with_the_cause_and_no_secret() {
         assert!(!output.contains("s3cr3t") && !output.contains("PRIVATE"), "{output}");
     }
     assert!(!node.data_dir.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_setting_is_refused_if_it_opens_access_and_reported_otherwise() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let unused = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = unused.local_addr().expect("it is bound");
+    let node =
+        Node::new(Path::new(env!("CARGO_BIN_EXE_bequest")), 1, &format!("zk://{address}/p"), dir.path().join("data"));
+    let serve = node.expect("free ports").command().env("BEQUEST_LOG", "warn");
+    for name in ["HTTP_TOKENS", "HTTP_CLIENT_CA", "PEER_CERT", "PEER_KEY", "PEER_CA", "ZK_CREDENTIALS"] {
+        for value in ["", " \r", "\"\" # later"] {
+            check(serve.clone().env(format!("BEQUEST_{name}"), value), 2, &format!("{name} is empty, so anyone")).await;
+        }
+    }
+    for flag in ["--http-tokens", "--http-cert", "--zk-ca"] {
+        check(serve.clone().args([flag, ""]), 2, &format!("{flag} is empty")).await;
+    }
+    check(command(&format!("zk://{address}/p"), "init --voters 1").env("BEQUEST_ZK_CREDENTIALS", ""), 2, "anyone")
+        .await;
+
+    // Each of these passes the check of the settings, and then fails for a missing file.
+    let with_tokens = serve.args(["--http-tokens", "./missing"]);
+    let run = bequest().args(["run", "--role", "r", "--endpoints", &address.to_string(), "--", "./missing"]);
+    for (command, names) in [
+        (&with_tokens, &["HTTP_CLIENT_CA", "HTTP_CERT", "HTTP_KEY", "ZK_CA", "ZK_CERT", "ZK_KEY"][..]),
+        (&run, &["CACERT", "CERT", "KEY", "TOKEN_FILE", "ZK_CREDENTIALS"]),
+    ] {
+        let command = names.iter().fold(command.clone(), |command, name| command.env(format!("BEQUEST_{name}"), ""));
+        let output = check(command.env("BEQUEST_HTTP_TOKENS", ""), 1, "./missing").await;
+        assert!(names.iter().all(|name| output.contains(&format!("BEQUEST_{name} is empty"))), "{output}");
+        assert_eq!(output.matches("is empty").count(), names.len(), "{output}");
+    }
 }
 
 /// Joins lines with the blanks, comments and line ends that editors leave.

@@ -1,5 +1,7 @@
 //! Environment variables that are empty, unknown or misspelt.
 
+mod empty;
+
 use std::collections::BTreeSet;
 
 use bequest::endpoint::clean;
@@ -24,12 +26,20 @@ pub(super) fn prepare(command: Command) -> Command {
     })
 }
 
+/// Returns a warning for each setting that has no effect.
+///
+/// # Errors
+/// If it would be unsafe to continue without one of them.
+pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
+    Ok([empty::check(command, matches)?, check_names(command, matches)?].concat())
+}
+
 /// Returns a warning for each variable that looks like a setting and is not one.
 ///
 /// # Errors
 /// If a command would use a default in place of a misspelt variable, because it could change the wrong group. A node
 /// starts regardless: the variable may belong to the operator's scripts, or to another release.
-pub(super) fn check_names(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
+fn check_names(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
     let unknown = unknown_variables(command);
     if matches.subcommand_name() != Some("serve") {
         let (command, matches) = innermost(command, matches);

@@ -1,0 +1,110 @@
+//! Security settings that are empty, as a template leaves them when its own variable is missing.
+
+use std::ffi::OsStr;
+
+use bequest::endpoint::clean;
+use bequest::Address;
+use clap::error::ErrorKind;
+use clap::{ArgMatches, Command, Error};
+
+use super::{innermost, variable};
+
+/// Each security option by its ID, and what happens without it.
+const OPTIONS: [(&[&str], &str); 9] = [
+    (&["http_tokens"], "the client port accepts no token"),
+    (&["http_client_ca"], "the client port accepts no client certificate"),
+    (&["http_cert", "http_key"], "the client port is not encrypted"),
+    (&["peer_cert", "peer_key", "peer_ca"], "peers are not authenticated"),
+    (&["zk_credentials", "previous_credentials"], "no credentials are read from a file"),
+    (&["zk_ca"], "connections to ZooKeeper are not encrypted"),
+    (&["cacert"], "connections to the nodes are not encrypted"),
+    (&["zk_cert", "zk_key", "cert", "key"], "no client certificate is presented"),
+    (&["token_file"], "no token is sent"),
+];
+
+/// Returns a warning for each security variable of the command that is empty, and for each one that `dev` ignores.
+///
+/// # Errors
+/// If a flag is empty, or an empty variable would give strangers access.
+pub(super) fn check(root: &Command, matches: &ArgMatches) -> Result<Vec<String>, Error> {
+    let subcommand = matches.subcommand_name().unwrap_or_default();
+    if subcommand == "dev" {
+        return Ok(ignored_by_dev(root));
+    }
+    let (command, matches) = innermost(root, matches);
+    let refuse = |message: String| Err(Error::raw(ErrorKind::InvalidValue, message + "\n"));
+    let mut warnings = Vec::new();
+    for arg in command.get_arguments().chain(root.get_arguments()) {
+        let id = arg.get_id().as_str();
+        let Some(effect) = effect_of_omitting(id) else { continue };
+        let empty_variable = variable(arg).filter(|name| std::env::var_os(name).is_some_and(|value| is_empty(&value)));
+        match (value(matches, id), empty_variable) {
+            (Some(value), _) if is_empty(value) => {
+                return refuse(format!("--{} is empty; pass a file, or omit the flag", id.replace('_', "-")));
+            }
+            (None, Some(name)) => match exposure(subcommand, id, matches) {
+                Some(exposure) => {
+                    return refuse(format!(
+                        "{name} is empty, so {exposure}; set it to a file, or unset it to accept that"
+                    ));
+                }
+                None => warnings.push(format!("{name} is empty, so {effect}; set it to a file, or unset it")),
+            },
+            _ => {}
+        }
+    }
+    Ok(warnings)
+}
+
+/// Returns the access that strangers get if the option is omitted.
+fn exposure(subcommand: &str, id: &str, matches: &ArgMatches) -> Option<&'static str> {
+    let lacks = |id| value(matches, id).is_none();
+    let address = || value(matches, "zk")?.to_str()?.parse::<Address>().ok();
+    match id {
+        "http_tokens" | "http_client_ca" if lacks("http_tokens") && lacks("http_client_ca") => {
+            Some("anyone who reaches the client port could read and write")
+        }
+        "peer_cert" | "peer_key" | "peer_ca" => Some("anyone who reaches the peer port could change the data"),
+        "zk_credentials" if ["init", "serve", "restore"].contains(&subcommand) => {
+            address()?.credentials.is_none().then_some("anyone who reaches ZooKeeper could change new znodes")
+        }
+        _ => None,
+    }
+}
+
+fn ignored_by_dev(root: &Command) -> Vec<String> {
+    let serve = root.find_subcommand("serve").into_iter().chain([root]).flat_map(Command::get_arguments);
+    let names = serve.filter(|arg| effect_of_omitting(arg.get_id().as_str()).is_some()).filter_map(variable);
+    let names = names.filter(|name| std::env::var_os(name).is_some());
+    names.map(|name| format!("ignoring {name}: this cluster is on loopback, without TLS or authentication")).collect()
+}
+
+fn effect_of_omitting(id: &str) -> Option<&'static str> {
+    OPTIONS.iter().find(|(ids, _)| ids.contains(&id)).map(|(_, effect)| *effect)
+}
+
+fn value<'a>(matches: &'a ArgMatches, id: &str) -> Option<&'a OsStr> {
+    matches.try_get_raw(id).ok()??.next()
+}
+
+fn is_empty(value: &OsStr) -> bool {
+    value.to_str().is_some_and(|text| clean(text).is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::super::all_arguments;
+    use super::*;
+    use crate::options::Options;
+
+    #[test]
+    fn every_security_option_is_listed() {
+        let command = Options::command();
+        let is_security =
+            |arg: &&clap::Arg| arg.get_help_heading().is_some_and(|heading| heading.ends_with("security"));
+        let ids: Vec<_> = all_arguments(&command).filter(is_security).map(|arg| arg.get_id().as_str()).collect();
+        assert!(ids.len() >= 15 && ids.iter().all(|id| effect_of_omitting(id).is_some()), "{ids:?}");
+    }
+}
