@@ -1,5 +1,7 @@
 //! The coordination commands, on an etcd group.
 
+mod signals;
+
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::Path;

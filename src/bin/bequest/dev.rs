@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bequest_harness::{data_folder, Cluster, Installation, Node, ZooKeeperServer};
-use tokio::signal::unix::SignalKind;
 use tokio::time::sleep;
 
 use crate::logging::print;
@@ -23,7 +22,7 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// Runs ZooKeeper and two nodes until a signal arrives, then stops them and deletes their temporary data.
 pub(crate) async fn dev(options: Dev) -> Result<()> {
-    let mut shutdown = signals::first_of(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
+    let mut shutdown = signals::interruption()?;
     let installation = Installation::find(options.zookeeper.as_deref())?;
     let addresses = http_addresses(options.port)?;
     let (dir, is_temporary) = data_folder("bequest-dev", options.dir.as_deref())?;

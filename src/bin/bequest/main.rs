@@ -73,7 +73,7 @@ fn run(options: Options, log: &Log) -> Result<ExitCode> {
     options.zookeeper.load()?.register_default();
     // These need few threads, and their commands must inherit unchanged limits.
     if let Command::Recipe(recipe) = options.command {
-        return recipes::run(recipe).map(|()| ExitCode::SUCCESS);
+        return recipes::run(recipe);
     }
     let connections = host::take()?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;

@@ -10,7 +10,6 @@ use bequest::etcd::{self, Etcd};
 use bequest::security::{guard, with_login};
 use bequest::{DiskSync, Group, GroupError, JoinError, Node};
 use tokio::net::TcpListener;
-use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 
 use super::http::{self, Service};
@@ -37,7 +36,7 @@ pub(crate) async fn serve(options: Serve, connections: usize, log_lines_dropped:
     let (listener, http) = listen(&options).await?;
     security.clients.warn_if_exposed(listener.local_addr()?);
     let http = security.client_address(http);
-    let mut shutdown = signals::first_of(&[SignalKind::terminate(), SignalKind::interrupt()])?;
+    let mut shutdown = signals::shutdown()?;
     let listener = Bounded::new(listener, connections, IDLE_MAX);
     let keeper = options.place.cluster.without_credentials();
     let service = Service::new(options.node, options.place.group.clone(), keeper, log_lines_dropped);

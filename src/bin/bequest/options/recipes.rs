@@ -36,6 +36,9 @@ pub(crate) struct Run {
     /// Name of the role. One of the processes with this role runs its command.
     #[arg(long, value_name = "NAME", value_parser = name, env = "BEQUEST_ROLE")]
     pub(crate) role: String,
+    /// Run the command once, and exit with its status: 128+N after signal N, or 75 if the role was lost meanwhile.
+    #[arg(long)]
+    pub(crate) once: bool,
     #[command(flatten)]
     pub(crate) supervised: Supervised,
     #[command(flatten)]
@@ -165,7 +168,7 @@ pub(crate) struct Supervised {
     /// Time between SIGTERM and SIGKILL, at most half of --ttl [default: a fifth of --ttl]
     #[arg(long, value_name = "TIME", value_parser = duration, env = "BEQUEST_GRACE")]
     pub(crate) grace: Option<Duration>,
-    /// The program and its arguments. It is started again whenever it exits.
+    /// The program and its arguments. By default, it is started again whenever it exits.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }

@@ -12,6 +12,7 @@ use tokio::process::{ChildStdin, Command};
 use tokio::time::{sleep, timeout};
 
 use super::helper;
+use super::relay::{Attached, Relay};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Killed processes stay in their group until they are reaped, which a container's first process may never do.
@@ -21,10 +22,16 @@ const REAP_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Child {
     pub(super) group: Group,
     pub(super) guard: Guard,
+    attached: Attached,
 }
 
 impl Child {
-    pub(super) async fn start(command: &[OsString], variables: &[(&str, &OsStr)], claim: &Claim) -> io::Result<Self> {
+    pub(super) async fn start(
+        command: &[OsString],
+        variables: &[(&str, &OsStr)],
+        claim: &Claim,
+        relay: &Relay,
+    ) -> io::Result<Self> {
         let mut leader = Command::from(helper::launcher(command)?).envs(variables.iter().copied()).spawn()?;
         let mut gate = leader.stdin.take().expect("piped");
         let id = leader.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("not yet reaped");
@@ -33,13 +40,13 @@ impl Child {
         let guard = Guard { deadlines: process.stdin.take().expect("piped"), process, deadline };
         // If this fails, the launcher has exited, which the caller learns from its status.
         let _ = gate.write_all(b"\n").await;
-        Ok(Self { group: Group { leader, id }, guard })
+        Ok(Self { group: Group { leader, id }, guard, attached: relay.attach(id) })
     }
 
     /// Sends SIGTERM to the group, and SIGKILL after `grace` or when the claim is no longer valid. Returns when the
     /// group is gone.
     pub(super) async fn stop(self, claim: &Claim, grace: Duration) -> io::Result<ExitStatus> {
-        let Self { mut group, mut guard } = self;
+        let Self { mut group, mut guard, attached } = self;
         group.signal(Signal::TERM);
         // A stopped process would not handle the signal.
         group.signal(Signal::CONT);
@@ -57,6 +64,7 @@ impl Child {
             group.signal(Signal::KILL);
         }
         // Before the group's ID can be reused.
+        drop(attached);
         let _ = guard.process.kill().await;
         let status = group.leader.wait().await;
         let _ = timeout(REAP_TIMEOUT, group.emptied()).await;

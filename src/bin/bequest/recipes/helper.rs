@@ -17,10 +17,12 @@ use std::time::Duration;
 use bequest::etcd::recipes::BootTime;
 use rustix::process::{getppid, kill_process_group, Pid, Signal};
 
+use crate::signals;
+
 const GUARD: &str = "__guard";
 const LAUNCHER: &str = "__launch";
 /// What shells return for a command that they cannot start.
-const CANNOT_START: u8 = 127;
+pub(super) const CANNOT_START: u8 = 127;
 
 /// Returns the command of a launcher, which starts `command` after one byte on its stdin.
 pub(super) fn launcher(command: &[OsString]) -> io::Result<Command> {
@@ -62,6 +64,7 @@ pub(crate) fn run_if_requested() -> Option<ExitCode> {
         [name, group, deadline] if name == GUARD => {
             // Killing group 1 would signal every process.
             let group = pid(group).filter(|group| !group.is_init())?;
+            ignore_signals();
             wait_for_deadline(decode(deadline.to_str()?)?);
             let _ = kill_process_group(group, Signal::KILL);
             Some(ExitCode::SUCCESS)
@@ -73,6 +76,14 @@ pub(crate) fn run_if_requested() -> Option<ExitCode> {
             Some(CANNOT_START.into())
         }
         _ => None,
+    }
+}
+
+/// `systemctl kill` signals every process of a unit. If the guard died of that, the command would be restarted.
+fn ignore_signals() {
+    if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_io().build() {
+        // The handlers outlive their listener.
+        runtime.block_on(async { drop(signals::interruption()) });
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::connect::{connect, own_name};
-use super::supervisor::{shutdown, Backoff, End, Supervisor};
+use super::supervisor::{Backoff, End, Supervisor};
 use crate::logging::print;
 use crate::options::recipes::{InPool, Supervised, Task, Worker};
 use crate::output::{print_list, Row};
@@ -89,17 +89,16 @@ fn task_row(task: TaskInfo) -> Row {
 async fn run(supervised: Supervised, pool: InPool) -> Result<()> {
     let supervisor = Arc::new(Supervisor::new(&supervised)?);
     let name = own_name(&supervised.presence);
-    let pool = open(pool).await?;
-    let mut shutdown = shutdown()?;
+    let join = async { anyhow::Ok(open(pool).await?.join(&name, supervised.presence.ttl).await?) };
     let mut worker = tokio::select! {
-        worker = pool.join(&name, supervised.presence.ttl) => worker?,
-        () = &mut shutdown => return Ok(()),
+        worker = Box::pin(join) => worker?,
+        _ = supervisor.relay.shutdown() => return Ok(()),
     };
     tracing::info!(name, "worker joined");
     let mut tasks = JoinSet::new();
     let result = loop {
         tokio::select! {
-            () = &mut shutdown => break Ok(()),
+            _ = supervisor.relay.shutdown() => break Ok(()),
             Some(_) = tasks.join_next() => {}
             assignment = worker.next() => match assignment {
                 Ok(assignment) => {
@@ -120,7 +119,8 @@ async fn keep_running(supervisor: Arc<Supervisor>, Assignment { task, value, cla
     let mut backoff = Backoff::new();
     loop {
         let started = Instant::now();
-        if supervisor.run(&claim, &variables, std::future::pending()).await != End::Exited {
+        let (end, _) = supervisor.run(&claim, &variables, std::future::pending::<()>()).await;
+        if !matches!(end, End::Exited | End::Unguarded) {
             return;
         }
         let _ = tokio::time::timeout(backoff.after_run_since(started), claim.stopping(supervisor.grace)).await;

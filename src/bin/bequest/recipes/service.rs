@@ -6,13 +6,13 @@ use anyhow::{Context, Result};
 use bequest::etcd::recipes::{Instance, MembershipEvent, Registry};
 
 use super::connect::{connect, own_name};
-use super::supervisor::shutdown;
 use crate::options::recipes::{InService, Presence, Service};
 use crate::output::{print_list, Row};
+use crate::signals;
 
 pub(super) async fn service(command: Service) -> Result<()> {
     match command {
-        Service::Register { service, presence, value } => register(open(service).await?, presence, value).await,
+        Service::Register { service, presence, value } => register(service, presence, value).await,
         Service::List { service, format } => {
             print_list("instances", open(service).await?.instances().await?.into_iter().map(row), format.json);
             Ok(())
@@ -25,11 +25,12 @@ async fn open(options: InService) -> Result<Registry> {
     Ok(Registry::new(&connect(options.target).await?, &options.service)?)
 }
 
-async fn register(registry: Registry, presence: Presence, value: String) -> Result<()> {
+async fn register(service: InService, presence: Presence, value: String) -> Result<()> {
     let name = own_name(&presence);
-    let mut shutdown = shutdown()?;
+    let mut shutdown = signals::shutdown()?;
+    let register = async { anyhow::Ok(open(service).await?.register(&name, value, presence.ttl).await?) };
     let registration = tokio::select! {
-        registration = registry.register(&name, value, presence.ttl) => registration?,
+        registration = Box::pin(register) => registration?,
         () = &mut shutdown => return Ok(()),
     };
     tracing::info!(name, "instance registered");

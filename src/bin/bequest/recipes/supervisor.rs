@@ -3,38 +3,38 @@
 use std::ffi::{OsStr, OsString};
 use std::future::Future;
 use std::path::Path;
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Result};
 use bequest::etcd::recipes::Claim;
 use rustix::fs::{access, Access};
-use tokio::signal::unix::SignalKind;
 
 use super::child::Child;
+use super::relay::Relay;
 use crate::options::recipes::Supervised;
-use crate::signals;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// A command that has run for this long also starts over at the minimum.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-
-/// Returns a future that completes at a request to shut down.
-pub(super) fn shutdown() -> Result<impl Future<Output = ()> + Unpin> {
-    signals::first_of(&[SignalKind::terminate(), SignalKind::interrupt()])
-}
 
 /// Why a run has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     /// The command exited by itself, or could not start.
     Exited,
+    /// The claim was stopping before the command could start.
+    NotStarted,
     ClaimStopping,
+    /// Without its guard, the command could outlive the claim.
+    Unguarded,
     Shutdown,
 }
 
 pub(super) struct Supervisor {
     command: Vec<OsString>,
     pub(super) grace: Duration,
+    pub(super) relay: Relay,
 }
 
 impl Supervisor {
@@ -45,48 +45,50 @@ impl Supervisor {
         // A standby would otherwise find this out only when it is needed.
         let program = &options.command[0];
         ensure!(is_runnable(program), "command not found or not executable: {program:?}; check its path and PATH");
-        Ok(Self { command: options.command.clone(), grace })
+        Ok(Self { command: options.command.clone(), grace, relay: Relay::start()? })
     }
 
-    /// Runs the command once. When this returns, its whole process group is gone.
+    /// Runs the command once, and returns its status if it started. When this returns, its whole process group is gone.
     pub(super) async fn run(
         &self,
         claim: &Claim,
         variables: &[(&str, &OsStr)],
-        shutdown: impl Future<Output = ()>,
-    ) -> End {
+        shutdown: impl Future,
+    ) -> (End, Option<ExitStatus>) {
         if claim.stop_reason(self.grace).is_some() {
-            return End::ClaimStopping;
+            return (End::NotStarted, None);
         }
         let token = OsString::from(claim.token().to_string());
         let variables = [variables, &[("BEQUEST_FENCING_TOKEN", &token)]].concat();
-        let mut child = match Child::start(&self.command, &variables, claim).await {
+        let mut child = match Child::start(&self.command, &variables, claim, &self.relay).await {
             Ok(child) => child,
             Err(error) => {
                 tracing::error!(%error, "cannot start the command");
-                return End::Exited;
+                return (End::Exited, None);
             }
         };
         tracing::info!(pid = child.group.id(), token = claim.token(), "command started");
         let end = tokio::select! {
             biased;
-            () = shutdown => End::Shutdown,
+            _ = shutdown => End::Shutdown,
             reason = claim.stopping(self.grace) => {
                 tracing::info!(%reason, "stopping the command");
                 End::ClaimStopping
             }
-            () = child.group.exited() => End::Exited,
             () = child.guard.extend(claim) => {
                 tracing::warn!("the guard process has exited; stopping the command");
-                End::Exited
+                End::Unguarded
             }
+            () = child.group.exited() => End::Exited,
         };
-        match child.stop(claim, self.grace).await {
-            Ok(status) if end == End::Exited => tracing::warn!(%status, "command exited"),
+        let status = child.stop(claim, self.grace).await;
+        match &status {
+            Ok(status) if end == End::Exited && !status.success() => tracing::warn!(%status, "command exited"),
+            Ok(status) if end == End::Exited => tracing::info!(%status, "command exited"),
             Ok(status) => tracing::info!(%status, "command stopped"),
             Err(error) => tracing::error!(%error, "cannot read the command's exit status"),
         }
-        end
+        (end, status.ok())
     }
 }
 
