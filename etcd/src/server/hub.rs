@@ -1,7 +1,7 @@
 //! Delivers the store's events to watch streams.
 //!
 //! One thread owns all watches. It reads each new revision once, and puts references to it into the inboxes of the
-//! streams that want it. It never waits for a stream: when an inbox is full or its connection is behind, its watches
+//! streams that want it. It never waits for a stream: when an inbox or its connection's share is full, its watches
 //! are set aside, and later catch up from the store's history. Every response passes through the inbox in the order in
 //! which the thread decided it, so that progress cannot overtake events.
 
@@ -74,6 +74,7 @@ impl Watches {
             ticks,
             account,
             room: None,
+            resumption: None,
         };
         Box::pin(futures::stream::poll_fn(move |context| stream.poll_next(context).map(Some)))
     }
@@ -109,6 +110,8 @@ struct WatchStream {
     ticks: Interval,
     account: Arc<Account>,
     room: Option<BoxFuture<'static, ()>>,
+    /// Exists while watches are set aside, and completes when they can take events again.
+    resumption: Option<BoxFuture<'static, ()>>,
 }
 
 impl WatchStream {
@@ -126,11 +129,20 @@ impl WatchStream {
             while self.ticks.poll_tick(context).is_ready() {
                 self.link.send(Order::Tick);
             }
+            self.poll_resumption(context);
             let taken = ready!(self.inbox.poll_take(context))?;
             if taken.was_full {
-                self.link.send(Order::Resume);
+                let account = self.account.clone();
+                self.resumption = Some(Box::pin(async move { account.room_for_events().await }));
+                self.poll_resumption(context);
             }
             self.responses.refill(taken.items);
+        }
+    }
+
+    fn poll_resumption(&mut self, context: &mut Context<'_>) {
+        if self.resumption.take_if(|resumption| resumption.poll_unpin(context).is_ready()).is_some() {
+            self.link.send(Order::Resume);
         }
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-pub(super) use self::account::{Account, Pieces, Reservation};
+pub(super) use self::account::{Account, Pieces, QueuedEvents, Reservation};
 use self::pool::Pool;
 use super::budget::Budget;
 
@@ -84,7 +84,7 @@ impl fmt::Debug for Connection {
 type Accounts = Mutex<Vec<Weak<Account>>>;
 
 pub(super) struct ResponseMemory {
-    /// The events that are queued for watch streams. Exceeding it refuses nothing, but evicts.
+    /// The events that are queued for all watches, each counted once. Exceeding it refuses nothing, but evicts.
     pub(super) events: Arc<Budget>,
     pools: Arc<Pools>,
     accounts: Arc<Accounts>,
@@ -102,7 +102,7 @@ impl ResponseMemory {
         let (events, accounts) = (Budget::new(bytes_max / 2), Arc::<Accounts>::default());
         Self {
             evictor: tokio::spawn(evict(pools.clone(), events.clone(), accounts.clone())).abort_handle(),
-            anonymous: Account::new(pools.clone(), 1, watch::Sender::default()),
+            anonymous: Account::new(pools.clone(), &events, 1, watch::Sender::default()),
             events,
             pools,
             accounts,
@@ -112,7 +112,7 @@ impl ResponseMemory {
     pub(super) fn account(&self, connection: Option<&Connection>) -> Arc<Account> {
         let Some(connection) = connection else { return self.anonymous.clone() };
         let open = || {
-            let account = Account::new(self.pools.clone(), 2, connection.evicted.clone());
+            let account = Account::new(self.pools.clone(), &self.events, 2, connection.evicted.clone());
             let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
             if accounts.len() == accounts.capacity() {
                 accounts.retain(|account| account.strong_count() > 0);

@@ -196,35 +196,47 @@ async fn streams_pause_at_their_connections_share_and_lose_nothing() {
     }
 }
 
-#[tokio::test]
-async fn a_watch_that_was_set_aside_with_its_connection_catches_up() {
-    let slow = node().await;
-    let mut watcher = slow.watcher().await;
-    watcher.create(key_from("a", 0)).await;
-    slow.put("large", vec![0; MEMORY_BYTES / 7]).await;
-    let (mut stream, mut unread) =
-        (slow.post(path::WATCH, GRPC, open(create("large", 1))).await.into_body(), Vec::new());
-    while size(&unread) < MEMORY_BYTES / 7 {
-        unread.push(soon(stream.frame()).await.unwrap().unwrap().into_data().unwrap());
+/// Opens a watch of `k` whose client takes only the response to its creation, and then queues events for it.
+async fn stall_watcher(node: &Node) -> (Body, Bytes) {
+    let mut stream = node.post(path::WATCH, GRPC, open(create("k", 0))).await.into_body();
+    let created = soon(stream.frame()).await.unwrap().unwrap().into_data().unwrap();
+    for _ in 0..3 {
+        node.put("k", value()).await;
     }
-    let mut other = slow.connect().watcher().await;
-    other.create(key_from("a", 0)).await;
-    let revision = slow.put("a", "1").await;
-    assert_eq!(revisions(&other.next().await), [revision]);
-    assert!(watcher.next().now_or_never().is_none());
-    drop(unread);
-    assert_eq!(revisions(&watcher.next().await), [revision]);
+    (stream, created)
 }
 
 #[tokio::test]
-async fn a_stalled_watcher_is_evicted_when_its_queued_events_take_too_much() {
+async fn a_watch_is_set_aside_while_its_connection_has_its_share_of_events_queued() {
     let slow = node().await;
-    let mut stream = slow.post(path::WATCH, GRPC, open(create("k", 0))).await.into_body();
-    let _created = soon(stream.frame()).await;
-    for _ in 0..6 {
-        slow.put("k", value()).await;
+    let (mut watcher, mut other) = (slow.watcher().await, slow.connect().watcher().await);
+    watcher.create(key_from("a", 0)).await;
+    other.create(key_from("a", 0)).await;
+    let stalled = stall_watcher(&slow).await;
+    // The second write cannot share a batch with the events of `k`.
+    for _ in 0..2 {
+        let revision = slow.put("a", "1").await;
+        assert_eq!(revisions(&other.next().await), [revision]);
     }
-    soon(slow.connection.evicted()).await;
+    let (last, mut received) = (slow.server.stats().revision as i64, Vec::new());
+    while let Ok(response) = tokio::time::timeout(Duration::from_millis(200), watcher.next()).await {
+        received.extend(revisions(&response));
+    }
+    assert!(!received.contains(&last));
+    drop(stalled);
+    while received.len() < 2 {
+        received.extend(revisions(&watcher.next().await));
+    }
+    assert_eq!(received, [last - 1, last]);
+}
+
+#[tokio::test]
+async fn stalled_watchers_are_evicted_when_their_queued_events_take_too_much() {
+    let node = node().await;
+    let (first, second) = (node.connect(), node.connect());
+    let _stalled = (stall_watcher(&first).await, stall_watcher(&second).await);
+    soon(first.connection.evicted()).await;
+    assert!(node.connection.evicted().now_or_never().is_none());
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! The bounded queue from the hub's thread to one stream.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -12,7 +13,7 @@ use crate::proto::watch_create_request::FilterType;
 use crate::proto::{Event, WatchCreateRequest, WatchResponse};
 use crate::server::budget::{Budget, Charge};
 use crate::server::errors;
-use crate::server::memory::{Account, Class};
+use crate::server::memory::{Account, QueuedEvents};
 
 /// An inbox that holds this much accepts no further batch. It counts whole batches, since it keeps them in memory.
 const INBOX_BYTES_MAX: usize = 1 << 20;
@@ -65,7 +66,12 @@ pub(super) struct Delivery {
     pub(super) batch: Arc<Batch>,
     /// The first revision that the watch wants.
     pub(super) from: i64,
+    /// Set when the delivery is queued.
+    pub(super) charge: Option<Arc<QueuedEvents>>,
 }
+
+/// The charges for one batch, by connection. A connection pays once, however many of its watches share the batch.
+pub(super) type Charges = HashMap<*const Account, Option<Arc<QueuedEvents>>>;
 
 impl Delivery {
     /// The selected events, in the order in which they happened.
@@ -137,16 +143,21 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Queues a delivery and returns true, unless the inbox is full or its connection is behind.
-    pub(super) fn offer(&self, delivery: Delivery) -> bool {
+    /// Queues a delivery and returns true, unless the inbox or its connection's share is full.
+    pub(super) fn offer(&self, mut delivery: Delivery, charges: &mut Charges) -> bool {
         let mut state = lock(&self.state);
         let last = state.content.items.last();
-        if !matches!(last, Some(Item::Events(last)) if Arc::ptr_eq(&last.batch, &delivery.batch)) {
-            if state.bytes >= INBOX_BYTES_MAX || self.account.is_behind(Class::Stream) {
-                state.content.was_full = true;
-                wake(state);
-                return false;
-            }
+        let is_new = !matches!(last, Some(Item::Events(last)) if Arc::ptr_eq(&last.batch, &delivery.batch));
+        if !is_new || state.bytes < INBOX_BYTES_MAX {
+            let charge = || self.account.queue_events(delivery.batch.bytes).map(Arc::new);
+            delivery.charge = charges.entry(Arc::as_ptr(&self.account)).or_insert_with(charge).clone();
+        }
+        if delivery.charge.is_none() {
+            state.content.was_full = true;
+            wake(state);
+            return false;
+        }
+        if is_new {
             state.bytes += delivery.batch.bytes;
         }
         state.bytes += size_of::<Item>();

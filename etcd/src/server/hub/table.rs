@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::inbox::{Batch, Delivery};
+use super::inbox::{Batch, Charges, Delivery};
 use super::index::{Group, StreamId, WatchKey};
 use super::stream::{Phase, Stream, Watch};
 
@@ -20,7 +20,7 @@ pub(super) struct Table {
 impl Table {
     /// Offers a batch that starts at revision `from` to the matched watches in `phase`.
     pub(super) fn deliver(&mut self, matched: &BTreeMap<u64, &Group>, batch: Batch, phase: Phase, from: i64) {
-        let batch = Arc::new(batch);
+        let (batch, mut charges) = (Arc::new(batch), Charges::new());
         for &(stream_id, watch_id) in matched.values().flat_map(|group| &group.watches) {
             let stream = self.streams.get_mut(&stream_id).expect("an indexed watch has its stream");
             let watch = stream.watches.get_mut(&watch_id).expect("an indexed watch is in its stream");
@@ -28,9 +28,14 @@ impl Table {
             if watch.phase != phase || would_leave_gap || watch.next > batch.revision {
                 continue;
             }
-            let delivery =
-                Delivery { watch_id, selection: watch.selection.clone(), batch: batch.clone(), from: watch.next };
-            if !stream.inbox.offer(delivery) {
+            let delivery = Delivery {
+                watch_id,
+                selection: watch.selection.clone(),
+                batch: batch.clone(),
+                from: watch.next,
+                charge: None,
+            };
+            if !stream.inbox.offer(delivery, &mut charges) {
                 move_to(&mut self.lagging, (stream_id, watch_id), watch, Phase::Stalled, from);
             }
         }

@@ -9,7 +9,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, Instant};
 
 use super::pool::Pool;
-use super::{Class, Pools, CHECK_INTERVAL};
+use super::{Class, Pools, CHECK_INTERVAL, ORDINARY_BYTES_MAX};
+use crate::server::budget::Budget;
 
 /// A connection has stalled if it has unread responses, and has taken this long for [`PROGRESS_BYTES`] of them.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,6 +25,8 @@ const OVERHEAD_BYTES: usize = 512;
 pub(in crate::server) struct Account {
     own: Pools,
     node: Arc<Pools>,
+    /// The events that are queued for the connection's watches. Other connections may share them.
+    events: Pool,
     backlog: Mutex<Backlog>,
     pub(super) evicted: watch::Sender<bool>,
 }
@@ -36,16 +39,22 @@ struct Backlog {
 }
 
 impl Account {
-    /// The connection may use each of the node's pools divided by `divisor`.
-    pub(super) fn new(node: Arc<Pools>, divisor: usize, evicted: watch::Sender<bool>) -> Arc<Self> {
+    /// The connection may use each of the node's limits divided by `divisor`.
+    pub(super) fn new(node: Arc<Pools>, events: &Budget, divisor: usize, evicted: watch::Sender<bool>) -> Arc<Self> {
         let own = node.each_ref().map(|pool| Pool::new(pool.bytes_max / divisor));
         let backlog = Mutex::new(Backlog { unread_bytes: Default::default(), since: Instant::now(), bytes_since: 0 });
-        Arc::new(Self { own, node, backlog, evicted })
+        Arc::new(Self { own, node, events: Pool::new(events.max / divisor), backlog, evicted })
     }
 
-    /// Whether the connection has used up its share.
-    pub(in crate::server) fn is_behind(&self, class: Class) -> bool {
-        self.own[class as usize].is_full()
+    /// Charges a batch of events, unless the connection has used up its share.
+    pub(in crate::server) fn queue_events(self: &Arc<Self>, bytes: usize) -> Option<QueuedEvents> {
+        // One very large revision must not hold up the connection's other watches.
+        let bytes = bytes.min(ORDINARY_BYTES_MAX);
+        self.events.try_add(bytes).then(|| QueuedEvents { account: self.clone(), bytes })
+    }
+
+    pub(in crate::server) async fn room_for_events(&self) {
+        self.events.room().await;
     }
 
     pub(in crate::server) fn has_room(&self, class: Class) -> bool {
@@ -107,6 +116,18 @@ impl Account {
 
     fn backlog(&self) -> MutexGuard<'_, Backlog> {
         self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A connection's charge for one batch of events, returned on drop.
+pub(in crate::server) struct QueuedEvents {
+    account: Arc<Account>,
+    bytes: usize,
+}
+
+impl Drop for QueuedEvents {
+    fn drop(&mut self) {
+        self.account.events.replace(self.bytes, 0);
     }
 }
 

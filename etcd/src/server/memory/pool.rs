@@ -57,7 +57,8 @@ impl Pool {
         });
     }
 
-    fn try_add(&self, bytes: usize) -> bool {
+    /// Adds `bytes` and returns true, unless the pool is full.
+    pub(super) fn try_add(&self, bytes: usize) -> bool {
         let mut added = false;
         self.level.send_if_modified(|level| {
             added = !level.is_full;
