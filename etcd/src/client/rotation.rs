@@ -101,7 +101,10 @@ impl Rotation {
                 }
             };
             self.abandon(&endpoint);
-            causes.insert(endpoint.address.clone(), cause);
+            // An attempt that the end of the time cut short says less than an earlier one.
+            if !left().is_zero() || !causes.contains_key(&endpoint.address) {
+                causes.insert(endpoint.address.clone(), cause);
+            }
             if was_sent && retry == Retry::Never {
                 break;
             }
@@ -147,5 +150,10 @@ impl Rotation {
 /// Returns the innermost cause, because hyper's own text is only "http2 error".
 fn describe(status: &Status) -> String {
     let causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
-    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+    let cause = causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string);
+    // This is how a TLS alert or an HTTP/1 response reads as a frame.
+    if cause.ends_with("frame with invalid size") {
+        return "the answer is not HTTP/2; if the port uses TLS, pass its CA certificate with --cacert".to_owned();
+    }
+    cause
 }

@@ -1,5 +1,7 @@
 //! The expiry of whole chains, and the explanations of certificate errors.
 
+use std::io::Write;
+use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -9,6 +11,9 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
 use super::raw::assert_has;
+use super::world::eventually;
+
+const START_OF_2098: Duration = Duration::from_secs(4_039_372_800);
 
 /// A file made by OpenSSL 3.0. All certificates but the CA's have the key `key`, and are valid for 100 years.
 pub(super) fn fixture(name: &str) -> PathBuf {
@@ -39,10 +44,9 @@ fn load([root, intermediate, other]: [i32; 3]) -> [Result<FileStatus, SecurityEr
 
 #[test]
 fn the_expiry_is_the_first_among_the_chain_and_the_trusted_cas() {
-    let start_of_2098 = UNIX_EPOCH + Duration::from_secs(4_039_372_800);
     for years in [[2098, 2200, 2200], [2200, 2098, 2200], [2200, 2200, 2098], [2098, 2200, 2001]] {
         for status in load(years) {
-            assert_eq!(status.expect("valid").expiry, Some(start_of_2098), "{years:?}");
+            assert_eq!(status.expect("valid").expiry, Some(UNIX_EPOCH + START_OF_2098), "{years:?}");
         }
     }
 }
@@ -56,6 +60,23 @@ fn an_expired_issuer_is_refused_with_its_file() {
             assert_has(&status.expect_err(file).to_string(), &[file, "certificate expired at 2001-01-01"]);
         }
     }
+}
+
+#[tokio::test]
+async fn a_clients_ca_is_reloaded_although_its_key_came_from_a_pipe() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ca = Authority::create_until(dir.path(), 2097);
+    let (reader, mut writer) = std::io::pipe().expect("a pipe");
+    writer.write_all(&std::fs::read(fixture("key")).expect("a file")).expect("it fits");
+    drop(writer);
+    let key = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
+    let tls = ClientTls::load(ca.ca(), Some((&fixture("client_only"), &key))).expect("valid");
+    Authority::create_until(dir.path(), 2098);
+    eventually(async || match tls.status() {
+        status if status.expiry == Some(UNIX_EPOCH + START_OF_2098) => Ok(()),
+        status => Err(format!("{status:?}")),
+    })
+    .await;
 }
 
 /// Returns the error that the client sees.

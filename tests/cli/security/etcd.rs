@@ -1,5 +1,9 @@
 //! TLS, certificates and tokens with etcd's API.
 
+use std::time::Duration;
+
+use bequest::etcd::client::Client;
+use bequest::etcd::proto::RangeRequest;
 use bequest::etcd::{self, Etcd, ServerConfig};
 use bequest::security::{with_login, ClientPort, PeerTls, ServerTls, Tokens};
 use bequest::{default_limits, Node};
@@ -55,6 +59,14 @@ async fn etcdctl_and_the_gateway_authenticate_by_certificate_or_token() {
     assert_has(&post("/v3/auth/authenticate", &[], &(login + &" ".repeat(5000))).await, &["401 Unauthorized"]);
     check(command(Some(&reader), "get key --write-out json"), 0, r#""revision":3"#).await;
     assert_has(&post("/v3/orders", &[&as_reader], "").await, &["403 Forbidden", "read_only"]);
+
+    let plaintext = Client::new([follower.http.to_string()]).expect("valid");
+    let plaintext = plaintext.with_timeouts(Duration::from_secs(1), Duration::from_secs(1));
+    eventually(async || match plaintext.call(RangeRequest::default()).await.expect_err("no TLS").to_string() {
+        error if error.contains("--cacert") => Ok(()),
+        error => Err(error),
+    })
+    .await;
 
     // The program's own clients find the nodes' https addresses in ZooKeeper.
     let with_token = |line: &str, token: &str| {
