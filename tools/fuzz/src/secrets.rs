@@ -1,17 +1,19 @@
-//! The token file and the file of ZooKeeper credentials.
+//! The token file, the file of ZooKeeper credentials, and PEM.
+
+use std::path::Path;
 
 use bequest_recovery::zookeeper::Identities;
-use bequest_security::TokenTable;
+use bequest_security::{parse_authorities, TokenTable};
 
 /// No error may contain this, wherever it stands in a file.
 const SECRET: &str = "s3cr3t";
 
-/// Returns whether either parser accepts the text.
+/// Returns whether a parser accepts the text.
 pub fn secrets(data: &[u8]) -> bool {
     let text = &*String::from_utf8_lossy(data);
     let tokens = TokenTable::parse(text).map(|table| {
         assert_eq!(table.access(b""), None);
-        for line in text.lines() {
+        for line in text.split(['\n', '\r', '\u{feff}']) {
             if let ["read-only" | "read-write", token] = line.split_whitespace().collect::<Vec<_>>()[..] {
                 assert!(table.access(token.as_bytes()).is_some(), "a listed token is unknown");
             }
@@ -22,7 +24,9 @@ pub fn secrets(data: &[u8]) -> bool {
         assert!(!all.is_empty(), "new znodes would be open");
         assert!(all.iter().all(|one| text.contains(&format!("{}:{}", one.user, one.password))));
     });
-    let results = [tokens, identities];
+    let authorities = parse_authorities(Path::new("bundle"), data).map_err(|error| error.to_string());
+    let authorities = authorities.map(|found| assert!(!found.is_empty(), "nobody would be trusted"));
+    let results = [tokens, identities, authorities];
     assert!(results.iter().filter_map(|result| result.as_ref().err()).all(|error| !error.contains(SECRET)));
     results.iter().any(Result::is_ok)
 }
@@ -34,6 +38,8 @@ pub fn secret_seeds() -> Vec<Vec<u8>> {
         "s3cr3t-0123456789 read-only\n",
         "digest ann:s3cr3t: #x\ndigest bob:s3cr3t\nsasl bequest:s3cr3t\n",
         "sasl ann:s3cr3t\nsasl bob:s3cr3t\n",
+        include_str!("../../../tests/cli/security/openssl/ca.pem"),
+        "\u{feff}-----BEGIN CERTIFICATE-----\r\ns3cr3t\r\n-----END CERTIFICATE----------BEGIN s3cr3t-----",
     ];
     texts.map(Vec::from).into()
 }
