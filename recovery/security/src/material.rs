@@ -81,6 +81,7 @@ pub(crate) struct Material {
 }
 
 impl Material {
+    #[allow(clippy::disallowed_methods, reason = "certificates have calendar dates")]
     pub(crate) fn new() -> Self {
         Self { now: SystemTime::now(), authorities: None, expiries: Vec::new(), warnings: Vec::new() }
     }
