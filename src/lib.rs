@@ -100,6 +100,9 @@ pub use bequest_recovery::record::{Addresses, Uuid};
 pub use api::config::endpoint;
 #[cfg(feature = "node")]
 pub use api::kv_client::{KvClient, KvClientError};
+#[cfg(feature = "etcd")]
+#[doc(hidden)]
+pub use api::port::PortServer;
 #[cfg(feature = "object-store")]
 #[doc(inline)]
 pub use bequest_recovery::store::Settings as StoreSettings;

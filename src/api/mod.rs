@@ -27,6 +27,8 @@ mod local_store;
 pub mod monitor;
 pub(crate) mod node;
 mod open;
+#[cfg(feature = "etcd")]
+pub(crate) mod port;
 mod quota;
 pub mod security;
 mod sequence;

@@ -40,4 +40,6 @@ pub use bequest_security::{
     SecurityError, ServerTls, Stream, Tokens,
 };
 #[cfg(feature = "etcd")]
+pub(crate) use guard::is_health_check;
+#[cfg(feature = "etcd")]
 pub use guard::{guard, with_login};

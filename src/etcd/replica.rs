@@ -3,25 +3,18 @@
 use std::sync::{mpsc, Arc};
 use std::time::Duration;
 
-use axum::serve::Listener;
-use axum::{Extension, Router};
+use axum::Router;
 use bequest_etcd::{Server, ServerConfig};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
-use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 
 use super::backend::GroupBackend;
 use super::machine::EtcdMachine;
 use super::API;
-use crate::security::{guard, ClientPort};
-use crate::{Group, JoinContext, JoinError, Node, Role};
+use crate::security::ClientPort;
+use crate::{Group, JoinContext, JoinError, Node, PortServer, Role};
 
-/// Detects HTTP/2 clients whose host has died.
-const PING_INTERVAL: Duration = Duration::from_secs(45);
-/// Calls that a client may cancel before they are read. hyper closes the connection after 20, which a busy client reaches.
-const CANCELLED_STREAMS_MAX: usize = 4096;
+/// Time to send the responses that are in flight when the group has stopped.
+const RESPONSES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Serves etcd's API from one node's replica. It works on the leader and on followers. Clones share the replica.
 ///
@@ -95,7 +88,8 @@ impl Etcd {
 
     /// Serves gRPC and the JSON gateway, without TLS or authentication, until the node or the group stops.
     ///
-    /// Dropping the future closes all connections.
+    /// gRPC clients can connect once this replica has caught up with a leader. Connections are limited to the process's
+    /// file descriptors, less an eighth of them or at least 640. Dropping the future closes all connections.
     pub async fn serve(&self, listener: TcpListener) {
         self.serve_with(listener, ClientPort::default()).await;
     }
@@ -104,30 +98,21 @@ impl Etcd {
     ///
     /// For clients that send their token as a password, join with [`with_login`](crate::security::with_login). With TLS,
     /// start the node's [`client_address`](crate::NodeBuilder::client_address) with `https://`.
-    pub async fn serve_with(&self, mut listener: TcpListener, port: ClientPort) {
+    pub async fn serve_with(&self, listener: TcpListener, port: ClientPort) {
         if let Ok(address) = listener.local_addr() {
             port.warn_if_exposed(address);
         }
-        let router = guard(self.router(), &port);
-        let mut builder = Builder::new(TokioExecutor::new());
-        builder.http2().timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).max_concurrent_streams(None);
-        builder.http2().max_pending_accept_reset_streams(CANCELLED_STREAMS_MAX);
-        let (mut connections, mut stopped) = (JoinSet::new(), std::pin::pin!(self.stopped()));
-        loop {
-            tokio::select! {
-                // Unlike tokio's, this `accept` waits out errors such as a lack of file descriptors.
-                (stream, address) = Listener::accept(&mut listener) => {
-                    let _ = stream.set_nodelay(true);
-                    let (builder, router, port) = (builder.clone(), router.clone(), port.clone());
-                    connections.spawn(async move {
-                        let accepted = port.accept(stream, address).await?;
-                        let service = TowerToHyperService::new(router.layer(Extension(accepted.caller)));
-                        builder.serve_connection(TokioIo::new(accepted.stream), service).await.ok()
-                    });
-                }
-                Some(_) = connections.join_next() => {}
-                () = &mut stopped => return,
-            }
+        let port = PortServer::new(port);
+        let lifecycle = async {
+            // This also completes when the group stops.
+            self.server.ready().await;
+            port.set_ready();
+            self.stopped().await;
+            port.drain(None, RESPONSES_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = port.clone().serve(listener, self.router()) => {}
+            () = lifecycle => {}
         }
     }
 

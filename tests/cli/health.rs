@@ -1,4 +1,6 @@
-//! `/status`, `/health` and `/leader`.
+//! `/status`, `/health`, `/leader` and the probes.
+
+mod port;
 
 use serde_json::json;
 
@@ -65,4 +67,31 @@ async fn a_leader_whose_appends_fail_passes_neither_check() {
         assert_eq!(response.status, 503, "{path}: {}", response.text());
     }
     writer.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_answer_as_etcds_and_liveness_outlasts_an_outage() {
+    let mut node = Single::start(&["--api", "etcd"]).await;
+    let http = node.http;
+    let probe = async |path| {
+        let response = send(http, "GET", path, &[], b"").await;
+        (response.status, response.text())
+    };
+    assert_eq!(get_until(http, "/readyz", |response| response.status == 200).await.text(), "ok\n");
+    assert_eq!(probe("/livez?verbose").await, (200, "[+]serializable_read ok\nok\n".to_owned()));
+    assert_eq!(probe("/readyz/data_corruption").await, (200, "ok\n".to_owned()));
+    assert_eq!(probe("/livez/linearizable_read").await.0, 404);
+
+    node.zookeeper.kill().await.expect("ZooKeeper stops");
+    get_until(http, "/health", |health| health.json()["reason_code"] == "zookeeper_unavailable").await;
+    for (path, status, text) in [
+        ("/livez", 200, "ok\n"),
+        ("/readyz", 503, "[+]serializable_read ok\n[-]linearizable_read failed: "),
+        ("/readyz/linearizable_read", 503, "[-]linearizable_read failed: "),
+        ("/readyz?exclude=unknown&exclude=linearizable_read", 200, "ok\n"),
+        ("/health?serializable=false", 503, r#""health":"false""#),
+    ] {
+        let response = probe(path).await;
+        assert!(response.0 == status && response.1.contains(text), "{path}: {response:?}");
+    }
 }

@@ -8,15 +8,14 @@ use axum::http::{header, HeaderValue, Method, StatusCode, Version};
 use axum::middleware::{from_fn_with_state, Next};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
+use bequest_etcd::proto::path::HEALTH_CHECK;
 use bequest_etcd::ServerConfig;
 use bequest_security::{Access, Caller, Cause, ClientPort, Refusal};
 use serde_json::{json, Map, Value};
 
-/// Load balancers and kubelet probes have no credentials.
-const HEALTH_CHECKS: [&str; 2] = ["/health", "/leader"];
-/// Anybody can send a login, so it must not hold the server's request memory.
-const LOGIN_BYTES_MAX: usize = 4096;
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Anybody can send a login or a health check, so it must not hold the server's request memory.
+const OPEN_CALL_BYTES_MAX: usize = 4096;
+const OPEN_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const GRPC_INVALID_ARGUMENT: &str = "3";
 const GRPC_PERMISSION_DENIED: &str = "7";
 
@@ -26,7 +25,7 @@ const GRPC_PERMISSION_DENIED: &str = "7";
 ///
 /// | Request | Needs |
 /// |---|---|
-/// | Reading `/health` or `/leader`, and etcd's Authenticate | nothing |
+/// | Reading `/health`, `/leader`, `/livez` or `/readyz`, gRPC's health Check, and etcd's Authenticate | nothing |
 /// | Other GET, HEAD and OPTIONS requests, and etcd's reads and watches | [`Access::ReadOnly`] |
 /// | Anything else | [`Access::ReadWrite`] |
 pub fn guard(router: Router, port: &ClientPort) -> Router {
@@ -51,8 +50,7 @@ async fn check(
     request: Request,
     next: Next,
 ) -> Response {
-    let (path, is_read) =
-        (request.uri().path(), [Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()));
+    let (path, is_read) = (request.uri().path(), is_read(request.method()));
     // etcd's calls are all POST. Its handlers know which of them write.
     let is_etcd = bequest_etcd::is_call(path);
     let record = |refusal: &Refusal| port.refusals().record(refusal, caller.address);
@@ -66,9 +64,10 @@ async fn check(
             return response;
         }
         Ok(_) => Cause::ReadOnly.into(),
-        Err(_) if is_read && HEALTH_CHECKS.contains(&path) => return without_reason(next.run(request).await).await,
+        Err(_) if is_etcd && is_health_check(request.method(), path) => return open_call(request, next).await,
+        Err(_) if is_health_check(request.method(), path) => return without_reason(next.run(request).await).await,
         Err(_) if bequest_etcd::is_login(path) && port.tokens().is_some() => {
-            let response = log_in(request, next).await;
+            let response = open_call(request, next).await;
             if fails_with(&response, StatusCode::BAD_REQUEST, GRPC_INVALID_ARGUMENT) {
                 record(&Cause::BadToken.into());
             }
@@ -84,14 +83,27 @@ async fn check(
     }
 }
 
+fn is_read(method: &Method) -> bool {
+    [Method::GET, Method::HEAD, Method::OPTIONS].contains(method)
+}
+
+/// Load balancers and kubelet probes have no credentials.
+pub(crate) fn is_health_check(method: &Method, path: &str) -> bool {
+    match path {
+        HEALTH_CHECK => true,
+        "/health" | "/leader" | "/livez" | "/readyz" => is_read(method),
+        _ => is_read(method) && (path.starts_with("/livez/") || path.starts_with("/readyz/")),
+    }
+}
+
 fn read_only(mut request: Request) -> Request {
     request.extensions_mut().insert(bequest_etcd::Access::ReadOnly);
     request
 }
 
-async fn log_in(request: Request, next: Next) -> Response {
+async fn open_call(request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
-    match tokio::time::timeout(LOGIN_TIMEOUT, to_bytes(body, LOGIN_BYTES_MAX)).await {
+    match tokio::time::timeout(OPEN_CALL_TIMEOUT, to_bytes(body, OPEN_CALL_BYTES_MAX)).await {
         Ok(Ok(bytes)) => next.run(read_only(Request::from_parts(head, bytes.into()))).await,
         _ => bequest_etcd::unauthenticated(&head.headers),
     }

@@ -8,27 +8,21 @@ use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
 /// Fewer file descriptors let no node run: a third of them is in use before the first client comes.
 const FILES_MIN: u64 = 128;
-/// What a node may need beside its clients: 512 files of RocksDB, its links, and whoever has not said yet who they are.
-const FILES_OWN: u64 = 640;
-/// Clients' connections at most; as each may be idle, more of them than there are requests at once.
-const CONNECTIONS_MAX: u64 = 4096;
 /// Threads a node starts beside the runtime's, one for each core: its own, RocksDB's, and sixteen while that opens.
 const THREADS_OWN: usize = 32;
 const STACK_BYTES: usize = 64 * 1024;
 
-/// Takes all the file descriptors that are to be had; returns how many connections clients may hold open, so that
-/// enough are left for the node.
+/// Raises the limit on file descriptors as far as possible.
 ///
 /// # Errors
 /// If there are too few of them, or of threads.
-pub(crate) fn take() -> Result<usize> {
+pub(crate) fn take() -> Result<()> {
     let files = take_files();
     ensure!(
         files >= FILES_MIN,
         "too few file descriptors: limit={files} needed={FILES_MIN}; raise it with `ulimit -n`, or LimitNOFILE in a systemd unit"
     );
-    try_threads(threads_needed()).with_context(too_few_threads)?;
-    Ok(connections(files))
+    try_threads(threads_needed()).with_context(too_few_threads)
 }
 
 /// Describes a failure to start a thread.
@@ -50,11 +44,6 @@ fn take_files() -> u64 {
     granted.unwrap_or(u64::MAX)
 }
 
-fn connections(files: u64) -> usize {
-    let spare = files.saturating_sub(FILES_OWN).clamp(FILES_MIN / 4, CONNECTIONS_MAX);
-    usize::try_from(spare).expect("bounded")
-}
-
 /// Starts so many threads at once, and ends them again.
 fn try_threads(count: usize) -> std::io::Result<()> {
     let gate = Mutex::new(());
@@ -67,17 +56,4 @@ fn try_threads(count: usize) -> std::io::Result<()> {
         drop(held);
         Ok(())
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clients_get_what_a_node_can_spare_and_a_few_in_any_case() {
-        let cases = [(128, 32), (640, 32), (1024, 384), (20_000, 4096), (u64::MAX, 4096)];
-        for (files, expected) in cases {
-            assert_eq!(connections(files), expected, "files={files}");
-        }
-    }
 }

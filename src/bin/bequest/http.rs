@@ -8,6 +8,7 @@
 //! | `GET /kv?prefix=&after=&limit=` | keys and values as JSON, in order; `?stale=true` as above |
 //! | `GET /status` | what this node knows of the group, as JSON |
 //! | `GET /health` | 200 if this node is a working leader or follower, else 503 with the reason |
+//! | `GET /livez`, `GET /readyz` | etcd's liveness and readiness probes |
 //! | `GET /leader` | like `/health`, but 200 only on the leader |
 //! | `GET /metrics`, `GET /ui` | Prometheus metrics, and a status page |
 //! | `POST /leader/transfer` | transfers leadership if that is safe, and reports the downtime |
@@ -24,15 +25,16 @@ mod etcd;
 mod keys;
 mod monitoring;
 mod preconditions;
+mod probes;
 mod refusal;
-mod room;
 mod status;
 mod store;
 mod transfer;
 mod unsupported;
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{header, HeaderValue};
@@ -42,16 +44,13 @@ use axum::routing::{get, post};
 use axum::Router;
 use bequest::etcd::Etcd;
 use bequest::{Group, Mode, ReasonCode, PROPOSAL_BYTES_MAX};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SetOnce};
 
 use monitoring::Monitoring;
 use refusal::Refusal;
-use room::Room;
 
 /// Requests answered at once. Each may hold a body; further ones are busy.
 const REQUESTS_MAX: usize = 1024;
-/// Bytes of large answers that clients have not read yet, together.
-const ANSWERS_BYTES_MAX: u64 = 256 << 20;
 /// Bytes of a request's body: no larger proposal can be made of it.
 pub(crate) const BODY_BYTES_MAX: usize = PROPOSAL_BYTES_MAX;
 
@@ -64,11 +63,14 @@ pub(crate) struct Service {
     forward: bool,
     /// Where ZooKeeper is, until it has answered.
     awaited: Mutex<Option<String>>,
-    group: OnceLock<Group>,
+    group: SetOnce<Group>,
+    /// How long a call of etcd's API waits for `group`.
+    join_timeout: Duration,
+    /// Whether the replica has become ready for clients since the start.
+    has_caught_up: AtomicBool,
     /// Set before `group`, if that has etcd's API.
     etcd: OnceLock<Etcd>,
     requests: Semaphore,
-    answers: Room,
     log_lines_dropped: Arc<AtomicU64>,
     pub(crate) monitoring: Monitoring,
 }
@@ -76,14 +78,27 @@ pub(crate) struct Service {
 impl Service {
     /// A service of a group that is not joined yet, of a node that waits for ZooKeeper at this address.
     pub(crate) fn new(node: u64, name: String, keeper: String, log_lines_dropped: Arc<AtomicU64>) -> Self {
-        let (awaited, group) = (Mutex::new(Some(keeper)), OnceLock::new());
-        let (requests, answers) = (Semaphore::new(REQUESTS_MAX), Room::new(ANSWERS_BYTES_MAX));
-        let (etcd, monitoring) = (OnceLock::new(), Monitoring::new(Arc::clone(&log_lines_dropped)));
-        Self { node, name, forward: false, awaited, group, etcd, requests, answers, log_lines_dropped, monitoring }
+        Self {
+            node,
+            name,
+            forward: false,
+            awaited: Mutex::new(Some(keeper)),
+            group: SetOnce::new(),
+            join_timeout: Duration::ZERO,
+            has_caught_up: AtomicBool::new(false),
+            etcd: OnceLock::new(),
+            requests: Semaphore::new(REQUESTS_MAX),
+            monitoring: Monitoring::new(Arc::clone(&log_lines_dropped)),
+            log_lines_dropped,
+        }
     }
 
     pub(crate) fn with_forwarding(self, forward: bool) -> Self {
         Self { forward, ..self }
+    }
+
+    pub(crate) fn with_join_timeout(self, join_timeout: Duration) -> Self {
+        Self { join_timeout, ..self }
     }
 
     /// ZooKeeper has answered.
@@ -112,6 +127,10 @@ impl Service {
     pub(crate) fn joined_etcd(&self, etcd: Etcd) {
         self.monitoring.register(collectors::EtcdServer(etcd.server().clone()));
         self.joined(self.etcd.get_or_init(|| etcd).group().clone());
+    }
+
+    pub(crate) fn caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn etcd(&self) -> Option<&Etcd> {
@@ -147,6 +166,10 @@ fn operator_routes() -> Router<Arc<Service>> {
     Router::new()
         .route("/status", get(status::status))
         .route("/health", get(status::health))
+        .route("/livez", get(probes::probe))
+        .route("/livez/{check}", get(probes::probe))
+        .route("/readyz", get(probes::probe))
+        .route("/readyz/{check}", get(probes::probe))
         // HAProxy checks with OPTIONS unless configured otherwise.
         .route("/leader", get(status::leader).options(status::leader))
         .route("/leader/transfer", post(transfer::transfer))
@@ -162,14 +185,9 @@ fn key_value_routes(service: &Arc<Service>) -> Router<Arc<Service>> {
         .layer(middleware::from_fn_with_state(Arc::clone(service), bounded))
 }
 
-/// Returns whether a path belongs to etcd's JSON gateway.
-pub(crate) fn is_gateway_path(path: &str) -> bool {
-    ["/v3/", "/v3beta/"].iter().any(|prefix| path.starts_with(prefix))
-}
-
 async fn bounded(State(service): State<Arc<Service>>, request: Request, next: Next) -> Response {
     let Ok(_permit) = service.requests.try_acquire() else {
         return Refusal::Busy { reason: "requests in flight" }.into_response();
     };
-    service.answers.hold(next.run(request).await).await
+    next.run(request).await
 }

@@ -3,7 +3,6 @@
 
 mod backup;
 mod completions;
-mod connections;
 mod dev;
 mod doctor;
 mod drill;
@@ -13,11 +12,11 @@ mod http;
 mod init;
 mod leader;
 mod limits;
-mod listener;
 mod logging;
 mod member;
 mod options;
 mod output;
+mod process;
 mod recipes;
 mod secure;
 mod security;
@@ -75,11 +74,11 @@ fn run(options: Options, log: &Log) -> Result<ExitCode> {
     if let Command::Recipe(recipe) = options.command {
         return recipes::run(recipe);
     }
-    let connections = host::take()?;
+    host::take()?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
     match options.command {
         Command::Init(options) => runtime.block_on(init::init(options)),
-        Command::Serve(options) => runtime.block_on(serve::serve(options, connections, log.dropped_lines())),
+        Command::Serve(options) => runtime.block_on(serve::serve(options, log.dropped_lines())),
         Command::Dev(options) => runtime.block_on(dev::dev(options)),
         Command::Leader(options) => return runtime.block_on(leader::leader(options)),
         Command::Status(options) => return runtime.block_on(status::status(options)),

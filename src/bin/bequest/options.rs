@@ -152,6 +152,13 @@ pub(crate) struct Serve {
     /// Memory budget for log entries: cached, in flight, or waiting for the disk or the state machine.
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = values::size, env = "BEQUEST_LOG_MEMORY")]
     pub(crate) log_memory: u64,
+    /// With etcd's API: how often watches with progress_notify get the current revision. From 100ms to 24h.
+    #[arg(long, value_name = "TIME", default_value = "10min", value_parser = progress_interval)]
+    #[arg(env = "BEQUEST_WATCH_PROGRESS_INTERVAL")]
+    pub(crate) watch_progress_interval: Duration,
+    /// With etcd's API: limit on the response to a read and on one message of a watch, from 2MiB to 1GiB.
+    #[arg(long, value_name = "SIZE", value_parser = response_bytes, env = "BEQUEST_RESPONSE_BYTES")]
+    pub(crate) response_bytes: Option<usize>,
     #[command(flatten)]
     pub(crate) security: Box<security::NodeSecurity>,
 }
@@ -225,6 +232,17 @@ fn normalize(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     normalized
 }
 
+fn progress_interval(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
+    Some(duration(text)?).filter(|time| allowed.contains(time)).ok_or("expected 100ms to 24h".to_owned())
+}
+
+/// The minimum lets a client read the largest value that it can write.
+fn response_bytes(text: &str) -> Result<usize, String> {
+    let bytes = Some(values::size(text)?).filter(|bytes| (2 << 20..=1 << 30).contains(bytes));
+    bytes.map(|bytes| bytes as usize).ok_or("expected 2MiB to 1GiB".to_owned())
+}
+
 fn directory() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|text| values::directory(text.into(), std::env::home_dir()))
 }
@@ -278,6 +296,17 @@ mod tests {
             assert_eq!(serve.fast_failover, millis.map(Duration::from_millis), "{flag:?}");
         }
         assert!(fast_failover("30").is_err_and(|message| message.contains("ms")));
+    }
+
+    #[test]
+    fn the_limits_of_etcds_api_are_refused_outside_their_range() {
+        assert_eq!((progress_interval("5s"), response_bytes("1GiB")), (Ok(Duration::from_secs(5)), Ok(1 << 30)));
+        for text in ["0s", "99ms", "2000min"] {
+            assert_eq!(progress_interval(text), Err("expected 100ms to 24h".to_owned()), "{text}");
+        }
+        for text in ["0", "512", "2GiB"] {
+            assert_eq!(response_bytes(text), Err("expected 2MiB to 1GiB".to_owned()), "{text}");
+        }
     }
 
     #[test]

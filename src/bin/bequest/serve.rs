@@ -1,5 +1,6 @@
 //! `bequest serve`: runs a node and its HTTP server.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
@@ -7,46 +8,43 @@ use std::time::Duration;
 
 use anyhow::{anyhow, ensure, Context, Result};
 use bequest::etcd::{self, Etcd};
-use bequest::security::{guard, with_login};
-use bequest::{DiskSync, Group, GroupError, JoinError, Node};
+use bequest::security::with_login;
+use bequest::{DiskSync, Group, GroupError, JoinError, Node, PortServer};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::time::{timeout_at, Instant};
 
 use super::http::{self, Service};
-use super::listener::Bounded;
 use super::options::{self, format_size, Serve};
+use super::process::Process;
 use super::security::Security;
-use super::{connections, signals};
+use super::signals;
 
 /// Time for a graceful shutdown. After it the node exits as in a crash, which loses nothing.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
-/// Time after which a silent client connection is closed. The outcome of a request in flight is then unknown.
-const IDLE_MAX: Duration = Duration::from_secs(120);
 /// Time to send the responses that are in flight when the node has stopped.
 const RESPONSES_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time for the gRPC calls in flight to complete, before a shutdown ends them together with the streams.
-const DRAIN_TIME: Duration = Duration::from_millis(250);
+/// The part of the shutdown in which etcd's calls in flight may complete.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs a node until SIGTERM or SIGINT, with at most `connections` client connections.
+/// Runs a node until SIGTERM or SIGINT.
 ///
 /// # Errors
 /// If the node cannot start, fails, or is no longer a member.
-pub(crate) async fn serve(options: Serve, connections: usize, log_lines_dropped: Arc<AtomicU64>) -> Result<()> {
-    let security = Security::load(&options, connections)?;
+pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> Result<()> {
+    let security = Security::load(&options, PortServer::connections_max())?;
     let (listener, http) = listen(&options).await?;
     security.clients.warn_if_exposed(listener.local_addr()?);
     let http = security.client_address(http);
     let mut shutdown = signals::shutdown()?;
-    let listener = Bounded::new(listener, connections, IDLE_MAX);
+    let port = PortServer::new(security.clients.clone());
     let keeper = options.place.cluster.without_credentials();
     let service = Service::new(options.node, options.place.group.clone(), keeper, log_lines_dropped);
-    let service = Arc::new(service.with_forwarding(options.forward));
+    let service = Arc::new(service.with_forwarding(options.forward).with_join_timeout(etcd_config(&options).timeout()));
     service.monitoring.register(security.clone());
-    let (end, ended) = watch::channel(false);
-    let router = http::router(Arc::clone(&service));
+    service.monitoring.register(port.clone());
+    service.monitoring.register(Process::new());
     // Listens before the node is ready, and says so: a supervisor sees a node that waits for ZooKeeper as alive.
-    let server =
-        tokio::spawn(connections::serve(listener, guard(router, &security.clients), security.clients.clone(), ended));
+    tokio::spawn(port.clone().serve(listener, http::router(Arc::clone(&service))));
 
     let (node, group) = tokio::select! {
         started = start(&options, &security, &http, &service) => started?,
@@ -58,27 +56,17 @@ pub(crate) async fn serve(options: Serve, connections: usize, log_lines_dropped:
     };
     tracing::info!(node = options.node, group = options.place.group, %http, "serving");
     let outcome = tokio::select! {
-        () = &mut shutdown => {
-            // gRPC clients do not repeat a failed write. Closing the port first moves them to another node.
-            if let Some(etcd) = service.etcd() {
-                end.send_replace(true);
-                tokio::time::sleep(DRAIN_TIME).await;
-                etcd.server().shutdown();
-            }
-            shut_down(node).await
-        }
+        never = announce_readiness(&service, &port) => match never {},
+        () = &mut shutdown => shut_down(node, &service, &port).await,
         Some(error) = must_exit(&group, service.etcd().is_some()) => {
-            if let Err(error) = shut_down(node).await {
+            if let Err(error) = shut_down(node, &service, &port).await {
                 tracing::warn!(%error, "graceful shutdown failed");
             }
             Err(error)
         }
         ended = node.ended() => ended.map_err(Into::into),
     };
-    end.send_replace(true);
-    if tokio::time::timeout(RESPONSES_TIMEOUT, server).await.is_err() {
-        tracing::debug!("connections are still open, closing them");
-    }
+    port.drain(None, RESPONSES_TIMEOUT).await;
     outcome.context("node stopped")?;
     tracing::info!("shutdown complete");
     Ok(())
@@ -146,7 +134,7 @@ async fn start(options: &Serve, security: &Security, http: &str, service: &Servi
         .await?;
     service.connected();
     service.monitoring.opened(node.monitor());
-    let joined = join(&node, &place.group, security, service).await.map_err(|error| match error {
+    let joined = join(&node, options, security, service).await.map_err(|error| match error {
         JoinError::Group(error) => with_remedy(error, &place.group),
         other => other.into(),
     });
@@ -161,12 +149,13 @@ async fn start(options: &Serve, security: &Security, http: &str, service: &Servi
 }
 
 /// Joins the group with the state machine that its API label names, and starts to serve it.
-async fn join(node: &Node, name: &str, security: &Security, service: &Service) -> Result<Group, JoinError> {
+async fn join(node: &Node, options: &Serve, security: &Security, service: &Service) -> Result<Group, JoinError> {
+    let name = &options.place.group;
     if node.group_api(name).await?.as_deref() != Some(etcd::API) {
         // This refuses any other label.
         return node.join_key_value(name).await.inspect(|group| service.joined(group.clone()));
     }
-    let etcd = Etcd::join_with(node, name, with_login(etcd::ServerConfig::default(), &security.clients)).await?;
+    let etcd = Etcd::join_with(node, name, with_login(etcd_config(options), &security.clients)).await?;
     let group = etcd.group().clone();
     if group.limits().wal_bytes < etcd::WAL_BYTES_MIN {
         let (limit, needed) = (format_size(group.limits().wal_bytes), format_size(etcd::WAL_BYTES_MIN));
@@ -176,9 +165,32 @@ async fn join(node: &Node, name: &str, security: &Security, service: &Service) -
     Ok(group)
 }
 
-async fn shut_down(node: Node) -> Result<()> {
+fn etcd_config(options: &Serve) -> etcd::ServerConfig {
+    let config = etcd::ServerConfig::default().progress_interval(options.watch_progress_interval);
+    match options.response_bytes {
+        Some(bytes) => config.response_bytes_max(bytes),
+        None => config,
+    }
+}
+
+/// Admits gRPC clients once their calls would succeed, and never returns.
+async fn announce_readiness(service: &Service, port: &PortServer) -> Infallible {
+    if let Some(etcd) = service.etcd() {
+        etcd.server().ready().await;
+    }
+    service.caught_up();
+    port.set_ready();
+    std::future::pending().await
+}
+
+async fn shut_down(node: Node, service: &Service, port: &PortServer) -> Result<()> {
     tracing::info!("shutting down");
-    match tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await {
+    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+    // gRPC clients do not repeat a failed write, so they must have moved to another node before this one stops.
+    if let Some(etcd) = service.etcd() {
+        port.drain(Some(etcd.server()), DRAIN_TIMEOUT).await;
+    }
+    match timeout_at(deadline, node.shutdown()).await {
         Ok(outcome) => outcome?,
         Err(_) => tracing::warn!(limit = ?SHUTDOWN_TIMEOUT, "graceful shutdown timed out, exiting"),
     }

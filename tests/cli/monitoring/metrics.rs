@@ -40,9 +40,12 @@ pub(super) async fn assert_valid(scrape: &str) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), scrape).expect("a writable file");
     promtool("check metrics <", file.path(), "").await;
-    assert!(scrape.lines().all(|line| line.starts_with("# ") || line.starts_with("bequest_")), "{scrape}");
-    for declared in scrape.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        assert!(MANUAL.contains(&format!("`{}`", &declared["bequest_".len()..])), "{declared} is not documented");
+    assert!(
+        scrape.lines().all(|line| ["# ", "bequest_", "process_"].iter().any(|start| line.starts_with(start))),
+        "{scrape}"
+    );
+    for declared in scrape.lines().filter_map(|line| line.strip_prefix("# TYPE bequest_")?.split(' ').next()) {
+        assert!(MANUAL.contains(&format!("`{declared}`")), "{declared} is not documented");
     }
 }
 
@@ -132,7 +135,20 @@ async fn a_node_that_waits_for_zookeeper_serves_metrics_and_its_page() {
     let silent = tokio::net::TcpListener::bind(address()).await.expect("a free port");
     let mut node = NodeProcess::new(1, dir.path());
     node.start(&format!("zk://user:secret@{}/waiting", silent.local_addr().expect("an address")));
-    assert_valid(&scrape_until(node.http, "joined", |joined| joined == 0.0).await).await;
+    let scrape = scrape_until(node.http, "joined", |joined| joined == 0.0).await;
+    assert_valid(&scrape).await;
+    for (name, plausible) in [
+        ("cpu_seconds_total", 1e-4..1e3),
+        ("start_time_seconds", 1e9..1e10),
+        ("resident_memory_bytes", 1e6..1e10),
+        ("virtual_memory_bytes", 1e6..1e13),
+        ("open_fds", 5.0..128.0),
+        ("max_fds", 128.0..f64::MAX),
+        ("threads", 2.0..1e4),
+    ] {
+        let value = scrape.lines().find_map(|line| line.strip_prefix(&format!("process_{name} "))?.parse().ok());
+        assert!(value.is_some_and(|value: f64| plausible.contains(&value)), "{name} in {scrape}");
+    }
     let page = send(node.http, "GET", "/ui", &[], b"").await.text();
     assert!(page.contains("waiting for zookeeper") && !page.contains("secret"), "{page}");
 }

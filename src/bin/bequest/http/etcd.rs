@@ -10,20 +10,24 @@ use serde_json::json;
 use tower::ServiceExt;
 
 use super::refusal::Refusal;
-use super::{is_gateway_path, Service};
+use super::Service;
 
 const UNIMPLEMENTED: u16 = 12;
 const UNAVAILABLE: u16 = 14;
-/// etcd's text for a request that had no effect. Clients compare it.
-const NOT_JOINED: &str = "etcdserver: no leader";
+/// After this error, etcd's Go client repeats a call on its next node. "No leader" would end its watches for good.
+const NOT_JOINED: &str = "there is no connection available";
 const OTHER_API: &str = "this group does not serve etcd's API; create one with `bequest init --api etcd --group NAME`";
 
 pub(super) async fn fallback(State(service): State<Arc<Service>>, request: Request) -> Response {
-    // The group is set last, so a missing `etcd` is conclusive only if this was read before it.
-    let is_joined = service.group.get().is_some();
     let content_type = request.headers().get(header::CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let is_json = is_gateway_path(request.uri().path()) || request.uri().path() == "/version";
+    let path = request.uri().path();
+    let is_json = path.starts_with("/v3/") || path.starts_with("/v3beta/") || path == "/version";
+    if (is_grpc || is_json) && !path.starts_with("/grpc.health.") && service.group.get().is_none() {
+        let _ = tokio::time::timeout(service.join_timeout, service.group.wait()).await;
+    }
+    // The group is set last, so a missing `etcd` is conclusive only if this was read before it.
+    let is_joined = service.group.get().is_some();
     match service.etcd.get() {
         Some(etcd) if is_grpc || is_json => etcd.router().oneshot(request).await.into_response(),
         Some(_) => Refusal::NoSuchEtcdPath.into_response(),

@@ -39,7 +39,7 @@ impl Monitoring {
         Self { registry: RwLock::new(registry), node: OnceLock::new(), joined, http_errors }
     }
 
-    /// Adds metrics to `/metrics`. Their names must start with `bequest_`.
+    /// Adds metrics to `/metrics`.
     pub(crate) fn register(&self, collector: impl Collector) {
         self.registry.write().unwrap_or_else(PoisonError::into_inner).register_collector(Box::new(collector));
     }

@@ -1,0 +1,181 @@
+//! The server of a client port: its accept loop, its limits and its lifecycle.
+//!
+//! Each connection passes through `socket` (timeouts), TLS, `preface` (the start of HTTP/2) and `connection` (requests).
+//! `admission` limits the connections, and `unread` the responses that wait for their clients.
+
+mod admission;
+mod connection;
+mod overload;
+pub(crate) mod preface;
+mod request_body;
+mod socket;
+#[cfg(test)]
+mod tests;
+mod unread;
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use bequest_etcd::Server;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::metrics::MetricType;
+use rustix::process::{getrlimit, Resource};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use self::admission::Admission;
+use self::overload::{Overload, Overloads};
+use crate::security::{guard, ClientPort};
+
+/// Time after which a silent connection is closed. The outcome of a request in flight is then unknown.
+const IDLE_MAX: Duration = Duration::from_secs(120);
+/// Time for clients to learn of a shutdown, so that they reopen their streams on another node.
+const GOAWAY_TIME: Duration = Duration::from_millis(250);
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+
+/// Serves HTTP/1.1 and HTTP/2 on one port, for `Etcd::serve_with` and `bequest serve`. Clones share the server.
+#[derive(Clone, Debug)]
+pub struct PortServer(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    security: ClientPort,
+    idle_max: Duration,
+    phase: watch::Sender<Phase>,
+    admission: Arc<Admission>,
+    unread_bytes: Arc<AtomicUsize>,
+    overloads: Overloads,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Starting,
+    Ready,
+    Closing,
+    Closed,
+}
+
+impl PortServer {
+    /// Returns how many connections the process's limit on file descriptors allows.
+    pub fn connections_max() -> usize {
+        admission::connections_for(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
+    }
+
+    /// Creates a server that gRPC clients do not use until [`set_ready`](Self::set_ready) is called.
+    pub fn new(security: ClientPort) -> Self {
+        Self::with_limits(security, Self::connections_max(), IDLE_MAX)
+    }
+
+    fn with_limits(security: ClientPort, connections_max: usize, idle_max: Duration) -> Self {
+        let (phase, admission) = (watch::Sender::new(Phase::Starting), Arc::new(Admission::new(connections_max)));
+        let (unread_bytes, overloads) = Default::default();
+        Self(Arc::new(Shared { security, idle_max, phase, admission, unread_bytes, overloads }))
+    }
+
+    /// Lets gRPC clients complete their connections.
+    pub fn set_ready(&self) {
+        self.0.advance(Phase::Ready);
+    }
+
+    /// Stops accepting, asks clients to send no further requests, and waits up to `limit` for the connections to end.
+    ///
+    /// `etcd`'s streams would never end by themselves, so it is shut down. Its other calls complete.
+    pub async fn drain(&self, etcd: Option<&Server>, limit: Duration) {
+        self.0.advance(Phase::Closing);
+        let closed = async {
+            if let Some(etcd) = etcd {
+                let _ = timeout(GOAWAY_TIME, self.0.reached(Phase::Closed)).await;
+                etcd.shutdown();
+            }
+            self.0.reached(Phase::Closed).await;
+        };
+        if timeout(limit, closed).await.is_err() {
+            tracing::debug!("client connections are still open");
+        }
+    }
+
+    /// Serves `router` behind the [`guard`], until a [`drain`](Self::drain) has ended the last connection.
+    ///
+    /// Dropping the future closes all connections.
+    pub async fn serve(self, listener: TcpListener, router: Router) {
+        let (shared, mut connections) = (&self.0, JoinSet::new());
+        let router = guard(router, &shared.security);
+        let mut closing = std::pin::pin!(shared.reached(Phase::Closing));
+        loop {
+            tokio::select! {
+                // An evicted connection keeps its descriptor until its task has ended.
+                accepted = listener.accept(), if connections.len() <= shared.admission.connections_max => match accepted {
+                    Ok((stream, address)) => {
+                        let place = shared.admission.enter(address.ip());
+                        connections.spawn(connection::serve(shared.clone(), router.clone(), stream, address, place));
+                        if shared.admission.is_over_limit() {
+                            shared.evict();
+                        }
+                    }
+                    Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
+                    // Usually the rest of the process has taken more descriptors than its share.
+                    Err(error) => {
+                        shared.overloads.record(Overload::AcceptFailed, error);
+                        shared.evict();
+                        sleep(ACCEPT_RETRY).await;
+                    }
+                },
+                Some(_) = connections.join_next() => {}
+                () = &mut closing => break,
+            }
+        }
+        drop(listener);
+        while connections.join_next().await.is_some() {}
+        shared.advance(Phase::Closed);
+    }
+}
+
+impl Shared {
+    fn advance(&self, phase: Phase) {
+        self.phase.send_modify(|now| *now = phase.max(*now));
+    }
+
+    async fn reached(&self, phase: Phase) {
+        drop(self.phase.subscribe().wait_for(|now| *now >= phase).await);
+    }
+
+    fn evict(&self) {
+        if let Some(address) = self.admission.evict() {
+            let limit = self.admission.connections_max;
+            self.overloads.record(Overload::Evicted, format_args!("from={address} limit={limit}"));
+        }
+    }
+}
+
+impl Collector for PortServer {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Shared { admission, unread_bytes, overloads, .. } = &*self.0;
+        let gauge = |value: usize| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
+        let help = "Open client connections.";
+        let mut family = encoder.encode_descriptor("bequest_client_connections", help, None, MetricType::Gauge)?;
+        for (state, count) in admission.counts() {
+            gauge(count).encode(family.encode_family(&[("state", state)])?)?;
+        }
+        for (name, help, value) in [
+            ("bequest_client_connections_limit", "The limit on admitted connections.", admission.admitted_max),
+            ("bequest_client_unread_bytes", "Responses that wait for clients.", unread_bytes.load(Ordering::Relaxed)),
+        ] {
+            gauge(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
+        }
+        let help = "Requests refused and connections closed by the limits of the client port.";
+        let mut family = encoder.encode_descriptor("bequest_client_overloads", help, None, MetricType::Counter)?;
+        for (cause, count) in overloads.counts() {
+            ConstCounter::new(count).encode(family.encode_family(&[("cause", cause)])?)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,224 @@
+//! Serves one connection, over HTTP/1.1 or HTTP/2 as its client chooses, and applies the port's limits to its requests.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{to_bytes, Body, HttpBody};
+use axum::http::{header, HeaderValue, Request, StatusCode, Version};
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use serde_json::json;
+use tokio::net::TcpStream;
+use tower::ServiceExt;
+
+use super::admission::Place;
+use super::overload::Overload;
+use super::preface::Scanned;
+use super::request_body::RequestBody;
+use super::socket::{IdleExemption, Socket};
+use super::unread::{Limit, Unread, STREAM_BYTES};
+use super::{Phase, Shared};
+use crate::security::{is_health_check, Caller};
+
+/// Pings keep a quiet HTTP/2 connection from reaching the idle timeout, and detect a dead client.
+const PING_INTERVAL: Duration = Duration::from_secs(45);
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
+/// Above the limits of the APIs, because a client opens all its watches and calls on one connection.
+const STREAMS_MAX: u32 = 65_536;
+/// Calls that a client may cancel before they are read. hyper closes the connection after 20, which a busy client reaches.
+const CANCELLED_STREAMS_MAX: usize = 4096;
+/// h2 counts each buffered DATA frame as 256 bytes or more, and closes the connection at half of its window. With this
+/// ratio, flow control first stops a stream of the smallest gRPC messages, such as a burst of lease renewals.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 128 * STREAM_WINDOW_BYTES;
+/// Outside etcd's API, only requests without an effect have larger responses, which can therefore still be refused.
+const SMALL_RESPONSE_BYTES_MAX: usize = 4 << 10;
+/// Like the health checks, these are served on a port that is full.
+const OPERATOR_PATHS: [&str; 5] = ["/metrics", "/status", "/ui", "/version", "/leader/transfer"];
+/// The only error after which etcd's Go client repeats a write, on its next node.
+const RETRY_ELSEWHERE: &str = "there is no connection available";
+
+struct Connection {
+    port: Arc<Shared>,
+    router: Router,
+    caller: Caller,
+    place: Place,
+    etcd: bequest_etcd::Connection,
+    unread: Arc<Unread>,
+    exemption: IdleExemption,
+}
+
+pub(super) async fn serve(port: Arc<Shared>, router: Router, stream: TcpStream, from: SocketAddr, place: Place) {
+    let (abort, etcd) = (place.abort.clone(), bequest_etcd::Connection::default());
+    tokio::select! {
+        () = Box::pin(run(port, router, stream, from, place, etcd.clone())) => {}
+        () = abort.notified() => {}
+        () = etcd.evicted() => {}
+    }
+}
+
+async fn run(
+    port: Arc<Shared>,
+    router: Router,
+    stream: TcpStream,
+    from: SocketAddr,
+    place: Place,
+    etcd: bequest_etcd::Connection,
+) {
+    let (exemption, unread) = (IdleExemption::default(), Unread::new(port.unread_bytes.clone()));
+    let socket = Socket::new(stream, port.idle_max, exemption.clone(), unread.clone());
+    let Some(accepted) = port.security.accept(socket, from).await else { return };
+    let mut stream = Scanned::new(accepted.stream);
+    tokio::select! {
+        biased;
+        () = port.reached(Phase::Ready) => {}
+        starts_request = stream.starts_request() => if !starts_request { return },
+    }
+
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_STREAMS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    let state =
+        Arc::new(Connection { port: port.clone(), router, caller: accepted.caller, place, etcd, unread, exemption });
+    let service = service_fn(move |request| state.clone().respond(request));
+    let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let outcome = tokio::select! {
+        // A request that has already arrived is still served.
+        biased;
+        outcome = connection.as_mut() => outcome,
+        () = port.reached(Phase::Closing) => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = outcome {
+        tracing::trace!(%error, "client connection failed");
+    }
+}
+
+impl Connection {
+    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response, Infallible> {
+        let mut request = RequestBody::wrap(request, self.unread.clone());
+        request.extensions_mut().insert(self.caller);
+        request.extensions_mut().insert(self.etcd.clone());
+        let (api, is_http2) = (Api::of(&request), request.version() == Version::HTTP_2);
+        let checked = self.check(&request, api);
+        // The gateway's watches and locks may be silent for any length of time, and HTTP/1.1 has no pings.
+        let exemption = (api == Api::Gateway && !is_http2).then(|| self.exemption.clone().hold());
+        // The APIs limit only the requests of admitted connections.
+        let charge = (!self.place.is_admitted()).then(|| self.unread.charge(STREAM_BYTES));
+        let mut response = match checked {
+            Ok(()) => self.router.clone().oneshot(request).await?,
+            Err(overload) => self.refuse(overload, api),
+        };
+        let size = response.body().size_hint().exact().map(|size| size as usize);
+        let is_large = size.is_some_and(|size| size > SMALL_RESPONSE_BYTES_MAX);
+        if is_large && api == Api::Http && !self.unread.has_room(size.unwrap_or(0), self.limit()) {
+            response = self.refuse(Overload::UnreadResponses, api);
+        }
+        let (head, body) = response.into_parts();
+        let body = match size {
+            // etcd's server has its own budget for its results.
+            Some(_) if is_large && matches!(api, Api::Grpc | Api::Gateway) => body,
+            Some(1..) => self.unread.charge_body(to_bytes(body, usize::MAX).await.unwrap_or_default()).into(),
+            None if exemption.is_some() || charge.is_some() => holding(body, (exemption, charge)),
+            _ => body,
+        };
+        if is_http2 {
+            self.unread.charge_headers();
+        }
+        if self.unread.is_hopeless(self.limit()) {
+            self.port.overloads.record(Overload::NotReading, format_args!("from={}", self.caller.address));
+            self.place.abort.notify_one();
+        }
+        Ok(Response::from_parts(head, body))
+    }
+
+    fn check(&self, request: &Request<RequestBody>, api: Api) -> Result<(), Overload> {
+        // A request without valid credentials goes on to the guard, which refuses it.
+        let needs_admission = !self.place.is_admitted()
+            && api != Api::Operator
+            && self.port.security.authenticate(&self.caller, request.headers()).is_ok();
+        if needs_admission && !self.place.admit() {
+            return Err(Overload::ConnectionLimit);
+        }
+        self.unread.has_room(0, self.limit()).then_some(()).ok_or(Overload::UnreadResponses)
+    }
+
+    fn limit(&self) -> Limit {
+        if self.place.is_admitted() {
+            Limit::ADMITTED
+        } else {
+            Limit::PROVISIONAL
+        }
+    }
+
+    fn refuse(&self, overload: Overload, api: Api) -> Response {
+        let (reason, limit) = match overload {
+            Overload::ConnectionLimit => {
+                ("too many connections", format!("limit={}", self.port.admission.admitted_max))
+            }
+            _ => {
+                let Limit { connection_bytes, node_bytes } = self.limit();
+                let limit = format!("connection_limit={connection_bytes} node_limit={node_bytes}");
+                ("responses that clients have not read", limit)
+            }
+        };
+        self.port.overloads.record(overload, format_args!("from={} {limit}", self.caller.address));
+        let message = format!("{reason}: {limit}; retry later, or use another node");
+        // The code is Unavailable, because any other ends the watches of etcd's Go client for good.
+        let body = match api {
+            Api::Grpc => {
+                let text = if matches!(overload, Overload::ConnectionLimit) { RETRY_ELSEWHERE } else { &message };
+                let status = [("grpc-status", "14"), ("grpc-message", text), ("bequest-reason", &message)];
+                return (status, [(header::CONTENT_TYPE, "application/grpc")]).into_response();
+            }
+            Api::Gateway => json!({ "error": message, "code": 14, "message": message }),
+            Api::Http | Api::Operator => json!({ "error": "busy", "reason": reason, "message": message }),
+        };
+        let headers = [(header::RETRY_AFTER, "1"), (header::CACHE_CONTROL, "no-store")];
+        (StatusCode::SERVICE_UNAVAILABLE, headers, Json(body)).into_response()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Api {
+    Operator,
+    Grpc,
+    Gateway,
+    Http,
+}
+
+impl Api {
+    fn of<B>(request: &Request<B>) -> Self {
+        let is_grpc = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/grpc");
+        match request.uri().path() {
+            path if is_health_check(request.method(), path) || OPERATOR_PATHS.contains(&path) => Self::Operator,
+            path if !bequest_etcd::is_call(path) => Self::Http,
+            _ if request.headers().get(header::CONTENT_TYPE).is_some_and(is_grpc) => Self::Grpc,
+            _ => Self::Gateway,
+        }
+    }
+}
+
+/// Keeps `held` until the body is dropped.
+fn holding(body: Body, held: impl Send + 'static) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        let _ = &held;
+        frame
+    }))
+}

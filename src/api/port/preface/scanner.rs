@@ -1,0 +1,238 @@
+//! Follows the frames that an HTTP/2 client sends, and overwrites an `:authority` that starts with `#`.
+//!
+//! etcd's Go client 3.5.0 sends `#initially=[ENDPOINTS]`, for which hyper resets the stream. No route reads the authority.
+//! The replacement has the same encoded length, so no frame changes its size. It decodes to no more bytes than the
+//! original, so the server's HPACK table keeps every entry that the client's does.
+//!
+//! The scan ends after the first request unless that needed the repair.
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const FRAME_HEAD_BYTES: usize = 9;
+const HEADERS: u8 = 1;
+const PADDED: u8 = 0x08;
+const PRIORITY: u8 = 0x20;
+/// The index of `:authority` in HPACK's static table.
+const AUTHORITY_INDEX: u8 = 1;
+/// In HPACK's Huffman code, `#` is `0xff` and then the four bits `0xa`. With this second byte, the two decode to `+a`.
+const HUFFMAN_SECOND_BYTE: u8 = 0x63;
+/// The Huffman code of `X`, which fills a byte.
+const HUFFMAN_X: u8 = 0xfc;
+
+/// What the client has sent so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Progress {
+    #[default]
+    Nothing,
+    /// The preface of HTTP/2.
+    Http2,
+    /// The start of a request, in any version of HTTP.
+    Request,
+}
+
+#[derive(Default)]
+pub(crate) struct Scanner {
+    progress: Progress,
+    /// The bytes seen of the preface, or of the next frame's head.
+    seen: usize,
+    head: [u8; FRAME_HEAD_BYTES],
+    payload_left: usize,
+    /// `None` if the rest of the payload is of no interest.
+    field: Option<Field>,
+    has_repaired: bool,
+}
+
+impl Scanner {
+    pub(crate) fn progress(&self) -> Progress {
+        self.progress
+    }
+
+    /// Scans the next bytes of the connection, which may be split anywhere.
+    pub(crate) fn scan(&mut self, bytes: &mut [u8]) {
+        let mut at = 0;
+        while let Some(byte) = bytes.get_mut(at) {
+            match self.field {
+                None if self.progress == Progress::Request && !self.has_repaired => return,
+                None if self.progress == Progress::Nothing => self.scan_preface(*byte),
+                None if self.payload_left == 0 => self.scan_head(*byte),
+                None => {
+                    let skipped = self.payload_left.min(bytes.len() - at);
+                    (self.payload_left, at) = (self.payload_left - skipped, at + skipped);
+                    continue;
+                }
+                Some(field) => {
+                    let original = *byte;
+                    self.payload_left -= 1;
+                    self.field = field.next(byte).filter(|_| self.payload_left > 0);
+                    self.has_repaired |= *byte != original;
+                }
+            }
+            at += 1;
+        }
+    }
+
+    fn scan_preface(&mut self, byte: u8) {
+        (self.progress, self.seen) = match self.seen + 1 {
+            _ if byte != PREFACE[self.seen] => (Progress::Request, 0),
+            seen if seen == PREFACE.len() => (Progress::Http2, 0),
+            seen => (Progress::Nothing, seen),
+        };
+    }
+
+    fn scan_head(&mut self, byte: u8) {
+        self.head[self.seen] = byte;
+        self.seen = (self.seen + 1) % FRAME_HEAD_BYTES;
+        if self.seen > 0 {
+            return;
+        }
+        let [high, middle, low, kind, flags, ..] = self.head;
+        self.payload_left = u32::from_be_bytes([0, high, middle, low]) as usize;
+        if kind == HEADERS && self.payload_left > 0 {
+            let prefix = u8::from(flags & PADDED != 0) + 5 * u8::from(flags & PRIORITY != 0);
+            (self.progress, self.field) = (Progress::Request, Some(Field::Start { skip: prefix }));
+        }
+    }
+}
+
+/// The position of the next byte in a header block (RFC 7541, sections 5 and 6).
+#[derive(Clone, Copy)]
+enum Field {
+    Start { skip: u8 },
+    LongIndex { has_value: bool },
+    Length(Text),
+    LongLength { text: Text, is_huffman: bool, length: usize, shift: u8 },
+    Inside { text: Text, is_huffman: bool, length: usize, at: usize },
+}
+
+/// What a string literal is, as far as its bytes have shown.
+#[derive(Clone, Copy)]
+enum Text {
+    Name,
+    AuthorityName,
+    Value,
+    Authority,
+    BadAuthority,
+}
+
+impl Field {
+    const START: Self = Self::Start { skip: 0 };
+
+    /// Consumes `byte`, and may overwrite it. Returns `None` for a length that no frame can hold.
+    fn next(self, byte: &mut u8) -> Option<Self> {
+        let (high_bit, low_bits) = (*byte & 0x80 != 0, usize::from(*byte & 0x7f));
+        Some(match self {
+            Self::Start { skip: 0 } => Self::begin_field(*byte),
+            Self::Start { skip } => Self::Start { skip: skip - 1 },
+            Self::LongIndex { .. } if high_bit => self,
+            Self::LongIndex { has_value: true } => Self::Length(Text::Value),
+            Self::LongIndex { has_value: false } => Self::START,
+            Self::Length(text) if low_bits == 0x7f => {
+                Self::LongLength { text, is_huffman: high_bit, length: low_bits, shift: 0 }
+            }
+            Self::Length(text) => Self::inside(text, high_bit, low_bits, 0),
+            Self::LongLength { shift: 22.., .. } => return None,
+            Self::LongLength { text, is_huffman, length, shift } => match length + (low_bits << shift) {
+                length if high_bit => Self::LongLength { text, is_huffman, length, shift: shift + 7 },
+                length => Self::inside(text, is_huffman, length, 0),
+            },
+            Self::Inside { text, is_huffman, length, at } => {
+                let (text, replacement) = match (text, is_huffman, at, *byte) {
+                    // No other pseudo-header has a name of this length.
+                    (Text::Name, false, 0, b':') if length == ":authority".len() => (Text::AuthorityName, *byte),
+                    (Text::Authority, true, 0, 0xff) => (Text::Authority, *byte),
+                    (Text::Authority, true, 1, 0xa0..=0xaf) => (Text::BadAuthority, HUFFMAN_SECOND_BYTE),
+                    (Text::Authority, false, 0, b'#') | (Text::BadAuthority, false, ..) => (Text::BadAuthority, b'X'),
+                    (Text::BadAuthority, true, ..) => (Text::BadAuthority, HUFFMAN_X),
+                    (Text::Authority, ..) => (Text::Value, *byte),
+                    _ => (text, *byte),
+                };
+                *byte = replacement;
+                Self::inside(text, is_huffman, length, at + 1)
+            }
+        })
+    }
+
+    fn begin_field(byte: u8) -> Self {
+        // An indexed field, a literal that enters the table, a change of the table's size, or another literal.
+        let (mask, has_value) = match byte {
+            0x80.. => (0x7f, false),
+            0x40.. => (0x3f, true),
+            0x20.. => (0x1f, false),
+            _ => (0x0f, true),
+        };
+        match byte & mask {
+            index if index == mask => Self::LongIndex { has_value },
+            _ if !has_value => Self::START,
+            0 => Self::Length(Text::Name),
+            AUTHORITY_INDEX => Self::Length(Text::Authority),
+            _ => Self::Length(Text::Value),
+        }
+    }
+
+    fn inside(text: Text, is_huffman: bool, length: usize, at: usize) -> Self {
+        match text {
+            _ if at < length => Self::Inside { text, is_huffman, length, at },
+            Text::Name => Self::Length(Text::Value),
+            Text::AuthorityName => Self::Length(Text::Authority),
+            Text::Value | Text::Authority | Text::BadAuthority => Self::START,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    /// Appends a string literal without Huffman code.
+    fn literal(block: &mut Vec<u8>, text: &[u8]) {
+        match text.len() {
+            length @ ..127 => block.push(length as u8),
+            length => block.extend([0x7f, (length - 127) as u8 | 0x80, ((length - 127) >> 7) as u8]),
+        }
+        block.extend(text);
+    }
+
+    /// A connection's bytes, which differ between calls with one seed only in the authority.
+    fn connection(seed: u64, authority: impl Fn(usize) -> Vec<u8>) -> Vec<u8> {
+        let (mut random, mut bytes) = (StdRng::seed_from_u64(seed), PREFACE.to_vec());
+        for _ in 0..8 {
+            let (is_headers, flags) = (random.random_bool(0.6), random.random::<u8>());
+            let mut payload = vec![b'#'; usize::from(flags & PADDED != 0) + 5 * usize::from(flags & PRIORITY != 0)];
+            for field in 0..4 {
+                // Other fields, and other frames, look as much like a bad authority as they can.
+                let decoy = vec![b'#'; random.random_range(0..300)];
+                let (is_authority, choice) = (field == 2, random.random_range(0..3));
+                let names: [&[u8]; 3] = match is_authority {
+                    true => [b"\x41", b"\x11", b"\x00\x0a:authority"],
+                    false => [b"\x82\x3f\xe1\x1f\x44", b"\xff\x81\x01\x0f\x01", b"\x40\x0auser-agent"],
+                };
+                payload.extend(names[choice]);
+                literal(&mut payload, &if is_authority && is_headers { authority(decoy.len() + 1) } else { decoy });
+            }
+            bytes.extend(&(payload.len() as u32).to_be_bytes()[1..]);
+            bytes.extend([u8::from(is_headers), flags, 0, 0, 0, 1].into_iter().chain(payload));
+        }
+        bytes
+    }
+
+    #[test]
+    fn only_a_bad_authority_changes_however_the_bytes_are_split() {
+        for seed in 0..200 {
+            for (sent, expected) in [(b'#', b'X'), (b'h', b'h')] {
+                let (mut bytes, mut scanner) = (connection(seed, |length| vec![sent; length]), Scanner::default());
+                bytes.chunks_mut(1 + seed as usize).for_each(|chunk| scanner.scan(chunk));
+                assert!(bytes == connection(seed, |length| vec![expected; length]), "seed={seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_ipv6_authority_in_huffman_code_is_unchanged() {
+        let sent = [PREFACE, b"\0\0\x0c\x01\x04\0\0\0\x01\x41\x8a\xff\xdd\xcb\x81\xff\xe5\xc1\x32\xeb\xff"].concat();
+        let mut bytes = sent.clone();
+        Scanner::default().scan(&mut bytes);
+        assert_eq!(bytes, sent);
+    }
+}
