@@ -159,7 +159,7 @@ pub enum GroupError {
         path: String,
     },
     /// The local disk belongs to another group of the same name.
-    #[error("other group: name={name} local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory")]
+    #[error("other group: name={name} local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if the group was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`")]
     OtherGroup {
         /// The name.
         name: String,
@@ -219,8 +219,9 @@ pub enum GroupError {
         /// What is wrong with it.
         what: String,
     },
-    /// An object in the snapshot store is missing or corrupt, and no other snapshot avoids it. It is never skipped.
-    #[error("unreadable in the snapshot store: object={object} {what}; put the object back and restart this node. If another node leads, delete the object and transfer the leadership instead, which uploads a new snapshot")]
+    /// An object in the snapshot store is missing or corrupt, no other snapshot avoids it, and no member has the
+    /// state to replace it. It is never skipped.
+    #[error("unreadable in the snapshot store: object={object} {what}; no node has the state to replace it, so put the object back and restart this node, or restore a backup")]
     #[non_exhaustive]
     ObjectUnreadable {
         /// The object's URL.
@@ -268,7 +269,7 @@ pub enum GroupError {
         what: String,
     },
     /// The durable state machine holds the state of a different group.
-    #[error("state machine belongs to another group: stored uuid={stored} joined uuid={joined}; check the ZooKeeper path, the group name and the location of the state machine's data")]
+    #[error("state machine belongs to another group: stored uuid={stored} joined uuid={joined}; check the ZooKeeper path, the group name and the location of the state machine's data. Only if the group was restored from a backup, move that data aside")]
     ForeignState {
         /// The UUID of the group that wrote the state.
         stored: Uuid,
@@ -295,7 +296,7 @@ pub enum NodeError {
     },
     /// The data directory belongs to another cluster.
     #[error(
-        "other cluster: local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory"
+        "other cluster: local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if the group was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`"
     )]
     OtherCluster {
         /// What the disk says.

@@ -96,7 +96,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot use the snapshot store of group {{ $labels.group }}."
-          description: Writes stop when the WAL is full, and a restore waits. Read store.problem in /status.
+          description: Read store.problem in /status. If no node can write to it, writes stop when the WAL is full.
 
       # The second half covers a restore that meets the object before the node's first scrape.
       - alert: BequestStoreObjectCorrupt
@@ -106,7 +106,15 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has read a corrupt object from a snapshot store."
-          description: Its log names the object. Delete it and transfer leadership, so that a new snapshot is taken.
+          description: Its log names the object. The leader replaces it; find out what damaged it.
+
+      - alert: BequestRepairPending
+        expr: bequest_reason{code=~"snapshot_corrupt|awaiting_repair"} == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Stored data of group {{ $labels.group }} is missing or corrupt, and has not been replaced yet."
+          description: Read the reason in /status. Keep the disk of every node that still has the state.
 
       # Under load the WAL stays below two thirds of its limit. An idle group takes no snapshots, so their age
       # alone is no fault.

@@ -130,6 +130,13 @@ mod chosen {
         AnyHistoryIsContinued: "log packs are applied to a state without comparing its hash",
         StoreHidesRollback: "the history in the store is not compared with the local log",
         WaitingIsProgress: "a candidate keeps the ballot while it waits for the store",
+        ReportsOnlyOfLinkedPeers: "a leader does not look for the reports of peers that it cannot reach",
+        ReportedChunkIsReused: "a leader trusts the chunks that it has read, although a peer reports a corrupt one",
+        OldReportStops: "a replica stops because an earlier incarnation of its peer could not recover",
+        OutageReplacesObjects: "a leader replaces objects because the store does not answer",
+        AnyFollowerHasTheStore: "a leader transfers its leadership to a follower that cannot write to the store",
+        FirstStoreAnswerSuffices: "a leader transfers its leadership to a follower that is first to see an outage end",
+        SmallProbeProvesRoom: "a follower tests a full store with a small object only",
     }
 
     thread_local! {

@@ -6,6 +6,7 @@ use prost::Message as _;
 use raft::eraftpb::{Entry as RaftEntry, EntryType, Message, MessageType};
 
 use super::event::{Entries, NodeId};
+use super::group::Report;
 use super::message::{Body, Envelope};
 use super::raft::engine::{conf_state, Engine};
 use super::raft::log::Log;
@@ -15,8 +16,11 @@ use crate::fuzzing::source::Source;
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const OWN: NodeId = NODES[0];
 
-/// A message on a link, down to raft-rs' own.
+/// A message on a link, down to raft-rs' own, or a peer's report in ZooKeeper.
 pub fn envelopes(data: &[u8]) -> bool {
+    if let Ok(report) = Report::decode(data) {
+        assert!(report.objects().count() <= data.len(), "a report names more objects than it has bytes");
+    }
     let Ok(envelope) = Envelope::decode(data) else { return false };
     assert_eq!(Envelope::decode(envelope.encoded()).as_ref(), Ok(&envelope), "an envelope changes on its way");
     let Some(Body::Raft(raft)) = envelope.body else { return true };
@@ -187,7 +191,7 @@ mod tests {
     use super::super::event::Incarnation;
     use super::super::message::{
         Attempts, Beat, Forward, ForwardBody, Fragment, GroupLast, GroupVersion, Hello, RaftBytes, ReadIndex, Refused,
-        WalEnd,
+        StoreCheck, StoreChecked, WalEnd,
     };
     use super::*;
     use crate::command::Command;
@@ -226,6 +230,8 @@ mod tests {
             }),
             Body::HandOver(version.clone()),
             Body::Fetch(version),
+            Body::StoreCheck(StoreCheck { group: group.clone(), version: 1, bytes: u64::MAX }),
+            Body::StoreChecked(StoreChecked { group: group.clone(), version: 1, is_writable: true }),
             forward(ForwardBody::Attempts(Attempts { term: 2, origin: 9, first: u64::MAX, commands })),
             forward(ForwardBody::Fragment(Fragment {
                 term: 2,

@@ -19,7 +19,7 @@ pub(crate) struct Envelope {
     /// Incarnation of the receiver, as the sender knows it.
     #[prost(uint64, tag = "2")]
     pub(crate) to: u64,
-    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
     pub(crate) body: Option<Body>,
     /// The sender's optional features, one bit each. The first release sends none and ignores their messages.
     #[prost(uint64, tag = "15")]
@@ -46,6 +46,35 @@ pub(crate) enum Body {
     /// A call that a follower forwards, or the leader's answer.
     #[prost(message, tag = "8")]
     Forward(Forward),
+    /// The leader cannot write to the snapshot store, and asks whether the receiver can. Release 0.1.0 ignores it.
+    #[prost(message, tag = "9")]
+    StoreCheck(StoreCheck),
+    /// The answer to that.
+    #[prost(message, tag = "10")]
+    StoreChecked(StoreChecked),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct StoreCheck {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) group: Bytes,
+    /// The version of the leader's ballot.
+    #[prost(int32, tag = "2")]
+    pub(crate) version: i32,
+    /// The size of the object to write.
+    #[prost(uint64, tag = "3")]
+    pub(crate) bytes: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct StoreChecked {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) group: Bytes,
+    /// The version in the question.
+    #[prost(int32, tag = "2")]
+    pub(crate) version: i32,
+    #[prost(bool, tag = "3")]
+    pub(crate) is_writable: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -45,6 +45,12 @@
 //! that names them (`group/leader/offload`). The WAL is trimmed behind it as behind any snapshot. A replica that is
 //! further behind streams the packs into its state machine (`group/catch_up/store_restore`).
 //!
+//! # One repair
+//!
+//! A replica that cannot read stored data reports it in ZooKeeper and waits (`group/awaiting_repair.rs`). The leader
+//! reads the report (`group/leader/repair.rs`), or finds the defect itself (`group/leader/offload/verifier.rs`), and
+//! takes a new snapshot.
+//!
 //! # Modules
 //!
 //! Each module imports only those below it in this table.

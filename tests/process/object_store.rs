@@ -1,5 +1,7 @@
 //! Groups whose snapshots and older log are in an object store: SeaweedFS's S3 server, or else a directory.
 
+mod repair;
+
 use std::collections::BTreeSet;
 use std::time::Instant;
 
@@ -155,7 +157,7 @@ impl Stage {
 async fn waiting_for_store(node: &Member) -> Value {
     eventually("the store to be reported", || async {
         let status = node.status().await;
-        if status["store"]["available"] == false {
+        if status["store"]["available"] == false && status["store"]["restore"].is_object() {
             Ok(status)
         } else {
             Err(status.to_string())
@@ -305,8 +307,8 @@ async fn an_unrecoverable_object_is_refused_by_name() {
     }
     let snapshots: Vec<String> = snapshots.intersection(&stage.names().await).cloned().collect();
     stage.corrupt(&snapshots).await;
-    for node in &mut stage.world.nodes {
-        node.start();
+    stage.world.nodes.iter_mut().for_each(Member::start);
+    for node in &stage.world.nodes {
         let reason = node.fate().await;
         let last = reason.lines().last().unwrap_or_default();
         assert!(snapshots.iter().any(|name| last.contains(name)), "{snapshots:?}: {reason}");
@@ -371,7 +373,12 @@ async fn wrong_credentials_are_reported_and_never_shown() {
     node.environment.push((SECRET.to_owned(), WRONG.to_owned()));
     node.start();
     let status = waiting_for_store(node).await;
-    assert!(status["reason"].as_str().is_some_and(names_the_cause), "{status}");
+    assert!(status["store"]["problem"].as_str().is_some_and(names_the_cause), "{status}");
+    eventually("the reason", || async {
+        let status = node.status().await;
+        status["reason"].as_str().is_some_and(names_the_cause).then_some(()).ok_or_else(|| status.to_string())
+    })
+    .await;
     stage.assert_nowhere(&secrets).await;
 
     let node = &mut stage.world.nodes[follower];

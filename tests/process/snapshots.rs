@@ -103,6 +103,25 @@ async fn a_chunk_damaged_in_both_snapshots_is_named_and_never_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_leader_replaces_the_chunks_that_a_follower_cannot_read() {
+    let mut world = dead_with_two_snapshots().await;
+    world.start_nodes().await;
+    let ((_, follower), operator) = (world.settled().await, world.operator().await);
+    world.nodes[follower].kill().await;
+    world.nodes[follower].wipe();
+    for chunk in operator.children("/chunks").await {
+        operator.set(&chunk, b"").await;
+    }
+    world.nodes[follower].start();
+    world.nothing_is_lost().await;
+    world.nodes[1 - follower].wrote("snapshot_corrupt", 1).await;
+    world.kill_nodes().await;
+    world.nodes.iter().for_each(|node| node.wipe());
+    world.start_nodes().await;
+    world.nothing_is_lost().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_manifest_is_made_good_by_the_previous_snapshot() {
     let mut world = dead_with_two_snapshots().await;
     let operator = world.operator().await;

@@ -96,6 +96,9 @@ pub const IMPORTANT: &[&str] = &[
     "store: missing object read",
     "store: corrupt object read",
     "store: garbage after healing",
+    "store: pack refused",
+    "store: probe",
+    "store: seconds until repaired",
     "stopped: damaged object",
 ];
 

@@ -363,7 +363,7 @@ impl World {
             }
             Fault::Denied => self.allow(),
             Fault::StoreOutage(node) => {
-                self.store.cut_off.remove(&node);
+                self.store.outages.remove(&node);
             }
             Fault::Server(server) => {
                 self.troubles.servers.remove(&server);
@@ -391,7 +391,7 @@ impl World {
         self.network.dark.clear();
         self.keepers.isolated.clear();
         self.keepers.dragged.clear();
-        self.store.cut_off.clear();
+        self.store.outages.clear();
         self.keepers.lagging.clear();
         self.keepers.down = false;
         self.zoo.exhaust_quota(None);

@@ -44,6 +44,7 @@ impl World {
         });
         self.must_converge();
         if self.mix.store.is_some() {
+            self.must_repair();
             self.must_collect();
             self.must_converge();
         }

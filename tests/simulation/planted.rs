@@ -111,6 +111,12 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         AnyHistoryIsContinued => By::Schedule("log_packs_are_not_applied_to_another_history"),
         StoreHidesRollback => By::Schedule("a_rollback_is_detected_after_the_wal_has_moved_to_the_store"),
         WaitingIsProgress => By::Schedule("a_candidate_that_waits_for_the_store_makes_way"),
+        ReportsOnlyOfLinkedPeers => By::Schedule("a_report_needs_no_link"),
+        ReportedChunkIsReused => By::Schedule("the_leader_replaces_corrupt_znodes"),
+        OldReportStops => By::Schedule("an_old_report_stops_nobody"),
+        OutageReplacesObjects => By::Schedule("an_outage_replaces_no_object"),
+        AnyFollowerHasTheStore | SmallProbeProvesRoom => By::Schedule("a_general_outage_moves_no_leadership"),
+        FirstStoreAnswerSuffices => By::Schedule("the_end_of_an_outage_moves_no_leadership"),
         _ => By::Lives(50),
     }
 }

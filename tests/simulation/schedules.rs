@@ -13,8 +13,10 @@ mod lives;
 mod membership;
 mod passes;
 mod reads;
+mod repair;
 mod seals;
 mod store;
+mod store_failover;
 mod time;
 
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
@@ -108,6 +110,23 @@ schedules! {
     store::a_pin_keeps_the_objects_of_a_slow_restore,
     store::a_damaged_object_is_avoided_or_named,
     store::a_new_leader_replaces_missing_objects,
+    repair::a_follower_waits_until_the_leader_has_replaced_any_object,
+    repair::a_report_needs_no_link,
+    repair::a_report_outlives_its_leader,
+    repair::a_candidate_that_cannot_recover_makes_way,
+    repair::a_follower_that_falls_back_reports_the_object,
+    repair::a_waiting_node_recovers_when_the_object_is_put_back,
+    repair::an_old_report_stops_nobody,
+    repair::the_leader_finds_any_damaged_object_by_itself,
+    repair::an_outage_replaces_no_object,
+    repair::an_idle_group_makes_few_requests,
+    repair::the_leader_replaces_corrupt_znodes,
+    store_failover::a_leader_that_alone_cannot_write_is_replaced,
+    store_failover::a_general_outage_moves_no_leadership,
+    store_failover::the_end_of_an_outage_moves_no_leadership,
+    store_failover::transfers_that_do_not_help_become_rare,
+    store_failover::a_node_reports_that_it_cannot_write,
+    store_failover::a_refused_pack_is_rarely_repeated,
 }
 
 /// A world without chance or faults of its own, as golden scripts have it, in which a stop is a failure.

@@ -20,11 +20,14 @@ use crate::process::number;
 use crate::world::{Happening, Pid, World};
 use bucket::Bucket;
 pub use bucket::Damage;
+pub use faults::Outage;
 
 /// The store's URL. Nothing opens it.
 pub const URL: &str = "file:///simulated";
 /// The longest delay of a late request or reply, which outlasts several leaderships.
 const LATE_MAX: Micros = 4 * SECOND;
+/// How long the client waits for a store that hangs.
+const TIMEOUT: Micros = 20 * SECOND;
 
 /// Selects requests.
 pub type Kind = fn(&Request) -> bool;
@@ -38,8 +41,8 @@ pub struct Store {
     held: Vec<Sent>,
     /// Every name that a `Delete` was sent for. The request may land at any time, so none may be published afterwards.
     condemned: BTreeSet<ObjectName>,
-    /// Nodes that cannot reach the store.
-    pub cut_off: BTreeSet<u64>,
+    /// How the store fails for each node.
+    pub outages: BTreeMap<u64, Outage>,
     /// When damage last left the group without a complete set of objects.
     unrecoverable_at: Option<Micros>,
 }
@@ -60,6 +63,11 @@ impl Store {
     /// From now on, such requests of this process wait for [`World::release_store`].
     pub fn hold(&mut self, pid: Pid, kind: Kind) {
         self.hold = Some((pid, kind));
+    }
+
+    /// Makes the store fail in this way for these nodes.
+    pub fn fail(&mut self, outage: Outage, nodes: &[u64]) {
+        self.outages.extend(nodes.iter().map(|node| (*node, outage)));
     }
 
     pub fn is_holding(&self) -> bool {
@@ -104,7 +112,12 @@ impl World {
         let group = self.check_store_request(&request);
         self.trace.say(self.now, || format!("{pid:?} -> store call {id}: {}", crate::words::store_request(&request)));
         let process = self.processes.get_mut(&pid).expect("it has just drawn");
-        process.asked.calls_store(id, group, &request);
+        if !is_probe(&request) {
+            process.asked.calls_store(id, group, &request);
+        }
+        if self.store.outages.get(&process.place.node) == Some(&Outage::Hang) {
+            return self.after(TIMEOUT, Happening::StoreReply(pid, id, Reply::Failed("timed out".to_owned())));
+        }
         let mut delay = self.takes(&mut roll, mix.delay);
         if matches!(request, Request::Put(_, Pack::Chunks(_))) {
             delay *= mix.snapshot_slowdown;
@@ -127,7 +140,10 @@ impl World {
     /// A request arrives at the store.
     pub fn serve_store(&mut self, serial: u64) {
         match self.store.in_flight.remove(&serial) {
-            Some(sent) if self.store.hold.is_some_and(|(pid, kind)| pid == sent.pid && kind(&sent.request)) => {
+            Some(sent)
+                if self.store.hold.is_some_and(|(pid, kind)| pid == sent.pid && kind(&sent.request))
+                    && !is_probe(&sent.request) =>
+            {
                 self.store.held.push(sent);
             }
             Some(sent) => self.answer_from_store(sent),
@@ -158,8 +174,17 @@ impl World {
     fn execute_in_store(&mut self, Sent { pid, group, term, request, roll, .. }: &mut Sent) -> Reply {
         let place = self.processes.get(pid).map_or_else(|| self.last_places[pid], |process| process.place);
         let lost = self.mix.store.map_or(0, |mix| mix.lost);
-        if self.store.cut_off.contains(&place.node) || self.hurts(roll, "request-lost", lost) {
+        if let Some(cause) = self.store.outages.get(&place.node).and_then(|outage| outage.refusal(request)) {
+            self.counts
+                .add("store: pack refused", u64::from(matches!(request, Request::Put(..)) && !is_probe(request)));
+            return Reply::Failed(cause.to_owned());
+        }
+        if self.hurts(roll, "request-lost", lost) {
             return Reply::Failed("connection refused".to_owned());
+        }
+        if is_probe(request) {
+            self.counts.add("store: probe", u64::from(matches!(request, Request::Put(..))));
+            return Reply::Done;
         }
         let is_reply_lost = self.hurts(roll, "reply-lost", lost);
         if let (true, Request::Delete(names)) = (is_reply_lost, &mut *request) {
@@ -192,6 +217,16 @@ impl World {
             process.asked.store_answered(id);
             self.enqueue(pid, Input::Store { id, reply });
         }
+    }
+}
+
+/// Whether the request writes or deletes a node's scratch object, which the bucket does not keep.
+fn is_probe(request: &Request) -> bool {
+    let is_scratch = |name: &ObjectName| name.upload.term == u64::MAX;
+    match request {
+        Request::Put(name, _) => is_scratch(name),
+        Request::Delete(names) => names.iter().all(is_scratch),
+        _ => false,
     }
 }
 

@@ -459,6 +459,10 @@ impl Mirror {
             }
         } else if let Some(hash) = self.chunk_of(path) {
             self.chunks.remove(&hash);
+            // A leader rewrites a corrupt chunk in one transaction.
+            if ops.iter().any(|op| matches!(op, Op::Create { path: created, .. } if created == path)) {
+                return counts.one("chunk rewritten");
+            }
             for name in [&self.pointer.newest, &self.pointer.previous].into_iter().flatten() {
                 let manifest = &self.manifests[&(name.index, name.term)];
                 let needed = manifest.chunks.iter().any(|chunk| chunk.hash[..] == hash[..]);

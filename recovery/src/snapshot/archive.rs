@@ -188,6 +188,18 @@ impl Archive {
         self.predecessor().and_then(|name| self.catalogs.get(&(name.index, name.term)))
     }
 
+    /// The catalog of the previous manifest, if it has one and has been listed.
+    #[doc(hidden)]
+    pub fn previous_catalog(&self) -> Option<&Catalog> {
+        self.pointer.0.previous.and_then(|name| self.catalogs.get(&(name.index, name.term)))
+    }
+
+    /// Makes the next upload read back every chunk that it reuses, and rewrite the corrupt ones.
+    #[doc(hidden)]
+    pub fn verify_chunks_again(&mut self) {
+        self.sound.clear();
+    }
+
     /// Whether the previous snapshot is not known to be in an object store.
     #[doc(hidden)]
     pub fn keeps_chunks(&self) -> bool {

@@ -195,6 +195,8 @@ fn degradation(status: &GroupStatus, code: ReasonCode) -> Option<&str> {
         | ReasonCode::DiskStalled
         | ReasonCode::StateMachineStalled
         | ReasonCode::SnapshotFailing
+        | ReasonCode::SnapshotCorrupt
+        | ReasonCode::AwaitingRepair
         | ReasonCode::StoreUnavailable => Some(&status.reason),
         _ => None,
     }

@@ -40,7 +40,8 @@ impl RestoreLog {
         self.0 = Some(Running { began: previous.began, ..latest });
         // A restore starts again from zero if it falls back to an older snapshot.
         let mib = progress.done_bytes.saturating_sub(previous.logged_bytes) as f64 / f64::from(1 << 20);
-        Some(match store.problem.clone() {
+        // A store that refuses only writes does not delay a restore.
+        Some(match store.problem.clone().filter(|_| progress.done_bytes == previous.logged_bytes) {
             Some(cause) => Line::Waiting { progress, cause },
             None => Line::Progress { progress, mib_per_second: (mib / elapsed.as_secs_f64()).round() as u64 },
         })
@@ -79,7 +80,7 @@ mod tests {
             (6, Some(500), None, Some(Line::Progress { progress: progress(500), mib_per_second: 100 })),
             (7, Some(500), Some("refused"), None),
             (11, Some(500), Some("refused"), Some(Line::Waiting { progress: progress(500), cause: "refused".into() })),
-            (16, Some(8), None, Some(Line::Progress { progress: progress(8), mib_per_second: 0 })),
+            (16, Some(8), Some("read-only"), Some(Line::Progress { progress: progress(8), mib_per_second: 0 })),
             (17, None, None, Some(Line::Ended { took: Duration::from_secs(16) })),
             (30, None, Some("refused"), None),
         ] {

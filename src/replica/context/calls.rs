@@ -9,6 +9,7 @@ use super::anchor::{Guard, Install};
 use super::early_turns::EarlyTurns;
 use super::memory::Memory;
 use super::store::{PackBudget, StoreCalls};
+use super::verification::VerificationBudget;
 use crate::replica::event::{GroupNumber, NodeId, Now};
 
 /// The component that receives a request's outcome.
@@ -105,6 +106,9 @@ pub(crate) enum RoleCall {
     Pin {
         replace: bool,
     },
+    /// Reads a peer's pin for its report of unreadable data.
+    Report(NodeId),
+    PeerLive(NodeId),
     Chunk(usize),
     Pointer,
     NextSegment,
@@ -127,6 +131,7 @@ pub(crate) struct Calls {
     pub(crate) uploads: Uploads,
     pub(crate) store: StoreCalls,
     pub(crate) packs: PackBudget,
+    pub(crate) verification: VerificationBudget,
     pub(crate) early: EarlyTurns,
     pub(crate) memory: Memory,
 }

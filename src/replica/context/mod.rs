@@ -13,6 +13,7 @@ pub(crate) mod plan;
 mod random;
 pub(crate) mod sizes;
 mod store;
+mod verification;
 
 use std::time::Duration;
 

@@ -39,6 +39,12 @@ pub(crate) enum StorePurpose {
     Get(usize),
     List,
     Delete,
+    /// Reads an object of the newest manifest in the background.
+    Verify,
+    /// Writes the scratch object. The reply matters in every role.
+    Probe,
+    /// Deletes the scratch object. The reply is ignored.
+    ProbeCleanup,
 }
 
 /// The receiver of a reply. It is dropped if the replica has changed its role or restarted its restore since `epoch`.

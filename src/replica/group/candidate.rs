@@ -10,7 +10,7 @@ use bequest_recovery::store;
 
 use super::catch_up::{self, CatchUp, Progress};
 use super::failover::Failover;
-use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
+use super::role::{or_await_repair, or_fail, RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Cause, Condition, Shared, VersionedBallot};
 use crate::error::{GroupError, NodeError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
@@ -208,16 +208,18 @@ impl RoleState for Candidate {
                 STAY
             }
             Stage::Retrying(_) | Stage::CheckingWinner => STAY,
-            Stage::Reading(catch_up) => match or_fail(catch_up.outcome(shared, cx, call, session, outcome))? {
-                Progress::Pending => STAY,
-                Progress::Fenced => self.lost(shared),
-                Progress::Denied => Break(Transition::Resign(Condition::AccessDenied { path: None })),
-                Progress::Read(tail) => {
-                    self.failover.read_ended(cx, &tail);
-                    let ready = or_fail(catch_up.restore_if_needed(shared, cx, tail))?;
-                    ready.map_or(STAY, |tail| self.replay_and_campaign(shared, cx, tail))
+            Stage::Reading(catch_up) => {
+                match or_await_repair(catch_up.outcome(shared, cx, call, session, outcome), shared)? {
+                    Progress::Pending => STAY,
+                    Progress::Fenced => self.lost(shared),
+                    Progress::Denied => Break(Transition::Resign(Condition::AccessDenied { path: None })),
+                    Progress::Read(tail) => {
+                        self.failover.read_ended(cx, &tail);
+                        let ready = or_await_repair(catch_up.restore_if_needed(shared, cx, tail), shared)?;
+                        ready.map_or(STAY, |tail| self.replay_and_campaign(shared, cx, tail))
+                    }
                 }
-            },
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 //! and passes it to the role, which may return a transition. Roles never import each other; only [`transitions`] knows
 //! them all. [`failover`] and [`catch_up`] hold the procedures that span roles.
 
+mod awaiting_repair;
 mod calls;
 mod candidate;
 mod catch_up;
@@ -27,16 +28,18 @@ use bequest_recovery::store;
 use bytes::Bytes;
 
 use super::context::plan::Plan;
-use super::context::{BallotCall, Context, GroupCall, Purpose, StoreOwner, Usage};
+use super::context::{BallotCall, Context, GroupCall, Purpose, StoreOwner, StorePurpose, Usage};
 use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token, ENTRY_MEMORY};
 use super::input::GroupInput;
 use super::liveness::{Claim, SuspicionChange, Verdict};
-use super::message::{Beat, ForwardBody, RaftBytes};
+use super::message::{Beat, ForwardBody, RaftBytes, StoreCheck, StoreChecked};
 use super::status::{FailoverCause, ReasonCode, Role, StoreStatus};
 use crate::error::{GroupError, ProposeError};
 pub(crate) use role::HolderNews;
 use role::{or_fail, RoleState, Step, Transition, STAY};
 pub use shared::proposal_bytes_max;
+#[cfg(any(test, fuzzing))]
+pub(crate) use shared::Report;
 use shared::{BallotNews, Caller, Condition, Fitness, Shared};
 use transitions::CurrentRole;
 
@@ -178,8 +181,27 @@ impl Replica {
     }
 
     pub(crate) fn store_reply(&mut self, cx: &mut Context<'_>, owner: StoreOwner, reply: store::Reply) {
-        if self.shared.info.is_current(owner.epoch) {
-            self.run(cx, |role, shared, cx| role.store_reply(shared, cx, owner.purpose, reply));
+        match owner.purpose {
+            StorePurpose::Probe => self.shared.probe_reply(cx, reply),
+            StorePurpose::ProbeCleanup => {}
+            purpose if self.shared.info.is_current(owner.epoch) => {
+                self.run(cx, |role, shared, cx| role.store_reply(shared, cx, purpose, reply));
+            }
+            _ => {}
+        }
+    }
+
+    /// The leader asks whether this node can write to the store. A node that could not take over does not answer.
+    pub(crate) fn store_check(&mut self, cx: &Context<'_>, peer: NodeId, check: &StoreCheck) {
+        let is_follower = self.role.kind() == Role::Follower && self.shared.ballot.names(peer, check.version);
+        if is_follower && self.shared.is_fit_to_lead(cx) {
+            self.shared.store_probe.ask(peer, check);
+        }
+    }
+
+    pub(crate) fn store_checked(&mut self, cx: &Context<'_>, peer: NodeId, answer: &StoreChecked) {
+        if self.role.held_ballot().is_some_and(|held| held.version == answer.version) {
+            self.role.store_checked(&mut self.shared, cx, peer, answer.is_writable);
         }
     }
 
@@ -328,10 +350,8 @@ impl Replica {
 
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
         let shared = &mut self.shared;
-        // A watch can be lost, so watched znodes are polled as well.
         if shared.ballot.poll(cx, &shared.info) {
-            let pointer = shared.info.paths().pointer();
-            self.role.znode_changed(shared, cx, &pointer);
+            self.role.poll(shared, cx);
         }
         shared.detector.decay(cx);
         self.run(cx, RoleState::tick);
@@ -350,6 +370,10 @@ impl Replica {
         }
         self.run(cx, RoleState::process_ready);
         self.run(cx, RoleState::flush);
+        // The probe needs no timer of its own, because every poll of the ballot ends here.
+        if self.role.error().is_none() {
+            self.shared.probe_store(cx);
+        }
         self.shared.publish_status(cx, self.role.status(cx));
     }
 
@@ -437,7 +461,9 @@ impl Replica {
 
     pub(crate) fn store_status(&self) -> Option<StoreStatus> {
         let url = self.shared.ballot.get()?.snapshot_store()?.to_owned();
-        Some(StoreStatus { url, ..self.role.store_status() })
+        let status = self.role.store_status();
+        let problem = status.problem.or_else(|| self.shared.store_probe.problem().map(str::to_owned));
+        Some(StoreStatus { url, problem, ..status })
     }
 
     pub(crate) fn failover_cause(&self) -> Option<FailoverCause> {

@@ -19,14 +19,15 @@ pub(super) struct Resigning {
     request: Request,
     in_flight: bool,
     retry_at: Option<Now>,
-    then_stop: Option<GroupError>,
+    /// What happens instead of following.
+    then: Option<Transition>,
 }
 
 impl Resigning {
     /// `served` says whether anything was committed under the ballot.
-    pub(super) fn new(shared: &Shared, ballot: &VersionedBallot, served: bool, then_stop: Option<GroupError>) -> Self {
+    pub(super) fn new(shared: &Shared, ballot: &VersionedBallot, served: bool, then: Option<Transition>) -> Self {
         let request = vacate_stored(shared.info.paths(), ballot, ballot.version, served);
-        Self { version: ballot.version, request, in_flight: false, retry_at: None, then_stop }
+        Self { version: ballot.version, request, in_flight: false, retry_at: None, then }
     }
 
     fn send_if_due(&mut self, shared: &Shared, cx: &mut Context<'_>) {
@@ -38,8 +39,8 @@ impl Resigning {
     }
 
     fn finish(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if let Some(error) = self.then_stop.take() {
-            return Break(Transition::Stop(error));
+        if let Some(transition) = self.then.take() {
+            return Break(transition);
         }
         shared.detector.back_off_after_resigning(cx);
         shared.reread_ballot(cx);
@@ -57,7 +58,7 @@ impl RoleState for Resigning {
     }
 
     fn absorb_failure(&mut self, error: &GroupError) -> bool {
-        self.then_stop = Some(error.clone());
+        self.then = Some(Transition::Stop(error.clone()));
         true
     }
 

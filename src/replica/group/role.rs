@@ -28,6 +28,19 @@ pub(super) fn or_fail<T>(result: Result<T, GroupError>) -> Step<T> {
     result.map_or_else(|error| Break(Transition::Fail(error)), Continue)
 }
 
+/// Turns an error of a [`CatchUp`] into [`Transition::AwaitRepair`] if another node could repair it, and else into `Fail`.
+pub(super) fn or_await_repair<T>(result: Result<T, GroupError>, shared: &mut Shared) -> Step<T> {
+    let is_repairable = match &result {
+        Err(GroupError::ObjectUnreadable { .. }) => true,
+        Err(GroupError::Damaged { path, index, what }) => shared.report_znode(path, *index, what),
+        _ => false,
+    };
+    match result {
+        Err(error) if is_repairable && shared.info.voters().len() > 1 => Break(Transition::AwaitRepair(error)),
+        result => or_fail(result),
+    }
+}
+
 /// A change of role.
 #[derive(Debug)]
 pub(super) enum Transition {
@@ -47,6 +60,8 @@ pub(super) enum Transition {
     Follow,
     /// Vacate the ballot, then follow.
     Resign(Condition),
+    /// Vacate the ballot if this node holds it, then wait for a leader to replace the data that the error names.
+    AwaitRepair(GroupError),
     /// Vacate the ballot if this node holds it, then stop.
     Fail(GroupError),
     /// Stop immediately.
@@ -187,6 +202,9 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     /// A znode of the group, other than the ballot, may have changed.
     fn znode_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>, path: &str) {}
 
+    /// The ballot is being polled. A watch can be lost, so watched znodes are polled as well.
+    fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {}
+
     /// A newer version of the ballot has been seen.
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         STAY
@@ -243,6 +261,9 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     fn peer_fragment(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, fragment: Fragment) {}
 
     fn read_index_request(&mut self, shared: &Shared, cx: &Context<'_>, from: NodeId, request: Tag) {}
+
+    /// A follower has answered whether it can write to the snapshot store.
+    fn store_checked(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, is_writable: bool) {}
 
     // Callers and the state machine.
 

@@ -15,7 +15,7 @@ use bequest_recovery::store;
 use super::catch_up::{self, Authority, CatchUp, Progress};
 use super::failover::Failover;
 use super::peers;
-use super::role::{or_fail, HolderNews, RoleState, Step, Timers, Transition, STAY};
+use super::role::{or_await_repair, or_fail, HolderNews, RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Decision, Shared};
 use crate::error::GroupError;
 use crate::replica::context::anchor::{self, Install, Next};
@@ -99,6 +99,10 @@ impl Starting {
         let Some(ballot) = shared.ballot.get().filter(|_| self.is_cold(shared)) else { return false };
         // I6: a ballot that was rolled back must be reported, and a seal would hide the evidence.
         if shared.log.known().term > ballot.term {
+            return false;
+        }
+        // This replica has already failed to recover, however long its log is.
+        if shared.repair_wait.is_some() {
             return false;
         }
         let last = shared.log.last_index();
@@ -201,14 +205,14 @@ impl RoleState for Starting {
         let Self::CatchingUp(catch_up) = self else {
             return or_fail(self.metadata_outcome(shared, cx, call, session, outcome));
         };
-        match or_fail(catch_up.outcome(shared, cx, call, session, outcome))? {
+        match or_await_repair(catch_up.outcome(shared, cx, call, session, outcome), shared)? {
             Progress::Pending => STAY,
             Progress::Fenced | Progress::Denied => {
                 catch_up.retry_later(cx);
                 STAY
             }
             Progress::Read(tail) => {
-                let ready = or_fail(catch_up.restore_if_needed(shared, cx, tail))?;
+                let ready = or_await_repair(catch_up.restore_if_needed(shared, cx, tail), shared)?;
                 ready.map_or(STAY, |tail| replay_and_follow(shared, cx, *tail))
             }
         }

@@ -12,11 +12,13 @@
 //!                                             Stopped
 //! ```
 //!
-//! In a cold start, `Starting` can seal directly. A role that holds no ballot stops without resigning.
+//! In a cold start, `Starting` can seal directly. A role that holds no ballot stops without resigning. If stored
+//! data is unreadable, `Starting` and `Candidate` go to `AwaitingRepair`, which returns to `Starting` or stops.
 
 use std::ops::ControlFlow::Break;
 use std::ops::{Deref, DerefMut};
 
+use super::awaiting_repair::AwaitingRepair;
 use super::candidate::Candidate;
 use super::follower::Follower;
 use super::leader::Leader;
@@ -25,7 +27,6 @@ use super::role::{or_fail, RoleState, Step, Transition, STAY};
 use super::shared::{Condition, Shared};
 use super::starting::Starting;
 use super::stopped::Stopped;
-use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::status::Role;
 
@@ -78,9 +79,13 @@ impl CurrentRole {
             }
             Transition::Follow => self.follow(shared, cx),
             Transition::Resign(why) => self.resign(shared, cx, why, None),
+            Transition::AwaitRepair(error) if self.held_ballot().is_some() => {
+                self.resign(shared, cx, Condition::Failed(error.clone()), Some(Transition::AwaitRepair(error)));
+            }
+            Transition::AwaitRepair(error) => self.enter(AwaitingRepair::new(error), shared, cx),
             Transition::Fail(error) if self.absorb_failure(&error) => {}
             Transition::Fail(error) if self.held_ballot().is_some() => {
-                self.resign(shared, cx, Condition::Failed(error.clone()), Some(error));
+                self.resign(shared, cx, Condition::Failed(error.clone()), Some(Transition::Stop(error)));
             }
             Transition::Fail(error) | Transition::Stop(error) => {
                 shared.reject_batch(cx);
@@ -100,7 +105,7 @@ impl CurrentRole {
         }
     }
 
-    fn resign(&mut self, shared: &mut Shared, cx: &mut Context<'_>, why: Condition, then_stop: Option<GroupError>) {
+    fn resign(&mut self, shared: &mut Shared, cx: &mut Context<'_>, why: Condition, then: Option<Transition>) {
         // A follower resigns when it finds its own name in the ballot, after a seal that took effect late.
         let ballot = self.held_ballot().unwrap_or(shared.ballot.current()).clone();
         let served = self.kind() == Role::Leader;
@@ -108,7 +113,7 @@ impl CurrentRole {
         shared.log.step_down(ballot.term);
         self.leave(shared, cx);
         shared.reject_batch(cx);
-        self.enter(Resigning::new(shared, &ballot, served, then_stop), shared, cx);
+        self.enter(Resigning::new(shared, &ballot, served, then), shared, cx);
     }
 
     fn enter(&mut self, role: impl RoleState + 'static, shared: &mut Shared, cx: &mut Context<'_>) {

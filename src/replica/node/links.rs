@@ -133,5 +133,11 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, bytes: 
         Some(Body::Fetch(ballot)) => {
             replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_catch_up(cx, peer, ballot.version));
         }
+        Some(Body::StoreCheck(check)) => {
+            replicas.with_uuid(env, &check.group, |replica, cx| replica.store_check(cx, peer, &check));
+        }
+        Some(Body::StoreChecked(answer)) => {
+            replicas.with_uuid(env, &answer.group, |replica, cx| replica.store_checked(cx, peer, &answer));
+        }
     }
 }

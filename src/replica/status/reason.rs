@@ -31,8 +31,12 @@ pub enum ReasonCode {
     CoreStalled,
     /// The group has stopped on this node, or the node has exited.
     Stopped,
-    /// The leader's requests to the snapshot store fail. Writes are served until the WAL is full.
+    /// This node's requests to the snapshot store fail. If no node can write to it, writes stop when the WAL is full.
     StoreUnavailable,
+    /// The leader has learned of missing or corrupt stored data, and is replacing it with a new snapshot.
+    SnapshotCorrupt,
+    /// This replica cannot recover until a leader replaces stored data that is missing or corrupt.
+    AwaitingRepair,
 }
 
 impl ReasonCode {
@@ -52,6 +56,8 @@ impl ReasonCode {
             Self::CoreStalled => "core_stalled",
             Self::Stopped => "stopped",
             Self::StoreUnavailable => "store_unavailable",
+            Self::SnapshotCorrupt => "snapshot_corrupt",
+            Self::AwaitingRepair => "awaiting_repair",
         }
     }
 
@@ -62,8 +68,10 @@ impl ReasonCode {
             | Self::PeerUnreachable
             | Self::SnapshotFailing
             | Self::StoreUnavailable
+            | Self::SnapshotCorrupt
             | Self::StateNearlyFull => true,
             Self::Starting
+            | Self::AwaitingRepair
             | Self::NoLeader
             | Self::ZooKeeperUnavailable
             | Self::AppendsFailing

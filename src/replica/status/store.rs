@@ -6,7 +6,7 @@
 pub struct StoreStatus {
     /// The store's URL.
     pub url: String,
-    /// Why this node's requests to the store are failing. A caught-up follower makes none.
+    /// Why this node's requests to the store are failing. Every replica tests a write from time to time.
     pub problem: Option<String>,
     /// The progress of this replica's restore, while there is one.
     pub restore: Option<RestoreProgress>,

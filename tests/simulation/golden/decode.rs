@@ -164,8 +164,10 @@ impl Decoder {
                     let before = pointer.previous.map_or(String::new(), |name| format!(", before it {}", name.index));
                     format!("pointer {newest}{before}")
                 }),
-                Some("pins") => open::<Pin>(data)
-                    .map(|pin| format!("{place} on snapshot {}", pin.snapshot.map_or(0, |name| name.index))),
+                Some("pins") => open::<Pin>(data).map(|pin| {
+                    pin.snapshot
+                        .map_or(format!("{place} as a report"), |name| format!("{place} on snapshot {}", name.index))
+                }),
                 Some("nodes") => {
                     open::<Registration>(data).map(|record| format!("{place} as incarnation {}", record.incarnation))
                 }

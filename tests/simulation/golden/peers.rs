@@ -15,7 +15,7 @@ struct Envelope {
     from: u64,
     #[prost(uint64, tag = "2")]
     to: u64,
-    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
     body: Option<Body>,
 }
 
@@ -33,6 +33,10 @@ enum Body {
     Fetch(Vec<u8>),
     #[prost(message, tag = "8")]
     Forward(Forward),
+    #[prost(bytes = "vec", tag = "9")]
+    StoreCheck(Vec<u8>),
+    #[prost(bytes = "vec", tag = "10")]
+    StoreChecked(Vec<u8>),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -87,6 +91,8 @@ pub fn message(bytes: &Bytes) -> (String, bool) {
         Body::Hello(_) => ("hello".to_owned(), false),
         Body::HandOver(_) => ("hand-over".to_owned(), false),
         Body::Fetch(_) => ("fetch from the archive".to_owned(), false),
+        Body::StoreCheck(_) => ("store check".to_owned(), false),
+        Body::StoreChecked(_) => ("result of a store check".to_owned(), false),
         Body::Forward(forward) => (forward_message(forward), false),
     }
 }

@@ -13,7 +13,7 @@ use crate::genesis;
 use crate::golden::stage::CALM;
 use crate::mix::{delay, Mix, StoreMix, MILLI};
 use crate::process::number;
-use crate::store::{Damage, URL};
+use crate::store::{Damage, Outage, URL};
 
 const RELIABLE: StoreMix = StoreMix {
     pack_bytes: 200,
@@ -24,11 +24,11 @@ const RELIABLE: StoreMix = StoreMix {
     outages: 0,
     damage: 0,
 };
-const STORED: Mix = Mix { store: Some(RELIABLE), wal_segments: 15, ..CALM };
+pub(super) const STORED: Mix = Mix { store: Some(RELIABLE), wal_segments: 15, ..CALM };
 
 impl Stage {
     /// Leaves n1 leading and n2 following, with two snapshots and some log after them in the store.
-    fn start_with_store(&mut self) {
+    pub(super) fn start_with_store(&mut self) {
         self.play("start n1; until n1 leads; start n2; until n2 follows");
         self.write_until(1, "the catalog is complete", |stage| {
             let catalog = stage.0.groups[0].mirror.published().next();
@@ -37,7 +37,7 @@ impl Stage {
         self.play("pass 100ms");
     }
 
-    fn write_until(&mut self, node: u64, what: &str, so: impl Fn(&Self) -> bool) {
+    pub(super) fn write_until(&mut self, node: u64, what: &str, so: impl Fn(&Self) -> bool) {
         for _ in 0..1_000 {
             if so(self) {
                 return;
@@ -48,7 +48,7 @@ impl Stage {
     }
 
     /// Writes until this many more manifests have been published.
-    fn publish(&mut self, node: u64, manifests: u64) {
+    pub(super) fn publish(&mut self, node: u64, manifests: u64) {
         let wanted = self.count("snapshot pointer moved") + manifests;
         self.write_until(node, "the manifests are published", |stage| stage.count("snapshot pointer moved") >= wanted);
     }
@@ -70,32 +70,32 @@ impl Stage {
         self.play("propose n1; pass 100ms; kill n2");
     }
 
-    fn count(&self, what: &str) -> u64 {
+    pub(super) fn count(&self, what: &str) -> u64 {
         self.0.counts.get(what)
     }
 
-    fn end(&self) -> u64 {
+    pub(super) fn end(&self) -> u64 {
         self.0.groups[0].mirror.end().index
     }
 
-    fn catalog(&self) -> Catalog {
+    pub(super) fn catalog(&self) -> Catalog {
         self.0.groups[0].mirror.published().next().expect("a catalog is published").clone()
     }
 
-    fn store_status(&self, node: u64) -> StoreStatus {
+    pub(super) fn store_status(&self, node: u64) -> StoreStatus {
         self.process(node).core.store_status(number(0)).expect("the group has a store")
     }
 
-    fn reason_code(&self, node: u64) -> Option<ReasonCode> {
+    pub(super) fn reason_code(&self, node: u64) -> Option<ReasonCode> {
         self.process(node).core.reason_code(number(0))
     }
 
-    fn has_caught_up(&self, node: u64) -> bool {
+    pub(super) fn has_caught_up(&self, node: u64) -> bool {
         self.process(node).replicas[0].host.applied() == self.end()
     }
 
     /// Also checks that the store alone can rebuild the state.
-    fn must_be_reborn(&mut self) {
+    pub(super) fn must_be_reborn(&mut self) {
         self.must_recover();
         self.0.must_collect();
         self.0.must_converge();
@@ -107,7 +107,7 @@ impl Stage {
 pub fn a_store_outage_is_reported_and_then_makes_writes_busy() {
     stage(&STORED, |stage| {
         stage.start_with_store();
-        stage.0.store.cut_off.extend([1, 2]);
+        stage.0.store.fail(Outage::Unreachable, &[1, 2]);
         let (term, published) = (stage.term(), stage.catalog());
         stage.write_until(1, "the outage is reported", |stage| stage.store_status(1).problem.is_some());
         assert_eq!((stage.reason_code(1), stage.count("busy")), (Some(ReasonCode::StoreUnavailable), 0));
@@ -117,7 +117,7 @@ pub fn a_store_outage_is_reported_and_then_makes_writes_busy() {
         stage.play("pass 90s; propose n1; read n1; until answered");
         assert_eq!((stage.count("read"), stage.count("busy"), stage.catalog()), (reads + 1, 2, published));
         assert_eq!(stage.0.groups[0].mirror.segments(), segments, "the WAL grows beyond its limit");
-        stage.0.store.cut_off.clear();
+        stage.0.store.outages.clear();
         let acknowledged = stage.count("acknowledged");
         stage.play("pass 2s; propose n1; until answered");
         assert_eq!((stage.count("acknowledged"), stage.term()), (acknowledged + 1, term));
@@ -131,7 +131,7 @@ pub fn a_caught_up_follower_takes_over_without_the_store() {
         stage(&Mix { wal_segments: 30, ..STORED }, |stage| {
             stage.start_with_store();
             stage.0.disks.get_mut(&Stage::place(2)).expect("it has run").flush_machines();
-            stage.0.store.cut_off.extend([1, 2]);
+            stage.0.store.fail(Outage::Unreachable, &[1, 2]);
             let acknowledged = stage.count("acknowledged");
             stage.play(&format!("kill n1; {restart} until n2 leads; propose n2; until answered"));
             assert_eq!(stage.count("acknowledged"), acknowledged + 1);
@@ -148,7 +148,7 @@ pub fn a_candidate_that_waits_for_the_store_makes_way() {
         stage.publish(1, 3);
         stage.0.held.clear();
         stage.0.disks.get_mut(&Stage::place(1)).expect("it has run").flush_machines();
-        stage.0.store.cut_off.extend([1, 2]);
+        stage.0.store.fail(Outage::Unreachable, &[1, 2]);
         stage.play("pass 100ms; kill n1; continue n2; until n2 succeeds; pass 1s; start n1; until n1 leads");
         let term = stage.term();
         stage.play("pass 30s; read n1; until answered");
@@ -160,7 +160,7 @@ pub fn a_candidate_that_waits_for_the_store_makes_way() {
 pub fn a_rebirth_waits_for_the_store() {
     stage(&STORED, |stage| {
         stage.start_with_store();
-        stage.0.store.cut_off.extend([1, 2]);
+        stage.0.store.fail(Outage::Unreachable, &[1, 2]);
         stage.play("kill n1 n2; wipe n1 n2; start n1 n2; pass 60s");
         assert!(stage.0.leaders(0).is_empty(), "I6: a node leads without the state");
         let waiting = [1, 2].into_iter().find(|node| stage.store_status(*node).problem.is_some());
@@ -353,21 +353,21 @@ pub fn a_damaged_object_is_avoided_or_named() {
 }
 
 impl Stage {
-    /// A node stops at one of these objects, and serves once they have been put back.
+    /// Both nodes stop at one of these objects, and serve once they have been put back.
     fn must_stop_at(&mut self, victims: &[ObjectName]) {
         self.0.hostile = true;
-        self.play("start n1; until n1 stops");
+        self.play("start n1 n2; until n1 stops; until n2 stops");
         let urls: BTreeSet<_> = victims.iter().map(|name| format!("{URL}/{name}")).collect();
         let (_, error) = &self.0.stops[0];
         assert!(matches!(error, GroupError::ObjectUnreadable { object, .. } if urls.contains(object)), "I6: {error}");
         victims.iter().for_each(|name| self.0.store.bucket.repair(*name));
-        self.play("kill n1");
+        self.play("kill n1 n2");
         self.0.hostile = false;
         self.must_recover();
     }
 }
 
-/// The operator's remedy for corrupt objects: delete them, and transfer the leadership.
+/// A new leader lists the store, and so finds missing objects without reading them.
 pub fn a_new_leader_replaces_missing_objects() {
     stage(&STORED, |stage| {
         stage.start_with_store();

@@ -18,6 +18,8 @@ use crate::world::{Group, Happening, World};
 /// A healthy group under load has deleted its garbage within this time. A dead reader's pin may keep it from being
 /// garbage for longer.
 const COLLECTS_WITHIN: u64 = 60 * SECOND;
+/// Several rounds of verification, at ten objects per second.
+const REPAIRS_WITHIN: u64 = 600 * SECOND;
 
 /// Whether one of the catalog's snapshots and the log after it consist of intact objects.
 pub(super) fn has_route(catalog: &Catalog, group: Uuid, is_intact: impl Fn(ObjectName) -> bool) -> bool {
@@ -36,6 +38,7 @@ impl World {
         };
         let group = self.groups.iter().position(|group| group.mirror.uuid == uuid).expect("the group exists");
         match request {
+            _ if super::is_probe(request) => {}
             Request::Put(name, pack) => self.store.bucket.expect(*name, pack),
             Request::Delete(names) => {
                 assert!(names.len() <= DELETE_NAMES_MAX && names.iter().all(|name| name.group == uuid), "{names:?}");
@@ -150,6 +153,25 @@ impl World {
                 // An upload that was open at first is no longer garbage once it is published.
                 garbage = &garbage & &self.garbage(group);
             }
+        }
+    }
+
+    /// Whether every object of the newest manifest is intact.
+    pub fn is_intact(&self, group: usize) -> bool {
+        let mirror = &self.groups[group].mirror;
+        let extents =
+            mirror.pointer.newest.and_then(|name| mirror.catalog(name)).into_iter().flat_map(Catalog::extents);
+        extents.flat_map(|extent| extent.objects(mirror.uuid)).all(|name| self.store.bucket.is_intact(name))
+    }
+
+    /// After the last fault, the leaders find and replace all damaged objects, without a write or a restore.
+    pub fn must_repair(&mut self) {
+        let until = self.now + REPAIRS_WITHIN;
+        while !(0..self.groups.len()).all(|group| self.is_intact(group)) {
+            assert!(self.now < until, "I6: a damaged object is never replaced: {}", self.situation());
+            self.counts.one("store: seconds until repaired");
+            self.after(SECOND, Happening::Moment);
+            self.run(u64::MAX, self.now + SECOND, |_| false);
         }
     }
 

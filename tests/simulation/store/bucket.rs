@@ -14,10 +14,14 @@ pub enum Damage {
     Truncated,
     /// It has the contents of another object.
     Misplaced,
+    Empty,
+    /// Every read of it fails, as with a bad sector.
+    Inaccessible,
 }
 
 impl Damage {
-    pub const ALL: [Self; 4] = [Self::Missing, Self::BitFlip, Self::Truncated, Self::Misplaced];
+    pub const ALL: [Self; 6] =
+        [Self::Missing, Self::BitFlip, Self::Truncated, Self::Misplaced, Self::Empty, Self::Inaccessible];
 }
 
 #[derive(Debug, Default)]
@@ -27,6 +31,7 @@ pub struct Bucket {
     originals: BTreeMap<ObjectName, Pack>,
     /// Objects that a fault has ever hit. A late `Put` or the operator may have repaired them since.
     damaged: BTreeSet<ObjectName>,
+    inaccessible: BTreeSet<ObjectName>,
 }
 
 impl Bucket {
@@ -38,6 +43,7 @@ impl Bucket {
 
     pub fn execute(&mut self, request: &Request) -> Reply {
         match request {
+            Request::Get(name) if self.inaccessible.contains(name) => Reply::Failed("input/output error".to_owned()),
             Request::Put(name, pack) => {
                 let bytes = pack::encode(*name, pack);
                 assert_eq!(pack::decode(*name, bytes.clone()).as_ref(), Ok(pack), "{name} cannot be read back");
@@ -75,7 +81,8 @@ impl Bucket {
 
     pub fn is_intact(&self, name: ObjectName) -> bool {
         let decodes = |bytes: &Bytes| pack::decode(name, bytes.clone()).is_ok();
-        self.objects.get(&name).is_some_and(|bytes| !self.damaged.contains(&name) || decodes(bytes))
+        let is_sound = |bytes| !self.damaged.contains(&name) || (decodes(bytes) && !self.inaccessible.contains(&name));
+        self.objects.get(&name).is_some_and(is_sound)
     }
 
     pub fn damaged(&self) -> impl Iterator<Item = ObjectName> + '_ {
@@ -90,6 +97,8 @@ impl Bucket {
         match damage {
             Damage::Missing => return drop(self.objects.remove(&name)),
             Damage::BitFlip => bytes[middle] ^= 1,
+            Damage::Empty => bytes.clear(),
+            Damage::Inaccessible => return self.inaccessible.extend([name]),
             Damage::Truncated => bytes.truncate(middle),
             Damage::Misplaced => bytes = pack::encode(ObjectName { pack: name.pack + 1, ..name }, pack).to_vec(),
         }
@@ -98,6 +107,7 @@ impl Bucket {
 
     /// Restores a damaged object, as from an older version in the bucket.
     pub fn repair(&mut self, name: ObjectName) {
+        self.inaccessible.remove(&name);
         self.objects.insert(name, pack::encode(name, &self.originals[&name]));
     }
 }

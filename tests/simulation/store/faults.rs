@@ -2,14 +2,44 @@
 
 use bequest::GroupError;
 use bequest_recovery::catalog::{Catalog, Extent};
+use bequest_recovery::store::Request;
 use rand::Rng;
 
 use super::audit::has_route;
-use super::{Damage, URL};
+use super::{is_probe, Damage, URL};
 use crate::death::Death;
 use crate::dice::{Part, Roll};
 use crate::faults::Fault;
+use crate::mix::SECOND;
 use crate::world::{Happening, Pid, World};
+
+/// How the store fails for a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    Unreachable,
+    ReadOnly,
+    /// It takes only tiny objects.
+    Full,
+    /// It answers nothing.
+    Hang,
+    /// It takes scratch objects of any size, but no pack.
+    ProbesOnly,
+}
+
+impl Outage {
+    pub const ALL: [Self; 5] = [Self::Unreachable, Self::ReadOnly, Self::Full, Self::Hang, Self::ProbesOnly];
+
+    /// Why the request fails, if it does.
+    pub(super) fn refusal(self, request: &Request) -> Option<&'static str> {
+        match (self, request) {
+            (Self::Unreachable | Self::Hang, _) => Some("connection refused"),
+            (Self::ReadOnly, Request::Put(..) | Request::Delete(_)) => Some("read-only file system"),
+            (Self::Full, Request::Put(_, pack)) if pack.bytes() > 1 => Some("no space left on device"),
+            (Self::ProbesOnly, Request::Put(..)) if !is_probe(request) => Some("access denied"),
+            _ => None,
+        }
+    }
+}
 
 impl World {
     /// Draws the faults of the store, which come in addition to each other fault.
@@ -19,9 +49,14 @@ impl World {
         let aim = self.aim(&mut roll);
         if self.hurts(&mut roll, "outage", mix.outages) {
             self.counts.one("store: outage");
-            for node in if roll.random_bool(0.5) { 1..=self.mix.nodes } else { aim.from..=aim.from } {
-                self.store.cut_off.insert(node);
-                self.after(aim.spell, Happening::End(Fault::StoreOutage(node)));
+            // The other kinds stall the uploads just the same, so they stay rare.
+            let outage = roll.pick(&Outage::ALL).filter(|_| roll.random_bool(0.3)).unwrap_or(Outage::Unreachable);
+            let is_general = roll.random_bool(0.5);
+            // Only a long outage of one node moves the leadership.
+            let spell = if !is_general && roll.random_bool(0.2) { 10 * SECOND } else { aim.spell };
+            for node in if is_general { 1..=self.mix.nodes } else { aim.from..=aim.from } {
+                self.store.outages.insert(node, outage);
+                self.after(spell, Happening::End(Fault::StoreOutage(node)));
             }
         }
         if self.hurts(&mut roll, "damage", mix.damage) {

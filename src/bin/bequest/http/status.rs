@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::Json;
-use bequest::{Group, GroupStatus, Health, Mode, ReadError, Role, StoreStatus, SuccessionReport};
+use bequest::{Group, GroupStatus, Health, Mode, ReadError, ReasonCode, Role, StoreStatus, SuccessionReport};
 use bequest_storage::KvQuery;
 use serde_json::{json, Value};
 
@@ -81,11 +81,17 @@ fn starting(service: &Service) -> Value {
     let mut body =
         json!({ "role": role(Role::Birth), "mode": mode(&waits), "reason": reason, "reason_code": code.as_str() });
     // A join lasts as long as the restore, which can be many minutes.
-    if let Some(Health { store: Some(found), status, .. }) = service.monitoring.health() {
-        if found.restore.is_some() {
+    if let Some(Health { store: found, status, reason_code, .. }) = service.monitoring.health() {
+        let awaits_repair = reason_code == ReasonCode::AwaitingRepair;
+        if awaits_repair {
+            body["reason_code"] = reason_code.as_str().into();
+        }
+        if awaits_repair || found.as_ref().is_some_and(|found| found.restore.is_some()) {
             body["reason"] = status.reason.into();
         }
-        body["store"] = store(&found);
+        if let Some(found) = found {
+            body["store"] = store(&found);
+        }
     }
     body
 }

@@ -114,6 +114,7 @@ impl CatchUp {
             Ok(route) if route.is_empty() => return Ok(Some(tail)),
             Ok(route) => self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route)))),
             Err(BadObject { name, what }) => {
+                shared.findings.add_object(name);
                 let object = format!("{}/{name}", shared.store_url());
                 let retried = self.read.snapshot_failed(shared, cx, object.clone(), tail.base.index, what.clone());
                 retried.map_err(|_| GroupError::ObjectUnreadable { object, what })?;
@@ -186,6 +187,7 @@ impl CatchUp {
             Err(Failure::Object(bad)) => {
                 self.cancel_restore(shared, cx);
                 shared.status.set_condition(Condition::ReadRestarted(format!("{}: object={}", bad.what, bad.name)));
+                shared.findings.add_object(bad.name);
                 shared.snapshots.mark_bad(bad);
                 self.read.retry_later(cx);
                 Ok(None)

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bequest_recovery::entry::Position;
-use bequest_recovery::keeper::{Op, Outcome, Request, Urgency};
-use bequest_recovery::record::{self, SnapshotName, FORMAT};
+use bequest_recovery::keeper::{Outcome, Urgency};
+use bequest_recovery::record::SnapshotName;
 
-use crate::replica::context::{hint, Context, RoleCall};
+use crate::replica::context::{Context, RoleCall};
 use crate::replica::event::Now;
-use crate::replica::group::shared::Shared;
+use crate::replica::group::shared::{ReaderState, Shared};
 
 /// How often the pin is renewed. This is a fraction of its lifetime.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
@@ -42,18 +42,13 @@ impl Pin {
 
     /// If this request is lost, the pin expires or the next restore replaces it.
     pub(super) fn release(self, shared: &Shared, cx: &mut Context<'_>) {
-        let delete = Op::Delete { path: shared.info.paths().pin(cx.config.node.0), version: None };
-        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, Request::Multi(vec![delete]));
+        let request = shared.findings.write_request(&shared.info, cx, ReaderState::Done, true);
+        shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace: false }, request);
     }
 
+    /// The pin also carries this node's report of unreadable data.
     fn write(&self, shared: &Shared, cx: &mut Context<'_>, replace: bool) {
-        let pin = record::Pin {
-            format: FORMAT,
-            uuid: shared.info.uuid().to_bytes(),
-            snapshot: Some(self.snapshot),
-            incarnation: cx.facts.incarnation().map_or(0, |incarnation| incarnation.0),
-        };
-        let request = hint::put(shared.info.paths().pin(cx.config.node.0), record::seal(&pin), replace);
+        let request = shared.findings.write_request(&shared.info, cx, ReaderState::Restoring(self.snapshot), replace);
         shared.info.call(cx, Urgency::Normal, RoleCall::Pin { replace }, request);
     }
 }

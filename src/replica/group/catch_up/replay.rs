@@ -58,6 +58,7 @@ pub(crate) fn replay(shared: &mut Shared, cx: &mut Context<'_>, authority: Autho
     shared.log.persist(cx, persist);
     shared.log.start(Engine::new(cx.config.node, log, term, commit, handed));
     shared.status.clear_condition();
+    shared.repair_wait = None;
     shared.hints.set_pass_interrupted(false);
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::pin::Pin;
 use crate::replica::context::{Context, RoleCall, RETRY};
 use crate::replica::event::{Effect, Now};
-use crate::replica::group::shared::Shared;
+use crate::replica::group::shared::{Shared, CHUNK_REFUSED};
 
 /// How many chunks may be requested but not yet consumed by the state machine.
 const CHUNKS_IN_FLIGHT: usize = 8;
@@ -112,7 +112,7 @@ impl Restore {
             }
             Outcome::Ok(Reply::Data(Some(_))) => return bad("chunk damaged"),
             Outcome::Ok(Reply::Data(None)) => return bad("chunk missing"),
-            Outcome::Refused(_) => return bad("chunk refused"),
+            Outcome::Refused(_) => return bad(CHUNK_REFUSED),
             Outcome::Ok(_) | Outcome::Unknown(_) => {
                 self.unanswered.push(number);
                 self.retry_at.get_or_insert(cx.now + RETRY);

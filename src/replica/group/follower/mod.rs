@@ -90,6 +90,10 @@ impl RoleState for Follower {
         }
     }
 
+    fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        read_pointer(shared, cx);
+    }
+
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         self.tail.forget_place();
         // A vacated ballot is taken at once, before its previous holder wants it back.

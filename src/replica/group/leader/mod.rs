@@ -11,9 +11,11 @@ mod fragments;
 mod offload;
 mod proposals;
 mod reads;
+mod repair;
 mod replication;
 mod snapshot;
 mod snapshot_schedule;
+mod store_failover;
 mod transfer;
 
 use std::ops::ControlFlow::Break;
@@ -26,7 +28,7 @@ use bequest_recovery::{planted, store};
 use super::failover::Failover;
 use super::peers::{self, Rejected};
 use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
-use super::shared::{Condition, RoleStatus, Shared, Tag, VersionedBallot, WAL_FULL};
+use super::shared::{Condition, Report, RoleStatus, Shared, Tag, VersionedBallot, WAL_FULL};
 use crate::command::Control;
 use crate::error::{ProposeError, ReadError};
 use crate::replica::context::{Context, RoleCall, StorePurpose};
@@ -41,8 +43,10 @@ use forwarded::HighWaterMarks;
 use fragments::Fragments;
 use proposals::Proposals;
 use reads::{Reader, Reads};
+use repair::ReportReader;
 use replication::Replication;
 use snapshot::Snapshotter;
+use store_failover::StoreFailover;
 use transfer::Transfer;
 
 /// Link heartbeats per tick of raft-rs, whose own heartbeats only repeat what may have been lost.
@@ -70,6 +74,8 @@ pub(super) struct Leader {
     reads: Reads,
     replication: Replication,
     snapshotter: Snapshotter,
+    reports: ReportReader,
+    store_failover: StoreFailover,
     transfer: Option<Transfer>,
 }
 
@@ -89,6 +95,8 @@ impl Leader {
             reads: Reads::default(),
             replication: Replication::new(failover.ballot().version),
             snapshotter: Snapshotter::new(shared, cx, failover.ballot(), tail),
+            reports: ReportReader::default(),
+            store_failover: StoreFailover::default(),
             transfer: None,
             failover,
         }
@@ -113,6 +121,8 @@ impl Leader {
         // I1: nothing is trimmed before the first append has proved that this leader read the whole WAL.
         if self.serving && cx.facts.usable() {
             self.snapshotter.advance(shared, cx, self.proposals.snapshot_index(shared))?;
+            let unwritable = self.snapshotter.unwritable_bytes(shared, cx.now);
+            self.store_failover.advance(shared, cx, self.failover.ballot().version, unwritable);
         }
         match &mut self.transfer {
             Some(transfer) if self.proposals.are_drained(shared) => {
@@ -220,8 +230,8 @@ impl RoleState for Leader {
 
     fn status(&self, cx: &Context<'_>) -> RoleStatus<'_> {
         let (wal_segments, snapshot_problem) = (self.snapshotter.wal_segments(), self.snapshotter.problem(cx));
-        let store_problem = self.snapshotter.store_problem();
-        RoleStatus { wal_segments, snapshot_problem, store_problem, ..RoleStatus::new(self.kind()) }
+        let (store_problem, corruption) = (self.snapshotter.store_problem(), self.snapshotter.corruption());
+        RoleStatus { wal_segments, snapshot_problem, store_problem, corruption, ..RoleStatus::new(self.kind()) }
     }
 
     fn store_status(&self) -> StoreStatus {
@@ -317,6 +327,12 @@ impl RoleState for Leader {
                 self.snapshotter.collection_outcome(shared, cx, &outcome);
                 Ok(())
             }
+            RoleCall::Report(_) => {
+                if let Some(report) = Report::from_outcome(&shared.info, &outcome) {
+                    self.snapshotter.report(shared, cx.now, report);
+                }
+                Ok(())
+            }
             _ => Ok(()),
         };
         self.exit_on(result, shared, cx)
@@ -329,8 +345,25 @@ impl RoleState for Leader {
         purpose: StorePurpose,
         reply: store::Reply,
     ) -> Step {
-        self.snapshotter.store_reply(shared, cx, purpose, reply);
+        if self.snapshotter.store_reply(shared, cx, purpose, reply) {
+            self.store_failover.reset();
+        }
         STAY
+    }
+
+    fn store_checked(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, is_writable: bool) {
+        if is_writable {
+            self.snapshotter.expedite_uploads(cx.now);
+        }
+        if self.store_failover.answered(shared, cx.now, peer, is_writable) {
+            self.transfer_to(shared, cx, peer);
+        }
+    }
+
+    fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if self.serving {
+            self.reports.poll(shared, cx, self.appender.writer().acknowledged().index);
+        }
     }
 
     fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -352,6 +385,7 @@ impl RoleState for Leader {
     /// I4: what the peer acknowledged before must not decide what it commits now.
     fn peer_reset(&mut self, shared: &mut Shared, peer: NodeId) {
         self.fragments.discard(peer);
+        self.reports.peer_reset();
         if planted!(StaleProgress) {
             return;
         }

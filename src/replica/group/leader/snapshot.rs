@@ -15,10 +15,11 @@ use super::append::Appender;
 use super::exit::Exit;
 use super::offload::Offloader;
 use super::proposals::propose_no_op;
+use super::repair::ZnodeRepair;
 use super::snapshot_schedule::Schedule;
 use crate::replica::context::{Context, RoleCall, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, Now};
-use crate::replica::group::shared::{Shared, VersionedBallot};
+use crate::replica::group::shared::{Report, Shared, VersionedBallot};
 use crate::replica::status::{StoreContents, StoreStatus};
 
 /// How many chunks the state machine may send before the first is stored.
@@ -31,6 +32,7 @@ pub(super) struct Snapshotter {
     archive: Archive,
     schedule: Schedule,
     offloader: Option<Box<Offloader>>,
+    znode_repair: ZnodeRepair,
     elected_at: Now,
 }
 
@@ -38,8 +40,9 @@ impl Snapshotter {
     pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
         let (paths, uuid) = (shared.info.paths().clone(), shared.info.uuid());
         let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
-        let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(ballot)));
-        Self { archive, schedule: Schedule::new(bytes_since_snapshot(shared)), offloader, elected_at: cx.now }
+        let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(cx.now, ballot)));
+        let schedule = Schedule::new(bytes_since_snapshot(shared));
+        Self { archive, schedule, offloader, znode_repair: ZnodeRepair::default(), elected_at: cx.now }
     }
 
     pub(super) fn wal_segments(&self) -> u64 {
@@ -57,6 +60,28 @@ impl Snapshotter {
         self.offloader.as_ref()?.store_problem()
     }
 
+    /// Describes the unreadable data that is being replaced.
+    pub(super) fn corruption(&self) -> Option<&str> {
+        self.offloader.as_ref().and_then(|offloader| offloader.corruption()).or(self.znode_repair.cause())
+    }
+
+    /// Takes a peer's report of unreadable data.
+    pub(super) fn report(&mut self, shared: &Shared, now: Now, report: Report) {
+        self.offloader.iter_mut().for_each(|offloader| offloader.report(now, report.objects()));
+        if let Some(znode) = report.znode {
+            self.znode_repair.reported(shared, &mut self.archive, znode, self.schedule.is_taking());
+        }
+    }
+
+    /// If this node cannot write to the store: the size of the largest object that waits for it.
+    pub(super) fn unwritable_bytes(&self, shared: &Shared, now: Now) -> Option<u64> {
+        self.offloader.as_ref()?.unwritable_bytes(shared, now, self.schedule.wal_is_full(shared, &self.archive))
+    }
+
+    pub(super) fn expedite_uploads(&mut self, now: Now) {
+        self.offloader.iter_mut().for_each(|offloader| offloader.expedite(now));
+    }
+
     pub(super) fn store_status(&self) -> StoreStatus {
         let contents = self.archive.catalog().map(|catalog| StoreContents {
             snapshot_index: catalog.snapshot().end.index,
@@ -67,7 +92,8 @@ impl Snapshotter {
     }
 
     pub(super) fn is_idle(&self, cx: &Context<'_>) -> bool {
-        self.may_start(cx) && self.offloader.as_ref().is_none_or(|offloader| offloader.is_idle(cx.now))
+        let offloader_is_idle = self.offloader.as_ref().is_none_or(|offloader| offloader.is_idle(cx.now));
+        self.may_start(cx) && offloader_is_idle && self.znode_repair.cause().is_none()
     }
 
     fn may_start(&self, cx: &Context<'_>) -> bool {
@@ -75,7 +101,8 @@ impl Snapshotter {
     }
 
     pub(super) fn wake_at(&self, cx: &Context<'_>) -> Option<Now> {
-        self.schedule.wake_at(cx.now)
+        let offloader = self.offloader.as_ref().and_then(|offloader| offloader.wake_at(cx.now));
+        self.schedule.wake_at(cx.now).into_iter().chain(offloader).min()
     }
 
     pub(super) fn wal_overflowed(&mut self) {
@@ -97,11 +124,11 @@ impl Snapshotter {
     /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
         let (group, is_full) = (shared.info.number(), self.schedule.wal_is_full(shared, &self.archive));
-        let mut is_wanted = false;
+        let mut is_wanted = self.znode_repair.cause().is_some();
         let mut floor = shared.snapshots.newest().index;
         if let Some(offloader) = &mut self.offloader {
             offloader.review(shared, cx, &self.archive);
-            (is_wanted, floor) = (offloader.wants_publication(cx.now), offloader.floor(shared));
+            (is_wanted, floor) = (is_wanted || offloader.wants_publication(cx.now), offloader.floor(shared));
         }
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
         let is_due = is_full || is_wanted || is_early || self.schedule.wal_has_grown(shared, &self.archive);
@@ -143,6 +170,10 @@ impl Snapshotter {
     /// Continues the uploads to the store, and publishes them when they are complete.
     fn offload(&mut self, shared: &mut Shared, cx: &mut Context<'_>, is_full: bool) -> Result<(), Exit> {
         let Some(offloader) = &mut self.offloader else { return Ok(()) };
+        // Only a probe tells a store that hangs from uploads that are slow.
+        if is_full {
+            shared.store_probe.expedite();
+        }
         offloader.advance(shared, cx, &self.archive);
         if !self.schedule.is_taking() || !self.archive.idle() {
             return Ok(());
@@ -167,17 +198,20 @@ impl Snapshotter {
         self.handle(shared, cx, output)
     }
 
+    /// Returns whether a pack has been stored.
     pub(super) fn store_reply(
         &mut self,
         shared: &mut Shared,
         cx: &mut Context<'_>,
         purpose: StorePurpose,
         reply: store::Reply,
-    ) {
-        let Some(offloader) = &mut self.offloader else { return };
-        if offloader.store_reply(shared, cx, &self.archive, purpose, reply) {
+    ) -> bool {
+        let Some(offloader) = &mut self.offloader else { return false };
+        let is_stored = offloader.store_reply(shared, cx, &self.archive, purpose, reply);
+        if is_stored {
             self.schedule.progressed(cx.now);
         }
+        is_stored
     }
 
     pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
@@ -235,6 +269,8 @@ impl Snapshotter {
                     shared.snapshots.published(pointer);
                     self.schedule.published(bytes_since_snapshot(shared));
                     self.offloader.iter_mut().for_each(|offloader| offloader.published());
+                    self.znode_repair.published();
+                    shared.store_transfers.clear();
                     shared.compact(cx);
                 }
                 ArchiveEvent::Failed(cause) => {

@@ -65,6 +65,8 @@ pub(crate) enum Condition {
     Restoring { percent: u64, total_mib: u64 },
     #[error("waiting for the snapshot store: {0}")]
     StoreUnavailable(String),
+    #[error("waiting for a leader to replace unreadable data: {0}; if no node has the state, put the data back or restore a backup")]
+    AwaitingRepair(String),
     #[error(transparent)]
     TakingOver(Cause),
     #[error("seal refused by zookeeper: path={path} reason={reason:?}")]

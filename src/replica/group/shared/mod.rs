@@ -11,8 +11,12 @@ mod forward;
 mod hints;
 mod info;
 mod local_log;
+mod repair_wait;
+mod report;
 mod reporter;
 mod snapshots;
+mod store_probe;
+mod store_transfers;
 mod waiters;
 mod watchdog;
 
@@ -38,16 +42,25 @@ use hints::RecoveryHints;
 use info::GroupInfo;
 use local_log::LocalLog;
 pub(super) use local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
+pub(super) use repair_wait::RepairWait;
+use report::Findings;
+pub(crate) use report::Report;
+pub(super) use report::{BadZnode, ReaderState};
 pub(super) use reporter::RoleStatus;
 use reporter::{Observed, StatusReporter};
 pub(super) use snapshots::BadObject;
 use snapshots::SnapshotState;
+pub(super) use store_probe::ObjectFailures;
+use store_probe::StoreProbe;
+use store_transfers::StoreTransfers;
 pub(super) use waiters::Waiters;
 pub(super) use watchdog::Fitness;
 use watchdog::Watchdog;
 
 /// A replica with fewer unapplied entries than this can take over without a noticeable delay.
 const CAUGHT_UP_ENTRIES: u64 = 8_192;
+/// The defect of a chunk that ZooKeeper does not let this node read.
+pub(super) const CHUNK_REFUSED: &str = "chunk refused";
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -56,6 +69,10 @@ pub(crate) struct Shared {
     pub(super) log: LocalLog,
     pub(super) apply: ApplyProgress,
     pub(super) snapshots: SnapshotState,
+    pub(super) findings: Findings,
+    pub(super) repair_wait: Option<RepairWait>,
+    pub(super) store_probe: StoreProbe,
+    pub(super) store_transfers: StoreTransfers,
     pub(super) batch: ProposalBatch,
     pub(super) forwarder: Forwarder,
     pub(super) detector: FailureDetector,
@@ -75,6 +92,10 @@ impl Shared {
             log: LocalLog::new(number, local),
             apply: ApplyProgress::new(applied),
             snapshots: SnapshotState::default(),
+            findings: Findings::default(),
+            repair_wait: None,
+            store_probe: StoreProbe::default(),
+            store_transfers: StoreTransfers::default(),
             batch: ProposalBatch::default(),
             forwarder: Forwarder::new(nonce, number),
             detector: FailureDetector::default(),
@@ -120,6 +141,19 @@ impl Shared {
         cx.calls.store.send(self.info.store_owner(purpose), self.store_url(), request);
     }
 
+    /// Tests a write to the snapshot store, if the group has one and a test is due.
+    pub(super) fn probe_store(&mut self, cx: &mut Context<'_>) {
+        let Some(url) = self.ballot.get().and_then(|ballot| ballot.snapshot_store()) else { return };
+        if self.info.is_member(cx) && !cx.facts.shutting_down {
+            self.store_probe.advance(cx, &self.info, url);
+        }
+    }
+
+    pub(super) fn probe_reply(&mut self, cx: &mut Context<'_>, reply: store::Reply) {
+        let url = self.ballot.current().snapshot_store().unwrap_or_default();
+        self.store_probe.reply(cx, &self.info, url, reply);
+    }
+
     /// Records how many packs this replica has in memory or has requested.
     pub(super) fn hold_packs(&self, cx: &mut Context<'_>, packs: usize) {
         cx.calls.packs.set(self.info.number(), self.store_url(), packs);
@@ -132,6 +166,18 @@ impl Shared {
 
     pub(super) fn store_url(&self) -> &str {
         self.ballot.current().snapshot_store().unwrap_or_default()
+    }
+
+    /// Adds an unreadable znode to this node's report, if new snapshots would replace it. Returns whether they would.
+    pub(super) fn report_znode(&mut self, path: &str, index: u64, what: &str) -> bool {
+        let paths = self.info.paths();
+        let is_data = [paths.chunks(), paths.manifests(), paths.wals()].iter().any(|parent| path.starts_with(parent));
+        // Index 0 stands for a directory of the WAL. A refusal is caused by this node's credentials.
+        let is_replaceable = is_data && index > 0 && what != CHUNK_REFUSED;
+        if is_replaceable {
+            self.findings.set_znode(path, index);
+        }
+        is_replaceable
     }
 
     /// Puts the replica into the state of a restarted one, whose state machine may be ahead of its log.
@@ -232,6 +278,11 @@ impl Shared {
         self.info.is_member(cx) && self.apply.ready_to_lead() && !cx.facts.shutting_down
     }
 
+    /// Whether this replica could take over at once and serve.
+    pub(super) fn is_fit_to_lead(&self, cx: &Context<'_>) -> bool {
+        self.may_lead(cx) && self.is_caught_up() && self.watchdog.stall(cx).is_none()
+    }
+
     /// The stalled component because of which this node leaves the group to a linked peer, if any (I8).
     pub(super) fn reason_to_yield(&self, cx: &Context<'_>) -> Option<Stall> {
         self.watchdog.stall(cx).filter(|_| self.info.linked_peers(cx).next().is_some())
@@ -248,7 +299,7 @@ impl Shared {
         let follows_live_leader =
             || role.kind == Role::Follower && self.ballot.holder().is_some() && self.detector.holder_serves(cx);
         let observed = Observed {
-            role,
+            role: RoleStatus { store_problem: role.store_problem.or(self.store_probe.problem()), ..role },
             info: &self.info,
             ballot: &self.ballot,
             engine: self.log.running(),

@@ -23,11 +23,13 @@ pub(crate) struct RoleStatus<'a> {
     pub(crate) wal_segments: u64,
     pub(crate) snapshot_problem: Option<&'a str>,
     pub(crate) store_problem: Option<&'a str>,
+    /// The stored data that the leader is replacing.
+    pub(crate) corruption: Option<&'a str>,
 }
 
 impl RoleStatus<'_> {
     pub(crate) fn new(kind: Role) -> Self {
-        Self { kind, error: None, wal_segments: 0, snapshot_problem: None, store_problem: None }
+        Self { kind, error: None, wal_segments: 0, snapshot_problem: None, store_problem: None, corruption: None }
     }
 }
 
@@ -170,7 +172,11 @@ impl StatusReporter {
             return Health { mode, code: ReasonCode::ZooKeeperUnavailable, reason };
         }
         if !observed.is_served {
-            let code = if observed.role.kind == Role::Birth { ReasonCode::Starting } else { ReasonCode::NoLeader };
+            let code = match (observed.role.kind, &self.condition) {
+                (Role::Birth, Condition::AwaitingRepair(_)) => ReasonCode::AwaitingRepair,
+                (Role::Birth, _) => ReasonCode::Starting,
+                _ => ReasonCode::NoLeader,
+            };
             return Health { mode, code, reason: self.condition.to_string().into() };
         }
         health_while_served(cx, observed)
@@ -196,9 +202,9 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
     }
     let store = observed.role.store_problem.map(|cause| format!("the snapshot store is unavailable: {cause}"));
     let store = store.as_deref().map(|problem| (ReasonCode::StoreUnavailable, problem));
-    if let Some((code, problem)) =
-        store.or(observed.role.snapshot_problem.map(|problem| (ReasonCode::SnapshotFailing, problem)))
-    {
+    let upload = store.or(observed.role.snapshot_problem.map(|problem| (ReasonCode::SnapshotFailing, problem)));
+    let corruption = observed.role.corruption.map(|problem| (ReasonCode::SnapshotCorrupt, problem));
+    for (code, problem) in corruption.into_iter().chain(upload) {
         if health.code.can_serve() {
             health.code = code;
         }

@@ -77,6 +77,10 @@ impl SnapshotState {
         self.bad_objects.entry(object.name.upload).or_insert(object);
     }
 
+    pub(crate) fn forget_bad_objects(&mut self) {
+        self.bad_objects.clear();
+    }
+
     pub(crate) fn bad_object(&self, extent: &Extent) -> Option<&BadObject> {
         self.bad_objects.get(&extent.upload)
     }

@@ -9,12 +9,14 @@ use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::Now;
-use crate::replica::group::shared::{BadObject, Shared};
+use crate::replica::group::shared::{BadObject, ObjectFailures, Shared};
 
 /// The packs that one restore may hold, including those that the state machine has not consumed.
 const WINDOW: usize = 8;
 /// How often an object must be missing or corrupt before that is believed.
 const TRIES: u32 = 3;
+/// How often the request for an object must fail while the store works, as it does for a bad sector or an archived object.
+const FAILURES_MAX: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -28,6 +30,7 @@ enum State {
 struct Slot {
     state: State,
     defects: u32,
+    failures: ObjectFailures,
     /// Why the store failed the last request for this object.
     failure: Option<String>,
 }
@@ -50,7 +53,12 @@ impl Download {
     pub(super) fn request(&mut self, shared: &Shared, cx: &mut Context<'_>, in_use: usize) {
         shared.hold_packs(cx, self.slots.len() + in_use);
         while self.slots.len() < (self.objects.len() - self.taken).min(WINDOW - in_use) && shared.acquire_pack(cx) {
-            self.slots.push_back(Slot { state: State::RetryAt(cx.now), defects: 0, failure: None });
+            self.slots.push_back(Slot {
+                state: State::RetryAt(cx.now),
+                defects: 0,
+                failures: ObjectFailures::default(),
+                failure: None,
+            });
         }
         for (place, slot) in (self.taken..).zip(&mut self.slots) {
             if matches!(slot.state, State::RetryAt(at) if at <= cx.now) {
@@ -61,7 +69,7 @@ impl Download {
     }
 
     /// I6: a store that does not answer says nothing about an object, so the request is repeated without limit.
-    pub(super) fn reply(&mut self, now: Now, place: usize, reply: Reply) {
+    pub(super) fn reply(&mut self, shared: &mut Shared, now: Now, place: usize, reply: Reply) {
         // The store works again. The other packs may take long to arrive.
         if matches!(reply, Reply::Pack(_)) {
             self.slots.iter_mut().for_each(|slot| slot.failure = None);
@@ -73,7 +81,13 @@ impl Download {
             Reply::Missing => "object missing".to_owned(),
             Reply::Corrupt(what) => what,
             Reply::Failed(cause) if planted!(OutageIsDamage) => cause,
-            Reply::Failed(cause) => return slot.failure = Some(cause),
+            Reply::Failed(cause) => {
+                slot.failures.record(&mut shared.store_probe, now);
+                if slot.failures.count() >= FAILURES_MAX {
+                    return slot.state = State::Done(Err(cause));
+                }
+                return slot.failure = Some(cause);
+            }
             _ => return,
         };
         slot.defects += 1;

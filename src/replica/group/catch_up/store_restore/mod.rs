@@ -121,7 +121,7 @@ impl StoreRestore {
         place: usize,
         reply: Reply,
     ) -> Result<(), Failure> {
-        self.download.reply(cx.now, place, reply);
+        self.download.reply(shared, cx.now, place, reply);
         self.advance(shared, cx)
     }
 

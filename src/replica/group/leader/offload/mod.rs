@@ -9,6 +9,7 @@ mod log_upload;
 mod packs;
 mod policy;
 mod snapshot_upload;
+mod verifier;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,16 +17,18 @@ use std::time::Duration;
 use bequest_recovery::archive::Archive;
 use bequest_recovery::catalog::{Catalog, Extent, LOGS_MAX};
 use bequest_recovery::keeper::Outcome;
-use bequest_recovery::pack::UploadId;
+use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::planted;
 use bequest_recovery::store::Reply;
 
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, Now};
-use crate::replica::group::shared::{Shared, VersionedBallot};
+use crate::replica::group::shared::{BadObject, Shared, VersionedBallot};
 use collector::{Collector, Keep};
 use log_upload::LogUpload;
+use packs::Packs;
 use snapshot_upload::SnapshotUpload;
+use verifier::Verifier;
 
 /// The delay before a snapshot that the state machine has failed is tried again.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(4);
@@ -33,6 +36,8 @@ const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(4);
 const PROMPT_RETRIES: u32 = 8;
 /// A manifest waits for a snapshot of up to this many packs, which saves a second publication.
 const SMALL_SNAPSHOT_PACKS: u32 = 2;
+/// While the WAL is full, a probe that takes this long counts as failed. The store's client would wait much longer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct Offloader {
@@ -47,6 +52,9 @@ pub(super) struct Offloader {
     /// The highest index of such a manifest. A late request could replace another manifest of the same index.
     attempted: u64,
     collector: Collector,
+    verifier: Verifier,
+    /// Describes an unreadable object that the newest or the previous manifest names.
+    corruption: Option<String>,
     /// The manifests or the unreadable objects have changed since `needs` was computed.
     is_stale: bool,
     needs: Needs,
@@ -57,12 +65,12 @@ pub(super) struct Offloader {
 struct Needs {
     /// There is no catalog yet, or it names an unreadable object.
     snapshot: bool,
-    /// The previous snapshot still occupies ZooKeeper.
+    /// The previous snapshot still occupies ZooKeeper, or names an unreadable object.
     publication: bool,
 }
 
 impl Offloader {
-    pub(super) fn new(ballot: &VersionedBallot) -> Self {
+    pub(super) fn new(now: Now, ballot: &VersionedBallot) -> Self {
         let (term, nonce) = if planted!(ObjectNamesReused) { (0, 0) } else { (ballot.term, ballot.nonce) };
         Self {
             next_upload: UploadId { term, nonce, number: 0 },
@@ -73,6 +81,8 @@ impl Offloader {
             in_doubt: BTreeSet::new(),
             attempted: 0,
             collector: Collector::new(),
+            verifier: Verifier::new(now, ballot.nonce),
+            corruption: None,
             is_stale: true,
             needs: Needs::default(),
         }
@@ -116,13 +126,17 @@ impl Offloader {
         true
     }
 
-    /// Continues the uploads and the collection.
+    /// Continues the uploads, the verification and the collection.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive) {
-        let held = self.log.iter().map(LogUpload::held).chain(self.snapshot.iter().map(SnapshotUpload::held)).sum();
-        shared.hold_packs(cx, held);
+        let held = self.log.iter().map(LogUpload::held).chain(self.snapshot.iter().map(SnapshotUpload::held));
+        shared.hold_packs(cx, held.sum::<usize>() + self.verifier.held());
+        if self.upload_problem().is_some() {
+            shared.store_probe.expedite();
+        }
         // The log goes first, because writes wait for it.
         self.log.iter_mut().for_each(|log| log.advance(shared, cx));
         self.snapshot.iter_mut().for_each(|snapshot| snapshot.advance(shared, cx));
+        archive.catalog().into_iter().for_each(|catalog| self.verifier.advance(shared, cx, catalog));
         if archive.idle() && self.collector.is_due(cx.now) {
             let published = archive.catalog().into_iter().flat_map(Catalog::extents).copied().collect();
             match self.needed(archive) {
@@ -195,14 +209,30 @@ impl Offloader {
         purpose: StorePurpose,
         reply: Reply,
     ) -> bool {
+        if purpose == StorePurpose::Verify {
+            self.is_stale |= self.verifier.reply(shared, cx.now, reply);
+            return false;
+        }
         let StorePurpose::Put { upload, pack } = purpose else {
             self.collector.reply(shared, cx, archive, reply);
             self.is_stale |= purpose == StorePurpose::List;
             return false;
         };
-        let logs = self.log.iter_mut().map(|log| &mut log.packs);
-        let mut all = logs.chain(self.snapshot.iter_mut().map(|snapshot| &mut snapshot.packs));
-        all.find(|packs| packs.id() == upload).is_some_and(|packs| packs.reply(cx.now, pack, reply))
+        self.uploads_mut().find(|packs| packs.id() == upload).is_some_and(|packs| packs.reply(cx.now, pack, reply))
+    }
+
+    /// Has the objects verified that a peer could not read.
+    pub(super) fn report(&mut self, now: Now, names: impl Iterator<Item = ObjectName>) {
+        self.verifier.report(now, names);
+    }
+
+    /// Another node can write to the store, so this one tries again too.
+    pub(super) fn expedite(&mut self, now: Now) {
+        self.uploads_mut().for_each(|packs| packs.expedite(now));
+    }
+
+    pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
+        self.verifier.due_at().filter(|at| *at > now)
     }
 
     pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
@@ -216,8 +246,22 @@ impl Offloader {
 
     /// Why requests to the store fail.
     pub(super) fn store_problem(&self) -> Option<&str> {
-        let uploads = self.log.iter().map(|log| &log.packs).chain(self.snapshot.iter().map(|upload| &upload.packs));
-        uploads.filter_map(|packs| packs.problem()).chain(self.collector.problem()).next()
+        self.upload_problem().or(self.collector.problem())
+    }
+
+    fn upload_problem(&self) -> Option<&str> {
+        self.uploads().find_map(Packs::problem)
+    }
+
+    /// If this node cannot write to the store: the size of the largest object that waits for it.
+    pub(super) fn unwritable_bytes(&self, shared: &Shared, now: Now, wal_is_full: bool) -> Option<u64> {
+        let hangs = wal_is_full && shared.store_probe.pending_for(now) >= PROBE_TIMEOUT;
+        let fails = hangs || shared.store_probe.problem().or(self.upload_problem()).is_some();
+        fails.then(|| self.uploads().map(Packs::largest_pending_bytes).max().unwrap_or(0))
+    }
+
+    pub(super) fn corruption(&self) -> Option<&str> {
+        self.corruption.as_deref()
     }
 
     /// Why no snapshot succeeds. The log is still offloaded meanwhile.
@@ -241,8 +285,16 @@ impl Offloader {
             self.drop_snapshot(shared, cx);
             (self.snapshot_failure, self.snapshot_failures) = (None, 0);
         }
-        let is_broken = |catalog: &Catalog| catalog.extents().any(|extent| !is_readable(shared, extent));
-        self.needs = Needs { snapshot: catalog.is_none_or(is_broken), publication: archive.keeps_chunks() };
+        let defect = |catalog: Option<&Catalog>| catalog?.extents().find_map(|it| shared.snapshots.bad_object(it));
+        let (newest, previous) = (defect(catalog), defect(archive.previous_catalog()));
+        self.needs = Needs {
+            snapshot: catalog.is_none() || newest.is_some(),
+            publication: archive.keeps_chunks() || previous.is_some(),
+        };
+        self.corruption = newest.or(previous).map(|BadObject { name, what }| {
+            let url = shared.store_url();
+            format!("unreadable in the snapshot store: object={url}/{name} {what}; replacing it with a new snapshot")
+        });
         if let Some(needed) = self.needed(archive) {
             self.collector.review(needed);
         }
@@ -255,9 +307,19 @@ impl Offloader {
         if planted!(CollectsOpenUploads) {
             return Some(needed);
         }
-        needed.extend(self.log.iter().map(|log| log.packs.id()));
-        needed.extend(self.snapshot.iter().map(|snapshot| snapshot.packs.id()));
+        needed.extend(self.uploads().map(Packs::id));
         Some(needed)
+    }
+
+    fn uploads(&self) -> impl Iterator<Item = &Packs> {
+        self.log.iter().map(|log| &log.packs).chain(self.snapshot.iter().map(|snapshot| &snapshot.packs))
+    }
+
+    fn uploads_mut(&mut self) -> impl Iterator<Item = &mut Packs> {
+        self.log
+            .iter_mut()
+            .map(|log| &mut log.packs)
+            .chain(self.snapshot.iter_mut().map(|snapshot| &mut snapshot.packs))
     }
 
     fn open_upload(&mut self) -> UploadId {

@@ -16,13 +16,18 @@ use crate::replica::group::shared::Shared;
 /// The packs of one upload that may be in flight.
 const WINDOW: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRY_DOUBLINGS_MAX: u32 = 4;
+/// A failed pack waits for a successful probe, which costs far less to repeat, but no longer than this.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 struct Pending {
     pack: Pack,
     /// When to send it. `None` while it is in flight.
     send_at: Option<Now>,
-    failure: Option<String>,
+    /// When and why the last attempt failed.
+    failure: Option<(Now, String)>,
+    failures: u32,
 }
 
 #[derive(Debug)]
@@ -58,14 +63,21 @@ impl Packs {
 
     pub(super) fn push(&mut self, pack: Pack) {
         self.bytes += pack.bytes();
-        self.pending.insert(self.count, Pending { pack, send_at: Some(Now::default()), failure: None });
+        self.pending.insert(self.count, Pending { pack, send_at: Some(Now::default()), failure: None, failures: 0 });
         self.count += 1;
     }
 
     /// A repetition has the same contents, so it does not matter which attempt takes effect, or when.
     pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         for (&pack, pending) in &mut self.pending {
-            if pending.send_at.take_if(|at| *at <= cx.now).is_some() {
+            // The back-off is for a store that takes probes but no packs. An outage must end without it.
+            if shared.store_probe.problem().is_some() {
+                (pending.failures, pending.send_at) = (0, pending.send_at.and(Some(cx.now)));
+            }
+            let may_work = pending.failure.as_ref().is_none_or(|(at, _)| {
+                shared.store_probe.has_succeeded_since(*at) || cx.now.since(*at) >= PROBE_WAIT_MAX
+            });
+            if pending.send_at.take_if(|at| *at <= cx.now && may_work).is_some() {
                 let name = ObjectName { group: shared.info.uuid(), upload: self.id, pack };
                 let purpose = StorePurpose::Put { upload: self.id, pack };
                 shared.call_store(cx, purpose, Request::Put(name, pending.pack.clone()));
@@ -82,7 +94,9 @@ impl Packs {
             _ => "an object could not be read back".to_owned(),
         };
         if let Some(pending) = self.pending.get_mut(&pack) {
-            (pending.send_at, pending.failure) = (Some(now + RETRY_DELAY), Some(failure));
+            let delay = RETRY_DELAY * (1 << pending.failures.min(RETRY_DOUBLINGS_MAX));
+            (pending.send_at, pending.failure) = (Some(now + delay), Some((now, failure)));
+            pending.failures += 1;
         }
         false
     }
@@ -95,6 +109,18 @@ impl Packs {
     }
 
     pub(super) fn problem(&self) -> Option<&str> {
-        self.pending.values().find_map(|pending| pending.failure.as_deref())
+        self.pending.values().find_map(|pending| Some(pending.failure.as_ref()?.1.as_str()))
+    }
+
+    /// The size of the largest pack that is not yet known to be stored.
+    pub(super) fn largest_pending_bytes(&self) -> u64 {
+        self.pending.values().map(|pending| pending.pack.bytes()).max().unwrap_or(0)
+    }
+
+    /// Repeats failed packs without further back-off.
+    pub(super) fn expedite(&mut self, now: Now) {
+        for send_at in self.pending.values_mut().filter_map(|pending| pending.send_at.as_mut()) {
+            *send_at = now;
+        }
     }
 }

@@ -1,0 +1,76 @@
+//! Reads the peers' reports of unreadable data, and has the znodes among it replaced.
+//!
+//! Two snapshots replace any chunk, manifest or segment: the second ends the use of the older ones and trims the WAL.
+//! Objects are left to the offloader, which verifies a report first, because a peer may see another store.
+
+use bequest_recovery::archive::Archive;
+use bequest_recovery::keeper::Urgency;
+use bequest_recovery::planted;
+
+use crate::replica::context::{Context, RoleCall};
+use crate::replica::group::shared::{BadZnode, Report, Shared};
+
+/// Decides whose reports to read. A group whose followers are up to date reads none.
+#[derive(Debug, Default)]
+pub(super) struct ReportReader {
+    /// Every report has been requested since the term began, and since a peer last started to follow.
+    is_current: bool,
+}
+
+impl ReportReader {
+    /// A peer may have found something in a restore that was too short to be seen as lag.
+    pub(super) fn peer_reset(&mut self) {
+        self.is_current = false;
+    }
+
+    pub(super) fn poll(&mut self, shared: &Shared, cx: &mut Context<'_>, acknowledged: u64) {
+        let was_current = std::mem::replace(&mut self.is_current, true);
+        for peer in shared.info.peers(cx.config.node) {
+            let follows = was_current && shared.log.engine().is_up_to_date(peer, acknowledged);
+            let may_wait = if cx.facts.is_linked(peer) { !follows } else { !planted!(ReportsOnlyOfLinkedPeers) };
+            if may_wait {
+                shared.info.call(cx, Urgency::Normal, RoleCall::Report(peer), Report::read_request(&shared.info, peer));
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ZnodeRepair {
+    /// The last reports that were acted on.
+    handled: Vec<BadZnode>,
+    /// The text for the status, and the number of snapshots that remain to be published.
+    running: Option<(String, u32)>,
+}
+
+impl ZnodeRepair {
+    /// `is_taking` says that a snapshot is under way. It does not count, because it may have reused the bad chunk.
+    pub(super) fn reported(&mut self, shared: &Shared, archive: &mut Archive, znode: BadZnode, is_taking: bool) {
+        if self.handled.contains(&znode) {
+            return;
+        }
+        // Even if its snapshot is obsolete, the chunk may be part of every later one.
+        if !planted!(ReportedChunkIsReused) {
+            archive.verify_chunks_again();
+        }
+        if znode.index >= shared.snapshots.previous_index() {
+            let cause =
+                format!("another node cannot read a znode: path={}; replacing it with new snapshots", znode.path);
+            self.running = Some((cause, 2 + u32::from(is_taking)));
+        }
+        // Each peer has one report at a time.
+        if self.handled.len() == shared.info.voters().len() {
+            self.handled.remove(0);
+        }
+        self.handled.push(znode);
+    }
+
+    pub(super) fn published(&mut self) {
+        self.running = self.running.take().and_then(|(cause, left)| (left > 1).then(|| (cause, left - 1)));
+    }
+
+    /// What is being replaced. A snapshot is due as long as there is something.
+    pub(super) fn cause(&self) -> Option<&str> {
+        self.running.as_ref().map(|(cause, _)| cause.as_str())
+    }
+}

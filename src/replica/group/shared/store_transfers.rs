@@ -1,0 +1,40 @@
+//! Slows down repeated leadership transfers for a store that accepts probes but no uploads.
+
+use std::time::Duration;
+
+use crate::replica::event::Now;
+
+/// How long a follower must be able to write to the store while the leader cannot.
+const DELAY: Duration = Duration::from_secs(3);
+const DOUBLINGS_MAX: u32 = 7;
+/// Transfers are forgotten after this time. It exceeds the longest turn of two nodes.
+const MEMORY: Duration = Duration::from_secs(1_800);
+
+/// The transfers that this node has made since it last published a manifest.
+#[derive(Debug, Default)]
+pub(crate) struct StoreTransfers {
+    count: u32,
+    last_at: Now,
+}
+
+impl StoreTransfers {
+    pub(crate) fn delay(&self, now: Now) -> Duration {
+        DELAY * (1 << self.recent(now).min(DOUBLINGS_MAX))
+    }
+
+    pub(crate) fn record(&mut self, now: Now) {
+        *self = Self { count: self.recent(now) + 1, last_at: now };
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.count = 0;
+    }
+
+    fn recent(&self, now: Now) -> u32 {
+        if now.since(self.last_at) < MEMORY {
+            self.count
+        } else {
+            0
+        }
+    }
+}
