@@ -11,6 +11,9 @@ mod commands;
 #[path = "../tools/fuzz/src/etcd_calls.rs"]
 mod etcd_calls;
 #[cfg(feature = "programs")]
+#[path = "../tools/fuzz/src/etcd_saved.rs"]
+mod etcd_saved;
+#[cfg(feature = "programs")]
 #[path = "../tools/fuzz/src/etcd_store.rs"]
 mod etcd_store;
 #[path = "../tools/fuzz/src/facts.rs"]
@@ -110,6 +113,31 @@ fn etcd_calls_are_judged_without_a_panic() {
 #[test]
 fn etcd_commands_and_snapshots_are_judged_without_a_panic() {
     replay("etcd_store", etcd_store::store, &etcd_store::store_seeds());
+}
+
+#[cfg(feature = "programs")]
+#[test]
+fn saved_etcd_snapshots_are_judged_without_a_panic() {
+    replay("etcd_saved", etcd_saved::saved, &etcd_saved::saved_seeds());
+}
+
+#[cfg(feature = "programs")]
+#[test]
+fn a_changed_etcd_snapshot_with_a_valid_checksum_is_refused_or_gives_a_sound_store() {
+    use rand::{Rng, SeedableRng};
+
+    let (mut rng, seeds) = (rand::rngs::StdRng::seed_from_u64(1), etcd_saved::saved_seeds());
+    let mut outcomes = [0; 2];
+    for seed in seeds.iter().cycle().take(120) {
+        let mut input = seed.clone();
+        for _ in 0..rng.random_range(1..12) {
+            // A database has its structure at the start of each page.
+            let (page, reach) = (rng.random_range(0..input.len()) & !4095, 1 << rng.random_range(4..13));
+            input[(page + rng.random_range(0..reach)) % seed.len()] = rng.random();
+        }
+        outcomes[usize::from(etcd_saved::saved(&input))] += 1;
+    }
+    assert!(!outcomes.contains(&0), "{outcomes:?}");
 }
 
 #[cfg(feature = "programs")]

@@ -26,6 +26,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Makes the member `target` the leader, and returns once it leads. It is called only on the leader.
     fn transfer_leadership(&self, target: u64) -> BoxFuture<'_, Result<(), BackendError>>;
+
+    /// Describes the group, for its restore. The Snapshot call includes these bytes unchanged. The default is none.
+    fn describe_group(&self) -> BoxFuture<'_, Result<Bytes, BackendError>> {
+        Box::pin(async { Ok(Bytes::new()) })
+    }
 }
 
 /// One node's view of its group. Start from [`Default`] and set the fields.

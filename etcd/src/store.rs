@@ -43,6 +43,7 @@ mod published;
 mod reader;
 mod retention;
 mod rows;
+mod saved;
 mod snapshot;
 mod state;
 mod view;
@@ -70,6 +71,8 @@ pub use self::limits::{
     ANSWER_BYTES_MAX, LEASES_MAX, NESTED_OPERATIONS_MAX, NESTING_MAX, OPERATIONS_MAX, RENEWALS_MAX,
 };
 pub use self::reader::Reader;
+pub use self::saved::SavedState;
+pub(crate) use self::saved::StreamWriter;
 pub use self::snapshot::Snapshot;
 
 /// A quiet store would take days to fill its write buffer. After a crash its state would then be older than the local

@@ -5,7 +5,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bequest_etcd::{proto, Backend, BackendError, BackendStatus};
+use bequest_recovery::backup::Metadata;
 use bytes::Bytes;
+use prost::Message;
 
 use crate::{Client, ElectionError, Group, Member, Mode, ProposeError, ReadError, Uuid};
 
@@ -54,6 +56,25 @@ impl Backend for GroupBackend {
 
     fn transfer_leadership(&self, target: u64) -> Call<'_, ()> {
         Box::pin(async move { self.client.group().election().transfer_to(target).await.map_err(of_election) })
+    }
+
+    fn describe_group(&self) -> Call<'_, Bytes> {
+        Box::pin(async {
+            let group = self.client.group();
+            let members = group.election().members().await.map_err(of_election)?;
+            let metadata = Metadata {
+                name: group.name().to_owned(),
+                uuid: group.shared.uuid.to_bytes(),
+                api: Some(super::API.to_owned()),
+                members: members.iter().map(|member| member.node.0).collect(),
+                limits: group.limits(),
+                // No entry is replayed, so the limits of the past do not matter.
+                initial_limits: group.limits(),
+                last_term: group.status().term,
+                ..Metadata::default()
+            };
+            Ok(metadata.encode_to_vec().into())
+        })
     }
 }
 

@@ -1,25 +1,26 @@
 //! The maintenance calls that concern the store.
 
-use bytes::Bytes;
-use futures::stream;
-use prost::Message;
+use std::future::ready;
+use std::time::Duration;
+
+use futures::{stream, StreamExt};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::caller::Caller;
 use super::errors;
-use super::replica::{revision_of, Lane, Replica};
+use super::replica::{Lane, Replica};
 use super::wire::Messages;
 use crate::proto::alarm_request::AlarmAction;
 use crate::proto::{
     AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse,
-    HashRequest, HashResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse,
+    HashRequest, HashResponse, SnapshotRequest, SnapshotResponse,
 };
-use crate::store::{Answer, Command, Reader, StoreError};
+use crate::store::{Answer, Command, Reader, StoreError, StreamWriter};
 
-const PAGE_KEYS_MAX: i64 = 4096;
-
-/// Holds the largest key and value, and stays below the 4 MiB that gRPC clients accept by default.
-const PAGE_BYTES_MAX: usize = 7 << 19;
+/// How long a snapshot waits for its client to read a page. It keeps compacted history in memory meanwhile.
+const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn alarm(caller: Caller, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     let replica = &caller.replica;
@@ -63,48 +64,39 @@ async fn run_hash<T: Send + 'static>(
     replica.run(Lane::Maintenance, hash).await?.map_err(errors::of_store)
 }
 
-/// Streams all keys at one revision, as length-delimited `RangeResponse` messages.
+/// Streams the keys and leases of one commit, in a form that `bequest restore` takes.
 ///
-/// The total size is not known in advance, so `remaining_bytes` is the number of remaining keys.
+/// A task produces the pages, so that it can release that commit while the client does not read.
 pub(super) fn snapshot(caller: Caller, _: SnapshotRequest) -> Messages<SnapshotResponse> {
-    let everything = Bytes::from_static(b"\0");
-    let first = RangeRequest { key: everything.clone(), range_end: everything, ..RangeRequest::default() };
-    Box::pin(stream::try_unfold(Some(first), move |request| {
-        let replica = caller.replica.clone();
-        async move {
-            let Some(request) = request else { return Ok(None) };
-            snapshot_part(&replica, request).await.map(Some)
+    let (sender, mut pages) = mpsc::channel(1);
+    let task = tokio::spawn(async move {
+        tokio::select! {
+            sent = send_snapshot(&caller.replica, &sender) => sent,
+            status = caller.interruption() => Err(status),
+            () = sender.closed() => Ok(()),
         }
-    }))
+    });
+    let failure = stream::once(task).filter_map(|ended| ready(ended.unwrap_or(Err(errors::stopped())).err()));
+    stream::poll_fn(move |context| pages.poll_recv(context)).map(Ok).chain(failure.map(Err)).boxed()
 }
 
-/// One part of a snapshot, and the request for the next.
-async fn snapshot_part(
-    replica: &Replica,
-    request: RangeRequest,
-) -> Result<(SnapshotResponse, Option<RangeRequest>), Status> {
-    if request.revision == 0 {
-        replica.barrier().await?;
-    }
-    let start = request.clone();
-    let mut page = replica.run(Lane::LargeRead, |reader| read_page(reader, start)).await?.map_err(errors::of_store)?;
-    let revision = if request.revision == 0 { revision_of(&page.header) } else { request.revision };
-    page.header = replica.header(revision);
-    let after_last = page.kvs.last().filter(|_| page.more).map(|last| [&last.key[..], b"\0"].concat());
-    let part = SnapshotResponse {
-        header: page.header.clone(),
-        remaining_bytes: page.count.unsigned_abs().saturating_sub(page.kvs.len() as u64),
-        blob: page.encode_length_delimited_to_vec().into(),
-    };
-    Ok((part, after_last.map(|key| RangeRequest { key: key.into(), revision, ..request })))
-}
-
-fn read_page(reader: &Reader, mut request: RangeRequest) -> Result<RangeResponse, StoreError> {
-    request.limit = PAGE_KEYS_MAX;
+async fn send_snapshot(replica: &Replica, pages: &mpsc::Sender<SnapshotResponse>) -> Result<(), Status> {
+    let _slot = replica.snapshots.charge(1).ok_or_else(errors::busy)?;
+    replica.barrier().await?;
+    let group = replica.await_backend(replica.backend.describe_group()).await?;
+    let writer = replica.run(Lane::LargeRead, |reader| StreamWriter::new(reader, group)).await?;
+    let mut writer = writer.map_err(errors::of_store)?;
     loop {
-        match reader.range(&request, PAGE_BYTES_MAX) {
-            Err(StoreError::ResponseTooLarge { .. }) if request.limit > 1 => request.limit /= 4,
-            page => return page,
+        let stalled = |_| Status::deadline_exceeded(format!("the snapshot was not read for {SNAPSHOT_STALL_MAX:?}"));
+        let Ok(room) = timeout(SNAPSHOT_STALL_MAX, pages.reserve()).await.map_err(stalled)? else { return Ok(()) };
+        let header = replica.header(writer.revision());
+        let page;
+        (page, writer) = replica.run(Lane::LargeRead, |_| (writer.next_page(header), writer)).await?;
+        let page = page.map_err(errors::of_store)?;
+        let is_last = page.remaining_bytes == 0;
+        room.send(page);
+        if is_last {
+            return Ok(());
         }
     }
 }

@@ -23,6 +23,9 @@ use crate::{Backend, BackendError};
 /// How long a call that also works without a leader waits for a barrier.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Snapshot calls at one time. Each holds a few pages, and keeps its history from being swept.
+const SNAPSHOTS_MAX: usize = 8;
+
 /// Classes of blocking work. Each has its own threads, so that a slow class does not delay the others.
 #[derive(Clone, Copy)]
 pub(super) enum Lane {
@@ -42,6 +45,7 @@ pub(super) struct Replica {
     pub(super) health: Health,
     pub(super) watches: Watches,
     pub(super) streams: Arc<Budget>,
+    pub(super) snapshots: Arc<Budget>,
     pub(super) request_memory: Arc<Budget>,
     pub(super) response_memory: ResponseMemory,
     lanes: [Arc<Semaphore>; 3],
@@ -55,6 +59,7 @@ impl Replica {
             health: Health::start(backend.clone(), reader.clone()),
             watches: Watches::start(reader.clone(), &config, response_memory.events.clone(), counters.clone()),
             streams: Budget::new(config.streams_max),
+            snapshots: Budget::new(SNAPSHOTS_MAX),
             request_memory: Budget::new(config.request_memory_bytes_max),
             lanes: LANE_WIDTHS.map(|width| Arc::new(Semaphore::new(width))),
             response_memory,

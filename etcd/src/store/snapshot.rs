@@ -14,9 +14,9 @@ use super::rows::{Lifetime, Meta, LEASE, META};
 /// While it exists, history that is compacted later stays in memory and on disk.
 pub struct Snapshot {
     /// History rows never change, so a pin suffices for them. The other rows are copied.
-    reading: Reading,
-    leases: Vec<(i64, Lifetime)>,
-    meta: Meta,
+    pub(super) reading: Reading,
+    pub(super) leases: Vec<(i64, Lifetime)>,
+    pub(super) meta: Meta,
 }
 
 impl Snapshot {

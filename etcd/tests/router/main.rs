@@ -7,5 +7,6 @@ mod health;
 mod limits;
 mod locks;
 mod pages;
+mod snapshots;
 mod unread;
 mod watches;

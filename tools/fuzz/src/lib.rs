@@ -9,6 +9,8 @@ pub mod facts;
 #[cfg(feature = "node")]
 pub mod etcd_calls;
 #[cfg(feature = "node")]
+pub mod etcd_saved;
+#[cfg(feature = "node")]
 pub mod etcd_store;
 #[cfg(feature = "node")]
 pub mod http;
