@@ -20,12 +20,24 @@
 //! Neither job needs a running node. If ZooKeeper or the store is lost for good, [`RescueJob`] makes a backup from a
 //! node's disk.
 //!
+//! With the `etcd` feature, `ImportJob` makes a backup of a running etcd, and a restore also takes the files of `etcdctl
+//! snapshot save`.
+//!
+//! An input or output may be a pipe, such as `/dev/stdout`. The backup then passes through a file without a name in
+//! [`std::env::temp_dir`], because a backup may have to start again and a restore verifies its input first.
+//!
 //! Each job works on a blocking thread of the Tokio runtime, in bounded memory. Dropping its future cancels it.
 
 mod background;
+#[cfg(feature = "etcd")]
+mod convert;
 mod error;
+#[cfg(feature = "etcd")]
+mod import;
 mod info;
+mod input;
 mod output;
+mod pipe;
 mod rescue;
 mod restore;
 mod save;
@@ -39,7 +51,9 @@ pub use bequest_recovery::epoch::{epoch_of, EPOCH_MAX};
 #[doc(inline)]
 pub use bequest_recovery::export::{Defect, ExportError, StoreError};
 pub use error::{BackupError, RescueError};
-pub use info::{BackupInfo, Rescued};
+#[cfg(feature = "etcd")]
+pub use import::ImportJob;
+pub use info::{BackupInfo, Imported, Rescued};
 pub use rescue::RescueJob;
 pub use restore::{verify, RestoreJob};
 pub use save::BackupJob;

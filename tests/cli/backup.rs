@@ -1,5 +1,7 @@
 //! `bequest backup` and `bequest restore`. The runbook's test covers the ordinary procedures.
 
+mod import;
+mod pipes;
 mod store;
 
 use std::collections::BTreeMap;
@@ -210,7 +212,8 @@ async fn a_mistake_is_refused_before_anything_changes() {
     assert_eq!(serde_json::from_str::<Value>(&output).expect("JSON")["index"], "0");
     let good = fs::read(dir.path().join("good")).expect("the backup");
     let flipped = [&good[..40], &[!good[40]], &good[41..]].concat();
-    for (name, content) in [("short", &good[..good.len() - 1]), ("flipped", &flipped), ("text", b"hello")] {
+    let others = [("text", &b"hello"[..]), ("empty", b""), ("gzip", b"\x1f\x8b\x08\0"), ("other", b"\0\x01")];
+    for (name, content) in [("short", &good[..good.len() - 1]), ("flipped", &flipped)].into_iter().chain(others) {
         fs::write(dir.path().join(name), content).expect("a writable directory");
     }
     std::os::unix::fs::symlink("good", dir.path().join("link")).expect("a link");
@@ -218,7 +221,11 @@ async fn a_mistake_is_refused_before_anything_changes() {
     for (zk, line, code, output) in [
         (new, "restore --input short --epoch 1", 1, "truncated"),
         (new, "restore --input flipped --epoch 1", 1, "checksum mismatch"),
-        (new, "restore --input text --epoch 1", 1, "not a bequest backup"),
+        (new, "restore --input text --epoch 1", 1, "not a bequest backup: it is text"),
+        (new, "restore --input empty --epoch 1", 1, "it is empty"),
+        (new, "restore --input gzip --epoch 1", 1, "`gzip -dc`"),
+        (new, "restore --input other --epoch 1", 1, "not a bequest backup; check the path"),
+        (new, "restore --input /dev/zero --epoch 1", 1, "not a bequest backup"),
         (new, "restore --input missing --epoch 1", 1, "path=missing"),
         (new, "restore --input . --epoch 1", 1, "not a regular file"),
         (new, "restore --input good --epoch 0", 2, "1 to 2047"),
@@ -229,7 +236,7 @@ async fn a_mistake_is_refused_before_anything_changes() {
         (zk, "backup --output good --group other", 1, "no such group"),
         (zk, "backup --output link", 1, "not a regular file"),
         (zk, "backup --output missing/file", 1, "cannot write"),
-        (zk, "backup --output -", 2, "name a file"),
+        (zk, "backup --output file --user root --password-file text", 2, "--from-etcd"),
         (zk, "backup --output file --state-bytes 1MiB", 2, "--data-dir"),
         (zk, "backup --verify short", 1, "truncated"),
         (zk, "backup --output file --data-dir missing", 1, "missing/format"),

@@ -72,7 +72,8 @@ impl Metadata {
         }
     }
 
-    pub(super) fn is_valid(&self) -> bool {
+    /// Returns whether a group can be created from it.
+    pub fn is_valid(&self) -> bool {
         valid_group_name(&self.name)
             && Uuid::from_slice(&self.uuid).is_some()
             && self.api.as_deref().is_none_or(is_valid_api)

@@ -18,6 +18,8 @@ pub enum Stage {
     Verifying,
     /// Uploading the backup file to ZooKeeper or the snapshot store. Its entries are read twice.
     Uploading,
+    /// Receiving a snapshot from etcd.
+    Downloading,
 }
 
 /// How far a job has come. A backup that loses a race with the leader starts again from zero.
@@ -57,7 +59,7 @@ pub(super) struct Reporter {
 impl Reporter {
     /// Fails if the job has been cancelled.
     pub(super) fn report(&mut self, stage: Stage, bytes: u64, total_bytes: Option<u64>) -> io::Result<()> {
-        if self.caller.0.is_closed() {
+        if self.caller.has_left() {
             return Err(cancelled());
         }
         if let Some(observe) = &mut self.observer.0 {
@@ -86,6 +88,10 @@ impl Reporter {
 pub(super) struct Caller(watch::Sender<()>);
 
 impl Caller {
+    pub(super) fn has_left(&self) -> bool {
+        self.0.is_closed()
+    }
+
     /// Drives `work` on this thread until it ends or the job is cancelled.
     pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> Result<T, BackupError> {
         Handle::current().block_on(async {
@@ -111,7 +117,7 @@ pub(super) async fn run<T: Send + 'static>(
     }
 }
 
-fn cancelled() -> io::Error {
+pub(super) fn cancelled() -> io::Error {
     io::Error::other(BackupError::Cancelled)
 }
 

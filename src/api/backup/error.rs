@@ -22,13 +22,22 @@ pub enum BackupError {
         cause: io::Error,
     },
     /// The backup file cannot be read, or is truncated or corrupt.
-    #[error("cannot read the backup: path={} cause={cause}", path.display())]
+    #[error("cannot read the backup: path={} cause={}", path.display(), found.map_or(cause.to_string(), other_kind))]
     #[non_exhaustive]
     Read {
         /// The input file.
         path: PathBuf,
         /// What is wrong.
         cause: FileError,
+        /// What the file is instead of a backup and what to do, if that is known.
+        found: Option<&'static str>,
+    },
+    /// etcd did not deliver a complete and current snapshot.
+    #[error("cannot copy from etcd: {cause}")]
+    #[non_exhaustive]
+    Import {
+        /// What is wrong, and the remedy.
+        cause: String,
     },
     /// The group cannot be read from ZooKeeper or its snapshot store.
     #[error(transparent)]
@@ -54,8 +63,12 @@ impl BackupError {
     }
 
     pub(super) fn read(path: &Path, cause: impl Into<FileError>) -> Self {
-        Self::Read { path: path.to_owned(), cause: cause.into() }
+        Self::Read { path: path.to_owned(), cause: cause.into(), found: None }
     }
+}
+
+fn other_kind(found: &str) -> String {
+    format!("not a bequest backup: {found}")
 }
 
 /// Why a group cannot be rescued from a data directory. The directory is unchanged.

@@ -30,6 +30,26 @@ pub struct BackupInfo {
     pub bytes: u64,
     /// Set if the backup was made from a node's data directory.
     pub rescued: Option<Rescued>,
+    /// Set by an import from etcd, and for a file of `etcdctl snapshot save`. The index then stands only for the epoch.
+    pub imported: Option<Imported>,
+}
+
+/// What was taken from a snapshot of etcd's API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Imported {
+    /// The revision of the keys.
+    pub revision: i64,
+    /// The number of keys.
+    pub keys: u64,
+    /// The number of leases.
+    pub leases: u64,
+    /// The revisions that etcd made while it was copied, and that the backup lacks.
+    pub missed_revisions: u64,
+    /// Release 0.1.0 saved the snapshot, without a checksum and without leases. Each key's lease gets a TTL of 60 s.
+    pub is_unchecked: bool,
+    /// etcd had authentication enabled. Its users and roles are not in the backup.
+    pub had_authentication: bool,
 }
 
 /// The origin of a rescued backup. Any write after [`BackupInfo::index`] is missing, even if it was acknowledged.
@@ -47,6 +67,7 @@ impl BackupInfo {
         let Metadata { name, uuid, api, members, limits, last_term: term, survivor, snapshot_store, .. } = metadata;
         let uuid = Uuid::from_slice(&uuid).expect("metadata is validated when it is read");
         let rescued = survivor.map(|survivor| Rescued { node: survivor.node, committed_index: survivor.committed });
-        Self { name, uuid, api, members, limits, snapshot_store, index, term, epoch: epoch_of(index), bytes, rescued }
+        let (epoch, imported) = (epoch_of(index), None);
+        Self { name, uuid, api, members, limits, snapshot_store, index, term, epoch, bytes, rescued, imported }
     }
 }

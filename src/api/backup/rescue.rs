@@ -13,7 +13,7 @@ use bequest_recovery::record::{Limits, Uuid};
 use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::error::{BackupError, RescueError};
 use super::info::BackupInfo;
-use super::output::{directory_of, Output, Writer};
+use super::output::{Output, Writer};
 use crate::api::bootstrap::bad_limit;
 use crate::api::join_context::JoinContext;
 use crate::command::{Control, Payload};
@@ -38,7 +38,6 @@ const PAGE_BYTES: u64 = 4 << 20;
 pub struct RescueJob {
     copy: LocalCopy,
     output: Output,
-    path: PathBuf,
     limits: Limits,
     observer: Observer,
 }
@@ -54,11 +53,13 @@ impl RescueJob {
         output: impl Into<PathBuf>,
     ) -> Result<Self, BackupError> {
         let (data_dir, group, path) = (data_dir.into(), group.into(), output.into());
-        background::run(Observer::default(), move |_| {
-            let unwritable = |cause| BackupError::write(&path, cause);
-            let output = refuse_inside(&data_dir, &path).and_then(|()| Output::create(&path)).map_err(unwritable)?;
-            let copy = LocalCopy::open(&data_dir, &group, survivor::scratch_beside(&path).map_err(unwritable)?)?;
-            Ok(Self { copy, output, path, limits: default_limits(), observer: Observer::default() })
+        background::run(Observer::default(), move |reporter| {
+            refuse_inside(&data_dir, &Output::directory_for(&path))
+                .map_err(|cause| BackupError::write(&path, cause))?;
+            let output = Output::create(&path, &reporter.caller())?;
+            let scratch = survivor::scratch_in(output.directory()).map_err(|cause| output.error(cause))?;
+            let copy = LocalCopy::open(&data_dir, &group, scratch)?;
+            Ok(Self { copy, output, limits: default_limits(), observer: Observer::default() })
         })
         .await
     }
@@ -110,7 +111,7 @@ impl RescueJob {
         self,
         open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,
     ) -> Result<BackupInfo, BackupError> {
-        let Self { copy, output, path, limits, observer } = self;
+        let Self { copy, output, limits, observer } = self;
         // The directory does not say whether the group had a snapshot store.
         check_limits_with_store(&limits).map_err(bad_limit)?;
         background::run(observer, move |reporter| {
@@ -119,26 +120,27 @@ impl RescueJob {
             let machine = open(&context).map_err(unreadable)?;
             let (mut applier, _) = Applier::recover_bound(Box::new(machine), Some(uuid)).map_err(unreadable)?;
             let applied = check_state(&applier, &copy, &limits)?;
-            let writer = output.start(applied).map_err(|cause| BackupError::write(&path, cause))?;
+            let writer = output.start(applied).map_err(|cause| output.error(cause))?;
             let state_limit = applier.state_limit();
-            let mut file = RescueFile { writer, reporter, path: &path, state_limit, total_bytes: None };
+            let mut file = RescueFile { writer, reporter, output: &output, state_limit, total_bytes: None };
             file.add_log(&copy, applied)?;
             file.total_bytes = applier.state_bytes().map(|bytes| bytes.saturating_add(file.writer.bytes()));
             if applied > 0 {
                 file.add_state(applier.snapshot().map_err(unreadable)?)?;
             }
             let metadata = describe(&copy, applied, limits, file.state_limit);
-            let written = file.writer.finish(&metadata).map(drop).and_then(|()| output.commit());
-            let bytes = written.map_err(|cause| BackupError::write(&path, cause))?;
+            file.writer.finish(&metadata).map_err(|cause| output.error(cause))?;
+            let caller = file.reporter.caller();
+            let bytes = output.commit(&caller)?;
             Ok(BackupInfo::new(metadata, copy.end(applied).0, bytes))
         })
         .await
     }
 }
 
-fn refuse_inside(data_dir: &Path, output: &Path) -> io::Result<()> {
-    match (data_dir.canonicalize(), directory_of(output).canonicalize()) {
-        (Ok(data_dir), Ok(output)) if output.starts_with(&data_dir) => {
+fn refuse_inside(data_dir: &Path, directory: &Path) -> io::Result<()> {
+    match (data_dir.canonicalize(), directory.canonicalize()) {
+        (Ok(data_dir), Ok(directory)) if directory.starts_with(&data_dir) => {
             Err(io::Error::new(ErrorKind::InvalidInput, "it is inside the data directory; choose another place"))
         }
         _ => Ok(()),
@@ -177,7 +179,7 @@ fn describe(copy: &LocalCopy, applied: u64, initial_limits: Limits, state_limit:
 struct RescueFile<'a> {
     writer: Writer,
     reporter: Reporter,
-    path: &'a Path,
+    output: &'a Output,
     /// The last limit that an entry has set.
     state_limit: Option<u64>,
     total_bytes: Option<u64>,
@@ -217,7 +219,7 @@ impl RescueFile<'_> {
         let bytes = self.writer.bytes();
         let total_bytes = self.total_bytes.map(|total| total.max(bytes));
         let reported = written.and_then(|()| self.reporter.report(Stage::Writing, bytes, total_bytes));
-        reported.map_err(|cause| BackupError::write(self.path, cause))
+        reported.map_err(|cause| self.output.error(cause))
     }
 }
 

@@ -1,17 +1,17 @@
 //! Verifies a backup file, and creates a group from it.
 
-use std::fs::File;
-use std::io::{self, BufReader, ErrorKind, Seek};
-use std::path::{Path, PathBuf};
+use std::io::BufReader;
+use std::path::PathBuf;
 
 use bequest_recovery::admin::{self, AdminError};
-use bequest_recovery::backup::{self, FileSummary, Plan, Random, RestoreError, Restored};
+use bequest_recovery::backup::{Plan, Random, RestoreError, Restored};
 use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Location, LocationError};
 
-use super::background::{self, Observer, Progress, Reporter, Stage};
+use super::background::{self, Observer, Progress, Stage};
 use super::error::BackupError;
 use super::info::BackupInfo;
+use super::input::Input;
 use crate::api::admin::Admin;
 use crate::api::bootstrap::BootstrapError;
 use crate::api::store_access::StoreAccess;
@@ -23,13 +23,16 @@ use crate::api::store_admin;
 /// [`BackupError::Read`].
 pub async fn verify(input: impl Into<PathBuf>) -> Result<BackupInfo, BackupError> {
     let path = input.into();
-    background::run(Observer::default(), move |mut reporter| Ok(describe(open_verified(&path, &mut reporter)?.1))).await
+    background::run(Observer::default(), move |mut reporter| Ok(Input::open(&path, &mut reporter)?.info)).await
 }
 
 /// Creates a new group from a backup file, and its cluster if that does not exist.
 ///
 /// The group has a new UUID and is at level 2. Its nodes must start with empty data directories and states. Its indexes
 /// and terms continue at `epoch << 52`, so fencing tokens do not go back. Client sessions are dropped.
+///
+/// With the `etcd` feature, the file may also be one of `etcdctl snapshot save`. If etcd itself wrote it, the defaults
+/// are those of `ImportJob`.
 ///
 /// The whole file is verified before anything is changed, and an existing group is never overwritten. If the restore
 /// fails or is cancelled, no node can join the group until the same restore has been repeated.
@@ -90,8 +93,7 @@ impl RestoreJob {
             access.client(&store.to_string()).map_err(|error| unusable(store, error.cause))?;
         }
         background::run(observer, move |mut reporter| {
-            let (file, summary) = open_verified(&path, &mut reporter)?;
-            let info = describe(summary.clone());
+            let Input { file, summary, info } = Input::open(&path, &mut reporter)?;
             let (name, members) = (name.as_ref().unwrap_or(&info.name), members.as_ref().unwrap_or(&info.members));
             let plan = Plan::new(summary, name, members, epoch, store.as_ref()).map_err(BackupError::Restore)?;
             let (caller, zk) = (reporter.caller(), admin.connection().operation());
@@ -122,22 +124,4 @@ async fn probe(admin: &Admin, name: &str, store: &Location) -> Result<(), Backup
 
 fn unusable(store: &Location, cause: String) -> BackupError {
     BootstrapError::StoreUnusable { url: store.to_string(), cause }.into()
-}
-
-/// Returns the file at its start. Keeping it open protects the second pass from a newer backup of the same name.
-fn open_verified(path: &Path, reporter: &mut Reporter) -> Result<(File, FileSummary), BackupError> {
-    let unreadable = |cause| BackupError::read(path, cause);
-    // Opening a pipe could block forever, and it could not be read twice.
-    if !std::fs::metadata(path).map_err(unreadable)?.is_file() {
-        return Err(unreadable(io::Error::new(ErrorKind::InvalidInput, "not a regular file; name a file")));
-    }
-    let mut file = File::open(path).map_err(unreadable)?;
-    let input = reporter.watch(Stage::Verifying, &file, file.metadata().map_err(unreadable)?.len());
-    let summary = backup::verify(BufReader::new(input)).map_err(|cause| BackupError::read(path, cause))?;
-    file.rewind().map_err(unreadable)?;
-    Ok((file, summary))
-}
-
-fn describe(summary: FileSummary) -> BackupInfo {
-    BackupInfo::new(summary.metadata, summary.last, summary.bytes)
 }

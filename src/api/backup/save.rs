@@ -1,7 +1,7 @@
 //! Backs up a group from ZooKeeper and its snapshot store.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bequest_recovery::backup::Metadata;
 use bequest_recovery::export::{export, ExportError, Part};
@@ -9,7 +9,7 @@ use bequest_recovery::export::{export, ExportError, Part};
 use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::error::BackupError;
 use super::info::BackupInfo;
-use super::output::{directory_of, Output, Writer};
+use super::output::{Output, Writer};
 use super::spool::Spool;
 use crate::api::admin::Admin;
 use crate::api::store_access::StoreAccess;
@@ -48,14 +48,14 @@ impl BackupJob {
     pub async fn run(self, admin: &Admin) -> Result<BackupInfo, BackupError> {
         let (Self { group, output: path, observer }, admin) = (self, admin.clone());
         background::run(observer, move |reporter| {
-            let unwritable = |cause| BackupError::write(&path, cause);
-            let (output, caller) = (Output::create(&path).map_err(unwritable)?, reporter.caller());
-            let mut sink = Sink { output: &output, directory: directory_of(&path), reporter, draft: None };
+            let caller = reporter.caller();
+            let output = Output::create(&path, &caller)?;
+            let mut sink = Sink { output: &output, reporter, draft: None };
             let (zk, store, mut take) =
                 (admin.connection().operation(), StoreAccess::default(), |part: Part<'_>| sink.take(part));
             let summary = match caller.block_on(export(&zk, Some(&store), &group, Some(rand::random()), &mut take))? {
                 Ok(summary) => summary,
-                Err(ExportError::Sink(cause)) => return Err(unwritable(cause)),
+                Err(ExportError::Sink(cause)) => return Err(output.error(cause)),
                 Err(error) => return Err(BackupError::Export(error)),
             };
             if let Some(defect) = &summary.fallback {
@@ -63,8 +63,8 @@ impl BackupJob {
             }
             let metadata = Metadata::of(&summary.view, summary.end.term);
             let draft = sink.draft.expect("an export begins with a start");
-            draft.writer.finish(&metadata).map(drop).map_err(unwritable)?;
-            Ok(BackupInfo::new(metadata, summary.end.index, output.commit().map_err(unwritable)?))
+            draft.writer.finish(&metadata).map(drop).map_err(|cause| output.error(cause))?;
+            Ok(BackupInfo::new(metadata, summary.end.index, output.commit(&caller)?))
         })
         .await
     }
@@ -72,7 +72,6 @@ impl BackupJob {
 
 struct Sink<'a> {
     output: &'a Output,
-    directory: &'a Path,
     reporter: Reporter,
     draft: Option<Draft>,
 }
@@ -93,7 +92,7 @@ impl Sink<'_> {
         if let Part::Start { base, wal_base, bytes, .. } = part {
             // The old writer flushes its buffer when it is dropped.
             self.draft = None;
-            let wal = (base != wal_base).then(|| Spool::create(self.directory, wal_base)).transpose()?;
+            let wal = (base != wal_base).then(|| Spool::create(self.output.directory(), wal_base)).transpose()?;
             let writer = self.output.start(base.index)?;
             self.draft = Some(Draft { writer, wal, announced_bytes: bytes, total_bytes: None });
         }

@@ -1,14 +1,19 @@
 //! `bequest backup` and `bequest restore`.
 
+mod import;
+
 use std::future::Future;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, Context, Result};
 use bequest::admin::Admin;
-use bequest::backup::{self, BackupInfo, BackupJob, Progress, RescueJob, Rescued, RestoreJob, Stage};
+use bequest::backup::{
+    self, BackupInfo, BackupJob, ImportJob, Imported, Progress, RescueJob, Rescued, RestoreJob, Stage,
+};
 use serde_json::Value;
-use tokio::signal::unix::SignalKind;
 
 use crate::limits::Snapshots;
 use crate::logging::print;
@@ -19,23 +24,39 @@ use crate::{limits, signals};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn backup(options: Backup) -> Result<()> {
-    let Backup { cluster, group, output, verify, format, data_dir, limits } = options;
+    let Backup { cluster, group, output, verify, format, data_dir, limits, import } = &options;
+    let print = if output.as_deref().is_some_and(is_stdout) { print_to_stderr } else { print };
     let work = async {
-        match (verify, data_dir, cluster, output) {
+        match (verify, data_dir, cluster, output.clone()) {
             (Some(input), ..) => Ok(("backup is intact", backup::verify(input).await?)),
-            (_, Some(dir), _, Some(output)) => Ok(("rescued", rescue(&dir, &group, output, &limits).await?)),
+            (_, Some(dir), _, Some(output)) => Ok(("rescued", rescue(dir, group, output, limits).await?)),
+            (.., Some(output)) if !import.from_etcd.is_empty() => {
+                let job = ImportJob::new(import::connect(&options).await?, output).name(group);
+                Ok(("imported", job.on_progress(log_progress()).run().await?))
+            }
             (_, _, Some(cluster), Some(output)) => {
                 let admin = Admin::connect(&cluster.zk).await?;
-                Ok(("backed up", BackupJob::new(&group, output).on_progress(log_progress()).run(&admin).await?))
+                Ok(("backed up", BackupJob::new(group, output).on_progress(log_progress()).run(&admin).await?))
             }
-            _ => bail!("pass --output with --zk or --data-dir, or pass --verify"),
+            _ => bail!("pass --output with --zk, --data-dir or --from-etcd, or pass --verify"),
         }
     };
     let (outcome, info) = until_signal(work, "no backup was written").await?;
     let row = describe(&info);
     print(&if format.json { row.json().to_string() } else { format!("{outcome}: {}", row.text()) });
-    warn_if_rescued(&info, format.json);
+    caveats(&info).for_each(|line| warn(&line, format.json, print));
     Ok(())
+}
+
+/// The backup may reach standard output under any name, such as that of a link.
+fn is_stdout(path: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    identity(path) == identity(Path::new("/dev/stdout")) && (identity(path).is_some() || path.starts_with("/dev"))
+}
+
+fn print_to_stderr(text: &str) {
+    // One write, so that no log line lands inside it.
+    let _ = std::io::stderr().write_all(format!("{text}\n").as_bytes());
 }
 
 async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions) -> Result<BackupInfo> {
@@ -72,6 +93,7 @@ pub(crate) async fn restore(options: Restore) -> Result<()> {
         ("uuid", restored.uuid.to_string().into()),
         ("snapshot_store", restored.snapshot_store.clone().into()),
     ]);
+    row.0.extend(describe_import(&info));
     if format.json {
         row.0.push(("changed", (!restored.was_complete).into()));
         print(&row.json().to_string());
@@ -80,18 +102,21 @@ pub(crate) async fn restore(options: Restore) -> Result<()> {
     } else {
         print(&format!("restored: {}", row.text()));
         limits::report(&restored.limits, Snapshots::of(restored.snapshot_store.as_deref()));
-        print("Start the nodes with empty data directories. Never start the source group's nodes again.");
+        print(
+            "Empty each node's data directory before starting it: `mv DIR/rocksdb DIR/old-1`. Never start the source \
+             group's nodes again.",
+        );
     }
     if restored.snapshot_store.is_none() {
         warn_if_store_dropped(&info, restored.limits.state_bytes, format.json);
     }
-    warn_if_rescued(&info, format.json);
+    caveats(&info).for_each(|line| warn(&line, format.json, print));
     Ok(())
 }
 
 /// Indexes and terms are strings, because a JSON number above 2^53 loses digits in many parsers.
 fn describe(info: &BackupInfo) -> Row {
-    Row(vec![
+    let mut row = Row(vec![
         ("name", info.name.clone().into()),
         ("api", info.api.as_deref().unwrap_or(Api::KeyValue.name()).into()),
         ("members", info.members.clone().into()),
@@ -103,7 +128,15 @@ fn describe(info: &BackupInfo) -> Row {
         ("snapshot_store", info.snapshot_store.clone().into()),
         ("rescued_from_node", info.rescued.map(|rescued| rescued.node).into()),
         ("committed_index", info.rescued.map_or(Value::Null, |rescued| rescued.committed_index.to_string().into())),
-    ])
+    ]);
+    row.0.extend(describe_import(info));
+    row
+}
+
+fn describe_import(info: &BackupInfo) -> impl Iterator<Item = (&'static str, Value)> {
+    info.imported.into_iter().flat_map(|Imported { revision, keys, leases, .. }| {
+        [("revision", revision.to_string().into()), ("keys", keys.into()), ("leases", leases.into())]
+    })
 }
 
 fn warn_if_store_dropped(source: &BackupInfo, state_bytes: u64, is_json: bool) {
@@ -117,11 +150,16 @@ fn warn_if_store_dropped(source: &BackupInfo, state_bytes: u64, is_json: bool) {
     let line = format!(
         "Unlike its source, the group has no snapshot store{lowered}. `bequest group store URL` moves it to one."
     );
-    warn(&line, is_json);
+    warn(&line, is_json, print);
 }
 
-fn warn_if_rescued(BackupInfo { index, rescued, limits, .. }: &BackupInfo, is_json: bool) {
-    let Some(Rescued { node, committed_index, .. }) = *rescued else { return };
+/// Returns what the backup lacks, in a line for each thing.
+fn caveats(info: &BackupInfo) -> impl Iterator<Item = String> {
+    rescue_caveats(info).into_iter().chain(info.imported.into_iter().flat_map(import::caveats))
+}
+
+fn rescue_caveats(BackupInfo { index, rescued, limits, .. }: &BackupInfo) -> Vec<String> {
+    let Some(Rescued { node, committed_index, .. }) = *rescued else { return Vec::new() };
     let mut lines = vec![format!(
         "ACKNOWLEDGED WRITES MAY BE MISSING: every write after index {index}. This backup holds only what node {node} \
          had stored. A follower lacks what it had not received, and after a power failure any node lacks what it had \
@@ -139,11 +177,11 @@ fn warn_if_rescued(BackupInfo { index, rescued, limits, .. }: &BackupInfo, is_js
          --voters` overrides, and the limits {}.",
         limits::as_flags(limits)
     ));
-    lines.iter().for_each(|line| warn(line, is_json));
+    lines
 }
 
 /// Keeps standard output parseable if it is JSON.
-fn warn(line: &str, is_json: bool) {
+fn warn(line: &str, is_json: bool, print: fn(&str)) {
     if is_json {
         tracing::warn!("{line}");
     } else {
@@ -153,7 +191,7 @@ fn warn(line: &str, is_json: bool) {
 
 /// Returning, instead of dying by the signal, deletes the temporary files.
 async fn until_signal<T>(work: impl Future<Output = Result<T>>, consequence: &str) -> Result<T> {
-    let signal = signals::first_of(&[SignalKind::interrupt(), SignalKind::terminate()])?;
+    let signal = signals::interruption()?;
     tokio::select! {
         result = Box::pin(work) => result,
         () = signal => None.with_context(|| format!("interrupted; {consequence}")),
@@ -171,6 +209,7 @@ fn log_progress() -> impl FnMut(Progress) + Send + 'static {
         let action = match stage {
             Stage::Verifying => "verifying the backup",
             Stage::Uploading => "uploading the backup",
+            Stage::Downloading => "downloading etcd's snapshot",
             _ => "writing the backup",
         };
         let percent = total_bytes.map(|total| bytes * 100 / total.max(1));

@@ -15,6 +15,7 @@ use anyhow::{Context, Result};
 
 use crate::options::recipes::Recipe;
 
+pub(crate) use connect::secured;
 pub(crate) use helper::run_if_requested as run_helper_if_requested;
 
 pub(crate) fn run(recipe: Recipe) -> Result<ExitCode> {

@@ -36,15 +36,6 @@ pub(crate) fn interruption() -> Result<impl Future<Output = ()> + Unpin> {
     }))
 }
 
-/// Completes at the first of these signals.
-pub(crate) fn first_of(kinds: &[SignalKind]) -> Result<impl Future<Output = ()> + Unpin> {
-    let wanted: Vec<_> = kinds.iter().filter_map(|kind| Signal::from_named_raw(kind.as_raw_value())).collect();
-    let mut signals = Signals::listen(&wanted)?;
-    Ok(Box::pin(async move {
-        signals.next().await;
-    }))
-}
-
 pub(crate) struct Signals {
     streams: Vec<(Signal, tokio::signal::unix::Signal)>,
     had_terminal: bool,

@@ -9,7 +9,7 @@ use bequest_storage::{copy_store, LocalLog, Opened, Options, Store};
 use tempfile::TempDir;
 
 use crate::api::backup::error::RescueError;
-use crate::api::backup::output::{directory_of, temporary};
+use crate::api::backup::output::temporary;
 
 /// One group in a copied store.
 #[derive(Debug)]
@@ -24,9 +24,9 @@ pub(super) struct LocalCopy {
     _scratch: TempDir,
 }
 
-/// Creates a private directory on the file system of `output`. The system's temporary directory may be in memory.
-pub(super) fn scratch_beside(output: &Path) -> io::Result<TempDir> {
-    temporary().permissions(Permissions::from_mode(0o700)).tempdir_in(directory_of(output))
+/// Creates a private directory.
+pub(super) fn scratch_in(directory: &Path) -> io::Result<TempDir> {
+    temporary().permissions(Permissions::from_mode(0o700)).tempdir_in(directory)
 }
 
 impl LocalCopy {

@@ -8,7 +8,7 @@ use clap::{Arg, Args};
 
 use super::admin::{Format, LimitOptions};
 use super::place::Cluster;
-use super::values;
+use super::{values, ClientSecurity};
 
 #[derive(Args)]
 #[command(mut_args(by_source))]
@@ -18,11 +18,11 @@ pub(crate) struct Backup {
     /// Group name, case-sensitive.
     #[arg(long, value_name = "NAME", default_value = "kv", value_parser = values::text, env = "BEQUEST_GROUP")]
     pub(crate) group: String,
-    /// File to write. An existing one is replaced once the new backup is complete.
-    #[arg(long, value_name = "FILE", value_parser = file(), required_unless_present = "verify")]
+    /// File or pipe to write, or - for standard output. An existing file is replaced once the new backup is complete.
+    #[arg(long, value_name = "FILE", value_parser = file("/dev/stdout"), required_unless_present = "verify")]
     pub(crate) output: Option<PathBuf>,
-    /// Only check this backup file, and describe it.
-    #[arg(long, value_name = "FILE", value_parser = file(), conflicts_with_all = ["output", "data_dir"])]
+    /// Only check this backup file, or - for standard input, and describe it.
+    #[arg(long, value_name = "FILE", value_parser = file("/dev/stdin"), conflicts_with_all = ["output", "data_dir"])]
     pub(crate) verify: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) format: Format,
@@ -33,14 +33,31 @@ pub(crate) struct Backup {
     pub(crate) data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) limits: LimitOptions,
+    #[command(flatten)]
+    pub(crate) import: Import,
+}
+
+#[derive(Args)]
+pub(crate) struct Import {
+    /// Copy the keys and leases of the running etcd at these endpoints, such as https://etcd1:2379,https://etcd2:2379.
+    #[arg(long, value_name = "ENDPOINTS", value_delimiter = ',', conflicts_with_all = ["verify", "data_dir"])]
+    pub(crate) from_etcd: Vec<String>,
+    /// Name of a user of etcd with the role root.
+    #[arg(long, value_name = "NAME", requires = "password_file", conflicts_with = "token_file")]
+    pub(crate) user: Option<String>,
+    /// File that contains the password of --user, or - for standard input.
+    #[arg(long, value_name = "FILE", requires = "user")]
+    pub(crate) password_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) security: ClientSecurity,
 }
 
 #[derive(Args)]
 pub(crate) struct Restore {
     #[command(flatten)]
     pub(crate) cluster: Cluster,
-    /// Backup file to read.
-    #[arg(long, value_name = "FILE", value_parser = file())]
+    /// Backup, or file of `etcdctl snapshot save`, to read. It may be a pipe, or - for standard input.
+    #[arg(long, value_name = "FILE", value_parser = file("/dev/stdin"))]
     pub(crate) input: PathBuf,
     /// A number above that of every earlier restore of this group, from any backup; 1 for the first. It keeps fencing
     /// tokens and revisions from going back.
@@ -63,19 +80,26 @@ pub(crate) struct Restore {
 }
 
 const RESCUE: &str = "Rescue without ZooKeeper";
+const IMPORT: &str = "Import from etcd";
 
 fn by_source(arg: Arg) -> Arg {
     match arg.get_id().as_str() {
-        "zk" => arg.required(false).required_unless_present_any(["data_dir", "verify"]),
+        "zk" => arg.required(false).required_unless_present_any(["data_dir", "verify", "from_etcd"]),
         "zk_heap" | "wal_bytes" | "wal_segments" | "state_bytes" => arg.requires("data_dir").help_heading(RESCUE),
+        "from_etcd" => arg.help_heading(IMPORT),
+        // No environment variables: those hold the credentials for a group's nodes.
+        "user" | "password_file" | "cacert" | "cert" | "key" | "token_file" => {
+            arg.env(None).requires("from_etcd").help_heading(IMPORT)
+        }
         _ => arg,
     }
 }
 
-fn file() -> impl TypedValueParser<Value = PathBuf> {
-    OsStringValueParser::new().try_map(|text| match PathBuf::from(text) {
-        path if path.as_os_str() == "-" => Err("standard input and output are not supported; name a file".to_owned()),
-        path if path.is_file() => Ok(path),
+/// `standard` is what `-` stands for.
+fn file(standard: &'static str) -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().try_map(move |text| match PathBuf::from(text) {
+        path if path.as_os_str() == "-" => Ok(standard.into()),
+        path if path.exists() => Ok(path),
         path => values::directory(path, std::env::home_dir()).map_err(|problem| problem.replace("directory", "file")),
     })
 }

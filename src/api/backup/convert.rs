@@ -1,0 +1,101 @@
+//! Turns a snapshot that was saved through etcd's API into a backup.
+
+use std::fs::File;
+use std::io::{self, BufWriter, ErrorKind};
+
+use bequest_etcd::store::SavedState;
+use bequest_recovery::backup::{FileWriter, Metadata};
+use bequest_recovery::epoch::{epoch_of, first_index, EPOCH_MAX};
+use bytes::Bytes;
+use prost::Message;
+
+use super::background::{Reporter, Stage};
+use super::info::Imported;
+use super::output::Writer;
+use super::pipe;
+use crate::state_machine::preamble::{write_preamble, Header};
+use crate::{default_limits, default_limits_with_store};
+
+/// A restored group's revisions continue at its epoch shifted by this.
+const REVISION_EPOCH_SHIFT: u32 = 40;
+
+/// A verified snapshot, and the backup that it will be. The same snapshot always gives the same backup, so that a
+/// restore can be repeated.
+pub(super) struct Conversion<'a> {
+    file: &'a mut File,
+    state: SavedState,
+    pub(super) metadata: Metadata,
+    /// The source's log is not in the backup, so this only carries its epoch.
+    pub(super) index: u64,
+}
+
+impl<'a> Conversion<'a> {
+    pub(super) fn new(file: &'a mut File, reporter: &mut Reporter) -> io::Result<Self> {
+        // The file is read once for its checksum and once for its keys.
+        let total_bytes = 2 * file.metadata()?.len();
+        let state = SavedState::read(&mut reporter.watch(Stage::Verifying, &mut *file, total_bytes))?;
+        let metadata = if state.group.is_empty() {
+            default_group(&state)
+        } else {
+            let described = Metadata::decode(state.group.clone()).ok().filter(Metadata::is_valid);
+            described.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "etcd snapshot has an invalid group"))?
+        };
+        // An etcd whose revision was bumped can be at any revision, and must still leave an epoch to restore with.
+        let epoch = (state.revision.unsigned_abs() >> REVISION_EPOCH_SHIFT).min(EPOCH_MAX - 1);
+        let index = first_index(epoch.max(epoch_of(metadata.last_term)).min(EPOCH_MAX)) + 1;
+        Ok(Self { file, state, metadata, index })
+    }
+
+    /// Completes a backup that was begun at [`index`](Self::index). `unwritable` explains the errors of `writer`.
+    pub(super) fn write(
+        &mut self,
+        mut writer: Writer,
+        unwritable: fn(io::Error) -> io::Error,
+        reporter: &mut Reporter,
+    ) -> io::Result<Imported> {
+        let (state, mut preamble) = (&self.state, Vec::new());
+        let header = Header { applied: self.index, state_limit: None, time_nanos: None };
+        let collected = write_preamble(header, &[], &mut |chunk| {
+            preamble.push(chunk);
+            Ok(())
+        });
+        collected.expect("only the closure can fail");
+        let mut add = |chunk: Bytes| {
+            writer.chunk(&chunk).map_err(unwritable)?;
+            reporter.report(Stage::Writing, writer.bytes(), None)
+        };
+        preamble.into_iter().try_for_each(&mut add)?;
+        state.write_to(self.file, &mut add)?;
+        writer.finish(&self.metadata).map_err(unwritable)?;
+        Ok(Imported {
+            revision: state.revision,
+            keys: state.key_count(),
+            leases: state.lease_count(),
+            missed_revisions: 0,
+            is_unchecked: state.is_unchecked,
+            had_authentication: state.had_authentication,
+        })
+    }
+}
+
+/// Converts `saved` into a temporary file.
+pub(super) fn to_scratch(saved: &mut File, reporter: &mut Reporter) -> io::Result<(File, Imported)> {
+    let (mut conversion, file) = (Conversion::new(saved, reporter)?, pipe::scratch()?);
+    let writer = FileWriter::new(BufWriter::new(file.try_clone()?), conversion.index)?;
+    Ok((file, conversion.write(writer, pipe::in_scratch, reporter)?))
+}
+
+/// The group for a snapshot that describes none. Its state limit leaves the keys room to double.
+fn default_group(state: &SavedState) -> Metadata {
+    let is_small = state.size_bytes() <= default_limits().state_bytes / 2;
+    let limits = if is_small { default_limits() } else { default_limits_with_store() };
+    Metadata {
+        name: "kv".to_owned(),
+        uuid: Bytes::copy_from_slice(&state.digest[..16]),
+        api: Some(crate::etcd::API.to_owned()),
+        members: vec![1, 2],
+        initial_limits: limits.clone(),
+        limits,
+        ..Metadata::default()
+    }
+}

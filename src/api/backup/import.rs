@@ -1,0 +1,128 @@
+//! Makes a backup of a running etcd cluster.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bequest_etcd::client::{Client, Streaming};
+use bequest_etcd::proto::{path, RangeRequest, SnapshotRequest, SnapshotResponse};
+use bequest_recovery::admin::AdminError;
+use bequest_recovery::path::valid_group_name;
+
+use super::background::{self, Observer, Progress, Reporter, Stage};
+use super::convert::Conversion;
+use super::error::BackupError;
+use super::info::BackupInfo;
+use super::output::Output;
+use crate::backup::RestoreError;
+
+/// How long etcd may send nothing of its snapshot.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Writes the keys and leases of a running etcd cluster to a backup of a group with etcd's API. Requires the `etcd`
+/// feature.
+///
+/// The backup is made from a snapshot of one member, so writes and compactions do not disturb it. It contains every
+/// write that was acknowledged before it began, but no history, users or roles. The snapshot is kept in a temporary
+/// file beside the output. Memory grows by about 100 bytes for each key.
+///
+/// The group is named `kv`, and has the members 1 and 2 and the [default limits](crate::default_limits). With more than
+/// 256 MiB of keys, it has [those for a snapshot store](crate::default_limits_with_store).
+#[derive(Debug)]
+#[must_use]
+pub struct ImportJob {
+    client: Client,
+    output: PathBuf,
+    name: Option<String>,
+    observer: Observer,
+}
+
+impl ImportJob {
+    /// Prepares a backup to the file `output`. If etcd has authentication enabled, `client` needs the role `root`.
+    pub fn new(client: Client, output: impl Into<PathBuf>) -> Self {
+        Self { client, output: output.into(), name: None, observer: Observer::default() }
+    }
+
+    /// Sets the group's name.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: Some(name.into()), ..self }
+    }
+
+    /// Calls `observe` frequently, on the job's thread.
+    pub fn on_progress(self, observe: impl FnMut(Progress) + Send + 'static) -> Self {
+        Self { observer: Observer::new(observe), ..self }
+    }
+
+    /// Makes the backup.
+    ///
+    /// # Errors
+    /// [`BackupError::Import`] or [`BackupError::Write`], or [`BackupError::Restore`] if no group can have the name.
+    pub async fn run(self) -> Result<BackupInfo, BackupError> {
+        let Self { client, output: path, name, observer } = self;
+        if let Some(name) = name.clone().filter(|name| !valid_group_name(name)) {
+            return Err(BackupError::Restore(RestoreError::Admin(AdminError::Name { name })));
+        }
+        background::run(observer, move |mut reporter| {
+            let caller = reporter.caller();
+            let output = Output::create(&path, &caller)?;
+            let unusable = |cause: io::Error| match cause.kind() {
+                ErrorKind::InvalidData => BackupError::Import { cause: cause.to_string() },
+                _ => output.error(cause),
+            };
+            let acknowledged = caller.block_on(revision(&client))??;
+            let mut saved = caller.block_on(download(&client, &output, &mut reporter))??;
+            // The snapshot is usable even if etcd has just stopped.
+            let latest = caller.block_on(revision(&client))?.unwrap_or(0);
+            let mut conversion = Conversion::new(&mut saved, &mut reporter).map_err(unusable)?;
+            conversion.metadata.name = name.unwrap_or(conversion.metadata.name);
+            let writer = output.start(conversion.index).map_err(unusable)?;
+            let mut imported = conversion.write(writer, |cause| cause, &mut reporter).map_err(unusable)?;
+            if imported.revision < acknowledged {
+                let behind = format!("the member is behind: revision={} expected={acknowledged}", imported.revision);
+                return Err(interrupted(&behind));
+            }
+            imported.missed_revisions = latest.saturating_sub(imported.revision).try_into().unwrap_or(0);
+            let info = BackupInfo::new(conversion.metadata, conversion.index, output.commit(&caller)?);
+            Ok(BackupInfo { imported: Some(imported), ..info })
+        })
+        .await
+    }
+}
+
+/// Returns the cluster's revision. The read is linearizable, so the member that answers has caught up with it.
+async fn revision(client: &Client) -> Result<i64, BackupError> {
+    let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
+    Ok(client.call(request).await.map_err(refused)?.header.unwrap_or_default().revision)
+}
+
+async fn download(client: &Client, output: &Output, reporter: &mut Reporter) -> Result<File, BackupError> {
+    let (mut file, mut bytes) = (tempfile::tempfile_in(output.directory()).map_err(|cause| output.error(cause))?, 0);
+    let request = futures::stream::iter([SnapshotRequest::default()]);
+    let mut parts: Streaming<SnapshotResponse> = client.stream(path::SNAPSHOT, request).await.map_err(refused)?;
+    loop {
+        let part = tokio::time::timeout(SILENCE_MAX, parts.message()).await;
+        let part = part.map_err(|_| interrupted(&format!("no data for {SILENCE_MAX:?}")))?;
+        let Some(part) = part.map_err(|status| interrupted(status.message()))? else { return Ok(file) };
+        bytes += part.blob.len() as u64;
+        let written = file.write_all(&part.blob).and_then(|()| reporter.report(Stage::Downloading, bytes, None));
+        written.map_err(|cause| output.error(cause))?;
+    }
+}
+
+fn refused(error: bequest_etcd::client::Error) -> BackupError {
+    failed(error.to_string())
+}
+
+fn interrupted(cause: &str) -> BackupError {
+    failed(format!("the snapshot failed: {cause}; try again, or with another endpoint"))
+}
+
+fn failed(cause: String) -> BackupError {
+    // etcd's versions give these refusals different codes.
+    if ["permission denied", "user name is empty", "user name not found"].iter().any(|text| cause.contains(text)) {
+        let cause = "permission denied; log in as a user with the role root (--user), or use its certificate (--cert)";
+        return BackupError::Import { cause: cause.to_owned() };
+    }
+    BackupError::Import { cause }
+}

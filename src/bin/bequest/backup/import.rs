@@ -1,0 +1,58 @@
+//! `bequest backup --from-etcd`: logs in to etcd, and says what an import lacks.
+
+use std::io::Read;
+use std::path::PathBuf;
+
+use anyhow::{ensure, Context, Result};
+use bequest::backup::Imported;
+use bequest::etcd::client::{Client, Error};
+use bequest::etcd::proto::AuthenticateRequest;
+
+use crate::options::Backup;
+use crate::recipes::secured;
+
+const PASSWORD_BYTES_MAX: u64 = 4096;
+
+pub(super) async fn connect(Backup { import, .. }: &Backup) -> Result<Client> {
+    let (credentials, endpoints) = (import.security.load()?, || import.from_etcd.iter().map(|text| text.trim()));
+    let client = secured(credentials.clone()).build(endpoints())?;
+    let Some((name, file)) = import.user.clone().zip(import.password_file.clone()) else { return Ok(client) };
+    ensure!(!name.contains(':'), "--user takes only a name; put the password in the --password-file");
+    match client.call(AuthenticateRequest { name, password: read_password(file).await? }).await {
+        Ok(response) => Ok(secured(credentials.with_token(&response.token)).build(endpoints())?),
+        Err(Error::Refused { message, .. }) if message.contains("authentication is not enabled") => Ok(client),
+        Err(error) => Err(error).context("cannot log in to etcd"),
+    }
+}
+
+/// Errors do not quote the path, which may be the password itself.
+async fn read_password(path: PathBuf) -> Result<String> {
+    let read = move || {
+        let source: Box<dyn Read> =
+            if path.as_os_str() == "-" { Box::new(std::io::stdin()) } else { Box::new(std::fs::File::open(path)?) };
+        std::io::read_to_string(source.take(PASSWORD_BYTES_MAX))
+    };
+    // The runtime would wait for a blocking task, so a signal could not end the wait for a pipe.
+    let (sender, text) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().spawn(move || sender.send(read()).is_ok())?;
+    let text = text.await?.context("cannot read the --password-file")?;
+    let password = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default();
+    ensure!(!password.is_empty(), "the --password-file has no password in its first line");
+    Ok(password.to_owned())
+}
+
+pub(super) fn caveats(imported: Imported) -> impl Iterator<Item = String> {
+    let Imported { revision, missed_revisions, is_unchecked, had_authentication, .. } = imported;
+    let missed = format!(
+        "etcd is still being written to: the backup lacks the {missed_revisions} revisions after {revision}. To move \
+         without losing writes, stop etcd's clients and repeat the command."
+    );
+    let unchecked =
+        "Release 0.1.0 saved this snapshot without a checksum, so a corrupt key or value goes unnoticed. It \
+                     has no leases either: the lease of each key gets a TTL of 60 s.";
+    let authentication =
+        "etcd's users and roles are not copied. Protect the nodes with --http-tokens or --http-client-ca.";
+    let lines =
+        [(missed_revisions > 0, missed), (is_unchecked, unchecked.into()), (had_authentication, authentication.into())];
+    lines.into_iter().filter_map(|(applies, line)| applies.then_some(line))
+}
