@@ -41,8 +41,10 @@ async fn receive(mut parts: Streaming<SnapshotResponse>) -> (Vec<u8>, Vec<KeyVal
     (file, kvs)
 }
 
-/// Returns the revision, the keys and the TTL of each lease, as a store has them after a restore.
-fn restore(file: &[u8]) -> io::Result<(i64, Vec<KeyValue>, Vec<(i64, i64)>)> {
+/// A store's revision, its keys, and the ID and TTL of each lease.
+type Content = (i64, Vec<KeyValue>, Vec<(i64, i64)>);
+
+fn restore(file: &[u8]) -> io::Result<Content> {
     let (state, directory) = (SavedState::read(&mut Cursor::new(file))?, tempfile::tempdir()?);
     let mut store = Store::open(directory.path(), 1 << 30).unwrap();
     let mut restore = store.restore().unwrap();

@@ -21,7 +21,7 @@ pub(crate) fn shutdown() -> Result<impl Future<Output = ()> + Unpin> {
             match signals.next().await {
                 signal if signals.is_shutdown(signal) => return,
                 signal => {
-                    tracing::info!(signal = signal.as_raw(), "ignoring a signal; changed files reload by themselves")
+                    tracing::info!(signal = signal.as_raw(), "ignoring a signal; changed files reload by themselves");
                 }
             }
         }
