@@ -89,6 +89,7 @@ async fn probes_answer_as_etcds_and_liveness_outlasts_an_outage() {
         ("/readyz", 503, "[+]serializable_read ok\n[-]linearizable_read failed: "),
         ("/readyz/linearizable_read", 503, "[-]linearizable_read failed: "),
         ("/readyz?exclude=unknown&exclude=linearizable_read", 200, "ok\n"),
+        ("/health?exclude=NOSPACE&serializable=true", 200, r#""health":"true""#),
         ("/health?serializable=false", 503, r#""health":"false""#),
     ] {
         let response = probe(path).await;

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
 use bequest::{Group, GroupStatus, Health, Mode, ReadError, ReasonCode, Role, StoreStatus, SuccessionReport};
 use bequest_storage::KvQuery;
 use serde_json::{json, Value};
 
+use super::probes::{parameter, Check};
 use super::Service;
 
 /// Time in which a leader must confirm its leadership to pass `/leader`.
@@ -27,9 +28,13 @@ pub(super) async fn status(State(service): State<Arc<Service>>) -> Response {
 }
 
 /// `GET /health`
-pub(super) async fn health(State(service): State<Arc<Service>>) -> Response {
-    let (healthy, mut body) = summary(&service);
+pub(super) async fn health(State(service): State<Arc<Service>>, uri: Uri) -> Response {
+    let (mut healthy, mut body) = summary(&service);
     if service.etcd().is_some() {
+        // kubeadm's older liveness probe, which must not restart a node for the lack of a leader.
+        if parameter(&uri, "serializable") == ["true"] {
+            healthy = Check::LocalRead.run(&service).await.is_ok();
+        }
         // The field that etcd's clients read, which is a string there.
         body["health"] = healthy.to_string().into();
     }
