@@ -57,6 +57,19 @@ pub fn handshakes(data: &[u8]) -> bool {
     accepted
 }
 
+/// What arrives on the client port. The repair of HTTP/2 authorities must not depend on how reads split it.
+#[cfg(feature = "etcd")]
+pub fn client_frames(data: &[u8]) -> bool {
+    let scanned = |read_bytes| {
+        let (mut scanner, mut bytes) = (crate::api::port::preface::scanner::Scanner::default(), data.to_vec());
+        bytes.chunks_mut(read_bytes).for_each(|read| scanner.scan(read));
+        (scanner.progress(), bytes)
+    };
+    let whole = scanned(usize::MAX);
+    assert!(scanned(1) == whole && scanned(7) == whole);
+    whole.1 != data
+}
+
 #[cfg(test)]
 mod tests {
     use prost::Message;
@@ -80,6 +93,14 @@ mod tests {
         damaged[9] ^= 1;
         let seeds = [framed(&[b"", b"a", b"payload"]), damaged, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()];
         replay("frames", frames, &seeds);
+    }
+
+    #[cfg(feature = "etcd")]
+    #[test]
+    fn the_corpus_of_client_frames_is_scanned_without_a_panic() {
+        let request =
+            |block: &[u8; 4]| [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x04\x01\x04\0\0\0\x01"[..], block].concat();
+        replay("client_frames", client_frames, &[b"\x41\x02#i", b"\x41\x82\xff\xa3", b"\x41\x02hi"].map(request));
     }
 
     #[test]
