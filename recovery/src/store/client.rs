@@ -42,6 +42,8 @@ const IN_FLIGHT_MAX: usize = 16;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
 /// A store that has never been reached is probably misconfigured, and the caller should hear that soon.
 const FIRST_CONTACT_TIME_MAX: Duration = Duration::from_secs(2);
+/// The same for one that has only answered with errors.
+const FIRST_SUCCESS_TIME_MAX: Duration = Duration::from_secs(20);
 /// Far more than the uploads of a node. The names of abandoned uploads are forgotten at this number.
 const UNVERIFIED_MAX: usize = 1_024;
 
@@ -120,7 +122,8 @@ impl Client {
     /// Makes each request outlast an outage of up to `time`, with exponential back-off. Without this, a request is retried
     /// for about a second.
     ///
-    /// A store that has never been reached gets 2 s. A refusal is retried only for as long as the store has worked before.
+    /// Until a request has succeeded, the limit is 20 s, or 2 s if the store is unreachable. A refusal is retried only for
+    /// as long as the store has worked before.
     #[must_use]
     pub fn with_retry_time(self, time: Duration) -> Self {
         Self { retry_time: time, ..self }
@@ -219,7 +222,8 @@ impl Client {
             };
             was_reached |= fault.is_transient();
             let limit = match (fault.is_transient() || fault.is_outage(), was_reached) {
-                (true, true) => self.retry_time,
+                (true, true) if worked_for.is_some() => self.retry_time,
+                (true, true) => self.retry_time.min(FIRST_SUCCESS_TIME_MAX),
                 (true, false) => self.retry_time.min(FIRST_CONTACT_TIME_MAX),
                 // An operation that has run for hours must outlast a proxy that refuses it while the store restarts.
                 (false, _) => self.retry_time.min(worked_for.unwrap_or_default()),

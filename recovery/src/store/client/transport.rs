@@ -5,12 +5,15 @@
 
 mod document;
 
+use std::io;
+use std::iter::successors;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bequest_security::{parse_authorities, Refusal};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream;
@@ -175,6 +178,7 @@ impl Transport {
         }
         match error.is_connect() {
             true if cause.contains("certificate") => {
+                let cause = tls_refusal(&error).map_or(cause, |refusal| refusal.to_string());
                 Fault::Other(format!("cannot connect: {cause}; check AWS_CA_BUNDLE"))
             }
             true => Fault::Unreachable(format!("cannot connect: {cause}; check the server and AWS_ENDPOINT_URL")),
@@ -221,11 +225,15 @@ fn client(url: &Url, authorities: Option<&Path>, https_only: bool) -> Result<req
 fn read_authorities(path: &Path) -> Result<Vec<Certificate>, Fault> {
     let invalid = |why: String| Fault::Other(format!("cannot use AWS_CA_BUNDLE: {why}: path={}", path.display()));
     let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-    // The parser skips a certificate that does not start a line, as after a byte order mark or in joined files.
-    let pem = String::from_utf8_lossy(&pem).replace("-----BEGIN", "\n-----BEGIN");
-    let certificates =
-        Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|certificates| !certificates.is_empty());
-    certificates.ok_or_else(|| invalid("expected certificates in PEM format".to_owned()))
+    let authorities = parse_authorities(path, &pem);
+    let authorities = authorities.map_err(|error| Fault::Other(format!("cannot use AWS_CA_BUNDLE: {error}")))?;
+    authorities.iter().map(|der| Certificate::from_der(der).map_err(|error| invalid(error.to_string()))).collect()
+}
+
+/// The sources of an I/O error leave out the error that it wraps.
+fn tls_refusal(error: &reqwest::Error) -> Option<Refusal> {
+    let outer = causes(error).find_map(|cause| cause.downcast_ref::<io::Error>());
+    successors(outer, |error| error.get_ref()?.downcast_ref()).find_map(Refusal::of_io)
 }
 
 /// Returns whether a proxy would reach another machine under this name.

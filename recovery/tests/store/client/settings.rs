@@ -133,8 +133,9 @@ async fn a_tls_server_is_trusted_only_through_its_authority() {
     std::fs::write(&joined, format!("\u{feff}{}{}", read(other.ca()).trim(), read(ours.ca()))).expect("written");
     for (bundle, expected) in [
         (other.ca(), "; check AWS_CA_BUNDLE"),
+        (other.ca(), "not signed by a trusted CA"),
         (dir.path().join("absent.pem"), "cannot use AWS_CA_BUNDLE: No such file"),
-        (ours.issue("key", &["127.0.0.1"]).key, "expected certificates in PEM format"),
+        (ours.issue("key", &["127.0.0.1"]).key, "cannot use AWS_CA_BUNDLE"),
         (joined, "AccessDenied"),
     ] {
         assert_eq!(server.requests(), 0);
