@@ -65,6 +65,10 @@ impl Host {
             }
             _ => {
                 assert!(["bequest ", "mv ", "sed "].iter().any(|known| line.starts_with(known)), "unknown: {line}");
+                if line.ends_with("old-before-epoch-1") {
+                    // A node that meets the restored group with its old data names this step.
+                    check(self.node.command_for(new_zk), 1, "mv DIR/rocksdb DIR/old-").await;
+                }
                 let line = line.replace(" /", " \"$ROOT\"/");
                 let shell =
                     Process::builder("bash").args(["-euc", &format!("bequest() {{ \"$PROGRAM\" \"$@\"; }}; {line}")]);

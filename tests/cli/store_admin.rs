@@ -1,5 +1,7 @@
 //! `bequest init --snapshot-store`, `bequest group store`, and the deletion of a group with a store.
 
+mod doctor;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -1,21 +1,29 @@
 //! `bequest doctor`: prints the findings about an ensemble and its groups.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{ensure, Result};
+use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{self, Diagnosis, Finding, Severity};
+use bytes::Bytes;
+use hyper::Method;
 use serde_json::{json, Value};
 
+use crate::drill::Nodes;
 use crate::logging::print;
-use crate::options::{Doctor, Inspect};
+use crate::options::{ClientSecurity, Doctor, Inspect};
 
 const HAS_WARNINGS: u8 = 3;
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const SEVERITIES: [Severity; 4] = [Severity::Error, Severity::Warning, Severity::Unchecked, Severity::Ok];
 
 pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
-    let Doctor { inspect: Inspect { cluster, group, format }, strict, store_read_bytes } = options;
+    let Doctor { inspect: Inspect { cluster, group, format }, strict, store_read_bytes, security } = options;
     let store_read_bytes = store_read_bytes.unwrap_or(monitor::STORE_READ_BYTES);
-    let diagnosis = monitor::doctor_with_read_limit(&cluster.zk, group.as_deref(), store_read_bytes).await?;
+    let mut diagnosis = monitor::doctor_with_read_limit(&cluster.zk, group.as_deref(), store_read_bytes).await?;
+    ask_nodes(&cluster.zk, &security, &mut diagnosis).await?;
     if format.json {
         print(&to_json(&diagnosis).to_string());
     } else {
@@ -28,6 +36,36 @@ pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
         (0, 1..) if strict => HAS_WARNINGS.into(),
         (0, _) => ExitCode::SUCCESS,
     })
+}
+
+/// Asks the members of each group with a store whether they can use it. Their user, mounts and credentials may differ.
+async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosis) -> Result<()> {
+    let about_stores = diagnosis.findings.iter().filter(|finding| finding.check == "store");
+    let groups: BTreeSet<_> = about_stores.filter_map(|finding| finding.group.clone()).collect();
+    if groups.is_empty() {
+        return Ok(());
+    }
+    let admin = Admin::connect(zk).await?;
+    for group in groups {
+        // The check `members` has reported a failure to read them.
+        let members = admin.members(&group).await.unwrap_or_default();
+        let problems =
+            futures::future::join_all(members.iter().map(|node| store_problem(&group, node, security))).await;
+        for (member, problem) in members.iter().zip(problems) {
+            diagnosis.add_store_report(&group, member.node, problem.map_err(|error| format!("{error:#}")));
+        }
+    }
+    Ok(())
+}
+
+async fn store_problem(group: &str, member: &MemberInfo, security: &ClientSecurity) -> Result<Option<String>> {
+    ensure!(member.is_live, "it is not running");
+    ensure!(member.addresses.as_ref().is_some_and(|addresses| !addresses.client.is_empty()), "it has no client port");
+    let nodes = Nodes { group, credentials: security.load()? };
+    let status = nodes.send(member, Method::GET, "/status", Bytes::new(), STATUS_TIMEOUT).await?;
+    let status: Value = serde_json::from_slice(&status)?;
+    ensure!(status["group"] == group && status["store"].is_object(), "its status does not show the store");
+    Ok(status["store"]["problem"].as_str().map(|problem| problem.replace(char::is_control, " ")))
 }
 
 fn text(Finding { severity, check, server, group, message, remedy, .. }: &Finding) -> String {

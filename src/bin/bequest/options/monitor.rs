@@ -28,6 +28,8 @@ pub(crate) struct Doctor {
     /// How much to read from each group's snapshot store. Of more, only a sample is verified [default: 2GiB]
     #[arg(long, value_name = "SIZE", value_parser = values::size, env = "BEQUEST_STORE_READ_BYTES")]
     pub(crate) store_read_bytes: Option<u64>,
+    #[command(flatten)]
+    pub(crate) security: ClientSecurity,
 }
 
 #[derive(Args)]
