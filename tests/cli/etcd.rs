@@ -1,5 +1,7 @@
 //! Groups with etcd's API, as Debian's `etcdctl` and the JSON gateway see them.
 
+mod load;
+
 use std::path::Path;
 use std::time::Instant;
 
