@@ -211,7 +211,11 @@ mod tests {
 
     #[test]
     fn a_web_identity_goes_to_the_named_server() {
-        let sts = |variable| option("https://s3.example", variable, Key::StsEndpoint);
+        let sts = |(name, url): (&str, &str)| -> Result<Option<String>, String> {
+            let role = Settings::new().with_variable("AWS_ROLE_ARN", "role").with_variable(name, url);
+            let settings = role.with_variable("AWS_WEB_IDENTITY_TOKEN_FILE", "token");
+            Ok(builder("bucket", &settings, &mut Vec::new())?.get_config_value(&Key::StsEndpoint))
+        };
         assert_eq!(sts(("AWS_ENDPOINT_URL", "https://s3.example")), Ok(Some("https://s3.example".to_owned())));
         assert_eq!(sts(("AWS_ENDPOINT_URL_STS", "https://sts.example")), Ok(Some("https://sts.example".to_owned())));
     }
