@@ -7,6 +7,8 @@
 mod client;
 mod location;
 
+#[cfg(all(feature = "object-store", fuzzing))]
+pub use self::client::fuzz_documents;
 #[cfg(feature = "object-store")]
 pub use self::client::{Client, ClientError, Settings, Traffic};
 pub use self::location::{Location, LocationError, URL_BYTES_MAX};

@@ -32,6 +32,8 @@ pub use self::error::ClientError;
 use self::error::Fault;
 use self::runtime::Runtime;
 pub use self::settings::Settings;
+#[cfg(fuzzing)]
+pub use self::transport::document::fuzz_documents;
 use super::{Location, Reply, Request};
 use crate::format::pack::{self, ObjectName, Pack, UploadId, OBJECT_BYTES_MAX};
 use crate::format::record::Uuid;

@@ -1,6 +1,7 @@
 //! `bequest doctor`, with real faults in ZooKeeper.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use bequest::monitor::Severity;
 use bequest_harness::{Ensemble, Installation, ProcessBuilder, ZooKeeperServer};
@@ -11,6 +12,7 @@ use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 use super::{write_until_two_snapshots, SMALL_LIMITS};
 use crate::command::{check, command, json_of};
 use crate::exchange::{get_until, send};
+use crate::pair::PATIENCE;
 use crate::single::Single;
 
 const GROUP: &str = "/single/groups/kv";
@@ -92,6 +94,34 @@ async fn stopped_group() -> Single {
 
 fn segments(znodes: &BTreeMap<String, (Vec<u8>, i64, i64)>) -> Vec<&String> {
     znodes.keys().filter(|path| path.strip_prefix(GROUP).is_some_and(|path| path.matches('/').count() == 4)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn later_snapshots_replace_a_corrupt_fallback() {
+    let mut single = stopped_group().await;
+    let (zk, client) = (&single.cluster.nodes[0].zk.clone(), connect(&single.zookeeper).await);
+    let read = async |path: String| client.get_data(&format!("/single{path}")).await.expect("a znode").0.into();
+    let paths = bequest_recovery::path::GroupPaths::new("kv");
+    let pointer = async || record::open::<record::Pointer>(&read(paths.pointer()).await, None).expect("a pointer");
+    let record::Pointer { newest, previous, .. } = pointer().await;
+    let previous = previous.expect("two snapshots");
+    let manifest: Manifest =
+        record::open(&read(paths.manifest(previous.index, previous.term)).await, None).expect("a manifest");
+    let chunk = paths.chunk(&manifest.chunks[0].hash);
+    client.set_data(&format!("/single{chunk}"), b"corrupt", None).await.expect("a write");
+    Findings::of(zk, 0).await.has("warning", "fallback", &[&chunk, "next snapshot"]);
+
+    single.cluster.nodes.iter_mut().for_each(|node| node.start().expect("the node starts"));
+    single.cluster.wait_until_settled(PATIENCE).await.expect("two linked nodes");
+    let started = Instant::now();
+    while pointer().await.newest == newest {
+        assert!(started.elapsed() < PATIENCE, "no snapshot");
+        for node in &single.cluster.nodes {
+            send(node.http, "PUT", "/kv/tail", &[], &[7; 4096]).await;
+        }
+    }
+    single.cluster.kill().await.expect("the nodes die");
+    Findings::of(zk, 0).await.has("ok", "fallback", &["the previous snapshot at index"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,7 @@
 //! Its own transport can only limit the total time of an upload, follows redirects, reads bodies of any size, and
 //! quotes error responses, in which S3 repeats the access key and the session token.
 
-mod document;
+pub(super) mod document;
 
 use std::io;
 use std::iter::successors;

@@ -75,6 +75,20 @@ fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     Some(rest.split_once('<')?.0.trim())
 }
 
+/// The fuzz target. An error document or an incomplete result never passes as a listing or a deletion.
+#[cfg(any(test, fuzzing))]
+#[cfg_attr(not(fuzzing), allow(unreachable_pub))]
+pub fn fuzz_documents(input: &[u8]) {
+    let (body, text) = (Bytes::copy_from_slice(input), String::from_utf8_lossy(input));
+    if let Ok(passed) = check("", body.clone()) {
+        assert_eq!(passed, body, "an object has changed");
+    }
+    for (query, name) in [("delete", "<DeleteResult"), ("list-type=2", "<ListBucketResult")] {
+        let is_whole = text.contains(name) && text.trim_end().ends_with('>');
+        assert!(check(query, body.clone()).is_err() || is_whole, "{query}: {text}");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
@@ -106,7 +120,9 @@ mod tests {
                 }
                 other => assert!(other.is_ok() && failed.is_empty(), "{text}"),
             }
+            fuzz_documents(&whole);
             for end in 0..whole.len() {
+                fuzz_documents(&whole[..end]);
                 assert!(check("delete", whole.slice(..end)).is_err_and(|fault| fault.is_transient()), "{end}: {text}");
             }
         }
