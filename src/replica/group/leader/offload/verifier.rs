@@ -97,9 +97,10 @@ impl Verifier {
         if self.due_at()? > cx.now {
             return None;
         }
-        let count: u64 = catalog.extents().map(|extent| u64::from(extent.packs)).sum();
-        let mut packs = catalog.extents().flat_map(|extent| (0..extent.packs).map(move |pack| (extent, pack)));
-        let (extent, pack) = packs.nth((self.position % count) as usize)?;
+        let extents = || catalog.extents().filter(|extent| shared.snapshots.bad_object(extent).is_none());
+        let count: u64 = extents().map(|extent| u64::from(extent.packs)).sum();
+        let mut packs = extents().flat_map(|extent| (0..extent.packs).map(move |pack| (extent, pack)));
+        let (extent, pack) = packs.nth(self.position.checked_rem(count)? as usize)?;
         if matches!(self.state, State::Resting(_)) {
             self.state =
                 State::Scheduled(cx.calls.verification.reserve(cx.now, extent.bytes / u64::from(extent.packs)));
