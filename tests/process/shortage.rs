@@ -155,7 +155,6 @@ async fn a_peer_whose_name_nobody_knows_is_named_and_done_without() {
     for node in &mut world.nodes {
         node.start();
     }
-    let idleness = Idleness::of(&world.nodes[1]);
     world.write(5, 10).await;
     eventually("a leader to say that it is alone", || async {
         let mut found = String::new();
@@ -175,6 +174,9 @@ async fn a_peer_whose_name_nobody_knows_is_named_and_done_without() {
     let log = second.log();
     let why = log.lines().find(|line| line.contains("cannot connect to peer")).expect("it was written");
     assert!(why.contains(NOWHERE) && why.contains("failed to lookup address information"), "{why}");
+    // Only the retries are measured. The start and the writes use more time on a slow build.
+    let idleness = Idleness::of(second);
+    tokio::time::sleep(Duration::from_secs(2)).await;
     idleness.holds();
     // What it needs it has from ZooKeeper.
     first.kill().await;
