@@ -70,7 +70,9 @@ pub fn etcd_calls(data: &[u8]) -> bool {
     let request = Request::post(path).header("content-type", kind).body(Body::from(body)).expect("a request");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     runtime.block_on(async {
-        let server = Server::new(Arc::new(Leaderless), READER.clone(), ServerConfig::default());
+        // A server that has never reached a leader makes each call wait for this long.
+        let config = ServerConfig::default().request_timeout(Duration::from_millis(1));
+        let server = Server::new(Arc::new(Leaderless), READER.clone(), config);
         let call = async {
             let (response, body) = server.router().oneshot(request).await.expect("the router answers").into_parts();
             axum::body::to_bytes(body, usize::MAX).await.expect("the body is complete");
