@@ -11,8 +11,12 @@ fn pages_in(folder: &str) -> Vec<PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|extension| extension == "md")).collect()
 }
 
+fn manual() -> Vec<PathBuf> {
+    ["docs", "docs/guides", "docs/reference", "docs/internals"].map(pages_in).concat()
+}
+
 fn pages() -> Vec<PathBuf> {
-    [pages_in(""), pages_in("docs")].concat()
+    [pages_in(""), manual()].concat()
 }
 
 /// A page without its code blocks.
@@ -39,7 +43,7 @@ fn the_readme_example_is_an_excerpt_of_compiled_code() {
 
 #[test]
 fn the_readme_links_to_every_page() {
-    for page in pages_in("docs") {
+    for page in manual() {
         let path = page.strip_prefix(ROOT).expect("a path in the repository").display();
         assert!(README.contains(&format!("]({path})")), "no link to {path}");
     }

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/runbook.md`, and checks the files that it installs.
+//! Runs the commands of `docs/guides/runbook.md`, and checks the files that it installs.
 
 use std::fs;
 use std::os::unix::fs::{symlink, MetadataExt};
@@ -11,7 +11,7 @@ use crate::command::check;
 use crate::exchange::get_until;
 use crate::pair::{bequest, zookeeper};
 
-const RUNBOOK: &str = include_str!("../../docs/runbook.md");
+const RUNBOOK: &str = include_str!("../../docs/guides/runbook.md");
 const UNIT: &str = include_str!("../../examples/bequest.service");
 const SETTINGS: &str = include_str!("../../examples/bequest.env");
 
@@ -148,7 +148,7 @@ async fn the_systemd_unit_is_valid_and_its_settings_exist() {
     let output = check(Process::builder("systemd-analyze").arg("verify").arg(&unit), 0, "").await;
     assert!(!output.contains("bequest.service"), "{output}");
 
-    let page = include_str!("../../docs/object-store.md");
+    let page = include_str!("../../docs/guides/object-store.md");
     assert!(UNIT.contains("\nReadWritePaths=-/mnt/bequest\n") && page.contains("file:///mnt/bequest"));
 
     let help = check(bequest().args(["serve", "--help"]), 0, "--data-dir").await;

@@ -1,7 +1,7 @@
 //! The protocol of succession, explored completely within bounds; and what each of its rules is there for.
 //!
 //! The bounds of the ordinary tests are small. `cargo test --release --no-default-features --test model -- --ignored
-//! --nocapture` explores the large ones, as `scripts/nightly` does; `docs/testing.md` has the numbers.
+//! --nocapture` explores the large ones, as `scripts/nightly` does; `docs/internals/testing.md` has the numbers.
 
 // Nothing of a test program is exported; `pub` says what other files of it use.
 #![allow(unreachable_pub)]

@@ -15,7 +15,7 @@ use crate::single::Single;
 
 const ALERTS: &str = include_str!("../../../examples/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../examples/monitoring/dashboard.json");
-const MANUAL: &str = include_str!("../../../docs/monitoring.md");
+const MANUAL: &str = include_str!("../../../docs/guides/monitoring.md");
 
 /// Returns the value of the series `bequest_{series}`.
 pub(super) fn value(scrape: &str, series: &str) -> Option<f64> {

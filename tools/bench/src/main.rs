@@ -2,7 +2,7 @@
 //!
 //! This process starts everything, takes the turns and does the sums; it also makes the load on bare ZooKeeper and
 //! etcd, and on nodes that die. Where nodes live on, the load on our own side is made in the leader's process, through
-//! the library. See `bench --help` and docs/performance.md.
+//! the library. See `bench --help` and docs/reference/performance.md.
 #![forbid(unsafe_code)]
 
 mod all;

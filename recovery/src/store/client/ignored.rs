@@ -71,6 +71,6 @@ fn reason(name: &str) -> &'static str {
         "AWS_DEFAULT_REGION" => "AWS_REGION takes precedence; unset one of them",
         "AWS_ENDPOINT" | "AWS_ENDPOINT_URL" => "a more specific endpoint takes precedence; unset one of them",
         "AWS_SSE_BUCKET_KEY_ENABLED" => "it applies only to KMS; set AWS_SSE_KMS_KEY_ID",
-        _ => "it is not supported; check its spelling against docs/object-store.md, or unset it",
+        _ => "it is not supported; check its spelling against docs/guides/object-store.md, or unset it",
     }
 }
