@@ -161,7 +161,9 @@ fn connect(
     let mut keeper = KeeperConfig::new(address.clone()).session_timeout(config.session_timeout);
     // A single group must be able to fill its window.
     keeper.window_shared = keeper.window_shared.max(config.segments_in_flight);
-    let (keeper, work) = ZooKeeper::new(keeper, sink);
+    let mut options = bequest_recovery::zookeeper::Options::default();
+    options.prefers_fastest = true;
+    let (keeper, work) = ZooKeeper::with_options(keeper, options, sink);
     raft_thread.spawn(async move {
         let _failure = StopNodeOnPanic(inbox);
         work.await;

@@ -7,7 +7,8 @@
 //!
 //! 1. `ticket` admits it and guarantees its single outcome.
 //! 2. `connection` queues it until a session has room. It replaces a session that cannot reconnect promptly, because
-//!    the library's own backoff grows without bound. `names` and `connect` open the new session.
+//!    the library's own backoff grows without bound. `search` opens the new session. `watchdog` finds one when the
+//!    server is silent, and `survey` when another server is faster.
 //! 3. `session` tracks it while in flight, and `request` translates it for the library.
 //! 4. `relay` sends its creates as plain `Create`, which every server version applies. This needs a loopback interface.
 //!    It also adds TLS and SASL, as registered in [`Security`].
@@ -24,12 +25,15 @@ mod diagnostics;
 mod names;
 mod relay;
 mod request;
+mod search;
 mod secure;
 mod security;
 mod session;
 mod siblings;
+mod survey;
 mod ticket;
 mod transport;
+mod watchdog;
 mod watches;
 
 use crate::zk::keeper::{Keeper, KeeperEvent, Request, RequestId, Urgency};
@@ -41,6 +45,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 pub use config::Config;
+#[doc(hidden)]
+pub use config::Options;
 #[doc(hidden)]
 pub use credentials::Identities;
 pub use request::{frame_bytes, FRAME_BYTES_MAX};
@@ -76,12 +82,23 @@ impl ZooKeeper {
         config: Config,
         sink: impl Fn(KeeperEvent) + Send + Sync + 'static,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
+        Self::with_options(config, Options::default(), sink)
+    }
+
+    /// As [`ZooKeeper::new`], with more settings.
+    #[doc(hidden)]
+    pub fn with_options(
+        config: Config,
+        options: Options,
+        sink: impl Fn(KeeperEvent) + Send + Sync + 'static,
+    ) -> (Self, impl Future<Output = ()> + Send + 'static) {
         let desk = Arc::new(Desk::new(&config, sink));
         let (submissions, inbox) = mpsc::unbounded_channel();
         let (end, ended) = oneshot::channel();
-        let connection = Connection::new(config, Arc::clone(&desk), inbox);
+        let security = options.security.unwrap_or_else(|| Security::of(&config.address.servers));
+        let shared = Arc::clone(&desk);
         let work = async move {
-            connection.run().await;
+            Box::pin(Connection::new(config, security, options.prefers_fastest, shared, inbox).run()).await;
             drop(end);
         };
         (Self { desk, submissions, ended }, work)

@@ -14,9 +14,7 @@ use tracing::{debug, warn};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error, Permission};
 
 use super::config::Config;
-use super::connect::connect;
-use super::diagnostics::Diagnostics;
-use super::names::Names;
+use super::search::Ensemble;
 use super::security::Security;
 use crate::format::path::{GROUPS, NODES};
 use crate::zk::address::Address;
@@ -123,17 +121,20 @@ where
     F: Future<Output = Result<T, Error>>,
 {
     let config = Config::new(Address { chroot: "/".to_owned(), ..address.clone() });
-    let mut names = Names::new(address.servers.clone());
+    let ensemble = Ensemble::new(config, Security::of(&address.servers));
     loop {
-        let diagnostics = Diagnostics::new(config.session_timeout);
-        match Box::pin(connect(config.clone(), Security::of(&address.servers), names.targets(), diagnostics)).await {
-            Ok(client) => match work(client).await {
-                Ok(output) => return output,
-                Err(error) => debug!(%error, "ACL request failed, retrying"),
-            },
-            Err(error) => debug!(%error, "cannot connect to ZooKeeper, retrying"),
+        let mut search = ensemble.search();
+        let client = loop {
+            match search.next().await {
+                Ok(opened) => break opened.client,
+                Err(outage) => debug!(?outage, "cannot connect to ZooKeeper, retrying"),
+            }
+        };
+        drop(search);
+        match work(client).await {
+            Ok(output) => return output,
+            Err(error) => debug!(%error, "ACL request failed, retrying"),
         }
-        names.failed().await;
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }

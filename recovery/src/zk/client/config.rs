@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::security::Security;
 use crate::zk::address::Address;
 
 /// Settings of a [`ZooKeeper`](super::ZooKeeper). [`Config::new`] has the defaults.
@@ -18,8 +19,8 @@ pub struct Config {
     pub window_shared: usize,
     /// How long after its submission a request is given up as unknown; 1.5 session timeouts by default.
     pub deadline: Duration,
-    /// How long a session that lost its connection may look for another before it is given up for a new one; 50 ms by
-    /// default. The client library asks every server once, one after the other, and then ever more rarely.
+    /// How long a session that lost its connection may try to reconnect before it is given up for a new one; 50 ms by
+    /// default. A session stays on its server. If another server answers first, it is replaced sooner.
     pub search: Duration,
     /// How long after its submission a request is given up as unknown while there is no session; 500 ms by default.
     /// Long enough that a caller who submits again does not spin.
@@ -28,6 +29,17 @@ pub struct Config {
     pub queue_requests_max: usize,
     /// How many bytes of requests may wait or be outstanding; what is more is unknown at once. 64 MiB by default.
     pub queue_bytes_max: usize,
+}
+
+/// The settings that the exhaustive [`Config`] cannot hold.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// TLS and credentials. Without them, the [registered](Security::register) ones apply.
+    pub security: Option<Security>,
+    /// Whether to keep measuring the servers, and to move to the fastest. That pays off only for a client that writes.
+    pub prefers_fastest: bool,
 }
 
 impl Config {

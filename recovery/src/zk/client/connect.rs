@@ -1,5 +1,6 @@
 //! Opens a session. Every client is created here, so every request passes through a [`Relay`].
 
+use std::fmt;
 use std::future::{poll_fn, Future};
 use std::io;
 use std::pin::pin;
@@ -9,12 +10,12 @@ use futures::future::join_all;
 use spawns_core::{Spawn, Task};
 use tracing::instrument::WithSubscriber;
 use tracing::{Dispatch, Level};
-use zookeeper_client::{Client, Error};
+use zookeeper_client::{Client, Error, SessionState};
 
 use super::config::Config;
 use super::diagnostics::Diagnostics;
 use super::relay::{Relay, Upstream};
-use super::security::Security;
+use super::security::{Changes, Security};
 use super::transport::Target;
 
 /// Why no session was opened.
@@ -26,23 +27,62 @@ pub(super) enum ConnectError {
     Client(#[from] Error),
 }
 
-impl ConnectError {
+/// A failed attempt on one server.
+pub(super) struct Failure {
+    pub(super) error: ConnectError,
+    pub(super) diagnostics: Diagnostics,
+}
+
+impl Failure {
     /// Whether the failure needs an operator, whereas an outage may end at any moment.
-    pub(super) fn is_rejection(&self, diagnostics: &Diagnostics) -> bool {
-        matches!(self, Self::Client(Error::AuthFailed)) || diagnostics.is_rejected()
+    pub(super) fn is_rejection(&self) -> bool {
+        matches!(self.error, ConnectError::Client(Error::AuthFailed)) || self.diagnostics.is_rejected()
     }
 }
 
-/// Tries each of the `servers` once.
-pub(super) async fn connect(
-    config: Config,
-    security: Security,
-    servers: Vec<Target>,
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.error {
+            ConnectError::Relay(_) => self.error.fmt(f),
+            ConnectError::Client(_) => f.write_str(&self.diagnostics.connect_failure()),
+        }
+    }
+}
+
+/// An open session. It stays on its server, and dropping it closes it.
+pub(super) struct Opened {
+    pub(super) client: Client,
+    pub(super) server: Target,
+    pub(super) diagnostics: Diagnostics,
+    /// Changes of the credentials since the session began to connect.
+    pub(super) credentials: Changes,
+}
+
+impl Opened {
+    pub(super) fn is_connected(&self) -> bool {
+        self.client.state() == SessionState::SyncConnected
+    }
+}
+
+/// Tries `server` once.
+pub(super) async fn connect(config: &Config, security: &Security, server: Target) -> Result<Opened, Failure> {
+    let diagnostics = Diagnostics::new(&server.address, config.session_timeout);
+    let credentials = security.changes();
+    match new_client(config, security, server.clone(), diagnostics.clone()).await {
+        Ok(client) => Ok(Opened { client, server, diagnostics, credentials }),
+        Err(error) => Err(Failure { error, diagnostics }),
+    }
+}
+
+async fn new_client(
+    config: &Config,
+    security: &Security,
+    server: Target,
     diagnostics: Diagnostics,
 ) -> Result<Client, ConnectError> {
     let identities = security.identities(&config.address);
     let upstream = Upstream { tls: security.tls().cloned(), sasl: identities.sasl };
-    let mut relay = Relay::bind(servers, upstream, diagnostics)?;
+    let mut relay = Relay::bind(server, upstream, diagnostics)?;
     // Failing eagerly leaves the backoff to the caller. The library's own grows without bound.
     let mut connector = Client::connector()
         .with_session_timeout(config.session_timeout)
@@ -52,11 +92,11 @@ pub(super) async fn connect(
         let secret = format!("{}:{}", credentials.user, credentials.password);
         connector = connector.with_auth("digest", secret.as_bytes());
     }
-    let endpoints = relay.endpoints();
-    let (client, tasks) = relay.serve(quiet(capture_tasks(Box::pin(connector.connect(&endpoints))))).await;
+    let endpoint = relay.endpoint();
+    let (client, tasks) = relay.serve(quiet(capture_tasks(Box::pin(connector.connect(&endpoint))))).await;
     let client = client?;
-    // The library's task outlives the `Client` and may reconnect to close its session. The ports must stay bound for
-    // that long, or another process could take one and receive the credentials.
+    // The library's task outlives the `Client` and may reconnect to close its session. The port must stay bound for
+    // that long, or another process could take it and receive the credentials.
     let session = join_all(tasks.into_iter().map(|task| Box::into_pin(task.future)));
     spawns_core::spawn(async move { relay.serve(quiet(session)).await });
     Ok(client.chroot(config.address.chroot.as_str()).map_err(|_| Error::BadArguments(&"chroot"))?)
@@ -85,7 +125,7 @@ async fn capture_tasks<T>(future: impl Future<Output = T>) -> (T, Vec<Task>) {
 }
 
 /// Suppresses the library's log unless it is enabled at debug level. It warns at every failed attempt, and names the
-/// relay's ports instead of the servers.
+/// relay's port instead of the server.
 async fn quiet<T>(library: impl Future<Output = T>) -> T {
     const TARGET: &str = "zookeeper_client::session";
     if tracing::enabled!(target: TARGET, Level::WARN) && !tracing::enabled!(target: TARGET, Level::DEBUG) {

@@ -1,32 +1,37 @@
 //! The task that owns the client: connects, serves one session after the other, and never gives up.
 
 use super::config::Config;
-use super::connect::{connect, ConnectError};
+use super::connect::Opened;
 use super::diagnostics::{Diagnostics, AUTH_FAILED};
-use super::names::Names;
 use super::relay::STABLE_AFTER;
-use super::request::{chroot_bytes, frame_bytes};
+use super::request::{chroot_bytes, empty_transaction, frame_bytes};
+use super::search::{Ensemble, Outage, Search};
 use super::security::{Changes, Security};
 use super::session::{Happening, Outstanding};
 use super::siblings::parent;
+use super::survey::Survey;
 use super::ticket::{Desk, Submission, Ticket};
+use super::transport::Target;
+use super::watchdog::Watchdog;
 use crate::zk::keeper::{KeeperEvent, Request};
 use crate::zk::queue::Queue;
-use std::future::Future;
+use std::future::{pending, Future};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, sleep_until, timeout, Instant};
 use tracing::{info, warn};
-use zookeeper_client::{Acls, Client, Error, SessionState, StateWatcher};
+use zookeeper_client::{Acls, Client, SessionState, StateWatcher};
 
 /// Urgent reads that go together right behind a transaction: what an heir probably needs, and not a long log of large segments.
 const BEHIND_MAX: usize = 12;
-/// Between two attempts to begin a session; longer by an eighth each time, so that it is about an eighth of how long it has been.
+/// The delay after a short-lived session.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 // How long a server may take to hear that its client leaves.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
+/// How long a session stays open after a move, so that its owner can take over its ephemeral znodes without a gap.
+const OVERLAP: Duration = Duration::from_secs(2);
 // Submissions taken in one go, between two looks at what else there is to do.
 const BATCH: usize = 64;
 
@@ -34,81 +39,105 @@ const BATCH: usize = 64;
 enum End {
     /// It is over, for this reason.
     Over(String),
+    /// Its server has failed, and this session on another one replaces it.
+    Replaced(Box<Opened>),
+    /// It has nothing in flight, and this session on a faster server replaces it.
+    Moved(Box<Opened>),
     /// The keeper was dropped.
     Closed,
+}
+
+impl End {
+    fn cause(&self) -> &str {
+        match self {
+            Self::Over(cause) => cause,
+            Self::Replaced(_) => "the ZooKeeper server stopped answering, and another one answers",
+            Self::Moved(_) => "another ZooKeeper server is faster",
+            Self::Closed => "the ZooKeeper client was shut down",
+        }
+    }
+}
+
+/// The session that is being served.
+struct Current {
+    client: Arc<Client>,
+    server: Target,
+    diagnostics: Diagnostics,
+    credentials: Changes,
 }
 
 pub(super) struct Connection {
     config: Config,
     security: Security,
-    /// Changes of the credentials since the current session began to connect.
-    credentials: Changes,
+    ensemble: Ensemble,
+    watchdog: Watchdog,
+    survey: Option<Survey>,
     desk: Arc<Desk>,
     inbox: mpsc::UnboundedReceiver<Submission>,
     queue: Queue<Ticket>,
-    /// Of the current session, or of the attempt to open one.
-    diagnostics: Diagnostics,
-    // The last problem, its details and the last timeout warning, so that each is reported once.
-    trouble: Option<(&'static str, String)>,
+    // The last outage and the last timeout warning, so that each is reported once.
+    outage: Option<Outage>,
     timeout_warning: Option<String>,
 }
 
 impl Connection {
-    pub(super) fn new(config: Config, desk: Arc<Desk>, inbox: mpsc::UnboundedReceiver<Submission>) -> Self {
-        let diagnostics = Diagnostics::new(config.session_timeout);
-        let security = Security::of(&config.address.servers);
-        let (credentials, queue) = (security.changes(), Queue::default());
-        Self { config, security, credentials, desk, inbox, queue, diagnostics, trouble: None, timeout_warning: None }
+    pub(super) fn new(
+        config: Config,
+        security: Security,
+        prefers_fastest: bool,
+        desk: Arc<Desk>,
+        inbox: mpsc::UnboundedReceiver<Submission>,
+    ) -> Self {
+        let ensemble = Ensemble::new(config.clone(), security.clone());
+        let watchdog = Watchdog::new(ensemble.clone());
+        let (survey, queue) = (prefers_fastest.then(|| Survey::new(ensemble.clone())), Queue::default());
+        Self { config, security, ensemble, watchdog, survey, desk, inbox, queue, outage: None, timeout_warning: None }
     }
 
     pub(super) async fn run(mut self) {
         let mut pause = PAUSE_MIN;
-        let mut names = Names::new(self.config.address.servers.clone());
-        loop {
-            let Some(client) = self.connect(&mut names).await else { return };
-            let began = Instant::now();
-            let state = client.state_watcher();
-            let end = self.serve(Arc::new(client)).await;
-            match end {
-                End::Closed => return say_goodbye(state).await,
-                End::Over(cause) => info!(session = self.desk.session().0, cause, "ZooKeeper session ended"),
+        let mut next = self.connect(self.ensemble.search()).await;
+        while let Some(opened) = next {
+            let (began, state) = (Instant::now(), opened.client.state_watcher());
+            let end = self.serve(opened).await;
+            if let End::Closed = end {
+                return say_goodbye(state).await;
             }
+            info!(session = self.desk.session().0, cause = end.cause(), "ZooKeeper session ended");
             self.desk.next_session();
-            if began.elapsed() > PAUSE_MAX {
-                pause = PAUSE_MIN;
+            let search = self.watchdog.reset();
+            if let Some(survey) = self.survey.as_mut().filter(|_| !matches!(end, End::Moved(_))) {
+                survey.restart();
+            }
+            if let End::Replaced(opened) | End::Moved(opened) = end {
+                // It was opened before the old one ended. Its reads must not go back behind the old one's writes.
+                drop(empty_transaction(&opened.client));
+                next = Some(*opened);
                 continue;
             }
-            // Each session costs the ensemble two transactions, so short-lived ones back off exponentially.
-            if self.meanwhile(sleep(pause)).await.is_none() {
-                return;
+            if began.elapsed() > PAUSE_MAX {
+                pause = PAUSE_MIN;
+            } else {
+                // Each session costs the ensemble two transactions, so short-lived ones back off exponentially.
+                if self.meanwhile(sleep(pause)).await.is_none() {
+                    return;
+                }
+                pause = (pause * 2).min(PAUSE_MAX);
             }
-            pause = (pause * 2).min(PAUSE_MAX);
+            next = self.connect(search.unwrap_or_else(|| self.ensemble.search())).await;
         }
     }
 
     /// Connects, however long it takes; `None` when the keeper was dropped.
-    async fn connect(&mut self, names: &mut Names) -> Option<Client> {
-        let mut pause = PAUSE_MIN;
+    async fn connect(&mut self, mut search: Search) -> Option<Opened> {
         loop {
-            if names.are_old() {
-                self.meanwhile(names.failed()).await?;
-            }
-            self.diagnostics = Diagnostics::new(self.config.session_timeout);
-            self.credentials = self.security.changes();
-            let (config, security) = (self.config.clone(), self.security.clone());
-            let attempt = Box::pin(connect(config, security, names.targets(), self.diagnostics.clone()));
-            let error = match self.meanwhile(attempt).await? {
-                Ok(client) => {
-                    self.trouble = None;
-                    names.served();
-                    return Some(client);
+            match self.meanwhile(search.next()).await? {
+                Ok(opened) => {
+                    self.outage = None;
+                    return Some(opened);
                 }
-                Err(error) => error,
-            };
-            let unresolved = self.meanwhile(names.failed()).await?;
-            self.report_trouble(&error, unresolved);
-            self.meanwhile(sleep(pause)).await?;
-            pause = if error.is_rejection(&self.diagnostics) { pause * 2 } else { pause * 9 / 8 }.min(PAUSE_MAX);
+                Err(outage) => self.report(outage),
+            }
         }
     }
 
@@ -157,20 +186,24 @@ impl Connection {
         }
     }
 
-    async fn serve(&mut self, client: Arc<Client>) -> End {
+    async fn serve(&mut self, Opened { client, server, diagnostics, credentials }: Opened) -> End {
         let is_private = self.security.has_credentials(&self.config.address);
         let acls = if is_private { Acls::creator_all() } else { Acls::anyone_all() };
-        let mut outstanding = Outstanding::new(Arc::clone(&client), acls, self.diagnostics.clone());
-        let end = self.carry_requests(&client, &mut outstanding).await;
-        drop(client);
-        let cause = match &end {
-            End::Over(cause) => cause.as_str(),
-            End::Closed => "the ZooKeeper client was shut down",
-        };
+        let mut current = Current { client: Arc::new(client), server, diagnostics, credentials };
+        let mut outstanding = Outstanding::new(Arc::clone(&current.client), acls, current.diagnostics.clone());
+        let end = self.carry_requests(&mut current, &mut outstanding).await;
         let session = self.desk.session();
-        let watched = outstanding.end(cause).await;
-        self.queue.drain().into_iter().for_each(|ticket| ticket.unknown(cause));
-        if let End::Over(_) = end {
+        let watched = outstanding.end(end.cause()).await;
+        if let End::Moved(_) = end {
+            // No request was lost, so the queued ones can follow on the new session.
+            spawns_core::spawn(async move {
+                sleep(OVERLAP).await;
+                drop(current);
+            });
+        } else {
+            self.queue.drain().into_iter().for_each(|ticket| ticket.unknown(end.cause()));
+        }
+        if !matches!(end, End::Closed) {
             watched.into_iter().for_each(|path| self.desk.emit(KeeperEvent::Changed { path }));
             self.desk.emit(KeeperEvent::Expired { session });
         }
@@ -178,7 +211,8 @@ impl Connection {
     }
 
     /// Carries requests until the session ends or the keeper is dropped.
-    async fn carry_requests(&mut self, client: &Client, outstanding: &mut Outstanding) -> End {
+    async fn carry_requests(&mut self, current: &mut Current, outstanding: &mut Outstanding) -> End {
+        let Current { client, server, diagnostics, credentials } = current;
         let mut states = client.state_watcher();
         // It may have lost its connection, or even its session, since it was built.
         let mut news = Some(states.state());
@@ -188,15 +222,23 @@ impl Connection {
         let mut search_ends = None;
         let mut alarm = self.expire(outstanding);
         let mut batch = Vec::new();
+        // A faster session, which waits for the requests in flight.
+        let mut faster = None;
         loop {
             if let Some(state) = news.take() {
-                if let Some(end) = self.note_state(state, &mut up, client) {
+                if let Some(end) = self.note_state(state, &mut up, client, diagnostics) {
                     return end;
                 }
                 let now = Instant::now();
                 if let Some(since) = up_since.take() {
                     broke = now - since < STABLE_AFTER;
                     searching = searching.filter(|_| broke);
+                }
+                if up {
+                    self.watchdog.heard();
+                } else if !broke {
+                    // Short-lived connections may be caused by a request, which would break the next server's too.
+                    self.watchdog.disconnected();
                 }
                 if !up || broke {
                     searching.get_or_insert(now);
@@ -205,41 +247,30 @@ impl Connection {
                 // requests of one number if they are many, and takes the second answer for a server's mistake.
                 let ends = searching.and_then(|since| since.checked_add(self.config.search));
                 if up && broke && ends.is_some_and(|ends| now > ends) {
-                    return self.abandon_session(broke);
+                    return self.abandon_session(diagnostics, broke);
                 }
                 up_since = up.then_some(now);
                 // What follows is a new session. The same one with a new client would be none to trust: servers match the outcomes of
                 // writes by session and by a number that each client counts from 1, so one could be told what became of another.
                 search_ends = if up { None } else { ends };
             }
+            if let Some(faster) = faster.take_if(|_| outstanding.len() == 0) {
+                return End::Moved(faster);
+            }
             // Without a connection they wait here: the library would send them with the next one, also long after they were given up.
-            while states.peek_state() == SessionState::SyncConnected && outstanding.len() < self.config.window.max(1) {
-                if outstanding.ends_with_transaction() {
-                    let room = self.config.window.max(1) - outstanding.len();
-                    let reads = self.queue.pop_urgent_reads(room.min(BEHIND_MAX));
-                    if !reads.is_empty() {
-                        outstanding.launch_reads(None, reads).await;
-                        continue;
-                    }
-                }
-                let room = outstanding.shared() < self.config.window_shared.max(1);
-                if let Some(first) = self.queue.pop_get(room, |_| true) {
-                    let above = parent(&first.1).to_owned();
-                    let more = (1..outstanding.together(&above, self.config.window))
-                        .map_while(|_| self.queue.pop_get(room, |path| parent(path) == above));
-                    let gets = [first].into_iter().chain(more);
-                    let gets = gets.map(|(ticket, path)| (ticket, Request::Get { path, watch: false })).collect();
-                    outstanding.launch_reads(Some(above), gets).await;
-                    continue;
-                }
-                let chroot = chroot_bytes(client.path());
-                let Some(parcel) = self.queue.pop(room, |ops| frame_bytes(chroot, ops)) else { break };
-                outstanding.launch(parcel).await;
+            if faster.is_none() && states.peek_state() == SessionState::SyncConnected {
+                self.launch(client, outstanding).await;
+            }
+            if up && outstanding.len() > 0 {
+                self.watchdog.expect_answer();
             }
             tokio::select! {
                 biased;
                 happening = outstanding.next() => match happening {
                     Happening::Answered(again) => {
+                        if up {
+                            self.watchdog.heard();
+                        }
                         again.into_iter().for_each(|(ticket, ops)| self.queue.push_again(ticket, ops));
                     }
                     Happening::Broken => return End::Over("the client library failed".to_owned()),
@@ -257,24 +288,63 @@ impl Connection {
                     }
                 }
                 () = wait_until(alarm) => alarm = self.expire(outstanding),
-                () = wait_until(search_ends) => return self.abandon_session(broke),
+                () = wait_until(search_ends) => return self.abandon_session(diagnostics, broke),
                 // A session cannot drop an identity.
-                () = self.credentials.next() => return End::Over("the credentials changed".to_owned()),
+                () = credentials.next() => return End::Over("the credentials changed".to_owned()),
+                spare = self.watchdog.replacement(server) => return End::Replaced(Box::new(spare)),
+                found = faster_session(self.survey.as_mut(), server), if faster.is_none() => {
+                    faster = Some(Box::new(found));
+                }
             }
         }
     }
 
-    /// Ends a session that did not regain a stable connection in time.
-    fn abandon_session(&self, unstable: bool) -> End {
-        if !unstable {
-            return End::Over(self.diagnostics.with_timeout_warning("could not reconnect to ZooKeeper".to_owned()));
+    /// Sends queued requests while the window has room.
+    async fn launch(&mut self, client: &Client, outstanding: &mut Outstanding) {
+        let window = self.config.window.max(1);
+        while outstanding.len() < window {
+            if outstanding.ends_with_transaction() {
+                let reads = self.queue.pop_urgent_reads((window - outstanding.len()).min(BEHIND_MAX));
+                if !reads.is_empty() {
+                    self.survey.iter_mut().for_each(Survey::note_read);
+                    outstanding.launch_reads(None, reads).await;
+                    continue;
+                }
+            }
+            let room = outstanding.shared() < self.config.window_shared.max(1);
+            if let Some(first) = self.queue.pop_get(room, |_| true) {
+                let above = parent(&first.1).to_owned();
+                let more = (1..outstanding.together(&above, self.config.window))
+                    .map_while(|_| self.queue.pop_get(room, |path| parent(path) == above));
+                let gets = [first].into_iter().chain(more);
+                let gets = gets.map(|(ticket, path)| (ticket, Request::Get { path, watch: false })).collect();
+                self.survey.iter_mut().for_each(Survey::note_read);
+                outstanding.launch_reads(Some(above), gets).await;
+                continue;
+            }
+            let chroot = chroot_bytes(client.path());
+            let Some(parcel) = self.queue.pop(room, |ops| frame_bytes(chroot, ops)) else { break };
+            outstanding.launch(parcel).await;
         }
-        let cause = self.diagnostics.instability();
+    }
+
+    /// Ends a session that did not regain a stable connection in time.
+    fn abandon_session(&self, diagnostics: &Diagnostics, unstable: bool) -> End {
+        if !unstable {
+            return End::Over(diagnostics.with_timeout_warning("could not reconnect to ZooKeeper".to_owned()));
+        }
+        let cause = diagnostics.instability();
         self.desk.emit(KeeperEvent::Trouble(cause.clone()));
         End::Over(cause)
     }
 
-    fn note_state(&mut self, state: SessionState, up: &mut bool, client: &Client) -> Option<End> {
+    fn note_state(
+        &mut self,
+        state: SessionState,
+        up: &mut bool,
+        client: &Client,
+        diagnostics: &Diagnostics,
+    ) -> Option<End> {
         let session = self.desk.session();
         // The library keeps the latest state alone: connected while connected means that it was not, in between.
         if std::mem::replace(up, false) {
@@ -284,15 +354,15 @@ impl Connection {
         match state {
             SessionState::SyncConnected => {
                 *up = true;
-                self.connected(client);
+                self.connected(client, diagnostics);
                 None
             }
             SessionState::Disconnected => None,
             SessionState::AuthFailed => {
-                self.report_trouble(&Error::AuthFailed.into(), None);
+                self.report(Outage::auth_failed());
                 Some(End::Over(AUTH_FAILED.to_owned()))
             }
-            over => Some(End::Over(self.diagnostics.with_timeout_warning(format!("the session ended: {over}")))),
+            over => Some(End::Over(diagnostics.with_timeout_warning(format!("the session ended: {over}")))),
         }
     }
 
@@ -302,11 +372,11 @@ impl Connection {
         queued.into_iter().chain(outstanding.expire(Instant::now())).min()
     }
 
-    fn connected(&mut self, client: &Client) {
+    fn connected(&mut self, client: &Client, diagnostics: &Diagnostics) {
         let session = self.desk.session();
-        let (server, granted) = (self.diagnostics.server(), self.diagnostics.session_timeout());
+        let (server, granted) = (diagnostics.server(), diagnostics.session_timeout());
         info!(session = session.0, id = %client.session_id(), %server, ?granted, "connected to ZooKeeper");
-        let previous = std::mem::replace(&mut self.timeout_warning, self.diagnostics.timeout_warning());
+        let previous = std::mem::replace(&mut self.timeout_warning, diagnostics.timeout_warning());
         if let Some(warning) = self.timeout_warning.as_ref().filter(|_| self.timeout_warning != previous) {
             warn!("{warning}");
         }
@@ -314,28 +384,24 @@ impl Connection {
         self.desk.emit(KeeperEvent::Connected { session, timeout_ms });
     }
 
-    /// Reports a failed connection attempt. Details vary between attempts, so only a new kind of problem is logged.
-    fn report_trouble(&mut self, error: &ConnectError, unresolved: Option<String>) {
-        const HANDSHAKE_FAILED: &str = "the TLS or SASL handshake with ZooKeeper failed";
-        const UNREACHABLE: &str = "no ZooKeeper server answers";
-        let (problem, details) = match error {
-            _ if self.diagnostics.is_rejected() => (HANDSHAKE_FAILED, self.diagnostics.connect_failure()),
-            ConnectError::Client(Error::NoHosts | Error::Timeout | Error::ConnectionLoss) => match unresolved {
-                Some(why) => ("no ZooKeeper server answers, and not every name can be resolved", why),
-                None => (UNREACHABLE, self.diagnostics.connect_failure()),
-            },
-            ConnectError::Relay(_) => (UNREACHABLE, error.to_string()),
-            ConnectError::Client(Error::AuthFailed) => (AUTH_FAILED, "check user:password in the address".to_owned()),
-            ConnectError::Client(_) => ("cannot use ZooKeeper", error.to_string()),
-        };
-        let text = format!("{problem}: address={}, {details}", self.config.address);
-        let previous = self.trouble.replace((problem, details));
-        if previous.as_ref().is_none_or(|(logged, _)| *logged != problem) {
+    /// Reports an outage. Details vary between attempts, so only a new kind of problem is logged.
+    fn report(&mut self, outage: Outage) {
+        if self.outage.as_ref() == Some(&outage) {
+            return;
+        }
+        let text = format!("{}: address={}, {}", outage.problem, self.config.address, outage.details);
+        if self.outage.as_ref().is_none_or(|logged| logged.problem != outage.problem) {
             warn!("{text}");
         }
-        if previous != self.trouble {
-            self.desk.emit(KeeperEvent::Trouble(text));
-        }
+        self.outage = Some(outage);
+        self.desk.emit(KeeperEvent::Trouble(text));
+    }
+}
+
+async fn faster_session(survey: Option<&mut Survey>, server: &Target) -> Opened {
+    match survey {
+        Some(survey) => survey.faster_than(server).await,
+        None => pending().await,
     }
 }
 
@@ -349,6 +415,6 @@ async fn say_goodbye(mut state: StateWatcher) {
 async fn wait_until(instant: Option<Instant>) {
     match instant {
         Some(instant) => sleep_until(instant).await,
-        None => std::future::pending().await,
+        None => pending().await,
     }
 }

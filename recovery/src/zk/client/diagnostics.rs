@@ -3,7 +3,6 @@
 //! The client library reports little more than "connection lost". The relay records here what it saw on the server's
 //! socket. The resulting text goes to logs and the status. Only the delay before a retry depends on it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,32 +17,30 @@ const LARGE_REQUEST_BYTES: usize = 1024;
 /// Observations about the connections of one session. Clones share them.
 #[derive(Clone)]
 pub(super) struct Diagnostics {
+    server: Arc<str>,
     requested_timeout: Duration,
     observed: Arc<Mutex<Observed>>,
 }
 
 #[derive(Default)]
 struct Observed {
-    /// The server that was dialled last.
-    server: String,
     granted_timeout: Option<Duration>,
-    /// The result of the last attempt to reach each server.
-    attempts: BTreeMap<String, String>,
-    /// The servers whose TLS or SASL handshake failed in their last attempt.
-    rejected_by: BTreeSet<String>,
-    /// The server that closed the last connection and the socket error, unless the client closed it.
-    closed_by: Option<(String, ErrorKind)>,
+    /// The result of the last attempt to reach the server.
+    attempt: Option<String>,
+    /// Whether the TLS or SASL handshake of that attempt failed.
+    is_rejected: bool,
+    /// The socket error that ended the last connection, unless the client closed it.
+    closed_with: Option<ErrorKind>,
     /// The last request failure that a size limit would explain.
     size_failure: Option<String>,
 }
 
 impl Diagnostics {
-    pub(super) fn new(requested_timeout: Duration) -> Self {
-        Self { requested_timeout, observed: Arc::default() }
+    pub(super) fn new(server: &str, requested_timeout: Duration) -> Self {
+        Self { server: server.into(), requested_timeout, observed: Arc::default() }
     }
 
-    pub(super) fn dialling(&self, server: &str) {
-        self.observed().server = server.to_owned();
+    pub(super) fn dialling(&self) {
         self.record_attempt("no response");
     }
 
@@ -57,16 +54,12 @@ impl Diagnostics {
             _ => self.record_attempt(&error.to_string()),
         }
         // The operating system reports a firewall's denial with the same kind.
-        if error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none() {
-            let server = self.server();
-            self.observed().rejected_by.insert(server);
-        }
+        self.observed().is_rejected = error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none();
     }
 
-    /// Whether TLS or SASL failed with every server that was tried.
+    /// Whether TLS or SASL failed.
     pub(super) fn is_rejected(&self) -> bool {
-        let observed = self.observed();
-        !observed.attempts.is_empty() && observed.rejected_by.len() == observed.attempts.len()
+        self.observed().is_rejected
     }
 
     pub(super) fn connected(&self, granted_timeout: Duration) {
@@ -80,11 +73,11 @@ impl Diagnostics {
         if server_error.is_some() {
             self.record_attempt("closed after the handshake (check the credentials if enforce.auth is enabled)");
         }
-        self.observed().closed_by = server_error.map(|error| (self.server(), error));
+        self.observed().closed_with = server_error;
     }
 
-    pub(super) fn server(&self) -> String {
-        self.observed().server.clone()
+    pub(super) fn server(&self) -> &str {
+        &self.server
     }
 
     /// The session timeout of the latest connection. The library only exposes that of the first.
@@ -100,28 +93,27 @@ impl Diagnostics {
         })
     }
 
-    /// Why no server could be used.
+    /// Why the server could not be used.
     pub(super) fn connect_failure(&self) -> String {
-        let each: Vec<_> = self.observed().attempts.iter().map(|(server, why)| format!("{server}: {why}")).collect();
-        if each.is_empty() {
+        let Some(attempt) = self.observed().attempt.clone() else {
             return "cannot connect to this process over loopback; check the firewall and the open file limit".into();
-        }
-        self.with_timeout_warning(each.join(", "))
+        };
+        self.with_timeout_warning(format!("{}: {attempt}", self.server))
     }
 
     /// Why a request was lost with its connection. `request_bytes` is the size of the largest unanswered request.
     pub(super) fn request_failure(&self, library_error: &str, request_bytes: usize) -> String {
-        let closed_by = self.observed().closed_by.clone();
-        let cause = match closed_by {
+        let (server, closed_with) = (self.server(), self.observed().closed_with);
+        let cause = match closed_with {
             // ZooKeeper rejects an oversized request by closing the connection, which looks the same as a crash.
-            Some((server, error)) if request_bytes >= LARGE_REQUEST_BYTES => {
+            Some(error) if request_bytes >= LARGE_REQUEST_BYTES => {
                 let cause = format!(
                     "ZooKeeper closed the connection ({error}): server={server} request_bytes={request_bytes}; \
                      if this repeats, check its jute.maxbuffer and largeRequestMaxBytes"
                 );
                 self.observed().size_failure.insert(cause).clone()
             }
-            Some((server, error)) => format!("ZooKeeper closed the connection ({error}): server={server}"),
+            Some(error) => format!("ZooKeeper closed the connection ({error}): server={server}"),
             None => library_error.to_owned(),
         };
         self.with_timeout_warning(cause)
@@ -142,10 +134,8 @@ impl Diagnostics {
     }
 
     fn record_attempt(&self, result: &str) {
-        let server = self.server();
         let mut observed = self.observed();
-        observed.rejected_by.remove(&server);
-        observed.attempts.insert(server, result.to_owned());
+        (observed.attempt, observed.is_rejected) = (Some(result.to_owned()), false);
     }
 
     fn observed(&self) -> MutexGuard<'_, Observed> {

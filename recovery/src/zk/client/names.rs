@@ -1,7 +1,7 @@
 //! The addresses behind the servers' names.
 //!
 //! The client library looks names up within the time that it has for a connection. Where the first of two name servers is down that takes
-//! longer, each time anew: every attempt would end before it began. So after a failure names are looked up here, without haste, and where
+//! longer, each time anew: every attempt would end before it began. So when a search takes long, names are looked up here, without haste, and where
 //! that is slow or fails the next attempt is made by the addresses known. So it is where a name has several: the library has one time for all of
 //! them, and the first that swallows what it is sent would take it all.
 
@@ -22,7 +22,7 @@ const LOOK_UP_MAX: Duration = Duration::from_secs(15);
 /// A look-up that takes longer is slow: an attempt by name would have little time left.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// So long after an attempt that succeeded, addresses may belong to somebody else.
+/// So long after a look-up, addresses may belong to somebody else.
 const FRESH: Duration = Duration::from_secs(60);
 
 /// What was found of each server, and how long that took.
@@ -33,19 +33,20 @@ pub(super) struct Names {
     servers: Vec<Server>,
     /// Of each server, those found last.
     known: Vec<Vec<SocketAddr>>,
-    looking: Option<JoinHandle<Found>>,
+    /// The look-up under way, and when it began.
+    looking: Option<(JoinHandle<Found>, Instant)>,
     /// Why a name was not found by the last look-up.
     trouble: Option<String>,
     by_address: bool,
-    /// When a server was reached last.
-    served: Option<Instant>,
+    /// When the last look-up ended or was given up.
+    looked_up: Option<Instant>,
 }
 
 impl Names {
     pub(super) fn new(servers: Vec<Server>) -> Self {
         let address = |Server { host, port }: &Server| host.parse().map(|ip: IpAddr| SocketAddr::new(ip, *port));
         let known = servers.iter().map(|server| address(server).into_iter().collect()).collect();
-        Self { servers, known, looking: None, trouble: None, by_address: false, served: None }
+        Self { servers, known, looking: None, trouble: None, by_address: false, looked_up: None }
     }
 
     /// The servers for the next attempt.
@@ -61,42 +62,36 @@ impl Names {
 
     /// Whether the next attempt would be made by addresses that must be looked up again before.
     pub(super) fn are_old(&self) -> bool {
-        self.by_address && self.served.is_some_and(|served| served.elapsed() >= FRESH)
+        self.by_address && self.looked_up.is_some_and(|at| at.elapsed() >= FRESH)
     }
 
-    /// An attempt succeeded.
-    pub(super) fn served(&mut self) {
-        // What it finds is not for an attempt that may be made days later.
-        self.looking = None;
-        self.served = Some(Instant::now());
-    }
-
-    /// An attempt failed, or would be made by old addresses: decides how to make the next one. Returns the first name that nobody knows, with the system's answer.
-    pub(super) async fn failed(&mut self) -> Option<String> {
-        self.failed_with(|Server { host, port }| async move {
+    /// Decides how to make the next attempts. Returns the first name that cannot be resolved, and why. Cancel safe.
+    pub(super) async fn look_up(&mut self) -> Option<String> {
+        self.look_up_with(|Server { host, port }| async move {
             tokio::net::lookup_host((host, port)).await.map(Iterator::collect)
         })
         .await
     }
 
-    async fn failed_with<F>(&mut self, look_up: impl Fn(Server) -> F) -> Option<String>
+    async fn look_up_with<F>(&mut self, look_up: impl Fn(Server) -> F) -> Option<String>
     where
         F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     {
         if self.servers.iter().all(|server| server.host.parse::<IpAddr>().is_ok()) {
             return None;
         }
-        self.served = None;
-        let looking = self.looking.get_or_insert_with(|| {
+        self.looking.take_if(|(_, began)| began.elapsed() >= FRESH);
+        let (looking, _) = self.looking.get_or_insert_with(|| {
             let began = Instant::now();
             let each: Vec<_> = self.servers.iter().cloned().map(|server| tokio::spawn(look_up(server))).collect();
-            tokio::spawn(async move {
+            let all = tokio::spawn(async move {
                 let mut found = Vec::new();
                 for one in each {
                     found.push(one.await.unwrap_or_else(|error| Err(io::Error::other(error))));
                 }
                 (found, began.elapsed())
-            })
+            });
+            (all, began)
         });
         let patience = if self.known.iter().all(Vec::is_empty) { LOOK_UP_MAX } else { SLOW };
         self.by_address = match timeout(patience, looking).await {
@@ -108,6 +103,7 @@ impl Names {
             }
             Err(_) => true,
         };
+        self.looked_up = Some(Instant::now());
         self.trouble.clone()
     }
 
@@ -153,31 +149,31 @@ mod tests {
                 Ok(addresses(last))
             }
         };
-        assert_eq!(names.failed_with(slowly(1)).await, None);
+        assert_eq!(names.look_up_with(slowly(1)).await, None);
         assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.1:2181");
         // What is known is used while it is looked up again.
-        assert_eq!(names.failed_with(slowly(2)).await, None);
+        assert_eq!(names.look_up_with(slowly(2)).await, None);
         assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.1:2181");
-        assert_eq!(names.failed_with(slowly(3)).await, None);
+        assert_eq!(names.look_up_with(slowly(3)).await, None);
         assert_eq!(names.servers(), "10.0.0.2:2181,10.0.0.2:2181");
     }
 
     #[tokio::test]
     async fn a_name_is_used_where_it_is_known_at_once_and_the_last_address_where_it_is_not_known_any_more() {
         let mut names = names(&["one"]);
-        assert_eq!(names.failed_with(|_| async { Ok(addresses(1)) }).await, None);
+        assert_eq!(names.look_up_with(|_| async { Ok(addresses(1)) }).await, None);
         assert_eq!(names.servers(), "one:2181", "it may mean something else the next time");
-        let unknown = names.failed_with(|_| async { Err(io::Error::other("nobody knows")) }).await;
+        let unknown = names.look_up_with(|_| async { Err(io::Error::other("nobody knows")) }).await;
         assert_eq!(unknown.as_deref(), Some("host=one cause=nobody knows"));
         assert_eq!(names.servers(), "10.0.0.1:2181");
-        assert_eq!(names.failed_with(|_| async { Ok(addresses(2)) }).await, None);
+        assert_eq!(names.look_up_with(|_| async { Ok(addresses(2)) }).await, None);
         assert_eq!(names.servers(), "one:2181");
     }
 
     #[tokio::test]
     async fn each_address_of_a_name_is_tried_by_itself() {
         let mut names = names(&["one"]);
-        assert_eq!(names.failed_with(|_| async { Ok([addresses(1), addresses(2)].concat()) }).await, None);
+        assert_eq!(names.look_up_with(|_| async { Ok([addresses(1), addresses(2)].concat()) }).await, None);
         assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.2:2181");
         assert!(names.targets().iter().all(|target| target.host == "one"), "TLS verifies the name");
     }
@@ -185,20 +181,19 @@ mod tests {
     #[tokio::test]
     async fn addresses_found_long_ago_are_looked_up_again_before_they_are_used() {
         let mut names = names(&["one"]);
-        names.failed_with(|_| async { Ok([addresses(1), addresses(2)].concat()) }).await;
-        names.served();
+        names.look_up_with(|_| async { Ok([addresses(1), addresses(2)].concat()) }).await;
         assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.2:2181", "for a session that ends soon");
         assert!(!names.are_old());
-        names.served = Instant::now().checked_sub(FRESH);
+        names.looked_up = Instant::now().checked_sub(FRESH);
         assert!(names.are_old());
-        names.failed_with(|_| async { Ok([addresses(3), addresses(4)].concat()) }).await;
+        names.look_up_with(|_| async { Ok([addresses(3), addresses(4)].concat()) }).await;
         assert_eq!((names.are_old(), names.servers()), (false, "10.0.0.3:2181,10.0.0.4:2181".to_owned()));
     }
 
     #[tokio::test]
     async fn addresses_are_not_looked_up() {
         let mut names = names(&["::1"]);
-        assert_eq!(names.failed_with(|_| async { panic!("asked for an address") }).await, None);
+        assert_eq!(names.look_up_with(|_| async { panic!("asked for an address") }).await, None);
         assert_eq!(names.servers(), "[::1]:2181");
     }
 }

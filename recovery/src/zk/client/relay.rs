@@ -3,7 +3,7 @@
 //! `zookeeper-client` encodes every create inside a multi as `Create2`. From ZooKeeper 3.7.2, 3.8.2 and 3.9.0 on, the
 //! leader logs that opcode unchanged (ZOOKEEPER-4026). Older members acknowledge such a transaction without applying
 //! the create, so a mixed ensemble loses acknowledged writes. Every version applies `Create`. The library has no
-//! option for it and no pluggable transport, so it connects to loopback ports and the relay changes the opcode.
+//! option for it and no pluggable transport, so it connects to a loopback port and the relay changes the opcode.
 //!
 //! ```text
 //! client library -> listener (token check) -> link (rewrite) -> server
@@ -46,6 +46,7 @@ const REDIAL_DELAY: Duration = Duration::from_millis(200);
 /// The relay of one session.
 pub(super) struct Relay {
     listener: Listener,
+    server: Target,
     upstream: Upstream,
     state: State,
     unstable_links: u32,
@@ -60,14 +61,14 @@ enum State {
 }
 
 impl Relay {
-    /// Opens a loopback port for each of the `servers`.
-    pub(super) fn bind(servers: Vec<Target>, upstream: Upstream, diagnostics: Diagnostics) -> io::Result<Self> {
-        Ok(Self { listener: Listener::bind(servers)?, upstream, state: State::Idle, unstable_links: 0, diagnostics })
+    /// Opens a loopback port that leads to `server`.
+    pub(super) fn bind(server: Target, upstream: Upstream, diagnostics: Diagnostics) -> io::Result<Self> {
+        Ok(Self { listener: Listener::bind()?, server, upstream, state: State::Idle, unstable_links: 0, diagnostics })
     }
 
     /// The connect string for the client.
-    pub(super) fn endpoints(&self) -> String {
-        self.listener.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    pub(super) fn endpoint(&self) -> String {
+        self.listener.address.to_string()
     }
 
     /// The secret that the client must send in its first auth packet.
@@ -93,8 +94,9 @@ impl Relay {
 
     fn poll_connect(&mut self, context: &mut Context<'_>) {
         if let Some(verified) = self.listener.poll_verified(context) {
-            self.diagnostics.dialling(&verified.server.address);
-            self.state = State::Dialling(dial(verified, self.upstream.clone(), self.unstable_links).boxed());
+            self.diagnostics.dialling();
+            let (server, upstream) = (self.server.clone(), self.upstream.clone());
+            self.state = State::Dialling(dial(verified, server, upstream, self.unstable_links).boxed());
         }
         let State::Dialling(dialling) = &mut self.state else { return };
         match dialling.poll_unpin(context) {
@@ -123,9 +125,9 @@ impl Relay {
     }
 }
 
-async fn dial(verified: Verified, upstream: Upstream, unstable_links: u32) -> io::Result<Link> {
+async fn dial(verified: Verified, server: Target, upstream: Upstream, unstable_links: u32) -> io::Result<Link> {
     if unstable_links >= UNSTABLE_MAX {
         async_io::Timer::after(REDIAL_DELAY).await;
     }
-    Link::open(verified, upstream).await
+    Link::open(verified, &server, upstream).await
 }

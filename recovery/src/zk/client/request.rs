@@ -160,13 +160,19 @@ fn pad(client: &Client, ops: &[Op]) {
     const UNPADDED_BYTES_MAX: usize = 320 << 10;
     if frame_bytes(chroot_bytes(client.path()), ops) > UNPADDED_BYTES_MAX {
         for _ in 0..2 {
-            let mut writer = client.new_multi_writer();
-            if writer.add_check_version("/", -1).is_ok() {
-                // It changes nothing, and it is retained even if it fails.
-                drop(writer.commit());
-            }
+            // It is retained even if it fails.
+            drop(empty_transaction(client));
         }
     }
+}
+
+/// Sends a transaction that changes nothing. It is sent even if the future is dropped.
+pub(super) fn empty_transaction(
+    client: &Client,
+) -> impl std::future::Future<Output = Result<Vec<MultiWriteResult>, MultiWriteError>> + Send + '_ {
+    let mut writer = client.new_multi_writer();
+    writer.add_check_version("/", -1).expect("the root is a valid path");
+    writer.commit()
 }
 
 fn short_results(results: &[MultiWriteResult], ops: usize) -> String {

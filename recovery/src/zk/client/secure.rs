@@ -14,9 +14,8 @@ use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, Permission};
 
 use super::config::Config;
-use super::connect::connect;
-use super::diagnostics::{Diagnostics, AUTH_FAILED};
-use super::names::Names;
+use super::diagnostics::AUTH_FAILED;
+use super::search::Ensemble;
 use super::security::Security;
 use crate::format::path::{self, GROUPS, NODES};
 use crate::zk::address::Address;
@@ -119,22 +118,22 @@ pub async fn secure(address: &Address, previous: Option<&Path>) -> Result<Secure
 }
 
 async fn open(address: &Address, security: &Security) -> Result<Client, SecureError> {
-    let config = Config::new(address.clone());
-    let mut names = Names::new(address.servers.clone());
-    let diagnostics = Diagnostics::new(config.session_timeout);
-    let unavailable = |cause: &str| SecureError::Unavailable { cause: format!("address={address}, {cause}") };
+    let mut search = Ensemble::new(Config::new(address.clone()), security.clone()).search();
+    let mut cause = "no response".to_owned();
     let attempts = async {
         loop {
-            match Box::pin(connect(config.clone(), security.clone(), names.targets(), diagnostics.clone())).await {
-                Ok(client) => return Ok(client),
-                Err(_) if diagnostics.is_rejected() => return Err(unavailable(&diagnostics.connect_failure())),
-                Err(error) if error.is_rejection(&diagnostics) => return Err(unavailable(AUTH_FAILED)),
-                Err(_) => drop(names.failed().await),
+            let outage = match search.next().await {
+                Ok(opened) => return Some(opened.client),
+                Err(outage) => outage,
+            };
+            cause = if outage.problem == AUTH_FAILED { AUTH_FAILED.to_owned() } else { outage.details };
+            if outage.is_rejection {
+                return None;
             }
-            sleep(RETRY_DELAY).await;
         }
     };
-    timeout(CONNECT_TIMEOUT, attempts).await.map_err(|_| unavailable(&diagnostics.connect_failure()))?
+    let client = timeout(CONNECT_TIMEOUT, attempts).await.ok().flatten();
+    client.ok_or_else(|| SecureError::Unavailable { cause: format!("address={address}, {cause}") })
 }
 
 struct Sessions<'a> {

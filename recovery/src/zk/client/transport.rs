@@ -14,7 +14,7 @@ use crate::zk::address::Server;
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 /// A server to dial.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Target {
     /// `host:port`, where the host may have been resolved already.
     pub(super) address: String,

@@ -8,7 +8,7 @@ use bequest_security::ClientTls;
 use futures::future::BoxFuture;
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt};
 
-use super::super::transport::{self, explain, send, Reader, Writer};
+use super::super::transport::{self, explain, send, Reader, Target, Writer};
 use super::frame::{self, PREFIX};
 use super::listener::Verified;
 use super::rewrite::use_plain_create;
@@ -46,9 +46,9 @@ pub(super) struct Link {
 
 impl Link {
     /// Dials the server and relays the handshake. The client library applies the timeout.
-    pub(super) async fn open(verified: Verified, upstream: Upstream) -> io::Result<Self> {
-        let Verified { stream: mut client, server, connect_request, token_reply } = verified;
-        let (mut reader, mut writer) = transport::dial(&server, upstream.tls.as_ref()).await?;
+    pub(super) async fn open(verified: Verified, server: &Target, upstream: Upstream) -> io::Result<Self> {
+        let Verified { stream: mut client, connect_request, token_reply } = verified;
+        let (mut reader, mut writer) = transport::dial(server, upstream.tls.as_ref()).await?;
         client.set_nodelay(true)?;
         send(&mut writer, &connect_request).await?;
         let response = frame::read_handshake(&mut reader).await.map_err(explain)?;

@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use async_net::{TcpListener, TcpStream};
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, SelectAll};
+use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 
-use super::super::transport::Target;
 use super::frame;
 
 /// Connections that may wait for verification. The oldest is closed first, so idle ones cannot block the client.
@@ -28,39 +27,32 @@ pub(super) type Token = [u8; 32];
 /// A connection that presented the token.
 pub(super) struct Verified {
     pub(super) stream: TcpStream,
-    /// The server that the client chose.
-    pub(super) server: Target,
     pub(super) connect_request: Vec<u8>,
     /// The reply to the token's auth packet, which the client expects after the connect response.
     pub(super) token_reply: Vec<u8>,
 }
 
-/// One loopback port per server, so that the client library still selects servers and fails over between them.
 pub(super) struct Listener {
     pub(super) token: Token,
-    pub(super) addresses: Vec<SocketAddr>,
-    incoming: SelectAll<BoxStream<'static, (TcpStream, Target)>>,
+    pub(super) address: SocketAddr,
+    incoming: BoxStream<'static, TcpStream>,
     unverified: VecDeque<BoxFuture<'static, io::Result<Verified>>>,
 }
 
 impl Listener {
-    pub(super) fn bind(servers: Vec<Target>) -> io::Result<Self> {
-        let (mut addresses, mut incoming) = (Vec::new(), SelectAll::new());
-        for server in servers {
-            let socket = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-                .or_else(|error| std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).map_err(|_| error))?;
-            addresses.push(socket.local_addr()?);
-            let connections = stream::repeat(TcpListener::try_from(socket)?).then(accept);
-            incoming.push(connections.zip(stream::repeat(server)).boxed());
-        }
-        Ok(Self { token: rand::random(), addresses, incoming, unverified: VecDeque::new() })
+    pub(super) fn bind() -> io::Result<Self> {
+        let socket = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .or_else(|error| std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).map_err(|_| error))?;
+        let address = socket.local_addr()?;
+        let incoming = stream::repeat(TcpListener::try_from(socket)?).then(accept).boxed();
+        Ok(Self { token: rand::random(), address, incoming, unverified: VecDeque::new() })
     }
 
     /// Returns a newly verified connection, if any. Always arranges a wakeup for the next one.
     pub(super) fn poll_verified(&mut self, context: &mut Context<'_>) -> Option<Verified> {
         // One accept per poll: a flood of connections must not monopolize the thread.
-        if let Poll::Ready(Some((stream, server))) = self.incoming.poll_next_unpin(context) {
-            self.unverified.push_back(verify(stream, server, self.token).boxed());
+        if let Poll::Ready(Some(stream)) = self.incoming.poll_next_unpin(context) {
+            self.unverified.push_back(verify(stream, self.token).boxed());
             context.waker().wake_by_ref();
         }
         let mut newest = None;
@@ -85,7 +77,7 @@ async fn accept(listener: TcpListener) -> TcpStream {
     }
 }
 
-async fn verify(mut stream: TcpStream, server: Target, token: Token) -> io::Result<Verified> {
+async fn verify(mut stream: TcpStream, token: Token) -> io::Result<Verified> {
     let connect_request = frame::read_handshake(&mut stream).await?;
     let auth = frame::read_handshake(&mut stream).await?;
     // The secret is the last field of an auth packet. `Hash` compares in constant time.
@@ -94,5 +86,5 @@ async fn verify(mut stream: TcpStream, server: Target, token: Token) -> io::Resu
     }
     // Length, the request's xid, zxid 0, no error.
     let token_reply = [&16_u32.to_be_bytes()[..], &frame::field(&auth, 0)?, &[0; 8], &[0; 4]].concat();
-    Ok(Verified { stream, server, connect_request, token_reply })
+    Ok(Verified { stream, connect_request, token_reply })
 }

@@ -19,8 +19,8 @@ impl Rig {
         let server = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = server.local_addr().expect("bound").to_string();
         let target = Target { address, host: "127.0.0.1".to_owned() };
-        let mut relay = Relay::bind(vec![target], Upstream::default(), Diagnostics::new(LIMIT)).expect("a free port");
-        let rig = Self { server, endpoint: relay.endpoints(), token: relay.token().to_vec() };
+        let mut relay = Relay::bind(target, Upstream::default(), Diagnostics::new("mock", LIMIT)).expect("a free port");
+        let rig = Self { server, endpoint: relay.endpoint(), token: relay.token().to_vec() };
         tokio::time::timeout(LIMIT, relay.serve(test(rig))).await.expect("the test finishes");
     }
 

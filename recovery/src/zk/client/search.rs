@@ -1,0 +1,201 @@
+//! Finds a server by opening a session on all of them at once.
+//!
+//! A silent server then delays nobody. Opening a session is a transaction, so the first to succeed is on a server that
+//! has a quorum, and usually on the fastest one.
+
+use std::collections::BTreeMap;
+use std::future::{pending, Future};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::sync::Mutex;
+use tokio::time::{sleep, Instant};
+use zookeeper_client::Error;
+
+use super::config::Config;
+use super::connect::{connect, ConnectError, Failure, Opened};
+use super::diagnostics::AUTH_FAILED;
+use super::names::Names;
+use super::security::Security;
+use super::transport::Target;
+
+/// The delay before a server is tried again. It grows by a sixteenth of the outage, and by all of it after a rejection.
+const RETRY_MIN: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_secs(2);
+/// Names are resolved separately once a search has taken this long, and again at doubling intervals.
+const LOOKUP_AFTER: Duration = Duration::from_millis(100);
+
+/// The servers of an address, and how to connect to them. Clones share the resolved names.
+#[derive(Clone)]
+pub(super) struct Ensemble {
+    config: Arc<Config>,
+    security: Security,
+    names: Arc<Mutex<Names>>,
+}
+
+impl Ensemble {
+    pub(super) fn new(config: Config, security: Security) -> Self {
+        let names = Arc::new(Mutex::new(Names::new(config.address.servers.clone())));
+        Self { config: Arc::new(config), security, names }
+    }
+
+    /// Starts a search. It makes progress only while [`Search::next`] is polled.
+    pub(super) fn search(&self) -> Search {
+        let names = Arc::clone(&self.names);
+        let known = async move {
+            let mut names = names.lock().await;
+            if names.are_old() {
+                names.look_up().await;
+            }
+            Lookup { targets: names.targets(), unresolved: None }
+        };
+        Search {
+            ensemble: self.clone(),
+            began: Instant::now(),
+            servers: BTreeMap::new(),
+            attempts: FuturesUnordered::new(),
+            lookup: known.boxed(),
+            lookups: 0,
+            unresolved: None,
+        }
+    }
+
+    /// Opens a session on one server.
+    pub(super) fn open(&self, server: Target) -> impl Future<Output = Result<Opened, Failure>> + Send + 'static {
+        let Self { config, security, .. } = self.clone();
+        async move { Box::pin(connect(&config, &security, server)).await }
+    }
+
+    /// Resolves the names again.
+    pub(super) async fn look_up(&self) -> Lookup {
+        let mut names = self.names.lock().await;
+        let unresolved = names.look_up().await;
+        Lookup { targets: names.targets(), unresolved }
+    }
+
+    /// Whether a session might move to another server.
+    pub(super) fn has_several_servers(&self) -> bool {
+        self.names.try_lock().map_or(true, |names| names.targets().len() > 1)
+    }
+}
+
+pub(super) struct Lookup {
+    pub(super) targets: Vec<Target>,
+    /// The first name that could not be resolved, and why.
+    unresolved: Option<String>,
+}
+
+/// Why no server could be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Outage {
+    pub(super) problem: &'static str,
+    pub(super) details: String,
+    /// It needs an operator, whereas other outages may end at any moment.
+    pub(super) is_rejection: bool,
+}
+
+/// Tries each server until it has a session. Dropping it cancels the attempts.
+pub(super) struct Search {
+    ensemble: Ensemble,
+    began: Instant,
+    /// The servers that are being tried, each with its latest failure.
+    servers: BTreeMap<Target, Option<Failure>>,
+    attempts: FuturesUnordered<BoxFuture<'static, (Target, Result<Opened, Failure>)>>,
+    lookup: BoxFuture<'static, Lookup>,
+    /// Completed lookups. The first only reads what is already known.
+    lookups: u32,
+    unresolved: Option<String>,
+}
+
+impl Search {
+    /// Waits for the next session. While every server is failing, returns the cause after each attempt. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<Opened, Outage> {
+        loop {
+            tokio::select! {
+                biased;
+                Some((server, result)) = self.attempts.next() => match result {
+                    Ok(opened) => {
+                        self.lookup = pending().boxed();
+                        return Ok(opened);
+                    }
+                    Err(failure) => self.failed(server, failure),
+                },
+                lookup = &mut self.lookup => self.resolved(lookup),
+            }
+            if let Some(outage) = self.outage() {
+                return Err(outage);
+            }
+        }
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    fn attempt(&mut self, server: Target, delay: Duration) {
+        let open = self.ensemble.open(server.clone());
+        let attempt = async move {
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            (server, open.await)
+        };
+        self.attempts.push(attempt.boxed());
+    }
+
+    fn failed(&mut self, server: Target, failure: Failure) {
+        let growth = if failure.is_rejection() { self.elapsed() } else { self.elapsed() / 16 };
+        // A lookup may have dropped the server.
+        if let Some(latest) = self.servers.get_mut(&server) {
+            *latest = Some(failure);
+            self.attempt(server, (RETRY_MIN + growth).min(RETRY_MAX));
+        }
+    }
+
+    fn resolved(&mut self, Lookup { targets, unresolved }: Lookup) {
+        self.servers.retain(|server, _| targets.contains(server));
+        for server in targets {
+            if !self.servers.contains_key(&server) {
+                self.servers.insert(server.clone(), None);
+                self.attempt(server, Duration::ZERO);
+            }
+        }
+        let (ensemble, delay) = (self.ensemble.clone(), (LOOKUP_AFTER * (1 << self.lookups.min(5))).min(RETRY_MAX));
+        self.lookup = async move { sleep(delay).then(|()| ensemble.look_up()).await }.boxed();
+        self.lookups = self.lookups.saturating_add(1);
+        self.unresolved = unresolved;
+    }
+
+    fn outage(&self) -> Option<Outage> {
+        // An unresolved name is the better explanation, so wait for a real lookup.
+        let failures = self.servers.values().map(Option::as_ref).collect::<Option<Vec<_>>>();
+        let failures = failures.filter(|_| self.lookups > 1)?;
+        let each = || failures.iter().map(|failure| failure.to_string()).collect::<Vec<_>>().join(", ");
+        let library = failures.iter().find_map(|failure| match &failure.error {
+            ConnectError::Client(Error::NoHosts | Error::Timeout | Error::ConnectionLoss) => None,
+            ConnectError::Client(error) => Some(error),
+            ConnectError::Relay(_) => None,
+        });
+        let (problem, details, is_rejection) = match (library, &self.unresolved) {
+            _ if failures.iter().all(|failure| failure.diagnostics.is_rejected()) => {
+                ("the TLS or SASL handshake with ZooKeeper failed", each(), true)
+            }
+            (Some(Error::AuthFailed), _) => return Some(Outage::auth_failed()),
+            (Some(error), _) => ("cannot use ZooKeeper", error.to_string(), false),
+            (None, Some(why)) => {
+                ("no ZooKeeper server answers, and not every name can be resolved", why.clone(), false)
+            }
+            (None, None) => ("no ZooKeeper server answers", each(), false),
+        };
+        Some(Outage { problem, details, is_rejection })
+    }
+}
+
+impl Outage {
+    pub(super) fn auth_failed() -> Self {
+        Self { problem: AUTH_FAILED, details: "check user:password in the address".to_owned(), is_rejection: true }
+    }
+}
