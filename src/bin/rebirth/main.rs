@@ -9,6 +9,7 @@ mod ledger;
 mod load;
 mod options;
 mod password;
+mod picture;
 mod register;
 mod report;
 mod schedule;
@@ -119,6 +120,10 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64, store: Option<&St
     let report = report::html(&summary, &journal, &ledger.acks());
     std::fs::write(&options.report, report)
         .with_context(|| format!("cannot write the report to {}: check --report", options.report.display()))?;
+    if let Some(path) = &options.picture {
+        std::fs::write(path, picture::svg(&summary, &journal, &ledger.acks()))
+            .with_context(|| format!("cannot write the picture to {}: check --picture", path.display()))?;
+    }
     if let Some(path) = &options.json {
         let json = serde_json::to_vec_pretty(&summary.json(&journal))?;
         std::fs::write(path, json)

@@ -29,6 +29,9 @@ pub(crate) struct Options {
     /// Writes a self-contained HTML report to this file.
     #[arg(long, value_name = "FILE", default_value = "rebirth.html")]
     pub(crate) report: PathBuf,
+    /// Writes the timeline as an SVG image to this file. It has a row for each fault, so use it with --cycles 1.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) picture: Option<PathBuf>,
     /// Directory with ZooKeeper's jars. Defaults to ZOOKEEPER_HOME, then to Debian's package.
     #[arg(long, value_name = "DIR", conflicts_with = "zk")]
     pub(crate) zookeeper: Option<PathBuf>,
