@@ -2,9 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::identity::Identity;
-use crate::record::hex;
-use crate::store::GroupUuid;
+use crate::ids::{hex, GroupUuid, Identity};
 
 /// Why an operation on the store failed. [`StorageError::remedy`] says what to do next.
 #[derive(Debug, thiserror::Error)]

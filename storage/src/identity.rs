@@ -3,29 +3,13 @@
 //! The identity has its own file, so that it needs no RocksDB and survives a corrupt one. RocksDB holds a copy, which
 //! is the only one that version 0.1.0 reads and writes.
 
-use std::fmt;
-
 use crate::directory::{io_error, read_if_there, write_durably, Directory, IDENTITY_FILE};
 use crate::error::StorageError;
-use crate::record::{self, hex};
+use crate::ids::Identity;
+use crate::record;
 
 /// The key of RocksDB's copy. The checksum of both copies covers it.
 pub(crate) const KEY: &[u8] = b"identity";
-
-/// Whose directory this is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The cluster's uuid.
-    pub cluster: [u8; 16],
-    /// The node's id.
-    pub node: u64,
-}
-
-impl fmt::Display for Identity {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}/{}", hex(&self.cluster), self.node)
-    }
-}
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct IdentityRecord {

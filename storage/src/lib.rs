@@ -36,29 +36,20 @@
 
 #![forbid(unsafe_code)]
 
-#[cfg(feature = "rocksdb")]
-mod database;
 mod directory;
 mod error;
-#[cfg(feature = "rocksdb")]
-mod generation;
 mod identity;
+mod ids;
 #[cfg(feature = "rocksdb")]
 mod kv;
 mod latch;
-#[cfg(feature = "rocksdb")]
-mod lengths;
 mod log;
 mod options;
-#[cfg(feature = "rocksdb")]
-mod recent;
 mod record;
-#[cfg(feature = "rocksdb")]
-mod space;
 mod store;
 
 pub use error::{Remedy, StorageError};
-pub use identity::Identity;
+pub use ids::{GroupMeta, GroupUuid, Identity};
 #[cfg(feature = "rocksdb")]
 pub use kv::{kv_answer, kv_command, kv_query, kv_response};
 #[cfg(feature = "rocksdb")]
@@ -69,4 +60,4 @@ pub use log::{Base, HardState, Known, LocalLog, LogBatch, LogEntry, LogSlot};
 pub use options::Options;
 #[doc(hidden)]
 pub use store::copy::copy_store;
-pub use store::{GroupMeta, GroupUuid, Opened, Store};
+pub use store::{Opened, Store};

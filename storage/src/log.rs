@@ -5,19 +5,16 @@
 
 mod block;
 mod change;
-mod check;
+pub(crate) mod check;
 mod files;
 mod group;
-mod journal;
-mod read;
+pub(crate) mod journal;
+pub(crate) mod load;
 mod rewrite;
-mod write;
 
 use bytes::Bytes;
 
-use crate::store::{GroupMeta, GroupUuid};
-
-pub(crate) use journal::Journal;
+use crate::ids::{GroupMeta, GroupUuid};
 
 /// One entry of a group's log. The store does not look into it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@
 use prost::Message;
 
 use crate::error::StorageError;
+use crate::ids::hex;
 
 const CRC_BYTES: usize = 4;
 
@@ -43,14 +44,6 @@ pub(crate) fn unseal<'a>(what: &str, key: &[u8], bytes: &'a [u8]) -> Result<&'a 
 
 pub(crate) fn damaged(what: &str, finding: &str, key: &[u8]) -> StorageError {
     StorageError::Damaged { what: format!("{what}: {finding}"), key: hex(key) }
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }
 
 fn checksum(key: &[u8], body: &[u8]) -> u32 {

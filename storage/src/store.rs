@@ -1,25 +1,21 @@
-//! One node's store: opening it, whose it is, and which groups it holds.
+//! One node's store: opening it, whose it is, and the calls that reach its log and its key-value states.
 
 pub(crate) mod copy;
 mod machines;
-#[cfg(feature = "rocksdb")]
-mod states;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-#[cfg(feature = "rocksdb")]
-use crate::database::{self, Database};
 use crate::directory::{Contents, Directory, Format, Moved};
 use crate::error::StorageError;
-use crate::identity::{self, Identity};
+use crate::identity;
+use crate::ids::{GroupMeta, GroupUuid, Identity};
+#[cfg(feature = "rocksdb")]
+use crate::kv::{self, database::Database, KvMachine, KvOptions};
 use crate::latch::Latch;
-use crate::log::Journal;
+use crate::log::{check::check, journal::Journal, load::load, LocalLog, LogBatch, LogEntry};
 use crate::options::Options;
-
-/// The uuid of a group, as its genesis has it.
-pub type GroupUuid = [u8; 16];
 
 /// What is durable on one node. Clones share one open store; the directory is free again when the last one, and
 /// everything made from it, is dropped.
@@ -34,10 +30,11 @@ pub struct Store {
 pub(crate) struct Shared {
     // Dropped in this order: the files of the log are closed before the directory's lock is released.
     log: Mutex<Journal>,
+    /// Held during a sync.
     syncing: Mutex<()>,
     identity: Mutex<Option<Identity>>,
     #[cfg(feature = "rocksdb")]
-    pub(crate) database: Database,
+    pub(crate) database: Arc<Database>,
     pub(crate) latch: Arc<Latch>,
 }
 
@@ -66,17 +63,6 @@ pub enum Opened {
     },
 }
 
-/// What is kept of a group's genesis, to notice a ZooKeeper that lost it or has another one by that name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupMeta {
-    /// The group's uuid.
-    pub uuid: GroupUuid,
-    /// The group's name.
-    pub name: String,
-    /// The zxid that created the genesis znode.
-    pub genesis_czxid: i64,
-}
-
 impl Store {
     /// Opens the store in `dir`, or creates it there.
     ///
@@ -91,7 +77,7 @@ impl Store {
         #[cfg_attr(not(feature = "rocksdb"), expect(unused_variables, reason = "both formats have the same log"))]
         let (log, format, opened) = open_log(&directory, options.log_file_bytes)?;
         #[cfg(feature = "rocksdb")]
-        let (database, opened) = match states::open(&directory, format, &options)? {
+        let (database, opened) = match kv::open::open(&directory, format, &options)? {
             (database, Some(Moved { to, reason })) => (database, Opened::StateQuarantined { moved_to: to, reason }),
             (database, None) => (database, opened),
         };
@@ -102,9 +88,9 @@ impl Store {
             #[cfg(not(feature = "rocksdb"))]
             latch: Latch::new(&directory),
             #[cfg(feature = "rocksdb")]
-            latch: database.store_latch().clone(),
+            latch: database.store_latch.clone(),
             #[cfg(feature = "rocksdb")]
-            database,
+            database: Arc::new(database),
         };
         Ok((Self { shared: Arc::new(shared) }, opened))
     }
@@ -136,7 +122,7 @@ impl Store {
         let latch = &self.shared.latch;
         latch.sync(|| identity::write(latch.directory(), identity))?;
         #[cfg(feature = "rocksdb")]
-        states::write_identity(&self.shared.database, identity)?;
+        kv::open::write_identity(&self.shared.database, identity)?;
         *current = Some(identity);
         Ok(())
     }
@@ -149,6 +135,77 @@ impl Store {
         let mut groups = self.shared.log()?.metas();
         groups.sort_unstable_by_key(|meta| meta.uuid);
         Ok(groups)
+    }
+
+    /// All that is stored of `group`'s log; `None` if the group was never written.
+    ///
+    /// Those from `whole_from` on come with their payloads.
+    ///
+    /// # Errors
+    /// [`StorageError::Damaged`]: bytes that are not what was written. [`Store::condemn`] the store and open
+    /// it again, or [`Store::forget`] the group; either way it is replayed from ZooKeeper.
+    pub fn load(&self, group: GroupUuid, whole_from: u64) -> Result<Option<LocalLog>, StorageError> {
+        load(|| self.shared.log(), group, whole_from)
+    }
+
+    /// The entries `low..high`, or as many of the first of them as fit in `bytes_max`; at least one.
+    ///
+    /// # Errors
+    /// [`StorageError::Unavailable`] if not all of them are in the log. [`StorageError::Damaged`] as for
+    /// [`Store::load`].
+    pub fn entries(
+        &self,
+        group: GroupUuid,
+        low: u64,
+        high: u64,
+        bytes_max: u64,
+    ) -> Result<Vec<LogEntry>, StorageError> {
+        self.shared.log()?.read(group, low..high, bytes_max)
+    }
+
+    /// Writes all of `batches`, in order, or nothing. On return it survives the death of the process; with `sync`, or after
+    /// [`Store::sync`], also that of the machine.
+    ///
+    /// # Errors
+    /// [`StorageError::Gap`], [`StorageError::InvalidBatch`], [`StorageError::UnknownGroup`]: nothing was written and
+    /// the store is well. Any other error stops the store, unless it is that the entry which a compaction names cannot be read: then
+    /// nothing was written. See [`Store::load`].
+    pub fn write(&self, batches: &[LogBatch], sync: bool) -> Result<(), StorageError> {
+        let mut log = self.shared.log()?;
+        check(&log, batches)?;
+        let before: Vec<u64> = batches.iter().map(|batch| log.base(&batch.group)).collect();
+        log.write(batches).map_err(|error| self.shared.latch.stop(error))?;
+        let compacted = batches.iter().zip(before).any(|(batch, base)| log.base(&batch.group) > base);
+        drop(log);
+        if compacted {
+            // States are durable later than the log, and the next compaction may drop the entries of what is applied by
+            // now. Not all is flushed in time for certain: a state that is found behind its log is restored.
+            #[cfg(feature = "rocksdb")]
+            self.shared.database.begin_flush_of_states()?;
+        }
+        if sync {
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    /// Makes everything that [`Store::write`] wrote so far survive the death of the machine, of all groups alike. Not what
+    /// `KvMachine::commit` put in force: that is durable once RocksDB has flushed it, which
+    /// each compaction of a log begins and an orderly close waits for. What a death takes of it is applied again.
+    ///
+    /// # Errors
+    /// Any error stops the store: what is on disk is not known, and a second sync may wrongly succeed. Also
+    /// [`StorageError::Vanished`] if the directory was removed under the running node.
+    pub fn sync(&self) -> Result<(), StorageError> {
+        // One at a time: after one that failed, the next would succeed for pages that the system has dropped.
+        let _one = self.shared.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unsynced = self.shared.log()?.unsynced();
+        // Not while others wait for the log.
+        self.shared.latch.sync(|| unsynced.sync())?;
+        let freed = self.shared.log()?.note_synced(unsynced);
+        // Not before the log is let go of.
+        drop(freed);
+        Ok(())
     }
 
     /// Returns the directory of the state machine of `group`, and creates it if necessary. `api` becomes part of its name.
@@ -192,7 +249,7 @@ impl Store {
     /// The disk failed; the state may be there or gone.
     #[cfg(feature = "rocksdb")]
     pub fn forget_state(&self, group: GroupUuid) -> Result<(), StorageError> {
-        crate::generation::remove_state(&self.shared.database, group)
+        kv::generation::remove_state(&self.shared.database, group)
     }
 
     /// Whether the store can still be used. Whatever ended it may have been told to somebody else, whoever read a damaged block, say;
@@ -218,8 +275,20 @@ impl Store {
     /// aside, and keeps the identity, the logs and their [`Known`](crate::Known) records.
     #[cfg(feature = "rocksdb")]
     pub fn condemn_state(&self, reason: &str) {
-        database::files::condemn(self.shared.latch.directory(), reason);
+        kv::database::files::condemn(self.shared.latch.directory(), reason);
         self.shared.latch.stop_for(reason);
+    }
+}
+
+// Here, so that the key-value modules need not import the store.
+#[cfg(feature = "rocksdb")]
+impl KvMachine {
+    /// Opens the state of `group`, empty if there is none yet.
+    ///
+    /// # Errors
+    /// [`StorageError::Damaged`], or the disk failed.
+    pub fn open(store: &Store, group: GroupUuid, options: KvOptions) -> Result<Self, StorageError> {
+        Self::new(store.shared.database.clone(), group, options)
     }
 }
 
@@ -244,11 +313,6 @@ impl Shared {
     fn identity(&self) -> Result<MutexGuard<'_, Option<Identity>>, StorageError> {
         let identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         self.latch.check().map(|()| identity)
-    }
-
-    /// Held during a sync.
-    pub(crate) fn one_sync(&self) -> MutexGuard<'_, ()> {
-        self.syncing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::error::StorageError;
-use crate::kv::{command::check_key, VALUE_BYTES_MAX};
+use crate::kv::command::{check_key, VALUE_BYTES_MAX};
 
 /// Bound on a chunk's length.
 pub const CHUNK_BYTES_MAX: usize = 512 << 10;

@@ -6,8 +6,10 @@
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
-use super::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-
+/// Bound on a key's length; a key is not empty.
+pub const KEY_BYTES_MAX: usize = 4 << 10;
+/// Bound on a value's length. What fits in one proposal is smaller.
+pub const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Whoever keeps an answer keeps so much memory, at most, beside it.
 const ANSWERS_BYTES: usize = 4 << 10;
 

@@ -7,12 +7,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use crate::database::Database;
 use crate::error::StorageError;
-use crate::space::Space;
-use crate::store::Store;
-
-use super::{CHUNK_BYTES_MAX, PAIR};
+use crate::kv::chunk::CHUNK_BYTES_MAX;
+use crate::kv::database::Database;
+use crate::kv::space::{Space, PAIR};
 
 /// Files that are written at once. One waits for its sync while the other is built.
 const WRITERS_MAX: usize = 2;
@@ -49,31 +47,31 @@ impl Ingester {
     }
 
     /// Starts writing a file if there are enough pairs. Waits for an earlier file if all writers are busy.
-    pub(super) fn write_if_full(&mut self, store: &Store) -> Result<(), StorageError> {
+    pub(super) fn write_if_full(&mut self, database: &Arc<Database>) -> Result<(), StorageError> {
         if self.filling.0.len() >= self.file_bytes {
-            self.write(store)?;
+            self.write(database)?;
         }
         Ok(())
     }
 
     /// Writes the remaining pairs, and waits until all are in RocksDB.
-    pub(super) fn finish(&mut self, store: &Store) -> Result<(), StorageError> {
+    pub(super) fn finish(&mut self, database: &Arc<Database>) -> Result<(), StorageError> {
         if !self.filling.0.is_empty() {
-            self.write(store)?;
+            self.write(database)?;
         }
         self.writers.drain(..).map(|writer| writer.join().map(drop)).fold(Ok(()), Result::and)
     }
 
-    fn write(&mut self, store: &Store) -> Result<(), StorageError> {
+    fn write(&mut self, database: &Arc<Database>) -> Result<(), StorageError> {
         let oldest = if self.writers.len() == WRITERS_MAX { self.writers.pop_front() } else { None };
         let empty = oldest.map(Writer::join).transpose()?.unwrap_or_default();
         let pairs = Arc::new(std::mem::replace(&mut self.filling, empty));
-        let (space, theirs) = (self.space, (store.clone(), pairs.clone()));
+        let (space, theirs) = (self.space, (database.clone(), pairs.clone()));
         let thread = std::thread::Builder::new().name("kv-ingest".to_owned());
-        match thread.spawn(move || ingest(&theirs.0.shared.database, space, &theirs.1)) {
+        match thread.spawn(move || ingest(&theirs.0, space, &theirs.1)) {
             Ok(thread) => self.writers.push_back(Writer { pairs, thread }),
             // Without a thread it only takes longer.
-            Err(_) => ingest(&store.shared.database, space, &pairs)?,
+            Err(_) => ingest(database, space, &pairs)?,
         }
         Ok(())
     }

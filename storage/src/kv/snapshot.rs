@@ -4,16 +4,19 @@
 //! of a thread instead, which takes it before [`KvSnapshot::take`] returns and waits until its chunks are wanted.
 
 use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
 
-use crate::database::STATE;
 use crate::error::StorageError;
 use crate::kv::chunk::Cutter;
-use crate::kv::{kind, read_mark, PAIR, READAHEAD_BYTES};
-use crate::space::Space;
-use crate::store::Store;
+use crate::kv::database::{Database, STATE};
+use crate::kv::generation::read_mark;
+use crate::kv::space::{kind, Space, PAIR};
+
+/// What a snapshot asks of the disk at once.
+const READAHEAD_BYTES: usize = 1 << 20;
 
 /// A consistent view of a [`KvMachine`](crate::KvMachine)'s committed state. While it lives, the store stays open and
 /// RocksDB keeps what the view needs. Dropping it ends its thread.
@@ -32,13 +35,13 @@ enum Read {
 }
 
 impl KvSnapshot {
-    pub(super) fn take(store: Store, space: Space, applied: u64) -> Result<Self, StorageError> {
+    pub(super) fn take(database: Arc<Database>, space: Space, applied: u64) -> Result<Self, StorageError> {
         // One chunk is read ahead while the one before is uploaded.
         let (sender, receiver) = sync_channel(1);
-        let path = store.path().to_owned();
+        let path = database.path().to_owned();
         let thread = std::thread::Builder::new().name("kv-snapshot".to_owned());
         let spawned = thread.spawn(move || {
-            if let Err(Stop::Failed(error)) = read(&store, space, applied, &sender) {
+            if let Err(Stop::Failed(error)) = read(&database, space, applied, &sender) {
                 // Nobody may be listening any more; then nobody needs to know.
                 let _ = sender.send(Read::Failed(error));
             }
@@ -110,9 +113,8 @@ impl From<StorageError> for Stop {
     }
 }
 
-fn read(store: &Store, space: Space, applied: u64, sender: &SyncSender<Read>) -> Result<(), Stop> {
+fn read(database: &Database, space: Space, applied: u64, sender: &SyncSender<Read>) -> Result<(), Stop> {
     let send = |read| sender.send(read).map_err(|_| Stop::Dropped);
-    let database = &store.shared.database;
     let family = database.family(STATE)?;
     // The machine waits for the next line before it commits anything else.
     let mark = read_mark(database, space)?;

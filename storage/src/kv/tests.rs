@@ -1,14 +1,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use bytes::Bytes;
+use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use rocksdb::properties;
 use tempfile::TempDir;
 
+use super::database::STATE;
+use super::generation::{read_generation, read_mark, remove_space};
 use super::kv_response::{Conflict, Response, StateFull};
+use super::space::{successor, MARK, PAIR};
 use super::*;
-use crate::{Base, GroupMeta, LogBatch, LogEntry, Options};
+use crate::{Base, GroupMeta, GroupUuid, LogBatch, LogEntry, Options, StorageError, Store};
 
 mod large;
 mod power_loss;
@@ -237,7 +242,8 @@ fn a_compaction_of_a_log_begins_a_flush_of_what_was_committed_past_rocksdb_s_log
     store.write(&[batch], false).expect("writes");
     put(&mut machine, "a", b"1");
     machine.commit(2, &[]).expect("commits");
-    let written = |machine: &KvMachine| read_mark(&store.shared.database, machine.space).expect("is there").applied;
+    let written =
+        |machine: &KvMachine| read_mark(&store.shared.database, machine.live.space).expect("is there").applied;
     assert_eq!(written(&machine), 0, "not with RocksDB yet");
     let compacted = LogBatch { compact_to: Some(Base { index: 1, term: 1, hash: [1; 16] }), ..LogBatch::new(GROUP) };
     store.write(std::slice::from_ref(&compacted), false).expect("compacts");
@@ -403,7 +409,7 @@ fn model(state: &mut BTreeMap<Bytes, Bytes>, index: u64, command: &KvCommand, li
 fn a_key_that_changed_lately_is_not_read_again_and_a_restore_forgets_it() {
     let (_dir, _store, mut machine) = scratch();
     let known = |machine: &KvMachine| {
-        ["a", "b"].map(|key| machine.database().recent.value(&machine.space.key(PAIR, key.as_bytes())))
+        ["a", "b"].map(|key| machine.live.database.recent.value(&machine.live.space.key(PAIR, key.as_bytes())))
     };
     put(&mut machine, "a", b"1");
     assert_eq!(apply(&mut machine, 2, &KvCommand::delete("b")), done(2));

@@ -7,9 +7,9 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::error::StorageError;
+use crate::ids::GroupUuid;
 use crate::log::LogEntry;
 use crate::record;
-use crate::store::GroupUuid;
 
 /// Bytes from which on a block takes no more entries: to read one of them, all of it is read.
 const BYTES_MAX: usize = 64 << 10;

@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use prost::Message;
 
+use crate::ids::{GroupMeta, GroupUuid};
 use crate::log::block::{Block, Place};
 use crate::log::{Base, HardState, Known, LogBatch};
-use crate::store::{GroupMeta, GroupUuid};
 
 const HEADER_BYTES: usize = 20;
 

@@ -3,8 +3,9 @@
 use std::collections::hash_map::{Entry, HashMap};
 
 use crate::error::StorageError;
-use crate::log::{Journal, LogBatch, LogEntry};
-use crate::store::GroupUuid;
+use crate::ids::GroupUuid;
+use crate::log::journal::Journal;
+use crate::log::{LogBatch, LogEntry};
 
 /// Bound on one entry's data and context, each. Far above what fits in ZooKeeper; it only keeps lengths in 32 bits.
 const ENTRY_BYTES_MAX: usize = 1 << 30;
@@ -28,7 +29,7 @@ impl Preview<'_> {
 
 /// # Errors
 /// As [`Store::write`](crate::Store::write) has them: nothing was written, and the store is well.
-pub(super) fn check(journal: &Journal, batches: &[LogBatch]) -> Result<(), StorageError> {
+pub(crate) fn check(journal: &Journal, batches: &[LogBatch]) -> Result<(), StorageError> {
     let mut previews: HashMap<GroupUuid, Preview<'_>> = HashMap::new();
     for batch in batches {
         let group = batch.group;

@@ -193,7 +193,7 @@ impl Unsynced {
     ///
     /// Nothing that is durable needs what lies in those: not the logs, and a file that was begun later has all else. A crash
     /// between two steps leaves a file that is found empty, or spare.
-    pub(super) fn sync(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
         for file in &self.files {
             file.sync_data().map_err(|error| refused("sync", &self.folder, &error))?;
         }

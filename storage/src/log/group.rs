@@ -3,10 +3,10 @@
 use std::collections::hash_map::{Entry, HashMap};
 use std::collections::VecDeque;
 
+use crate::ids::{GroupMeta, GroupUuid};
 use crate::log::block::Block;
 use crate::log::change::{Change, Meta};
 use crate::log::{Base, HardState, Known};
-use crate::store::{GroupMeta, GroupUuid};
 
 /// The logs of all groups.
 pub(crate) type Groups = HashMap<GroupUuid, GroupLog>;

@@ -10,17 +10,19 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::error::StorageError;
-use crate::log::block::{self, Block, Place};
+use crate::ids::{GroupMeta, GroupUuid};
+use crate::log::block::{self, Block, Payloads, Place};
 use crate::log::change::{Change, Record};
 use crate::log::files::{Files, Reader, Unsynced};
 use crate::log::group::{apply, GroupLog, Groups};
 use crate::log::rewrite::Rewriter;
-use crate::log::LogBatch;
-use crate::store::{GroupMeta, GroupUuid};
+use crate::log::{LogBatch, LogEntry};
+use crate::record;
 
 /// Bytes of memory that are kept for the next record.
 const RECORD_BYTES_KEPT: usize = 8 << 20;
@@ -68,11 +70,52 @@ impl Journal {
         Reader::new(&self.files)
     }
 
+    /// Where the group's log begins; 0 if there is none.
+    pub(crate) fn base(&self, group: &GroupUuid) -> u64 {
+        self.group(group).map_or(0, |log| log.base.index)
+    }
+
+    /// Term and hash of the entry at `index`, which is in the group's log.
+    pub(super) fn position(&self, group: &GroupUuid, index: u64) -> Result<(u64, [u8; 16]), StorageError> {
+        let block = self.group(group).and_then(|log| log.blocks_from(index).next());
+        let missing = || record::damaged("log entry", "missing", &index.to_be_bytes());
+        let block = block.filter(|block| block.first() <= index).ok_or_else(missing)?;
+        let mut reader = self.reader();
+        let entries = block.entries(group, reader.read(block)?)?;
+        let entry = entries.get((index - block.first()) as usize).ok_or_else(missing)?;
+        Ok((entry.term, entry.hash))
+    }
+
+    /// Reads the entries in `range`, up to `limit` bytes but at least one.
+    pub(crate) fn read(&self, group: GroupUuid, range: Range<u64>, limit: u64) -> Result<Vec<LogEntry>, StorageError> {
+        let Range { start: low, end: high } = range;
+        let log = self.group(&group).ok_or(StorageError::UnknownGroup { group })?;
+        if low <= log.base.index || high > log.last() + 1 || low > high {
+            let (first, last) = (log.base.index + 1, log.last());
+            return Err(StorageError::Unavailable { group, low, high, first, last });
+        }
+        let mut entries: Vec<LogEntry> = Vec::new();
+        let (mut bytes, mut payloads, mut reader) = (0, Payloads::default(), self.reader());
+        for block in log.blocks_from(low).take_while(|block| block.first() < high) {
+            for (index, item) in (block.first()..high).zip(block.entries(&group, reader.read(block)?)?) {
+                if index < low {
+                    continue;
+                }
+                bytes += item.size();
+                if bytes > limit && !entries.is_empty() {
+                    return Ok(entries);
+                }
+                entries.push(item.entry(index, &mut payloads));
+            }
+        }
+        Ok(entries)
+    }
+
     /// Adds all of `batches`, which were checked, or nothing. On return they survive the death of the process.
     ///
     /// # Errors
     /// What the disk holds is not known any more: nothing may be written behind it.
-    pub(super) fn write(&mut self, batches: &[LogBatch]) -> Result<(), StorageError> {
+    pub(crate) fn write(&mut self, batches: &[LogBatch]) -> Result<(), StorageError> {
         self.put(|start, bytes| {
             let changes = batches.iter().map(|batch| {
                 let blocks = block::put(bytes, start, &batch.group, &batch.entries);

@@ -7,9 +7,9 @@ use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
 use super::*;
-use crate::database::tuning::LEVEL_0_FILES_MAX;
-use crate::database::{Database, STATE};
 use crate::error::StorageError;
+use crate::kv::database::tuning::LEVEL_0_FILES_MAX;
+use crate::kv::database::{Database, STATE};
 use crate::{KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, Options, Store};
 
 mod files;

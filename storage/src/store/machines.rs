@@ -6,9 +6,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use super::GroupUuid;
 use crate::directory::{exists, io_error, sync_directory, Directory, MACHINES};
 use crate::error::StorageError;
+use crate::ids::GroupUuid;
 
 pub(super) fn create(directory: &Directory, group: GroupUuid, api: &str) -> Result<PathBuf, StorageError> {
     let path = root(directory).join(format!("{}{api}", prefix(group)));

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::snapshots::fill;
 use super::*;
-use crate::database::pace::{pause, LEVEL_0_FILES_PACED};
+use crate::kv::database::pace::{pause, LEVEL_0_FILES_PACED};
 
 const VALUE_BYTES: usize = 4096;
 const KEYS: usize = 1000;
@@ -20,7 +20,7 @@ fn restore(machine: &mut KvMachine, chunks: &[Bytes]) {
     let mut restore = machine.restore().expect("begins");
     chunks.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
     restore.finish(9, &[]).expect("finishes");
-    machine.keeping = None;
+    machine.live.keeping = None;
 }
 
 /// The bytes of the states' files that `counts` selects.
@@ -46,8 +46,9 @@ fn a_large_restore_reaches_the_lowest_level_without_a_compaction() {
 
     let (key, size) = ("key-00000900", machine.state_bytes());
     // The cache may drop any one entry.
-    let cached =
-        |number| store.shared.database.recent.length(&machine.space.key(PAIR, format!("key-{number:08}").as_bytes()));
+    let cached = |number| {
+        store.shared.database.recent.length(&machine.live.space.key(PAIR, format!("key-{number:08}").as_bytes()))
+    };
     assert!((0..KEYS).filter(|number| cached(*number) == Some(Some(VALUE_BYTES))).count() > KEYS / 2);
     put(&mut machine, key, b"short");
     machine.commit(10, &[]).expect("commits");

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::*;
-use crate::database::META;
+use crate::kv::database::META;
 
 /// Returns how many writes to its WAL RocksDB has made without a sync.
 fn unsynced_writes(store: &Store) -> usize {

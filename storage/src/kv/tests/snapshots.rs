@@ -29,7 +29,7 @@ pub(super) fn fill(machine: &mut KvMachine, random: &mut StdRng, count: usize, v
 }
 
 fn spaces(store: &Store) -> usize {
-    Space::all(&store.shared.database).expect("lists").len()
+    generation::spaces(&store.shared.database).expect("lists").len()
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn a_restore_cut_short_by_death_leaves_the_old_state_and_is_removed_at_the_next_
     parts.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
     restore.finish(50, &[("row".into(), "1".into())]).expect("finishes");
     assert_eq!(all(&machine), all(&other), "in force, whether named or not");
-    machine.keeping = None;
+    machine.live.keeping = None;
     assert_eq!(spaces(&store), 1);
     let (_store, machine) = reopened(&dir, store, machine);
     assert_eq!(all(&machine), all(&other));
@@ -300,7 +300,7 @@ fn what_becomes_of_a_state_leaves_those_beside_it_alone() {
         let mut restore = machine.restore().expect("begins");
         parts.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
         restore.finish(100 * round, &[]).expect("finishes");
-        machine.keeping = None;
+        machine.live.keeping = None;
         assert_eq!((all(&machine), spaces(&store)), (state.clone(), 3));
         assert_eq!(neighbours.each_ref().map(shown), before, "round {round}");
     }
@@ -321,7 +321,7 @@ fn a_state_that_is_named_and_not_there_is_damage() {
     let (dir, store, mut machine) = scratch();
     put(&mut machine, "a", b"1");
     machine.commit(1, &[]).expect("commits");
-    machine.space.remove(&store.shared.database).expect("removes");
+    remove_space(&store.shared.database, machine.live.space).expect("removes");
     drop((store, machine));
     let (_store, opened) = Store::open(dir.path().join("data"), Options::default()).expect("opens");
     match opened {
@@ -333,7 +333,7 @@ fn a_state_that_is_named_and_not_there_is_damage() {
 #[test]
 fn a_corrupt_state_is_forgotten_without_its_log() {
     let (_dir, store, mut machine) = scratch();
-    let group = machine.space.group;
+    let group = machine.live.space.group;
     let meta = Some(GroupMeta { uuid: group, name: "orders".into(), genesis_czxid: 1 });
     let entry = LogEntry { index: 1, term: 1, kind: 0, data: "a".into(), context: "".into(), hash: [1; 16] };
     let known = Some(crate::Known { term: 1, index: 1, entry_term: 1, hash: [1; 16] });
@@ -342,7 +342,7 @@ fn a_corrupt_state_is_forgotten_without_its_log() {
     put(&mut machine, "a", b"1");
     machine.commit(1, &[]).expect("commits");
     let corrupt = [(MARK, &b""[..], Some(&b"corrupt"[..]))];
-    store.shared.database.commit(machine.space, 0, corrupt.into_iter()).expect("commits");
+    store.shared.database.commit(machine.live.space, 0, corrupt.into_iter()).expect("commits");
     drop(machine);
     let error = KvMachine::open(&store, group, KvOptions::default()).expect_err("is corrupt");
     assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
@@ -381,7 +381,7 @@ fn another_group_s_restore_leaves_the_lengths_of_values_known() {
         let applied = machine.applied() + 1;
         machine.commit(applied, &[]).expect("commits");
     }
-    let place = machine.space.key(PAIR, b"known");
+    let place = machine.live.space.key(PAIR, b"known");
     let known = || store.shared.database.recent.length(&place);
     assert_eq!(known(), Some(Some(5)));
     let mut other = KvMachine::open(&store, [8; 16], KvOptions::default()).expect("opens");

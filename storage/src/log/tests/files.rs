@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::*;
 use crate::log::block::Place;
 use crate::log::change::{Change, Record};
+use crate::log::journal::Journal;
 use crate::record;
 
 /// Files of a quarter of a megabyte.
@@ -89,16 +90,9 @@ fn a_file_that_cannot_be_freed_stops_nothing() {
 }
 
 /// The entries in files that were left behind.
-fn entries_in(journal: &Journal) -> Result<Vec<LogEntry>, StorageError> {
-    let log = journal.group(&GROUP).expect("is there");
-    let mut loading = read::Loading::new(0);
-    loop {
-        let piece = loading.next(journal, log)?;
-        if piece.is_empty() {
-            return Ok(loading.finish().1);
-        }
-        loading.take(&GROUP, log.base.index, piece)?;
-    }
+fn entries_in(journal: Journal) -> Result<Vec<LogEntry>, StorageError> {
+    let journal = std::sync::Mutex::new(journal);
+    Ok(load::load(|| Ok(journal.lock().expect("no panic")), GROUP, 0)?.expect("is there").entries)
 }
 
 #[test]
@@ -119,7 +113,7 @@ fn what_comes_while_a_sync_is_under_way_waits_for_the_next_one() {
         let folder = left.path().join("raft");
         copy(&files(&dir).0, &folder);
         let journal = Journal::open(&folder, false, FILE_BYTES).expect("a death leaves all of it");
-        assert_eq!(entries_in(&journal).expect("reads"), expected);
+        assert_eq!(entries_in(journal).expect("reads"), expected);
     }
     drop(store);
     assert_eq!(whole(&small(&dir), GROUP), expected);
@@ -190,7 +184,7 @@ fn a_flipped_byte_loses_a_suffix_or_is_told_and_is_never_served() {
                 shorter += 1;
                 continue;
             }
-            match entries_in(&journal) {
+            match entries_in(journal) {
                 Ok(entries) => {
                     assert_eq!(entries, expected[..entries.len()]);
                     shorter += u32::from(entries.len() < expected.len());
@@ -222,7 +216,7 @@ fn a_file_that_was_begun_behind_lost_entries_is_passed_over() {
     bytes[end - 20_000..].fill(0);
     fs::write(before, bytes).expect("writes");
     let journal = Journal::open(&folder, false, FILE_BYTES).expect("a loss of power is no damage");
-    let entries = entries_in(&journal).expect("all that is left is whole");
+    let entries = entries_in(journal).expect("all that is left is whole");
     assert!((11..120).contains(&entries.len()), "{}", entries.len());
     assert_eq!(entries, whole(&store, GROUP)[..entries.len()]);
 }

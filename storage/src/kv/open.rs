@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use rocksdb::WriteBatch;
 
-use crate::database::{files, Database, META};
 use crate::directory::{Directory, Format, Moved};
 use crate::error::StorageError;
-use crate::generation::{groups_with_state, read_generation};
-use crate::identity::{self, Identity};
-use crate::kv;
+use crate::identity;
+use crate::ids::{hex, Identity};
+use crate::kv::database::{files, Database, META};
+use crate::kv::generation::{groups_with_state, read_generation, read_mark, remove_space, spaces};
+use crate::kv::space::Space;
 use crate::latch::Latch;
 use crate::options::Options;
-use crate::record::{self, hex};
-use crate::space::Space;
+use crate::record;
 
 /// Opens or creates RocksDB in a directory of `format`. Also returns what was quarantined.
 ///
 /// The directory is in the log-only format from before the first file is moved until the new RocksDB is complete. After
 /// a crash in between, the next open quarantines whatever RocksDB files it finds and starts again.
-pub(super) fn open(
+pub(crate) fn open(
     directory: &Arc<Directory>,
     format: Format,
     options: &Options,
@@ -45,7 +45,7 @@ pub(super) fn open(
 }
 
 /// Durably writes RocksDB's copy of the identity.
-pub(super) fn write_identity(database: &Database, identity: Identity) -> Result<(), StorageError> {
+pub(crate) fn write_identity(database: &Database, identity: Identity) -> Result<(), StorageError> {
     let mut batch = WriteBatch::default();
     batch.put_cf(&database.family(META)?, identity::KEY, identity::encode(identity));
     database.write(&batch, true)
@@ -60,7 +60,7 @@ fn checked(database: Database) -> Result<Database, StorageError> {
 
 /// Restores either copy of the identity from the other.
 fn reconcile_identity(database: &Database) -> Result<(), StorageError> {
-    let directory = database.store_latch().directory();
+    let directory = database.store_latch.directory();
     let copy = database.get(META, identity::KEY)?.as_deref().map(identity::decode).transpose()?;
     match (identity::read(directory)?, copy) {
         (None, Some(copy)) => identity::write(directory, copy),
@@ -76,14 +76,14 @@ fn check_states(database: &Database) -> Result<(), StorageError> {
     for group in groups_with_state(database)? {
         if let Some(space) = read_generation(database, group)? {
             // A state that is named but not there would otherwise be met only when its group starts.
-            kv::read_mark(database, space)?;
+            read_mark(database, space)?;
             live.insert(space);
         }
     }
-    for space in Space::all(database)?.into_iter().filter(|space| !live.contains(space)) {
+    for space in spaces(database)?.into_iter().filter(|space| !live.contains(space)) {
         let Space { group, generation } = space;
         tracing::info!(group = hex(&group), generation, "removing the remains of an interrupted restore");
-        space.remove(database)?;
+        remove_space(database, space)?;
     }
     Ok(())
 }

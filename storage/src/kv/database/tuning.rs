@@ -4,7 +4,6 @@ use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, 
 use rustix::process::{getrlimit, Resource};
 
 use crate::options::Options;
-use crate::recent::Recent;
 
 /// Files in level 0 at which RocksDB stops writes. [`pace`](super::pace) keeps writers from reaching it.
 pub(crate) const LEVEL_0_FILES_MAX: i32 = 64;
@@ -31,10 +30,6 @@ impl Tuning {
     pub(crate) fn new(options: Options) -> Self {
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         Self { options, cache }
-    }
-
-    pub(crate) fn recent(&self) -> Recent {
-        Recent::new(self.options.recent_bytes, self.options.lengths_bytes)
     }
 
     /// The size of a write buffer of the states, and of the file that it becomes.

@@ -17,9 +17,10 @@ use self::pace::{Pace, LEVEL_0_FILES_PACED};
 use self::tuning::{Family, Tuning, LEVEL_0_FILES_MAX, WRITE_BUFFERS_MAX};
 use crate::directory::exists;
 use crate::error::StorageError;
+use crate::kv::recent::{is_long, Change, Recent};
+use crate::kv::space::Space;
 use crate::latch::Latch;
 use crate::options::Options;
-use crate::recent::Recent;
 
 pub(crate) type Rocks = DBWithThreadMode<MultiThreaded>;
 
@@ -44,7 +45,7 @@ pub(crate) struct Database {
     staged: AtomicU64,
     /// Failures of flushes and merges that RocksDB counts, and got over.
     healed: AtomicU64,
-    store_latch: Arc<Latch>,
+    pub(crate) store_latch: Arc<Latch>,
     /// How often a write was.
     #[cfg(test)]
     pub(crate) held_back: std::sync::atomic::AtomicUsize,
@@ -62,7 +63,7 @@ impl Database {
         };
         Ok(Self {
             rocks: opened.map_err(|failure| failure.into_error(directory.path().to_owned()))?,
-            recent: tuning.recent(),
+            recent: Recent::new(options.recent_bytes, options.lengths_bytes),
             tuning,
             pace: Pace::default(),
             staged: AtomicU64::new(0),
@@ -71,10 +72,6 @@ impl Database {
             #[cfg(test)]
             held_back: std::sync::atomic::AtomicUsize::new(0),
         })
-    }
-
-    pub(crate) fn store_latch(&self) -> &Arc<Latch> {
-        &self.store_latch
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -98,6 +95,33 @@ impl Database {
             .ok_or_else(|| StorageError::Damaged { what: "column family is missing".to_owned(), key: name.to_owned() })
     }
 
+    /// Puts the changes of one commit in force, all or none of them. Durable is what [`Database::write_back`] and a flush
+    /// of RocksDB's took on.
+    ///
+    /// They came of `commands` bytes of commands, which a death would have applied again.
+    pub(crate) fn commit<'a>(
+        &self,
+        space: Space,
+        commands: usize,
+        changes: impl Iterator<Item = Change<'a>> + Clone,
+    ) -> Result<(), StorageError> {
+        // What stays in memory must fail too, once the store is stopped.
+        self.rocks()?;
+        self.pace(commands)?;
+        if changes.clone().any(|(_, _, value)| value.is_some_and(is_long)) {
+            self.recent.commit_long(&self.family(STATE)?, space, changes, |build| self.put(false, false, build))
+        } else if self.recent.commit(space, commands, changes) {
+            self.write_back()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Gives RocksDB all that was committed.
+    pub(crate) fn write_back(&self) -> Result<(), StorageError> {
+        self.recent.write_back(&self.family(STATE)?, |batch| self.write_unlogged(batch))
+    }
+
     /// Writes all of `batch`, or nothing. Survives the death of the process; `sync`: also that of the machine.
     pub(crate) fn write(&self, batch: &WriteBatch, sync: bool) -> Result<(), StorageError> {
         self.put(true, sync, || WriteBatch::from_data(batch.data()))
@@ -107,15 +131,10 @@ impl Database {
     /// full, when its log grows too long, and when it is closed, and first syncs what was logged before: nothing that
     /// is not logged overtakes that. The batch is copied.
     pub(crate) fn write_unlogged(&self, batch: &WriteBatch) -> Result<(), StorageError> {
-        self.write_unlogged_with(|| WriteBatch::from_data(batch.data()))
+        self.put(false, false, || WriteBatch::from_data(batch.data()))
     }
 
-    /// As [`Database::write_unlogged`], of what `build` gives. RocksDB takes a batch and does not give it back: after a write that
-    /// was held back, `build` is called again.
-    pub(crate) fn write_unlogged_with(&self, build: impl FnMut() -> WriteBatch) -> Result<(), StorageError> {
-        self.put(false, false, build)
-    }
-
+    /// RocksDB consumes the batch, so `build` is called again after a write that was held back.
     fn put(&self, logged: bool, sync: bool, mut build: impl FnMut() -> WriteBatch) -> Result<(), StorageError> {
         let mut options = WriteOptions::default();
         options.disable_wal(!logged);

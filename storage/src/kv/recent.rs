@@ -14,10 +14,8 @@ use bytes::Bytes;
 use rocksdb::{BoundColumnFamily, WriteBatch};
 use smallvec::SmallVec;
 
-use crate::database::{Database, STATE};
-use crate::error::StorageError;
-use crate::lengths::Lengths;
-use crate::space::Space;
+use crate::kv::lengths::Lengths;
+use crate::kv::space::Space;
 
 /// Longer values go to RocksDB at once: to copy them here would cost what there is to be saved.
 const SHORT_BYTES_MAX: usize = 2 << 10;
@@ -78,47 +76,28 @@ impl Recent {
         self.pairs().lengths.clear();
     }
 
-    // Nothing in here panics but for want of memory, which ends the process.
-    fn pairs(&self) -> MutexGuard<'_, Pairs> {
-        self.pairs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn order(&self) -> MutexGuard<'_, ()> {
-        self.order.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Database {
-    /// Puts the changes of one commit in force, all or none of them. Durable is what [`Database::write_back`] and a flush
-    /// of RocksDB's took on.
-    ///
-    /// They came of `commands` bytes of commands, which a death would have applied again.
-    pub(crate) fn commit<'a>(
-        &self,
-        space: Space,
-        commands: usize,
-        changes: impl Iterator<Item = Change<'a>> + Clone,
-    ) -> Result<(), StorageError> {
-        // What stays in memory must fail too, once the store is stopped.
-        self.rocks()?;
-        self.pace(commands)?;
-        let mut place = Vec::new();
-        let is_long = |value: &[u8]| value.len() > SHORT_BYTES_MAX;
-        if !changes.clone().any(|(_, _, value)| value.is_some_and(is_long)) {
-            let mut pairs = self.recent.pairs();
-            pairs.commands_bytes += commands;
-            for (kind, name, value) in changes {
-                space.set_key(&mut place, kind, name);
-                pairs.set(&place, value);
-            }
-            let is_due = pairs.is_due();
-            drop(pairs);
-            return if is_due { self.write_back() } else { Ok(()) };
+    /// Commits changes without a [long](is_long) value in memory. Returns whether a write-back is due.
+    pub(crate) fn commit<'a>(&self, space: Space, commands: usize, changes: impl Iterator<Item = Change<'a>>) -> bool {
+        let (mut pairs, mut place) = (self.pairs(), Vec::new());
+        pairs.commands_bytes += commands;
+        for (kind, name, value) in changes {
+            space.set_key(&mut place, kind, name);
+            pairs.set(&place, value);
         }
-        let family = self.family(STATE)?;
-        let _order = self.recent.order();
-        let mut pairs = self.recent.pairs();
-        let mut bytes = 0;
+        pairs.is_due()
+    }
+
+    /// Commits changes with a long value. `write` gives RocksDB the batch, which includes all unwritten pairs.
+    pub(crate) fn commit_long<'a, R>(
+        &self,
+        family: &Arc<BoundColumnFamily<'_>>,
+        space: Space,
+        changes: impl Iterator<Item = Change<'a>> + Clone,
+        write: impl FnOnce(&mut dyn FnMut() -> WriteBatch) -> R,
+    ) -> R {
+        let _order = self.order();
+        let mut pairs = self.pairs();
+        let (mut bytes, mut place) = (0, Vec::new());
         for (kind, name, value) in changes.clone() {
             space.set_key(&mut place, kind, name);
             match value.filter(|value| is_long(value)) {
@@ -137,27 +116,39 @@ impl Database {
         });
         // Others may commit while RocksDB writes.
         drop(pairs);
-        self.write_unlogged_with(|| {
+        write(&mut || {
             let mut batch = WriteBatch::with_capacity_bytes(bytes);
             for (kind, name, value) in changes.clone() {
                 if let Some(value) = value.filter(|value| is_long(value)) {
                     space.set_key(&mut place, kind, name);
-                    batch.put_cf(&family, &place, value);
+                    batch.put_cf(family, &place, value);
                 }
             }
-            short.iter().for_each(|(key, value)| set(&mut batch, &family, key, value.as_deref()));
+            short.iter().for_each(|(key, value)| set(&mut batch, family, key, value.as_deref()));
             batch
         })
     }
 
-    /// Gives RocksDB all that was committed.
-    pub(crate) fn write_back(&self) -> Result<(), StorageError> {
-        let family = self.family(STATE)?;
-        let _order = self.recent.order();
+    /// Passes all unwritten pairs to `write`, which gives them to RocksDB.
+    pub(crate) fn write_back<R>(&self, family: &Arc<BoundColumnFamily<'_>>, write: impl FnOnce(&WriteBatch) -> R) -> R {
+        let _order = self.order();
         let mut batch = WriteBatch::default();
-        self.recent.pairs().take_unwritten(|key, value| set(&mut batch, &family, key, value));
-        self.write_unlogged(&batch)
+        self.pairs().take_unwritten(|key, value| set(&mut batch, family, key, value));
+        write(&batch)
     }
+
+    // Nothing in here panics but for want of memory, which ends the process.
+    fn pairs(&self) -> MutexGuard<'_, Pairs> {
+        self.pairs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn order(&self) -> MutexGuard<'_, ()> {
+        self.order.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(crate) fn is_long(value: &[u8]) -> bool {
+    value.len() > SHORT_BYTES_MAX
 }
 
 /// Adds a change of a key to `batch`.

@@ -1,0 +1,153 @@
+//! The generations of each group's key-value state: which is live, how far each is applied, and their removal.
+
+use rocksdb::{Range, WriteBatch};
+
+use crate::error::StorageError;
+use crate::ids::GroupUuid;
+use crate::kv::database::{Database, META, STATE};
+use crate::kv::space::{Space, MARK};
+use crate::record;
+
+const GROUP_PREFIX: u8 = b'g';
+
+/// The key in `meta` of which generation of a group's key-value state is the live one.
+fn generation_key(group: &GroupUuid) -> Vec<u8> {
+    [&[GROUP_PREFIX], group.as_slice()].concat()
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct GenerationRecord {
+    #[prost(uint64, tag = "1")]
+    generation: u64,
+}
+
+/// Which generation of the group's key-value state is the live one.
+pub(crate) fn read_generation(database: &Database, group: GroupUuid) -> Result<Option<Space>, StorageError> {
+    let key = generation_key(&group);
+    let Some(bytes) = database.get(META, &key)? else { return Ok(None) };
+    let generation = record::open::<GenerationRecord>("state generation", &key, &bytes)?.generation;
+    let space = Space::new(group, generation);
+    space.map(Some).ok_or_else(|| record::damaged("state generation", "out of range", &key))
+}
+
+/// Adds to `batch` that this generation is the live one of its group.
+pub(crate) fn put_generation(database: &Database, batch: &mut WriteBatch, space: Space) -> Result<(), StorageError> {
+    let key = generation_key(&space.group);
+    let value = record::seal(&key, &GenerationRecord { generation: space.generation });
+    batch.put_cf(&database.family(META)?, key, value);
+    Ok(())
+}
+
+pub(crate) fn groups_with_state(database: &Database) -> Result<Vec<GroupUuid>, StorageError> {
+    let family = database.family(META)?;
+    let mut iterator = database.rocks()?.raw_iterator_cf(&family);
+    let mut uuids: Vec<GroupUuid> = Vec::new();
+    iterator.seek([GROUP_PREFIX]);
+    while let Some(key) = iterator.key().filter(|key| key[0] == GROUP_PREFIX) {
+        uuids.push(key[1..].try_into().map_err(|_| record::damaged("group", "unknown key", key))?);
+        iterator.next();
+    }
+    iterator.status().map_err(|error| database.latch(error))?;
+    Ok(uuids)
+}
+
+/// Durably removes every generation of the group's state.
+pub(crate) fn remove_state(database: &Database, group: GroupUuid) -> Result<(), StorageError> {
+    let mut batch = WriteBatch::default();
+    batch.delete_cf(&database.family(META)?, generation_key(&group));
+    // A crash after this write leaves keys of no live generation, which the next open deletes.
+    database.write(&batch, true)?;
+    // Buffered commits must be in RocksDB for their spaces to be listed.
+    database.write_back()?;
+    let mut own = spaces(database)?.into_iter().filter(|space| space.group == group);
+    own.try_for_each(|space| remove_space(database, space))?;
+    // The group's next state starts at generation 1 again.
+    database.recent.forget_lengths();
+    Ok(())
+}
+
+/// The spaces in which anything lies, in the order of their keys.
+pub(super) fn spaces(database: &Database) -> Result<Vec<Space>, StorageError> {
+    let family = database.family(STATE)?;
+    let mut iterator = database.rocks()?.raw_iterator_cf(&family);
+    let mut found = Vec::new();
+    iterator.seek_to_first();
+    while let Some(key) = iterator.key() {
+        let split = key.split_first_chunk().and_then(|(group, rest)| Some((*group, *rest.split_first_chunk()?.0)));
+        let space = split.and_then(|(group, generation)| Space::new(group, u64::from_be_bytes(generation)));
+        let Some(space) = space else {
+            return Err(record::damaged("state", "unknown key", key));
+        };
+        found.push(space);
+        iterator.seek(space.next().prefix());
+    }
+    iterator.status().map_err(|error| database.latch(error))?;
+    Ok(found)
+}
+
+/// Deletes everything in `space`, and gives back at once what files hold nothing else; an iterator that is open keeps them.
+/// No live generation may be here.
+///
+/// A crash before the end leaves some of it, which is of no live generation: the next open deletes it.
+pub(super) fn remove_space(database: &Database, space: Space) -> Result<(), StorageError> {
+    let family = database.family(STATE)?;
+    let (low, high) = (space.prefix(), space.next().prefix());
+    // Or it would be written behind the deletion. Nothing is committed here any more.
+    database.recent.forget(&low);
+    let freed = database.rocks()?.delete_file_in_range_cf(&family, low, high);
+    freed.map_err(|error| database.latch(error))?;
+    // Last: in a file that went may have been the deletion of what is in another that stayed.
+    let mut batch = WriteBatch::default();
+    batch.delete_range_cf(&family, low, high);
+    // Durable before anything else is put here: a loss of power may take the end of one of RocksDB's logs and leave the next one.
+    database.write(&batch, true)?;
+    // Files in level 0 and files shared with other states remain. RocksDB compacts them away only once the deletion is
+    // flushed, which an idle node would never do.
+    let remaining = database.rocks()?.get_approximate_sizes_cf(&family, &[Range::new(&low, &high)]);
+    if remaining.iter().sum::<u64>() > database.tuning.write_buffer_bytes() as u64 {
+        database.flush_states()?;
+    }
+    Ok(())
+}
+
+/// How far the log is applied, and how large the state is.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Mark {
+    pub(super) applied: u64,
+    pub(super) state_bytes: u64,
+}
+
+impl Mark {
+    /// Its key and what is stored there.
+    pub(super) fn record(self, space: Space) -> (Vec<u8>, Vec<u8>) {
+        let key = space.key(MARK, &[]);
+        let record = record::seal(&key, &MarkRecord { applied: self.applied, state_bytes: self.state_bytes });
+        (key, record)
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct MarkRecord {
+    #[prost(uint64, tag = "1")]
+    applied: u64,
+    #[prost(uint64, tag = "2")]
+    state_bytes: u64,
+}
+
+pub(super) fn read_mark(database: &Database, space: Space) -> Result<Mark, StorageError> {
+    let key = space.key(MARK, &[]);
+    let Some(bytes) = database.get(STATE, &key)? else { return Err(record::damaged("state mark", "missing", &key)) };
+    let record: MarkRecord = record::open("state mark", &key, &bytes)?;
+    Ok(Mark { applied: record.applied, state_bytes: record.state_bytes })
+}
+
+pub(super) fn put_mark(
+    database: &Database,
+    batch: &mut WriteBatch,
+    space: Space,
+    mark: Mark,
+) -> Result<(), StorageError> {
+    let (key, record) = mark.record(space);
+    batch.put_cf(&database.family(STATE)?, key, record);
+    Ok(())
+}

@@ -1,0 +1,325 @@
+//! Applies commands to one group's state, commits them, and answers queries.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::error::StorageError;
+use crate::ids::GroupUuid;
+use crate::kv::command::{check, check_key, kv_command, kv_query, Answers, KEY_BYTES_MAX};
+use crate::kv::command::{KvAnswer, KvCommand, KvPair, KvQuery, KvResponse};
+use crate::kv::database::{Database, STATE};
+use crate::kv::space::{bounds, kind, successor, Space, MARK, PAIR, ROW};
+use crate::kv::{generation::Mark, live::Live, restore::KvRestore, snapshot::KvSnapshot};
+
+/// A restored backup continues at the index `epoch << EPOCH_SHIFT`.
+const EPOCH_SHIFT: u32 = 52;
+
+/// Bound on the pairs of one scan's answer.
+pub const SCAN_PAIRS_MAX: u32 = 10_000;
+/// Bound on the bytes of one scan's answer; a first pair always fits.
+pub const SCAN_BYTES_MAX: usize = 1 << 20;
+
+/// Limits of a key-value machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KvOptions {
+    /// Bytes of all keys and values together above which the state may not grow. It decides what a command does, so
+    /// it must be the same on all nodes of the group at each index.
+    pub state_bytes_max: u64,
+}
+
+impl Default for KvOptions {
+    fn default() -> Self {
+        Self { state_bytes_max: 512 << 20 }
+    }
+}
+
+/// How far a machine's durable state reaches.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Recovered {
+    /// Index of the last entry whose effect is in the state; 0 for a new one.
+    pub applied: u64,
+    /// The caller's rows as of that index, in the order of their keys.
+    pub rows: Vec<(Bytes, Bytes)>,
+}
+
+/// Why a query has no answer.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KvError {
+    /// The bytes are no query, or one that makes no sense.
+    #[error("query is malformed: reason={reason}")]
+    Malformed {
+        /// What is wrong with it.
+        reason: &'static str,
+    },
+    /// The state could not be read.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+/// The key-value state of one group. One machine per group may be open at a time.
+pub struct KvMachine {
+    pub(super) live: Live,
+    options: KvOptions,
+    /// What was applied and not yet committed; later commands see it.
+    pub(super) pending: HashMap<Bytes, Option<Bytes>, ahash::RandomState>,
+    /// Bytes of the commands that were.
+    commands: usize,
+    /// Where keys are put together.
+    place: Vec<u8>,
+    answers: Answers,
+}
+
+impl KvMachine {
+    pub(crate) fn new(database: Arc<Database>, group: GroupUuid, options: KvOptions) -> Result<Self, StorageError> {
+        let (pending, place, answers) = Default::default();
+        Ok(Self { live: Live::open(database, group)?, options, pending, commands: 0, place, answers })
+    }
+
+    /// How far the durable state reaches, and the rows kept with it.
+    ///
+    /// # Errors
+    /// [`StorageError::Damaged`], or the disk failed.
+    pub fn recover(&self) -> Result<Recovered, StorageError> {
+        let database = &self.live.database;
+        database.write_back()?;
+        let family = database.family(STATE)?;
+        let mut iterator = database.rocks()?.raw_iterator_cf_opt(&family, kind(self.live.space, ROW));
+        let mut rows = Vec::new();
+        iterator.seek_to_first();
+        while let Some((key, value)) = iterator.item() {
+            rows.push((Bytes::copy_from_slice(Space::name(key)), Bytes::copy_from_slice(value)));
+            iterator.next();
+        }
+        iterator.status().map_err(|error| database.latch(error))?;
+        Ok(Recovered { applied: self.live.mark.applied, rows })
+    }
+
+    /// Applies the encoded [`KvCommand`] of the entry at `index`; returns its encoded [`KvResponse`]. Bytes that are no
+    /// command are answered with `Invalid`: the same bytes get the same answer on every node.
+    ///
+    /// If the state cannot be read, the answer is empty, and the next [`KvMachine::commit`] fails with the reason:
+    /// give no answer to anybody before the commit.
+    pub fn apply(&mut self, index: u64, command: &Bytes) -> Bytes {
+        if self.live.failed.is_some() {
+            return Bytes::new();
+        }
+        self.commands += command.len();
+        match self.respond(index, command) {
+            Ok(response) => self.answers.encode(&response),
+            Err(error) => {
+                self.live.failed = Some(error);
+                Bytes::new()
+            }
+        }
+    }
+
+    /// Puts what was applied in force, together with the applied index and the changed rows (`None` deletes), or none
+    /// of it. It survives an orderly close of the store. After a death of the process [`KvMachine::recover`] may give an
+    /// earlier index that was committed, and the state as it was then: the entries behind it are to be applied again.
+    ///
+    /// # Errors
+    /// [`StorageError::MarkBackwards`]: nothing was written. Any other: the machine is of no further use.
+    pub fn commit(&mut self, applied: u64, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), StorageError> {
+        if let Some(error) = self.live.failed.take() {
+            // The pending changes lack what could not be decided: they must never be written.
+            self.live.failed = Some(StorageError::Poisoned { cause: error.to_string() });
+            return Err(error);
+        }
+        if applied < self.live.mark.applied {
+            return Err(StorageError::MarkBackwards { applied: self.live.mark.applied, given: applied });
+        }
+        let mark = Mark { applied, state_bytes: self.live.state_bytes };
+        let mut written = self.put_in_force(mark, rows);
+        // The log of a restored group starts here, so an earlier state could not be rescued after a crash.
+        if applied >> EPOCH_SHIFT > self.live.mark.applied >> EPOCH_SHIFT {
+            self.live.keeping = None;
+            written = written.and_then(|()| self.live.database.flush_states());
+        }
+        if let Err(error) = &written {
+            self.live.failed = Some(StorageError::Poisoned { cause: error.to_string() });
+        } else {
+            self.live.mark = mark;
+            self.pending.clear();
+            self.commands = 0;
+        }
+        written
+    }
+
+    /// Answers the encoded [`KvQuery`] from the committed state with an encoded [`KvAnswer`].
+    ///
+    /// # Errors
+    /// [`KvError::Malformed`], or the state cannot be read.
+    pub fn query(&self, query: &[u8]) -> Result<Bytes, KvError> {
+        let query = KvQuery::decode(query).map_err(|_| KvError::Malformed { reason: "undecodable" })?;
+        let answer = match query.query {
+            Some(kv_query::Query::Get(get)) => {
+                check_key(&get.key).map_err(|reason| KvError::Malformed { reason })?;
+                KvAnswer::value(self.committed(&get.key)?)
+            }
+            Some(kv_query::Query::Scan(scan)) => self.scan(&scan)?,
+            None => return Err(KvError::Malformed { reason: "no query" }),
+        };
+        Ok(answer.encode_to_vec().into())
+    }
+
+    /// Replaces [`KvOptions::state_bytes_max`] for later commands. The limit is not stored: the caller must set it at the
+    /// same index on every node and in every replay.
+    pub fn set_state_limit(&mut self, bytes: u64) {
+        self.options.state_bytes_max = bytes;
+    }
+
+    /// Index of the last entry whose effect is committed here.
+    pub fn applied(&self) -> u64 {
+        self.live.mark.applied
+    }
+
+    /// Bytes of all keys and values together, as committed.
+    pub fn state_bytes(&self) -> u64 {
+        self.live.mark.state_bytes
+    }
+
+    /// Takes a consistent view of the committed state.
+    ///
+    /// # Errors
+    /// The store is stopped, or the system has no thread left.
+    pub fn snapshot(&self) -> Result<KvSnapshot, StorageError> {
+        self.live.database.write_back()?;
+        KvSnapshot::take(self.live.database.clone(), self.live.space, self.live.mark.applied)
+    }
+
+    /// Begins to replace the state by that of a snapshot. Until [`KvRestore::finish`] the old one is untouched.
+    /// What was applied and not committed is dropped.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub fn restore(&mut self) -> Result<KvRestore<'_>, StorageError> {
+        self.pending.clear();
+        self.commands = 0;
+        self.live.state_bytes = self.live.mark.state_bytes;
+        KvRestore::begin(&mut self.live)
+    }
+
+    fn respond(&mut self, index: u64, command: &Bytes) -> Result<KvResponse, StorageError> {
+        use kv_command::Command;
+        let Ok(command) = KvCommand::decode(command.clone()) else { return Ok(KvResponse::invalid("undecodable")) };
+        let Some(command) = command.command else { return Ok(KvResponse::invalid("no command")) };
+        if let Err(reason) = check(&command) {
+            return Ok(KvResponse::invalid(reason));
+        }
+        match command {
+            Command::Put(put) => {
+                let before = self.current_length(&put.key)?;
+                Ok(self.change(index, put.key, before, Some(put.value)))
+            }
+            Command::Delete(delete) => {
+                let before = self.current_length(&delete.key)?;
+                Ok(self.change(index, delete.key, before, None))
+            }
+            Command::CompareAndSet(set) => {
+                let current = self.current(&set.key)?;
+                if current != set.expected {
+                    return Ok(KvResponse::conflict(current));
+                }
+                let before = current.map(|value| value.len());
+                Ok(self.change(index, set.key, before, set.value))
+            }
+        }
+    }
+
+    /// Changes `key`, whose value has `before` bytes, unless the state would grow beyond its limit.
+    fn change(&mut self, index: u64, key: Bytes, before: Option<usize>, after: Option<Bytes>) -> KvResponse {
+        let size = |value: Option<usize>| value.map_or(0, |value| (key.len() + value) as u64);
+        let old = size(before);
+        let new = size(after.as_ref().map(Bytes::len));
+        let total = self.live.state_bytes - old + new;
+        // What does not grow passes even above the limit, or a full state could not be brought down.
+        if new > old && total > self.options.state_bytes_max {
+            return KvResponse::state_full(self.live.state_bytes, self.options.state_bytes_max);
+        }
+        if before.is_some() || after.is_some() {
+            self.live.state_bytes = total;
+            self.pending.insert(key, after);
+        }
+        KvResponse::done(index)
+    }
+
+    fn current(&self, key: &Bytes) -> Result<Option<Bytes>, StorageError> {
+        match self.pending.get(key) {
+            Some(pending) => Ok(pending.clone()),
+            None => self.committed(key),
+        }
+    }
+
+    fn current_length(&mut self, key: &Bytes) -> Result<Option<usize>, StorageError> {
+        if let Some(pending) = self.pending.get(key) {
+            return Ok(pending.as_ref().map(Bytes::len));
+        }
+        self.live.space.set_key(&mut self.place, PAIR, key);
+        let database = &self.live.database;
+        if let Some(length) = database.recent.length(&self.place) {
+            return Ok(length);
+        }
+        let family = database.family(STATE)?;
+        let found = database.rocks()?.get_pinned_cf(&family, &self.place);
+        Ok(found.map_err(|error| database.latch(error))?.map(|value| value.len()))
+    }
+
+    pub(super) fn committed(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let (database, key) = (&self.live.database, self.live.space.key(PAIR, key));
+        match database.recent.value(&key) {
+            // What a stopped store holds may be more than it keeps.
+            Some(value) => database.rocks().map(|_| value),
+            None => Ok(database.get(STATE, &key)?.map(Bytes::from)),
+        }
+    }
+
+    fn scan(&self, scan: &kv_query::Scan) -> Result<KvAnswer, KvError> {
+        if scan.prefix.len() > KEY_BYTES_MAX {
+            return Err(KvError::Malformed { reason: "prefix is longer than a key" });
+        }
+        let limit = if scan.limit == 0 { SCAN_PAIRS_MAX } else { scan.limit.min(SCAN_PAIRS_MAX) } as usize;
+        let low = self.live.space.key(PAIR, &scan.prefix);
+        let high = successor(&low);
+        let database = &self.live.database;
+        database.write_back()?;
+        let family = database.family(STATE)?;
+        let mut iterator = database.rocks()?.raw_iterator_cf_opt(&family, bounds(&low, &high));
+        match &scan.after {
+            // The least key that is greater; below the lower bound it seeks to the bound.
+            Some(after) => iterator.seek([&self.live.space.key(PAIR, after)[..], &[0]].concat()),
+            None => iterator.seek_to_first(),
+        }
+        let (mut pairs, mut bytes, mut more) = (Vec::new(), 0, false);
+        while let Some((key, value)) = iterator.item() {
+            let key = Space::name(key);
+            bytes += key.len() + value.len();
+            if pairs.len() == limit || (bytes > SCAN_BYTES_MAX && !pairs.is_empty()) {
+                more = true;
+                break;
+            }
+            let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            pairs.push(KvPair { key, value });
+            iterator.next();
+        }
+        iterator.status().map_err(|error| database.latch(error))?;
+        Ok(KvAnswer::pairs(pairs, more))
+    }
+
+    fn put_in_force(&self, mark: Mark, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), StorageError> {
+        let (key, record) = mark.record(self.live.space);
+        let pairs = self.pending.iter().map(|(key, value)| (PAIR, &key[..], value.as_deref()));
+        let rows = rows.iter().map(|(key, value)| (ROW, &key[..], value.as_deref()));
+        let mark = (MARK, Space::name(&key), Some(&record[..]));
+        self.live.database.commit(self.live.space, self.commands, pairs.chain(rows).chain([mark]))
+    }
+}
+
+impl std::fmt::Debug for KvMachine {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("KvMachine").field("applied", &self.live.mark.applied).finish_non_exhaustive()
+    }
+}
