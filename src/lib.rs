@@ -60,7 +60,7 @@
 extern crate self as bequest;
 
 #[cfg(feature = "node-lite")]
-mod api;
+mod client;
 #[doc(hidden)]
 pub mod command;
 #[cfg(feature = "node-lite")]
@@ -68,7 +68,13 @@ mod driver;
 mod error;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+#[cfg(feature = "node-lite")]
+mod node;
 mod node_id;
+#[cfg(feature = "node-lite")]
+mod ops;
+#[cfg(feature = "etcd")]
+mod port;
 // For fuzzers and the tests that replay their corpora: public, so that the fuzzers' own crate reaches it, and absent
 // from every other build.
 #[cfg(any(test, fuzzing))]
@@ -76,6 +82,8 @@ mod node_id;
 pub mod fuzzing;
 #[doc(hidden)]
 pub mod replica;
+#[cfg(feature = "node-lite")]
+pub mod security;
 mod state_machine;
 #[cfg(feature = "node-lite")]
 pub mod testkit;
@@ -95,14 +103,6 @@ pub use state_machine::{applier as apply, sessions};
 
 pub use bequest_recovery::record::{Addresses, Uuid};
 
-#[cfg(feature = "node-lite")]
-#[doc(hidden)]
-pub use api::config::endpoint;
-#[cfg(feature = "node")]
-pub use api::kv_client::{KvClient, KvClientError};
-#[cfg(feature = "etcd")]
-#[doc(hidden)]
-pub use api::port::PortServer;
 #[cfg(feature = "object-store")]
 #[doc(inline)]
 pub use bequest_recovery::store::Settings as StoreSettings;
@@ -120,31 +120,38 @@ pub use bequest_recovery::{keeper::Reason, record::RecordError};
 /// Storage errors, and the commands and queries of the built-in key-value store.
 #[cfg(feature = "node-lite")]
 pub use bequest_storage as storage;
+#[cfg(feature = "node")]
+pub use client::kv_client::{KvClient, KvClientError};
+#[cfg(feature = "node-lite")]
+#[doc(hidden)]
+pub use node::config::endpoint;
+#[cfg(feature = "etcd")]
+#[doc(hidden)]
+pub use port::PortServer;
 #[cfg(feature = "node-lite")]
 pub use {
-    api::admin,
-    api::backup,
-    api::bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
-    api::changes::{Change, Changes, ChangesError},
-    api::client::{Client, Committed},
-    api::config::{ConfigError, NodeConfig},
-    api::detect::{DetectError, DetectedLeader, LeaderDetector},
-    api::election::{Election, ElectionError, Leadership, Member},
-    api::error::{HandOverError, JoinError, OpenError},
-    api::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
-    api::group_builder::default_limits_with_store,
-    api::heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
-    api::heap::{limits_for_zookeeper_heap_with_store, zookeeper_heap_bytes_with_store},
-    api::join_context::JoinContext,
-    api::monitor,
-    api::node::{Node, NodeBuilder},
-    api::security,
-    api::status_watch::StatusWatch,
-    api::typed_client::{TypedClient, TypedError},
+    client::changes::{Change, Changes, ChangesError},
+    client::election::{Election, ElectionError, Leadership, Member},
+    client::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
+    client::status_watch::StatusWatch,
+    client::typed_client::{TypedClient, TypedError},
+    client::{Client, Committed},
     driver::disk::DiskSync,
     driver::monitor::health::Health,
     driver::net::counters::PeerCounters,
+    node::config::{ConfigError, NodeConfig},
+    node::error::{HandOverError, JoinError, OpenError},
+    node::{Node, NodeBuilder},
+    ops::admin,
+    ops::backup,
+    ops::bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
+    ops::detect::{DetectError, DetectedLeader, LeaderDetector},
+    ops::group_builder::default_limits_with_store,
+    ops::heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
+    ops::heap::{limits_for_zookeeper_heap_with_store, zookeeper_heap_bytes_with_store},
+    ops::monitor,
     replica::event::default_limits,
+    state_machine::join_context::JoinContext,
     state_machine::typed::{codec::CodecError, Typed, TypedStateMachine},
 };
 

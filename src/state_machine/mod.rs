@@ -7,6 +7,10 @@
 pub mod applier;
 pub(crate) mod audit;
 mod binding;
+#[cfg(feature = "node-lite")]
+pub(crate) mod join_context;
+#[cfg(feature = "node")]
+pub(crate) mod kv;
 mod limit;
 pub(crate) mod preamble;
 pub(crate) mod replay;

@@ -1,7 +1,7 @@
 //! What a ZooKeeper server tells the doctor about itself.
 
 #[allow(dead_code, reason = "the doctor uses all of it")]
-#[path = "../../../src/api/monitor/doctor/facts.rs"]
+#[path = "../../../src/ops/monitor/doctor/facts.rs"]
 mod parser;
 
 /// Returns whether the input names a version.

@@ -1,0 +1,258 @@
+//! Leader election for services: the leader of a group is the active instance.
+
+use std::future::Future;
+use std::time::Duration;
+
+use bequest_recovery::record::Addresses;
+use tokio::sync::{oneshot, watch};
+
+use super::group::Group;
+use crate::driver::event_loop::call::Call;
+use crate::driver::monitor::health::{Observations, Tenure};
+use crate::error::{GroupError, Leader};
+use crate::replica::event::NodeId;
+use crate::replica::input::GroupInput;
+use crate::replica::status::{GroupStatus, Mode, Role};
+use crate::replica::MemberLink;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A member counts as alive for at least this long after its last message.
+const SILENCE_MIN: Duration = Duration::from_secs(1);
+
+/// An error from an [`Election`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ElectionError {
+    /// Only the leader can transfer the leadership. Nothing was done.
+    #[error("not leader: leader={}; request the transfer on the leader", crate::error::named(.leader.as_ref()))]
+    NotLeader {
+        /// The leader, if there is one.
+        leader: Option<Leader>,
+    },
+    /// The transfer target is not a member of the group. Nothing was done.
+    #[error("transfer target is not a member: node={node} members={members:?}; choose one of the members")]
+    NotAMember {
+        /// The target.
+        node: u64,
+        /// The group's members.
+        members: Vec<u64>,
+    },
+    /// The transfer target is down, or has no connection to this node. Nothing was done.
+    #[error("transfer target is unreachable: node={node}; check that it runs and that its peer port is reachable")]
+    Unreachable {
+        /// The target.
+        node: u64,
+    },
+    /// This node stepped down, but the target did not take over. Another node, or this one, was elected instead.
+    #[error("transfer target did not take over: node={node} leader={leader}; check that it has joined the group, is a candidate and has caught up")]
+    NotElected {
+        /// The target.
+        node: u64,
+        /// The new leader.
+        leader: u64,
+    },
+    /// ZooKeeper is unavailable, or this node is stalled. The request may still take effect.
+    #[error("election request timed out after {0:?}; check the group's health")]
+    TimedOut(Duration),
+    /// The group has stopped on this node, or the node has failed.
+    #[error("group stopped: {0}")]
+    Stopped(GroupError),
+    /// The node was shut down.
+    #[error("node is shut down")]
+    ShutDown,
+}
+
+/// A member of a group, as this node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// The member's id.
+    pub node: NodeId,
+    /// Its last known addresses, or `None` if it has never started.
+    pub addresses: Option<Addresses>,
+    /// Whether it is connected to this node, and was heard within a second (or two election timeouts, if longer).
+    pub is_alive: bool,
+    /// Whether it is the [leader](Election::leader).
+    pub is_leader: bool,
+}
+
+/// This node's part in the election of a group's leader. Created by [`Group::election`].
+///
+/// A node is a candidate from the start, unless it was opened with [`candidate(false)`](crate::NodeBuilder::candidate).
+/// Candidates have no order, and a new one does not displace a working leader.
+///
+/// ```no_run
+/// # async fn serve(fencing_token: u64) {}
+/// # async fn example(group: bequest::Group) -> Result<(), bequest::ElectionError> {
+/// loop {
+///     let leadership = group.election().leadership().await?;
+///     tokio::select! {
+///         () = serve(leadership.token()) => return Ok(()),
+///         () = leadership.lost() => println!("standing by"),
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Election {
+    pub(super) group: Group,
+}
+
+impl Election {
+    /// Waits, without a timeout, until this node leads and its state machine has applied every earlier leader's writes.
+    ///
+    /// Cancel safe. It does not [`enter`](Self::enter) the election.
+    ///
+    /// # Errors
+    /// `Stopped` or `ShutDown`.
+    pub async fn leadership(&self) -> Result<Leadership, ElectionError> {
+        let tenure = self.wait_for(Observations::tenure).await?;
+        Ok(Leadership { tenure, status: self.group.shared.status.clone() })
+    }
+
+    /// Returns the serving leader, or `None` during a failover or without ZooKeeper. This is a routing hint, not a lock.
+    pub fn leader(&self) -> Option<Leader> {
+        serving_leader(self.group.status())
+    }
+
+    /// Makes this node a candidate, if it is not one already.
+    ///
+    /// # Errors
+    /// `TimedOut` after 10 s, `Stopped` or `ShutDown`.
+    pub async fn enter(&self) -> Result<(), ElectionError> {
+        with_timeout(self.send(GroupInput::SetCandidate(true))).await
+    }
+
+    /// Withdraws this node's candidacy until it enters again or is reopened. Returns once it does not lead.
+    ///
+    /// The node remains a replica, and its [`Client`](crate::Client) keeps working. A group without a candidate has no
+    /// leader and accepts no writes.
+    ///
+    /// # Errors
+    /// `TimedOut` after 10 s, `Stopped` or `ShutDown`.
+    pub async fn leave(&self) -> Result<(), ElectionError> {
+        with_timeout(async {
+            self.send(GroupInput::SetCandidate(false)).await?;
+            self.wait_for(|seen| (!matches!(seen.role(), Role::Leader | Role::Successor)).then_some(())).await
+        })
+        .await
+    }
+
+    /// Lists the group's members, including this node, in order of their ids.
+    ///
+    /// # Errors
+    /// `TimedOut` after 10 s, `Stopped` or `ShutDown`.
+    pub async fn members(&self) -> Result<Vec<Member>, ElectionError> {
+        let mut links = with_timeout(self.links()).await?;
+        links.sort_by_key(|link| link.node);
+        let leader = self.leader().map(|leader| leader.node);
+        let silence_max = SILENCE_MIN.max(self.group.shared.election_timeout * 2);
+        let member = |MemberLink { node, addresses, silent_for, .. }| {
+            let is_alive = silent_for.is_some_and(|silence| silence < silence_max);
+            Member { node, addresses, is_alive, is_leader: leader == Some(node) }
+        };
+        Ok(links.into_iter().map(member).collect())
+    }
+
+    /// Transfers the leadership from this node to `node`, and waits until it serves. Does nothing if it leads already.
+    ///
+    /// # Errors
+    /// See [`ElectionError`]. A leader does not know which peers are candidates, so a transfer to one that is not
+    /// pauses writes for two election timeouts and returns `NotElected`.
+    pub async fn transfer_to(&self, node: u64) -> Result<(), ElectionError> {
+        let members = self.members().await?;
+        let Some(target) = members.iter().find(|member| member.node.0 == node) else {
+            return Err(ElectionError::NotAMember {
+                node,
+                members: members.iter().map(|member| member.node.0).collect(),
+            });
+        };
+        let before = self.group.status();
+        if target.is_leader {
+            return Ok(());
+        } else if before.role != Role::Leader {
+            return Err(ElectionError::NotLeader { leader: serving_leader(before) });
+        } else if !target.is_alive {
+            return Err(ElectionError::Unreachable { node });
+        }
+        let next_leader = |seen: &Observations| {
+            let status = seen.health().status;
+            (status.term > before.term).then_some(status).and_then(serving_leader)
+        };
+        let transfer = async {
+            self.send(GroupInput::TransferTo(target.node)).await?;
+            self.wait_for(next_leader).await
+        };
+        match with_timeout(transfer).await?.node.0 {
+            leader if leader == node => Ok(()),
+            leader => Err(ElectionError::NotElected { node, leader }),
+        }
+    }
+
+    /// Passes an input to the core, and waits until the status reflects it.
+    async fn send(&self, input: GroupInput) -> Result<(), ElectionError> {
+        self.group.shared.calls.send(Call::Control { group: self.group.shared.number, input });
+        self.links().await.map(drop)
+    }
+
+    pub(crate) async fn links(&self) -> Result<Vec<MemberLink>, ElectionError> {
+        let (answer, answered) = oneshot::channel();
+        // A failed send drops `answer`.
+        self.group.shared.calls.send(Call::Members { group: self.group.shared.number, answer });
+        answered.await.ok().filter(|_| self.group.status().stopped.is_none()).ok_or_else(|| self.why_stopped())
+    }
+
+    async fn wait_for<T>(&self, find: impl Fn(&Observations) -> Option<T>) -> Result<T, ElectionError> {
+        let (mut status, mut found) = (self.group.shared.status.clone(), None);
+        let is_over = |seen: &Observations| {
+            found = find(seen);
+            found.is_some() || seen.role() == Role::Stopped
+        };
+        drop(status.wait_for(is_over).await);
+        found.ok_or_else(|| self.why_stopped())
+    }
+
+    fn why_stopped(&self) -> ElectionError {
+        self.group.status().stopped.map_or(ElectionError::ShutDown, ElectionError::Stopped)
+    }
+}
+
+/// One period in which this node leads. Dropping it does not end the leadership.
+///
+/// A paused or partitioned node learns late that it was replaced: without ZooKeeper, only after its session timeout.
+/// Protect external resources with the [`token`](Self::token).
+#[derive(Clone, Debug)]
+pub struct Leadership {
+    tenure: Tenure,
+    status: watch::Receiver<Observations>,
+}
+
+impl Leadership {
+    /// The fencing token: the log index of the first entry of this leader's term. Every later leader has a higher one.
+    ///
+    /// An external resource should reject a request whose token is below the highest that it has seen.
+    pub fn token(&self) -> u64 {
+        self.tenure.token
+    }
+
+    /// Returns whether [`lost`](Self::lost) would return now. Once true, it stays true.
+    pub fn is_lost(&self) -> bool {
+        self.status.borrow().tenure() != Some(self.tenure)
+    }
+
+    /// Waits until this node steps down, learns that it was replaced, or stops. Cancel safe.
+    ///
+    /// Also returns if the Raft thread is stalled for two seconds. If no other node has taken over when it resumes,
+    /// [`Election::leadership`] returns the same token again.
+    pub async fn lost(&self) {
+        drop(self.status.clone().wait_for(|seen| seen.tenure() != Some(self.tenure)).await);
+    }
+}
+
+fn serving_leader(status: GroupStatus) -> Option<Leader> {
+    status.leader.filter(|_| matches!(status.mode, Mode::Full | Mode::Solo))
+}
+
+async fn with_timeout<T>(request: impl Future<Output = Result<T, ElectionError>>) -> Result<T, ElectionError> {
+    tokio::time::timeout(TIMEOUT, request).await.unwrap_or(Err(ElectionError::TimedOut(TIMEOUT)))
+}

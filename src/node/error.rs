@@ -1,0 +1,113 @@
+//! Errors from opening a node, joining a group and transferring leadership.
+
+use std::time::Duration;
+
+use super::config::ConfigError;
+use crate::error::{GroupError, NodeError};
+use crate::ops::bootstrap::BootstrapError;
+
+/// An error from [`Node::open`](crate::Node::open). Nothing is left running.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// The configuration is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Storage(#[from] bequest_storage::StorageError),
+    /// The peer port cannot be listened on.
+    #[error("cannot listen for peers: address={address} cause={source}; stop what uses it, or choose another")]
+    Listen {
+        /// The address.
+        address: String,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
+    /// ZooKeeper closes the connection on requests of the size that this node needs.
+    #[error(
+        "zookeeper takes no request of bytes={bytes}: raise jute.maxbuffer to at least {} on all of its servers",
+        bequest_recovery::zookeeper::FRAME_BYTES_MAX
+    )]
+    RequestTooLarge {
+        /// The size that was tried.
+        bytes: usize,
+    },
+    /// The node cannot register in the cluster.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    /// The system refused a thread.
+    #[error("cannot start a thread: cause={0}")]
+    Thread(std::io::Error),
+    /// An earlier release read the ZooKeeper address as a different path, and a cluster may exist there.
+    #[error(transparent)]
+    AmbiguousAddress(BootstrapError),
+}
+
+/// An error from [`Node::join`](crate::Node::join).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum JoinError {
+    /// The group cannot run on this node.
+    #[error(transparent)]
+    Group(#[from] GroupError),
+    /// The node has ended.
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    /// The node was shut down.
+    #[error("node is shut down")]
+    ShutDown,
+    /// The group was already joined on this node. Use that handle, or reopen the node if that join failed.
+    #[error("group was joined before: name={name}")]
+    AlreadyJoined {
+        /// The name.
+        name: String,
+    },
+    /// The group name is invalid.
+    #[error("bad group name: name={name}; 1 to 64 letters, digits, _ - . and no dot first")]
+    Name {
+        /// The name.
+        name: String,
+    },
+    /// The system refused a thread.
+    #[error("cannot start a thread: {message}")]
+    Thread {
+        /// The operating system's error.
+        message: String,
+    },
+    /// The group's [API label](crate::admin::create_group_with_api) is not that of this state machine.
+    #[error(
+        "group has another API: name={name} given={} found={}; join it with its own state machine, or check the group's name",
+        api_name(.given.as_deref()),
+        api_name(.found.as_deref())
+    )]
+    #[non_exhaustive]
+    OtherApi {
+        /// The name.
+        name: String,
+        /// The label of the state machine.
+        given: Option<String>,
+        /// The label of the group.
+        found: Option<String>,
+    },
+}
+
+/// Names an API label in a message. The command line calls a group without one `kv`.
+pub(crate) fn api_name(api: Option<&str>) -> &str {
+    api.unwrap_or("kv (no label)")
+}
+
+/// An error from a leadership transfer. No data is lost.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum HandOverError {
+    /// This node does not lead.
+    #[error("not leader: nothing to hand over")]
+    NotLeader,
+    /// The transfer timed out because the node is stalled. The node steps down when it resumes.
+    #[error("still leading after {0:?}")]
+    StillLeading(Duration),
+    /// The node has ended.
+    #[error("node is shut down")]
+    ShutDown,
+}

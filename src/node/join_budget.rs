@@ -1,0 +1,69 @@
+//! Bounds the payloads that joins have loaded from the local log, and that state machines have yet to apply.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+
+use crate::client::status_watch::StatusWatch;
+use crate::replica::event::LocalGroup;
+
+/// Bytes per semaphore permit.
+const UNIT_BYTES: u64 = 1024;
+/// How long one group can hold up later joins. Its state machine may hang, or it may be unable to catch up.
+const HOLD_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct JoinBudget {
+    /// A log's size is known only once it is loaded, so one join at a time loads and then waits for room.
+    loading: Mutex<()>,
+    units: Arc<Semaphore>,
+    units_max: u32,
+}
+
+/// The room that one group's loaded payloads take. Dropping it frees the room.
+#[derive(Debug)]
+pub(super) struct Loaded {
+    permit: OwnedSemaphorePermit,
+    /// The rest of the log is applied only when a leader commits it.
+    commit: u64,
+}
+
+impl JoinBudget {
+    /// Joins get half of the node's budget for log entries.
+    pub(super) fn new(log_memory: u64) -> Self {
+        let units_max = u32::try_from(log_memory / 2 / UNIT_BYTES).unwrap_or(u32::MAX);
+        Self { loading: Mutex::new(()), units: Arc::new(Semaphore::new(units_max as usize)), units_max }
+    }
+
+    /// Runs `load`, and waits until its result fits. A log that exceeds the budget waits until it is alone.
+    pub(super) async fn load<E>(
+        &self,
+        load: impl Future<Output = Result<Option<Box<LocalGroup>>, E>>,
+    ) -> Result<(Option<Box<LocalGroup>>, Option<Loaded>), E> {
+        let _loading = self.loading.lock().await;
+        let Some(local) = load.await? else { return Ok((None, None)) };
+        let units = (local.entries.resident_bytes() / UNIT_BYTES).min(self.units_max.into()) as u32;
+        let permit = self.units.clone().acquire_many_owned(units).await.ok().filter(|_| units > 0);
+        let commit = local.commit.min(local.entries.last().index);
+        Ok((Some(local), permit.map(|permit| Loaded { permit, commit })))
+    }
+}
+
+impl Loaded {
+    /// Frees the room when the group has applied what was loaded. That may be after the join has returned.
+    pub(super) fn release_when_applied(self, mut status: StatusWatch) {
+        let Self { permit, commit } = self;
+        tokio::spawn(async move {
+            let applied = status.wait_for(|status| status.applied >= commit || status.stopped.is_some());
+            // The timer does not depend on the caller's runtime having one.
+            let timeout = async_io::Timer::after(HOLD_MAX);
+            tokio::select! {
+                _ = applied => {}
+                _ = timeout => {}
+            }
+            drop(permit);
+        });
+    }
+}

@@ -1,0 +1,237 @@
+//! Starts the parts of a node and connects them to the event loop.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bequest_lifeline::Lifeline;
+use bequest_recovery::address::Address;
+use bequest_recovery::keeper::Keeper;
+use bequest_recovery::record::{Addresses, Uuid};
+use bequest_recovery::zookeeper::{Config as KeeperConfig, ZooKeeper};
+use bequest_storage::{GroupUuid, Store};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use super::cluster::cluster_exists;
+use super::config::NodeConfig;
+use super::error::OpenError;
+use super::local_store::{check_identity, open_store};
+use super::settings::Settings;
+use super::threads::Threads;
+use crate::driver::apply::Machines;
+use crate::driver::disk::Disk;
+use crate::driver::event_loop::inputs::{channels, Calls};
+use crate::driver::event_loop::raft::{CloseSession, Driver, NodeState};
+use crate::driver::event_loop::thread::RaftThread;
+use crate::driver::inbox::{Inbox, Input};
+use crate::driver::monitor::store::StoreStatistics;
+use crate::driver::monitor::watchdog::Watchdog;
+use crate::driver::monitor::zookeeper::{ZooKeeperMeter, ZooKeeperStatistics};
+use crate::driver::net::{self, counters::Counters, peers::Peers, runtime::IoRuntime};
+use crate::driver::requester::{Requester, Waiting};
+use crate::driver::sandbox::Sink;
+#[cfg(feature = "object-store")]
+use crate::driver::store::Stores;
+use crate::error::NodeError;
+use crate::ops::bootstrap::{check_legacy_path, warn_if_unprotected};
+use crate::ops::monitor::Monitor;
+use crate::replica::event::{Config, Event, NodeId};
+
+/// Maximum segments in flight across all groups. More would not speed ZooKeeper up, and groups that wait form larger
+/// batches.
+const APPENDS_IN_FLIGHT: usize = 64;
+
+/// Handles to the started parts of a node.
+pub(super) struct Components {
+    pub(super) inbox: Inbox,
+    pub(super) calls: Calls,
+    pub(super) counters: Arc<Counters>,
+    pub(super) monitor: Monitor,
+    pub(super) requester: Requester,
+    pub(super) state: watch::Receiver<NodeState>,
+    pub(super) store: Store,
+    /// The groups that have a local log, by name.
+    pub(super) local: HashMap<String, GroupUuid>,
+    pub(super) threads: Threads,
+    pub(super) peer_address: String,
+}
+
+pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Components, OpenError> {
+    let address = config.check()?;
+    settings.check(config)?;
+    let runtime = IoRuntime::start().map_err(OpenError::Thread)?;
+    let raft_thread = RaftThread::start(runtime.handle().clone()).map_err(OpenError::Thread)?;
+    let (inbox, calls, receiver) = channels();
+    let waiting = Arc::<Waiting>::default();
+    let sink = event_sink(inbox.clone(), waiting.clone());
+    let (keeper, close_session) = match &settings.sandbox {
+        Some(sandbox) => (sandbox.connect(NodeId(config.id), sink), Box::pin(async {}) as CloseSession),
+        None => connect(config, &address, &raft_thread, inbox.clone(), sink),
+    };
+    let requester = Requester::new(&keeper, waiting);
+    let open_local = async {
+        let (store, local) = open_store(config, settings.storage.clone()).await?;
+        let cluster = check_identity(&store, config.id)?;
+        Ok::<_, OpenError>((store, local, cluster, listen(config, &runtime).await?))
+    };
+    // Local errors are returned immediately, even without ZooKeeper. ZooKeeper errors wait for the store to open, so
+    // that no background task holds the directory when the caller retries.
+    let find_cluster = async {
+        // This goes first because it logs while ZooKeeper is unreachable.
+        let exists = cluster_exists(&requester, &address).await;
+        Ok(check_legacy_path(&config.keeper).await.map_err(OpenError::AmbiguousAddress).and(exists))
+    };
+    let ((store, local, cluster, listener), exists) = tokio::try_join!(open_local, find_cluster)?;
+    let exists = exists?;
+
+    let bound = listener.local_addr().map_err(|source| OpenError::Listen { address: config.listen.clone(), source })?;
+    let peer_address = config.advertised(bound.port());
+    let nonce = rand::random();
+    let lifeline = start_lifeline(&listener, nonce);
+    let counters = Arc::<Counters>::default();
+    let no_thread = OpenError::Thread;
+    let port = lifeline.as_ref().map(Lifeline::port);
+    let handle = runtime.handle().clone();
+    let tls = settings.peer_tls.clone();
+    if tls.is_none() && !bound.ip().to_canonical().is_loopback() {
+        tracing::warn!(
+            address = %bound,
+            "the peer port has no authentication: anyone who reaches it can alter this node's data; configure peer TLS \
+             (--peer-cert, --peer-key, --peer-ca)"
+        );
+    }
+    let peers = Peers::new(NodeId(config.id), nonce, port, inbox.clone(), handle.clone(), counters.clone(), tls);
+    handle.spawn(net::listener::listen(peers.clone(), listener));
+    let disk = Disk::start(store.clone(), config.id, config.disk_sync, inbox.clone()).map_err(no_thread)?;
+    let pool = Machines::start(machine_threads()).map_err(no_thread)?;
+    let (state_sender, state) = watch::channel(NodeState::Starting);
+    let statistics = Arc::<ZooKeeperStatistics>::default();
+    let store_statistics = Arc::<StoreStatistics>::default();
+    let monitor = Monitor::new(config.id, &address, statistics.clone(), counters.clone(), store_statistics.clone());
+    let driver = Driver {
+        config: core_config(config, peer_address.clone(), nonce, cluster),
+        fast_timeout: settings.fast_failover,
+        early_snapshots: settings.early_snapshots,
+        log_memory: settings.log_memory(config),
+        inbox: receiver,
+        keeper,
+        sandbox: settings.sandbox.clone(),
+        peers,
+        disk,
+        #[cfg(feature = "object-store")]
+        stores: Stores::new(inbox.clone(), handle.clone(), store_statistics),
+        watchdog: Watchdog::start().map_err(no_thread)?,
+        meter: ZooKeeperMeter::new(statistics),
+        state: state_sender,
+        close_session,
+        runtime,
+        lifeline,
+    };
+    let mut threads = Threads { pool: Some(pool), ..Threads::default() };
+    if exists {
+        if settings.sandbox.is_none() {
+            handle.spawn(warn_if_unprotected(address));
+        }
+        threads.raft = Some(raft_thread.begin(driver).map_err(no_thread)?);
+    } else {
+        tracing::warn!(%address, "no cluster at this address yet");
+        threads.waiting = Some((raft_thread, driver));
+    }
+    Ok(Components { inbox, calls, counters, monitor, requester, state, store, local, threads, peer_address })
+}
+
+/// Events for the core wait in the inbox, in order, until it starts.
+fn event_sink(inbox: Inbox, waiting: Arc<Waiting>) -> Sink {
+    Box::new(move |event| {
+        if let Some(event) = waiting.sift(event) {
+            inbox.event(Event::Keeper(event));
+        }
+    })
+}
+
+/// Starts the ZooKeeper client on the raft thread.
+fn connect(
+    config: &NodeConfig,
+    address: &Address,
+    raft_thread: &RaftThread,
+    inbox: Inbox,
+    sink: Sink,
+) -> (Arc<dyn Keeper>, CloseSession) {
+    let mut keeper = KeeperConfig::new(address.clone()).session_timeout(config.session_timeout);
+    // A single group must be able to fill its window.
+    keeper.window_shared = keeper.window_shared.max(config.segments_in_flight);
+    let mut options = bequest_recovery::zookeeper::Options::default();
+    options.prefers_fastest = true;
+    let (keeper, work) = ZooKeeper::with_options(keeper, options, sink);
+    raft_thread.spawn(async move {
+        let _failure = StopNodeOnPanic(inbox);
+        work.await;
+    });
+    let keeper = Arc::new(keeper);
+    (keeper.clone(), close_session(keeper))
+}
+
+/// Stops the node if the ZooKeeper client panics. The node would otherwise wait forever.
+struct StopNodeOnPanic(Inbox);
+
+impl Drop for StopNodeOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let message = "the zookeeper client panicked, see standard error".to_owned();
+            self.0.put(Input::Fatal(NodeError::Internal { message }));
+        }
+    }
+}
+
+/// Starts a lifeline beside the peer port. Without one, peers take longer to detect a crash.
+fn start_lifeline(listener: &TcpListener, nonce: u64) -> Option<Lifeline> {
+    let started = listener.local_addr().and_then(|address| Lifeline::start(address.ip(), nonce));
+    started
+        .inspect_err(
+            |error| tracing::info!(%error, "cannot open the lifeline port; peers will take longer to detect a crash"),
+        )
+        .ok()
+}
+
+async fn listen(config: &NodeConfig, runtime: &IoRuntime) -> Result<TcpListener, OpenError> {
+    let address = config.listen_address().to_owned();
+    let failed = |source| OpenError::Listen { address: config.listen_address().to_owned(), source };
+    // On the runtime that will use it.
+    let bound = runtime.handle().spawn(async move { TcpListener::bind(address).await }).await;
+    bound.map_err(|error| failed(std::io::Error::other(error)))?.map_err(failed)
+}
+
+/// One thread per CPU, but at least four because state machines may block.
+fn machine_threads() -> usize {
+    std::thread::available_parallelism().map_or(0, std::num::NonZero::get).clamp(4, 16)
+}
+
+fn close_session(keeper: Arc<ZooKeeper>) -> CloseSession {
+    Box::pin(async move {
+        // Another holder is about to drop it, which ends the session too, only not awaited.
+        if let Ok(keeper) = Arc::try_unwrap(keeper) {
+            drop(tokio::time::timeout(Duration::from_secs(1), keeper.close()).await);
+        }
+    })
+}
+
+fn core_config(config: &NodeConfig, peer: String, nonce: u64, cluster: Option<Uuid>) -> Config {
+    Config {
+        node: NodeId(config.id),
+        addresses: Addresses { peer, client: config.client_address.clone() },
+        nonce,
+        seed: rand::random(),
+        cluster,
+        beat: config.beat,
+        election_timeout: config.election_timeout,
+        poll: config.poll,
+        segment_bytes: config.segment_bytes,
+        segments_in_flight: config.segments_in_flight,
+        appends_in_flight: APPENDS_IN_FLIGHT,
+        proposal_bytes_in_flight: config.proposal_bytes_in_flight,
+        proposals_in_flight: config.proposals_in_flight,
+        reads_in_flight: config.reads_in_flight,
+        log_cache_bytes: config.log_cache_bytes,
+    }
+}

@@ -1,0 +1,127 @@
+//! Verifies a backup file, and creates a group from it.
+
+use std::io::BufReader;
+use std::path::PathBuf;
+
+use bequest_recovery::admin::{self, AdminError};
+use bequest_recovery::backup::{Plan, Random, RestoreError, Restored};
+use bequest_recovery::record::Uuid;
+use bequest_recovery::store::{Location, LocationError};
+
+use super::background::{self, Observer, Progress, Stage};
+use super::error::BackupError;
+use super::info::BackupInfo;
+use super::input::Input;
+use crate::ops::admin::Admin;
+use crate::ops::bootstrap::BootstrapError;
+use crate::ops::store_access::StoreAccess;
+use crate::ops::store_admin;
+
+/// Reads a whole backup file, checks it and describes it.
+///
+/// # Errors
+/// [`BackupError::Read`].
+pub async fn verify(input: impl Into<PathBuf>) -> Result<BackupInfo, BackupError> {
+    let path = input.into();
+    background::run(Observer::default(), move |mut reporter| Ok(Input::open(&path, &mut reporter)?.info)).await
+}
+
+/// Creates a new group from a backup file, and its cluster if that does not exist.
+///
+/// The group has a new UUID and is at level 2. Its nodes must start with empty data directories and states. Its indexes
+/// and terms continue at `epoch << 52`, so fencing tokens do not go back. Client sessions are dropped.
+///
+/// With the `etcd` feature, the file may also be one of `etcdctl snapshot save`. If etcd itself wrote it, the defaults
+/// are those of `ImportJob`.
+///
+/// The whole file is verified before anything is changed, and an existing group is never overwritten. If the restore
+/// fails or is cancelled, no node can join the group until the same restore has been repeated.
+#[derive(Debug)]
+#[must_use]
+pub struct RestoreJob {
+    input: PathBuf,
+    epoch: u64,
+    name: Option<String>,
+    members: Option<Vec<u64>>,
+    /// Parsed at once, so that a URL with a secret is not kept.
+    store: Option<Result<Location, LocationError>>,
+    observer: Observer,
+}
+
+impl RestoreJob {
+    /// Prepares a restore of the file `input`.
+    ///
+    /// `epoch` must be higher than that of every earlier restore of this group, from any backup, and at most
+    /// [`EPOCH_MAX`](super::EPOCH_MAX). The first restore can use 1. Only the backup's own epoch can be checked, and that
+    /// of a deleted group whose name is reused.
+    pub fn new(input: impl Into<PathBuf>, epoch: u64) -> Self {
+        Self { input: input.into(), epoch, name: None, members: None, store: None, observer: Observer::default() }
+    }
+
+    /// Sets the new group's name. The default is the name in the backup.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: Some(name.into()), ..self }
+    }
+
+    /// Sets the new group's members. The default is the members in the backup.
+    pub fn members(self, members: &[u64]) -> Self {
+        Self { members: Some(members.to_vec()), ..self }
+    }
+
+    /// Gives the new group a snapshot store, `s3://bucket/prefix` or `file:///shared/dir`, and uploads the backup there.
+    ///
+    /// This may be the source's store, because objects are named by their group's UUID. The default is no store, even if
+    /// the source had one. The state limit is then lowered to 1 GiB if it is higher, and a larger backup is refused.
+    pub fn snapshot_store(self, url: impl AsRef<str>) -> Self {
+        Self { store: Some(Location::parse(url.as_ref())), ..self }
+    }
+
+    /// Calls `observe` frequently, on the job's thread.
+    pub fn on_progress(self, observe: impl FnMut(Progress) + Send + 'static) -> Self {
+        Self { observer: Observer::new(observe), ..self }
+    }
+
+    /// Restores into the cluster of `admin`. Returns the new group, and the description of the file.
+    ///
+    /// # Errors
+    /// [`BackupError::Read`], [`BackupError::Bootstrap`] or [`BackupError::Restore`].
+    pub async fn run(self, admin: &Admin) -> Result<(Restored, BackupInfo), BackupError> {
+        let (Self { input: path, epoch, name, members, store, observer }, admin) = (self, admin.clone());
+        let (store, access) = (store.transpose().map_err(BootstrapError::StoreUrl)?, StoreAccess::default());
+        // Verifying the file can take long, so missing credentials are reported first.
+        if let Some(store) = &store {
+            access.client(&store.to_string()).map_err(|error| unusable(store, error.cause))?;
+        }
+        background::run(observer, move |mut reporter| {
+            let Input { file, summary, info } = Input::open(&path, &mut reporter)?;
+            let (name, members) = (name.as_ref().unwrap_or(&info.name), members.as_ref().unwrap_or(&info.members));
+            let plan = Plan::new(summary, name, members, epoch, store.as_ref()).map_err(BackupError::Restore)?;
+            let (caller, zk) = (reporter.caller(), admin.connection().operation());
+            if let Some(store) = &store {
+                caller.block_on(probe(&admin, name, store))??;
+            }
+            caller.block_on(admin.create_cluster())??;
+            let input = BufReader::new(reporter.watch(Stage::Uploading, file, plan.input_bytes()));
+            let random = Random { uuid: Uuid(rand::random()), nonce: rand::random() };
+            match caller.block_on(plan.run(&zk, &access, input, random))? {
+                Ok(restored) => Ok((restored, info)),
+                Err(RestoreError::File(cause)) => Err(BackupError::read(&path, cause)),
+                Err(error) => Err(BackupError::Restore(error)),
+            }
+        })
+        .await
+    }
+}
+
+/// Tests the store before its URL is bound to the name. Nothing is uploaded if the group is in use.
+async fn probe(admin: &Admin, name: &str, store: &Location) -> Result<(), BackupError> {
+    match admin::read(&admin.connection().operation(), name).await {
+        Ok(view) if !view.ballot.is_deleted() && !view.ballot.is_restoring() => Ok(()),
+        Err(error @ AdminError::NoAnswer { .. }) => Err(BackupError::Restore(error.into())),
+        _ => store_admin::probe(admin.connection(), store).await.map_err(|cause| unusable(store, cause)),
+    }
+}
+
+fn unusable(store: &Location, cause: String) -> BackupError {
+    BootstrapError::StoreUnusable { url: store.to_string(), cause }.into()
+}

@@ -1,0 +1,127 @@
+//! Backs up a group from ZooKeeper and its snapshot store.
+
+use std::io;
+use std::path::PathBuf;
+
+use bequest_recovery::backup::Metadata;
+use bequest_recovery::export::{export, ExportError, Part};
+
+use super::background::{self, Observer, Progress, Reporter, Stage};
+use super::error::BackupError;
+use super::info::BackupInfo;
+use super::output::{Output, Writer};
+use super::spool::Spool;
+use crate::ops::admin::Admin;
+use crate::ops::store_access::StoreAccess;
+
+/// Writes a group's newest snapshot and the log after it to a file.
+///
+/// The backup is consistent, and contains every write that was acknowledged before it began. The group may be under
+/// load, or have no running node. The file is readable only by its owner, and replaces an existing one only once it is
+/// complete and synced.
+///
+/// A group's snapshot store is read with this process's credentials. Its WAL is then also kept in a temporary file beside
+/// the output.
+#[derive(Debug)]
+#[must_use]
+pub struct BackupJob {
+    group: String,
+    output: PathBuf,
+    observer: Observer,
+}
+
+impl BackupJob {
+    /// Prepares a backup of `group` to the file `output`.
+    pub fn new(group: impl Into<String>, output: impl Into<PathBuf>) -> Self {
+        Self { group: group.into(), output: output.into(), observer: Observer::default() }
+    }
+
+    /// Calls `observe` frequently, on the job's thread.
+    pub fn on_progress(self, observe: impl FnMut(Progress) + Send + 'static) -> Self {
+        Self { observer: Observer::new(observe), ..self }
+    }
+
+    /// Makes the backup from the cluster of `admin`.
+    ///
+    /// # Errors
+    /// [`BackupError::Export`] or [`BackupError::Write`].
+    pub async fn run(self, admin: &Admin) -> Result<BackupInfo, BackupError> {
+        let (Self { group, output: path, observer }, admin) = (self, admin.clone());
+        background::run(observer, move |reporter| {
+            let caller = reporter.caller();
+            let output = Output::create(&path, &caller)?;
+            let mut sink = Sink { output: &output, reporter, draft: None };
+            let (zk, store, mut take) =
+                (admin.connection().operation(), StoreAccess::default(), |part: Part<'_>| sink.take(part));
+            let summary = match caller.block_on(export(&zk, Some(&store), &group, Some(rand::random()), &mut take))? {
+                Ok(summary) => summary,
+                Err(ExportError::Sink(cause)) => return Err(output.error(cause)),
+                Err(error) => return Err(BackupError::Export(error)),
+            };
+            if let Some(defect) = &summary.fallback {
+                tracing::warn!(group, %defect, "the newest snapshot is corrupt; the backup uses the previous one");
+            }
+            let metadata = Metadata::of(&summary.view, summary.end.term);
+            let draft = sink.draft.expect("an export begins with a start");
+            draft.writer.finish(&metadata).map(drop).map_err(|cause| output.error(cause))?;
+            Ok(BackupInfo::new(metadata, summary.end.index, output.commit(&caller)?))
+        })
+        .await
+    }
+}
+
+struct Sink<'a> {
+    output: &'a Output,
+    reporter: Reporter,
+    draft: Option<Draft>,
+}
+
+/// The file since the export last started.
+struct Draft {
+    writer: Writer,
+    /// The WAL is read first, but follows the offloaded entries in the file.
+    wal: Option<Spool>,
+    /// The size of everything but the WAL.
+    announced_bytes: u64,
+    /// Known once the WAL has been read.
+    total_bytes: Option<u64>,
+}
+
+impl Sink<'_> {
+    fn take(&mut self, part: Part<'_>) -> io::Result<()> {
+        if let Part::Start { base, wal_base, bytes, .. } = part {
+            // The old writer flushes its buffer when it is dropped.
+            self.draft = None;
+            let wal = (base != wal_base).then(|| Spool::create(self.output.directory(), wal_base)).transpose()?;
+            let writer = self.output.start(base.index)?;
+            self.draft = Some(Draft { writer, wal, announced_bytes: bytes, total_bytes: None });
+        }
+        let draft = self.draft.as_mut().expect("an export begins with a start");
+        draft.add(part)?;
+        let bytes = draft.bytes();
+        self.reporter.report(Stage::Writing, bytes, draft.total_bytes.map(|total| total.max(bytes)))
+    }
+}
+
+impl Draft {
+    fn add(&mut self, part: Part<'_>) -> io::Result<()> {
+        if self.total_bytes.is_none() && matches!(part, Part::Offloaded(_) | Part::Chunk(_)) {
+            self.total_bytes = Some(self.bytes() + self.announced_bytes);
+        }
+        match (part, &mut self.wal) {
+            (Part::Start { .. }, _) => Ok(()),
+            (Part::Entry(entry), Some(wal)) => wal.push(&entry),
+            (Part::Entry(entry) | Part::Offloaded(entry), _) => self.writer.entry(entry),
+            (Part::Chunk(chunk), wal) => {
+                if let Some(wal) = wal.take() {
+                    wal.drain(|entry| self.writer.entry(entry))?;
+                }
+                self.writer.chunk(&chunk)
+            }
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.writer.bytes() + self.wal.as_ref().map_or(0, Spool::bytes)
+    }
+}

@@ -1,0 +1,190 @@
+//! Examines a ZooKeeper ensemble and the cluster on it.
+//!
+//! It dials only the servers in the address, each on a session of its own. It sends reads, and transactions that change
+//! nothing. It also contacts the snapshot store that a group names, where it writes and deletes one scratch object.
+
+mod cluster;
+mod facts;
+mod owner;
+mod rebirth;
+mod report;
+mod rules;
+mod server;
+mod store;
+
+use bequest_recovery::address::Address;
+use bequest_recovery::admin::{self, GroupView};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::ops::admin::{Admin, AdminError};
+use crate::ops::heap::zookeeper_share;
+use crate::{zookeeper_heap_bytes, Limits};
+use report::Check;
+pub use report::{Diagnosis, Finding, Severity};
+use rules::Demands;
+use server::Reached;
+
+/// How much [`doctor`] reads from a group's snapshot store.
+pub const STORE_READ_BYTES: u64 = 2 << 30;
+
+/// Checks the ensemble at `zk://[user:password@]host:port,host:port/path`, and that its groups can be recovered.
+///
+/// Every group, or only `group`, is read through each server from its newest snapshot and from the fallback, which takes
+/// as long as a rebirth each time. No node has to be running, and no data is changed. Servers that are down are
+/// findings, not errors. Dropping the future stops the examination.
+///
+/// A snapshot store is checked once, with this process's credentials. If it holds more than
+/// [`STORE_READ_BYTES`], no object may be missing or empty, but only a sample of that size is verified.
+///
+/// # Errors
+/// If the address is malformed or ambiguous.
+pub async fn doctor(address: &str, group: Option<&str>) -> Result<Diagnosis, AdminError> {
+    doctor_with_read_limit(address, group, STORE_READ_BYTES).await
+}
+
+/// Like [`doctor`], but reads up to about `store_read_bytes` from each group's snapshot store.
+///
+/// # Errors
+/// As for [`doctor`].
+pub async fn doctor_with_read_limit(
+    address: &str,
+    group: Option<&str>,
+    store_read_bytes: u64,
+) -> Result<Diagnosis, AdminError> {
+    let (address, group, runtime) = (address.to_owned(), group.map(str::to_owned), Handle::current());
+    let (mut sender, result) = oneshot::channel();
+    // Hashing whole snapshots would hold up the caller's other tasks.
+    tokio::task::spawn_blocking(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                examined = Box::pin(examine(&address, group.as_deref(), store_read_bytes)) => drop(sender.send(examined)),
+                () = sender.closed() => {}
+            }
+        });
+    });
+    result.await.expect("the examination does not panic")
+}
+
+async fn examine(address: &str, group: Option<&str>, store_read_bytes: u64) -> Result<Diagnosis, AdminError> {
+    let (parsed, mut findings): (Address, _) = (address.parse()?, Vec::new());
+    let servers = reach(&parsed, &mut findings).await;
+    if servers.is_empty() {
+        findings.push(Check::new("rebirth").unchecked("nothing else was checked", "make a server reachable first"));
+    } else {
+        // This refuses an address that an earlier release read differently.
+        Admin::connect(address).await?;
+        let demands = Box::pin(check_cluster(&parsed, &servers, group, store_read_bytes, &mut findings)).await;
+        for Reached { server, answers, .. } in &servers {
+            findings.extend(rules::server(&server.to_string(), answers, demands));
+        }
+        let answers: Vec<_> = servers.iter().map(|server| &server.answers).collect();
+        findings.extend(rules::ensemble(&answers, parsed.servers.len(), demands));
+    }
+    let mut diagnosis = Diagnosis { findings };
+    diagnosis.sort();
+    Ok(diagnosis)
+}
+
+/// Returns the servers that answer.
+async fn reach(address: &Address, findings: &mut Vec<Finding>) -> Vec<Reached> {
+    let attempts = address.servers.iter().map(|server| Reached::connect(address, server));
+    let mut reached = Vec::new();
+    for (server, attempt) in address.servers.iter().zip(futures::future::join_all(attempts).await) {
+        let check = Check::new("server").server(server);
+        match attempt {
+            Ok(server) => {
+                findings
+                    .push(check.ok(format!("serves as {}", server.answers.srvr.text("Mode").unwrap_or("a member"))));
+                findings.extend([server.check_latency().await, server.check_request_size().await]);
+                reached.push(server);
+            }
+            Err(cause) => {
+                let remedy = "start it, and check its quorum, the address, the credentials and the TLS options";
+                findings.push(check.error(format!("does not serve: {cause}"), remedy));
+                let rebirth = Check::new("rebirth").server(server);
+                findings
+                    .push(rebirth.unchecked("its data and settings were not read", "run this again once it serves"));
+            }
+        }
+    }
+    reached
+}
+
+async fn check_cluster(
+    address: &Address,
+    servers: &[Reached],
+    only: Option<&str>,
+    store_read_bytes: u64,
+    findings: &mut Vec<Finding>,
+) -> Demands {
+    let mut names = cluster::group_names(servers, &address.chroot, findings).await;
+    if names.is_empty() && only.is_none() {
+        let remedy = "fix the errors about the cluster, or create a group with `bequest init`";
+        findings.push(Check::new("rebirth").unchecked("no group was found, so no data or ACL was checked", remedy));
+        return Demands::default();
+    }
+    names.extend(only.map(str::to_owned));
+    let (mut demands, mut total) = (Demands::default(), Limits::default());
+    for name in &names {
+        let is_wanted = only.is_none_or(|only| only == name);
+        match read_group(servers, name).await {
+            Ok((_, view)) if view.ballot.is_deleted() && only != Some(name) => {}
+            Ok((server, view)) => {
+                // The heap must hold all groups, including those that are not examined.
+                let Limits { wal_bytes, wal_segments, state_bytes } = limits_in_zookeeper(server, &view).await;
+                total.wal_bytes = total.wal_bytes.saturating_add(wal_bytes);
+                total.wal_segments = total.wal_segments.saturating_add(wal_segments);
+                total.state_bytes = total.state_bytes.saturating_add(state_bytes);
+                demands.heap_bytes = Some(zookeeper_heap_bytes(&total));
+                if is_wanted {
+                    demands.has_first_release |= check_group(server, &view, findings).await;
+                    findings.extend(rebirth::check(servers, &view, store_read_bytes).await);
+                }
+            }
+            Err(error) if is_wanted => findings.push(Check::new("rebirth").group(name).failed(error)),
+            Err(_) => {}
+        }
+    }
+    findings.push(Check::new("rebirth").unchecked(
+        "the data is not loaded into a state machine",
+        "to test a whole recovery, replace a follower's data as the runbook shows under \"Replace a node\"",
+    ));
+    let reached = Address { servers: servers.iter().map(|server| server.server.clone()).collect(), ..address.clone() };
+    findings.push(cluster::acls(&reached).await);
+    demands
+}
+
+async fn limits_in_zookeeper(server: &Reached, view: &GroupView) -> Limits {
+    if view.snapshot_store().is_none() {
+        return view.limits();
+    }
+    // The rebirth check reports an unreadable manifest.
+    let progress = admin::move_progress(&server.connection.operation(), view).await;
+    zookeeper_share(&view.limits(), progress.map_or(0, admin::MoveProgress::zookeeper_bytes))
+}
+
+/// Reads a group's metadata through the first server that has it. `servers` must not be empty.
+async fn read_group<'a>(servers: &'a [Reached], name: &str) -> Result<(&'a Reached, GroupView), AdminError> {
+    let mut failure = AdminError::NoSuchCluster;
+    for server in servers {
+        match admin::read(&server.connection.operation(), name).await {
+            Ok(view) => return Ok((server, view)),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+/// Returns whether a member was last started with the first release.
+async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Finding>) -> bool {
+    findings.push(cluster::write_access(server, view).await);
+    findings.extend(cluster::anchor(server, view).await);
+    findings.extend(cluster::quota(server, &view.name).await);
+    let members = admin::members(&server.connection.operation(), &view.name).await;
+    findings.push(match &members {
+        Ok(members) => cluster::members(&view.name, members),
+        Err(error) => Check::new("members").group(&view.name).failed(error),
+    });
+    members.is_ok_and(|members| members.iter().any(|member| member.level == Some(1)))
+}

@@ -1,0 +1,138 @@
+//! Connects to one ZooKeeper server, asks it about itself, and measures its latency and request size limit.
+
+use std::io::ErrorKind;
+use std::time::{Duration, Instant};
+
+use bequest_recovery::address::{Address, Server};
+use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
+use bequest_recovery::segment::ENTRY_BYTES_MAX;
+use bequest_recovery::zookeeper::{four_letter_word, FRAME_BYTES_MAX};
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::facts::Facts;
+use super::report::{Check, Finding};
+use crate::ops::admin::AdminError;
+use crate::ops::connection::Connection;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const LATENCY_SAMPLES: usize = 11;
+/// The election timeout is at least four write latencies, so from here on it exceeds its default.
+const LATENCY_MAX: Duration = Duration::from_millis(40);
+/// The largest segment, with room for its header, paths and checks.
+const SEGMENT_REQUEST_BYTES: usize = ENTRY_BYTES_MAX + (16 << 10);
+/// The bytes of an `exists` request besides its path: number, type, length of the path and watch flag.
+const EXISTS_OVERHEAD: usize = 4 + 4 + 4 + 1;
+
+/// A server that has answered a transaction.
+pub(super) struct Reached {
+    pub(super) server: Server,
+    /// A session on this server alone.
+    pub(super) connection: Connection,
+    pub(super) answers: Answers,
+}
+
+/// The replies to the four-letter commands, and the ensemble's configuration. Those that were refused are empty.
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    pub(super) srvr: Facts,
+    pub(super) conf: Facts,
+    pub(super) mntr: Facts,
+    pub(super) envi: Facts,
+    pub(super) config: Option<Facts>,
+}
+
+impl Reached {
+    /// Returns the cause if the server cannot be used.
+    pub(super) async fn connect(address: &Address, server: &Server) -> Result<Self, String> {
+        let srvr = match timeout(TIMEOUT, four_letter_word(server, "srvr")).await {
+            // A session would retry until the timeout.
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Err(error.to_string()),
+            Ok(Ok(text)) => Facts::parse(&text),
+            _ => Facts::default(),
+        };
+        let connection = Connection::open(&Address { servers: vec![server.clone()], ..address.clone() });
+        let mut reached = Self { server: server.clone(), connection, answers: Answers::default() };
+        if reached.transact().await.is_none() {
+            return Err(match reached.connection.no_answer() {
+                AdminError::NoAnswer { last, .. } => last,
+                other => other.to_string(),
+            });
+        }
+        let (conf, mntr, envi) = tokio::join!(ask(server, "conf"), ask(server, "mntr"), ask(server, "envi"));
+        let config = reached.get("/zookeeper/config").await.map(|data| Facts::parse(&String::from_utf8_lossy(&data)));
+        reached.answers = Answers { srvr, conf, mntr, envi, config };
+        Ok(reached)
+    }
+
+    /// Times a transaction that changes nothing. Like an append, it waits for a quorum's disks, even if it is refused.
+    async fn transact(&self) -> Option<Duration> {
+        let (started, check) = (Instant::now(), Op::Check { path: "/".to_owned(), version: 0 });
+        timeout(TIMEOUT, self.connection.multi(vec![check])).await.ok().map(|_| started.elapsed())
+    }
+
+    /// Reads an absolute path. Returns `None` if it is missing or unreadable.
+    pub(super) async fn get(&self, path: &str) -> Option<Bytes> {
+        match self.connection.send(Request::Get { path: path.to_owned(), watch: false }).await {
+            Outcome::Ok(Reply::Data(found)) => found.map(|(data, _)| data),
+            _ => None,
+        }
+    }
+
+    pub(super) async fn check_latency(&self) -> Finding {
+        let (check, mut samples) = (Check::new("latency").server(&self.server), Vec::new());
+        for _ in 0..LATENCY_SAMPLES {
+            let Some(sample) = self.transact().await else {
+                return check.error("the server stopped answering transactions", "check its log and its quorum");
+            };
+            samples.push(sample);
+        }
+        samples.sort_unstable();
+        let (median, max) = (samples[LATENCY_SAMPLES / 2], samples[LATENCY_SAMPLES - 1]);
+        let message = format!("transactions from this host take {median:.1?} (median), and at most {max:.1?}");
+        if median <= LATENCY_MAX {
+            return check.ok(message);
+        }
+        check.warning(message, "give dataLogDir its own fast disk, and check the network and garbage collection")
+    }
+
+    pub(super) async fn check_request_size(&self) -> Finding {
+        let (check, mut rejected) = (Check::new("request_size").server(&self.server), None);
+        let mut accepted = 0;
+        for bytes in [FRAME_BYTES_MAX, SEGMENT_REQUEST_BYTES, 256 << 10, 64 << 10, 4 << 10] {
+            match self.accepts(bytes).await {
+                Some(true) => {
+                    accepted = bytes;
+                    break;
+                }
+                Some(false) => rejected = Some(bytes),
+                None => return check.unchecked("the server stopped answering", "check its log, and run this again"),
+            }
+        }
+        let Some(rejected) = rejected else { return check.ok(format!("accepts requests of {accepted} bytes")) };
+        let message = format!("accepts requests of {accepted} bytes, but closes the connection at {rejected}");
+        let remedy = format!("set jute.maxbuffer to {FRAME_BYTES_MAX} or more, and do not lower largeRequestMaxBytes");
+        if accepted >= SEGMENT_REQUEST_BYTES {
+            return check.warning(message, remedy);
+        }
+        check.error(format!("{message}, so large writes and snapshots fail"), remedy)
+    }
+
+    /// Sends a read of this size. An oversized transaction could instead break the link between two servers.
+    async fn accepts(&self, bytes: usize) -> Option<bool> {
+        let path = format!("/{}", "x".repeat(bytes - EXISTS_OVERHEAD - 1));
+        // A single lost connection may have another cause.
+        for _ in 0..2 {
+            match self.connection.send(Request::Exists { path: path.clone(), watch: false }).await {
+                Outcome::Unknown(_) => self.transact().await?,
+                Outcome::Ok(_) | Outcome::Refused(_) => return Some(true),
+            };
+        }
+        Some(false)
+    }
+}
+
+async fn ask(server: &Server, command: &'static str) -> Facts {
+    let reply = timeout(TIMEOUT, four_letter_word(server, command)).await;
+    reply.ok().and_then(Result::ok).map(|text| Facts::parse(&text)).unwrap_or_default()
+}

@@ -1,0 +1,125 @@
+//! A rehearsed failover: checks that a transfer of leadership is safe, makes it, and measures the downtime.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use crate::client::election::ElectionError;
+use crate::client::group::Group;
+use crate::command::Command;
+use crate::{Client, ProposeError, ReasonCode, Role};
+
+/// The time in which a follower must acknowledge a new entry to count as healthy.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A completed transfer of leadership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Transfer {
+    /// The old leader.
+    pub from: u64,
+    /// The new leader.
+    pub to: u64,
+    /// The longest time that a write on the old leader waited, including forwarding to the new one.
+    pub downtime: Duration,
+    /// The time of a write before the transfer, for comparison.
+    pub baseline: Duration,
+}
+
+/// An error from [`drill`]. No write is lost in any case.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DrillError {
+    /// This node is not a working leader. Nothing was done.
+    #[error("not a working leader: role={role:?} reason_code={reason_code}; run the drill on a healthy leader")]
+    NotLeader {
+        /// This node's role.
+        role: Role,
+        /// Its condition.
+        reason_code: ReasonCode,
+    },
+    /// A write failed before the transfer. Nothing was done.
+    #[error("the group does not accept writes: {0}")]
+    NotWritable(ProposeError),
+    /// No follower, or not the requested one, is connected and up to date. Nothing was done.
+    #[error("no healthy follower: {found}; start another member, and wait until it has caught up")]
+    NoHealthyFollower {
+        /// Why each follower does not qualify.
+        found: String,
+    },
+    /// The transfer failed. The error says whether the leader has changed.
+    #[error(transparent)]
+    Transfer(#[from] ElectionError),
+    /// A write failed during the transfer, so the leader may have changed.
+    #[error("writes did not resume: {0}; check the group's health")]
+    NotResumed(ProposeError),
+}
+
+/// Transfers leadership from this node to `to`, or to any healthy follower, and measures how long writes wait.
+///
+/// The writes are empty entries, which never reach the state machine. To return the leadership, call this on the new
+/// leader with [`Transfer::from`].
+///
+/// # Errors
+/// See [`DrillError`].
+pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillError> {
+    let (health, client) = (group.health(), group.client());
+    let Some(from) = health.status.leader.as_ref().filter(|_| health.is_serving_leader()).map(|own| own.node.0) else {
+        return Err(DrillError::NotLeader { role: health.status.role, reason_code: health.reason_code });
+    };
+    let (index, baseline) = write(&client).await.map_err(DrillError::NotWritable)?;
+    let to = healthy_follower(group, from, to, index).await?;
+
+    let election = group.election();
+    let (mut transfer, mut transferred) = (pin!(election.transfer_to(to)), false);
+    let mut downtime = Duration::ZERO;
+    loop {
+        // Only a write that starts after the transfer proves that the new leader commits.
+        let (is_last, mut probe) = (transferred, pin!(write(&client)));
+        let written = loop {
+            tokio::select! {
+                biased;
+                result = &mut transfer, if !transferred => transferred = result.map(|()| true)?,
+                written = &mut probe => break written,
+            }
+        };
+        downtime = downtime.max(written.map_err(DrillError::NotResumed)?.1);
+        if is_last {
+            return Ok(Transfer { from, to, downtime, baseline });
+        }
+    }
+}
+
+/// Commits an empty entry. Returns its index and the time that this took.
+async fn write(client: &Client) -> Result<(u64, Duration), ProposeError> {
+    let started = Instant::now();
+    Ok((client.submit_encoded(Command::Internal.encode()).await?.index, started.elapsed()))
+}
+
+/// Waits for a connected follower that has acknowledged `index`.
+async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u64) -> Result<u64, DrillError> {
+    let (election, deadline) = (group.election(), Instant::now() + CATCH_UP_TIMEOUT);
+    loop {
+        // Read first, so that a later lag can only understate what a follower has.
+        let commit = group.status().commit;
+        let mut followers = election.links().await?;
+        followers.retain(|link| link.node.0 != own && wanted.is_none_or(|wanted| wanted == link.node.0));
+        let mut found = Vec::new();
+        for link in &followers {
+            found.push(match (link.silent_for, link.lag) {
+                (Some(_), Some(lag)) if commit.saturating_sub(lag) >= index => return Ok(link.node.0),
+                (Some(_), _) => format!("node {} does not acknowledge new entries", link.node.0),
+                (None, _) => format!("node {} is not connected", link.node.0),
+            });
+        }
+        if followers.is_empty() {
+            found.push(
+                wanted.map_or("the group has one member".to_owned(), |node| format!("node {node} is no follower")),
+            );
+        }
+        if followers.iter().all(|link| link.silent_for.is_none()) || Instant::now() >= deadline {
+            return Err(DrillError::NoHealthyFollower { found: found.join(", ") });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

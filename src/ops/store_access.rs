@@ -1,0 +1,45 @@
+//! Access to a snapshot store outside the core, for backups, restores and checks.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use bequest_recovery::export::{ObjectStore, StoreError};
+use bequest_recovery::store::{Location, Reply, Request};
+
+use super::store_admin::{self, Client};
+
+/// An operation can have run for hours, so it outlasts a restart of the store.
+const RETRY_TIME: Duration = Duration::from_secs(120);
+
+/// Sends the requests of one operation on one group. The first request opens the client.
+pub(crate) struct StoreAccess {
+    client: OnceLock<Result<Client, String>>,
+    retry_time: Duration,
+}
+
+impl Default for StoreAccess {
+    fn default() -> Self {
+        Self::new(RETRY_TIME)
+    }
+}
+
+impl StoreAccess {
+    pub(crate) fn new(retry_time: Duration) -> Self {
+        Self { client: OnceLock::new(), retry_time }
+    }
+
+    /// Contacts nothing.
+    pub(super) fn client(&self, url: &str) -> Result<&Client, StoreError> {
+        let open = || store_admin::open(&Location::parse(url).map_err(|error| error.to_string())?, self.retry_time);
+        self.client.get_or_init(open).as_ref().map_err(|cause| StoreError::new(url, cause))
+    }
+}
+
+impl ObjectStore for StoreAccess {
+    async fn request(&self, url: &str, request: Request) -> Result<Reply, StoreError> {
+        match self.client(url)?.execute(request).await {
+            Reply::Failed(cause) => Err(StoreError::new(url, cause)),
+            reply => Ok(reply),
+        }
+    }
+}
