@@ -11,7 +11,7 @@ use std::time::Duration;
 use bequest::command::Command;
 use bequest::replica::event::{Apply, Config, Effect, Event, GroupNumber, MachineEvent, NodeId, Now, Token};
 use bequest::replica::status::Role;
-use bequest::replica::Core;
+use bequest::replica::{Core, Options};
 use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, SessionNumber};
 use bequest_recovery::model::{SessionId, ZooModel};
@@ -53,7 +53,7 @@ impl Rig {
             let outcome = zoo.execute(session, &request);
             assert!(matches!(outcome, Outcome::Ok(_)), "founding was refused: {outcome:?}");
         }
-        let core = Core::new(config());
+        let core = Core::with_options(config(), &Options::default());
         let mut rig = Self { core, zoo, session, now: Now::default(), leads: false, tokens: 0, applied: 0 };
         rig.turn(vec![Event::Keeper(KeeperEvent::Connected { session: SESSION, timeout_ms: 6000 })]);
         rig.turn(vec![Event::Join { group: GROUP, name: NAME.to_owned(), local: None, applied: 0 }]);

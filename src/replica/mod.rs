@@ -73,6 +73,7 @@ pub mod input;
 mod liveness;
 mod message;
 mod node;
+mod options;
 mod raft;
 pub mod status;
 
@@ -81,3 +82,4 @@ pub use context::sizes::PROPOSAL_BYTES_MAX;
 pub use event::default_limits;
 pub use group::proposal_bytes_max;
 pub use node::{Core, MemberLink};
+pub use options::Options;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bequest::replica::event::{Config, Effect, Event, GroupNumber, Incarnation, NodeId, Token};
 use bequest::replica::input::{GroupInput, Input};
 use bequest::replica::status::{GroupStatus, Role};
-use bequest::replica::Core;
+use bequest::replica::{Core, Options};
 use bequest_recovery::keeper::KeeperEvent;
 use bequest_recovery::record::Addresses;
 use rand::Rng;
@@ -117,21 +117,7 @@ impl World {
             (0..self.groups.len()).map(|group| Host::new(self.durable, self.mix.uses_time, &disk.group(group).machine));
         let replicas: Vec<Replica> = hosts.map(Replica::new).collect();
         let window = [4, 16, 128][roll.random_range(0..3)];
-        let mut core = Core::new(config);
-        core.set_fast_timeout(self.mix.fast_timeout.map(Duration::from_micros));
-        if let Some(bytes) = self.mix.log_memory {
-            core.set_log_memory(bytes);
-        }
-        if let Some(interval) = self.mix.early_snapshots {
-            core.enable_early_snapshots(16 << 10, Duration::from_micros(interval));
-        }
-        if let Some(bytes) = self.mix.entry_bytes_max {
-            core.set_entry_bytes_max(bytes);
-        }
-        if let Some(store) = self.mix.store {
-            core.enable_store();
-            core.set_pack_bytes(store.pack_bytes);
-        }
+        let core = Core::with_options(config, &self.options());
         let process = Process {
             pid,
             place,
@@ -173,6 +159,18 @@ impl World {
         self.tell(pid, Event::Tick);
         let sync = self.roll(Part::Syncs(place)).random_range(MILLI..200 * MILLI);
         self.after(sync, Happening::DiskSync(place));
+    }
+
+    fn options(&self) -> Options {
+        let mut options = Options::default();
+        options.fast_timeout = self.mix.fast_timeout.map(Duration::from_micros);
+        options.early_snapshot_interval = self.mix.early_snapshots.map(Duration::from_micros);
+        options.early_snapshot_floor_bytes = 16 << 10;
+        options.log_memory = self.mix.log_memory;
+        options.has_store_client = self.mix.store.is_some();
+        options.entry_bytes_max = self.mix.entry_bytes_max;
+        options.pack_bytes = self.mix.store.map(|store| store.pack_bytes);
+        options
     }
 
     fn config(&self, roll: &mut Roll, place: Place, cluster: Option<bequest_recovery::record::Uuid>) -> Config {

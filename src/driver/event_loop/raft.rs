@@ -37,7 +37,7 @@ use crate::replica::event::{
 };
 use crate::replica::input::{GroupInput, Input as CoreInput};
 use crate::replica::status::{GroupStatus, ReasonCode};
-use crate::replica::Core;
+use crate::replica::{Core, Options};
 use crate::state_machine::audit::SessionAudit;
 use crate::wire::handshake::Identity;
 
@@ -147,8 +147,16 @@ pub(super) async fn run(driver: Driver) {
         close_session,
     } = driver;
     let node = config.node;
+    let options = Options {
+        fast_timeout,
+        early_snapshot_interval: early_snapshots.then_some(EARLY_SNAPSHOT_INTERVAL),
+        early_snapshot_floor_bytes: EARLY_SNAPSHOT_FLOOR_BYTES,
+        log_memory: Some(log_memory),
+        has_store_client: cfg!(feature = "object-store"),
+        ..Options::default()
+    };
     let mut raft = EventLoop {
-        core: Core::new(config),
+        core: Core::with_options(config, &options),
         inbox,
         alarm: Alarm::default(),
         keeper,
@@ -176,13 +184,6 @@ pub(super) async fn run(driver: Driver) {
         tokens: 0,
         wake_at: None,
     };
-    raft.core.set_fast_timeout(fast_timeout);
-    #[cfg(feature = "object-store")]
-    raft.core.enable_store();
-    raft.core.set_log_memory(log_memory);
-    if early_snapshots {
-        raft.core.enable_early_snapshots(EARLY_SNAPSHOT_FLOOR_BYTES, EARLY_SNAPSHOT_INTERVAL);
-    }
     let end = raft.run().await;
     raft.end(&end).await;
     match &end {

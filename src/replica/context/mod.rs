@@ -18,15 +18,18 @@ mod verification;
 use std::time::Duration;
 
 use bequest_recovery::keeper::{Request, Urgency};
+use bequest_recovery::pack::PACK_BYTES;
 
 use super::event::{Config, Effect, NodeId, Now};
 use super::message::{Body, Envelope};
+use super::Options;
 use calls::Calls;
 pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, Owner, Purpose, RegistryCall, RoleCall};
 pub(crate) use early_turns::EarlyRule;
 pub(crate) use facts::{Facts, Registered};
 pub(crate) use memory::Usage;
 pub(crate) use random::Random;
+use sizes::Sizes;
 pub(crate) use store::{StoreOwner, StorePurpose};
 
 /// The shortest delay before a retry.
@@ -50,6 +53,23 @@ impl Environment {
         let random = Random::new(config.seed);
         let (now, facts, calls, effects) = Default::default();
         Self { now, config, facts, calls, effects, random }
+    }
+
+    /// Applies the options that are on, and leaves the others as they are.
+    pub(crate) fn enable(&mut self, options: &Options) {
+        let Self { facts, calls, .. } = self;
+        if options.fast_timeout.is_some() {
+            facts.fast.set_base(options.fast_timeout);
+        }
+        if let Some(interval) = options.early_snapshot_interval {
+            calls.early.enable(EarlyRule { floor_bytes: options.early_snapshot_floor_bytes, interval });
+        }
+        if let Some(bytes) = options.log_memory {
+            calls.memory.set_budget(bytes);
+        }
+        facts.sizes = options.entry_bytes_max.map_or(facts.sizes, Sizes::new);
+        facts.store.has_client |= options.has_store_client;
+        facts.store.pack_bytes = options.pack_bytes.unwrap_or(facts.store.pack_bytes).min(PACK_BYTES);
     }
 
     pub(crate) fn context(&mut self) -> Context<'_> {

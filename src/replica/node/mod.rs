@@ -2,6 +2,7 @@
 
 mod agenda;
 mod challenge;
+mod compat;
 mod links;
 mod registry;
 mod replicas;
@@ -11,17 +12,16 @@ mod shutdown;
 use std::time::Duration;
 
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNumber};
-use bequest_recovery::pack::PACK_BYTES;
 use bequest_recovery::planted;
 use bequest_recovery::record::{Addresses, Doubt, Limits};
 
-use super::context::sizes::Sizes;
-use super::context::{ChallengeCall, EarlyRule, Environment, Owner, Registered};
+use super::context::{ChallengeCall, Environment, Owner, Registered};
 use super::event::{Config, Effect, Effects, Event, GroupNumber, MachineEvent, NodeId, Now};
 use super::group::Replica;
 use super::input::{Input, StoreCall};
 use super::liveness::{testimony, SuspicionChange, Verdict};
 use super::status::{FailoverCause, ReasonCode, StoreStatus};
+use super::Options;
 use challenge::{Challenges, Question};
 use registry::{News, Registry};
 use replicas::Replicas;
@@ -55,9 +55,14 @@ pub struct Core {
 
 impl Core {
     /// Creates a core. It starts working when it receives a connected ZooKeeper session.
-    pub fn new(config: Config) -> Self {
+    ///
+    /// # Panics
+    /// If [`Options::entry_bytes_max`] is out of range.
+    pub fn with_options(config: Config, options: &Options) -> Self {
+        let mut env = Environment::new(config);
+        env.enable(options);
         Self {
-            env: Environment::new(config),
+            env,
             registry: Registry::new(),
             challenges: Challenges::default(),
             replicas: Replicas::default(),
@@ -67,47 +72,9 @@ impl Core {
         }
     }
 
-    /// Sets the timeout for a leader that goes silent, or `None` to use the election timeout. It must not be zero.
-    ///
-    /// It takes effect between nodes that have both set one, while the follower is caught up.
-    pub fn set_fast_timeout(&mut self, timeout: Option<Duration>) {
-        self.env.facts.fast.set_base(timeout);
-    }
-
-    /// Makes leaders take a snapshot once replaying the WAL's tail would cost more than restoring the newest snapshot,
-    /// and more than restoring `floor_bytes`. A group's snapshots are at least `interval` apart, which must not be zero.
-    pub fn enable_early_snapshots(&mut self, floor_bytes: u64, interval: Duration) {
-        self.env.calls.early.enable(EarlyRule { floor_bytes, interval });
-    }
-
-    /// Sets the budget for the log entries that all groups together hold in memory. There is none by default.
-    pub fn set_log_memory(&mut self, bytes: u64) {
-        self.env.calls.memory.set_budget(bytes);
-    }
-
-    /// Returns the bytes that count against that budget, as of the last step.
+    /// Returns the bytes that count against [`Options::log_memory`], as of the last step.
     pub fn log_memory_used(&self) -> u64 {
         self.env.calls.memory.total()
-    }
-
-    /// Lowers the size above which a command is logged in parts, so that tests need no large commands.
-    ///
-    /// # Panics
-    /// Unless `bytes` is between 2 and [`PROPOSAL_BYTES_MAX`](super::PROPOSAL_BYTES_MAX).
-    pub fn set_entry_bytes_max(&mut self, bytes: usize) {
-        self.env.facts.sizes = Sizes::new(bytes);
-    }
-
-    /// Lets this node host groups with a snapshot store. It must be called before the first step.
-    ///
-    /// The driver must then execute [`Self::take_store_calls`] after every step.
-    pub fn enable_store(&mut self) {
-        self.env.facts.store.has_client = true;
-    }
-
-    /// Lowers the size of the objects in a snapshot store, so that tests need no large states.
-    pub fn set_pack_bytes(&mut self, bytes: u64) {
-        self.env.facts.store.pack_bytes = bytes.min(PACK_BYTES);
     }
 
     /// Returns the requests to snapshot stores that the steps so far have made. They may be executed in any order.

@@ -1,0 +1,29 @@
+//! The core's optional behaviour. [`Config`](super::event::Config) is exhaustive, so newer settings are declared here.
+
+use std::time::Duration;
+
+/// The options of a [`Core`](super::Core). By default, all of them are off.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Options {
+    /// Replaces the election timeout for a leader that goes silent. It must not be zero.
+    ///
+    /// It takes effect between nodes that have both set one, while the follower is caught up.
+    pub fast_timeout: Option<Duration>,
+    /// Makes leaders take a snapshot once replaying the WAL's tail would cost more than restoring the newest snapshot.
+    ///
+    /// This is the shortest time between two such snapshots of a group. It must not be zero.
+    pub early_snapshot_interval: Option<Duration>,
+    /// A tail that costs less than restoring this many bytes causes no early snapshot.
+    pub early_snapshot_floor_bytes: u64,
+    /// The budget in bytes for the log entries that all groups together hold in memory.
+    pub log_memory: Option<u64>,
+    /// The driver executes [store calls](super::input::StoreCall), so the node can host groups with a snapshot store.
+    pub has_store_client: bool,
+    /// Lowers the size above which a command is logged in parts, so that tests need no large commands.
+    ///
+    /// It must be between 2 and [`PROPOSAL_BYTES_MAX`](super::PROPOSAL_BYTES_MAX).
+    pub entry_bytes_max: Option<usize>,
+    /// Lowers the size of the objects in a snapshot store, so that tests need no large states.
+    pub pack_bytes: Option<u64>,
+}
