@@ -19,7 +19,7 @@ pub(crate) struct ZooKeeperStatistics {
     pub(crate) disconnects: Counter,
     /// The negotiated session timeout, or zero without a connection.
     pub(crate) session_timeout_ms: AtomicU64,
-    /// A moving average over about eight writes, or zero before the first.
+    /// A moving average over about eight writes, or zero before the first. It restarts with each connection.
     pub(crate) recent_write_us: AtomicU64,
 }
 
@@ -37,11 +37,15 @@ pub(crate) struct ZooKeeperMeter {
     /// When each request was submitted, and whether it is a transaction. Every request gets exactly one outcome.
     in_flight: HashMap<RequestId, (Now, bool), ahash::RandomState>,
     session: Option<SessionNumber>,
+    connected_at: Now,
+    /// The average includes a write on the current connection.
+    is_average_current: bool,
 }
 
 impl ZooKeeperMeter {
     pub(crate) fn new(statistics: Arc<ZooKeeperStatistics>) -> Self {
-        Self { statistics, in_flight: HashMap::default(), session: None }
+        let (in_flight, session, connected_at, is_average_current) = Default::default();
+        Self { statistics, in_flight, session, connected_at, is_average_current }
     }
 
     pub(crate) fn submitted(&mut self, now: Now, id: RequestId, request: &Request) {
@@ -54,7 +58,7 @@ impl ZooKeeperMeter {
             KeeperEvent::Outcome { id, ref outcome, .. } => self.answered(now, id, outcome),
             // An older session's event may arrive late.
             KeeperEvent::Connected { session, timeout_ms } if self.session <= Some(session) => {
-                self.session = Some(session);
+                (self.session, self.connected_at, self.is_average_current) = (Some(session), now, false);
                 statistics.session_timeout_ms.store(timeout_ms.max(1), Ordering::Relaxed);
             }
             KeeperEvent::Disconnected { session } | KeeperEvent::Expired { session }
@@ -74,8 +78,12 @@ impl ZooKeeperMeter {
             statistics.unanswered.inc();
         } else if is_write {
             statistics.write_latency.observe(latency.as_secs_f64());
-            let (old, new) = (statistics.recent_write_us.load(Ordering::Relaxed), latency.as_micros() as u64);
-            statistics.recent_write_us.store(if old == 0 { new } else { (old * 7 + new) / 8 }, Ordering::Relaxed);
+            // An earlier request has also waited for the connection.
+            if sent >= self.connected_at {
+                let (old, new) = (statistics.recent_write_us.load(Ordering::Relaxed), latency.as_micros() as u64);
+                let is_current = std::mem::replace(&mut self.is_average_current, true);
+                statistics.recent_write_us.store(if is_current { (old * 7 + new) / 8 } else { new }, Ordering::Relaxed);
+            }
         } else {
             statistics.read_latency.observe(latency.as_secs_f64());
         }
