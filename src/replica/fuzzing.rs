@@ -190,8 +190,8 @@ fn message(source: &mut Source<'_>, engine: &Engine, holder: Holder, peer: NodeI
 mod tests {
     use super::super::event::Incarnation;
     use super::super::message::{
-        Attempts, Beat, Forward, ForwardBody, Fragment, GroupLast, GroupVersion, Hello, RaftBytes, ReadIndex, Refused,
-        StoreCheck, StoreChecked, WalEnd,
+        Attempts, Beat, Forward, ForwardBody, Fragment, GroupLast, GroupVersion, HandOver, Hello, LeadRequest,
+        RaftBytes, ReadIndex, Refused, StoreCheck, StoreChecked, WalEnd,
     };
     use super::*;
     use crate::command::Command;
@@ -211,6 +211,7 @@ mod tests {
                 fast_timeout_micros: Some(30_000),
                 leading: vec![version.clone()],
                 succeeding: vec![version.clone()],
+                best_latency_micros: None,
             }),
             Body::Raft(RaftBytes {
                 group: group.clone(),
@@ -228,8 +229,8 @@ mod tests {
                 groups: vec![GroupLast { group: group.clone(), last: u64::MAX }],
                 newborns: vec![GroupLast { group: group.clone(), last: u64::MAX }],
             }),
-            Body::HandOver(version.clone()),
-            Body::Fetch(version),
+            Body::HandOver(HandOver { group: group.clone(), version: 4, is_for_latency: false }),
+            Body::Fetch(version.clone()),
             Body::StoreCheck(StoreCheck { group: group.clone(), version: 1, bytes: u64::MAX }),
             Body::StoreChecked(StoreChecked { group: group.clone(), version: 1, is_writable: true }),
             forward(ForwardBody::Attempts(Attempts { term: 2, origin: 9, first: u64::MAX, commands })),
@@ -244,6 +245,9 @@ mod tests {
             forward(ForwardBody::Refused(Refused { origin: 9, first: 5, last: 4, size_limit: Some(100) })),
             forward(ForwardBody::ReadRequest(ReadIndex { origin: 9, number: 1, index: 0 })),
             forward(ForwardBody::ReadReply(ReadIndex { origin: 9, number: 1, index: u64::MAX })),
+            Body::Beat(Beat { best_latency_micros: Some(22_000), ..Beat::default() }),
+            Body::LeadRequest(LeadRequest { ballots: vec![version], median_latency_micros: 11_000 }),
+            Body::HandOver(HandOver { group: group.clone(), version: 4, is_for_latency: true }),
         ];
         let seeds = bodies.map(|body| Envelope::new(Incarnation(3), Incarnation(4), body).encoded().to_vec());
         replay("envelopes", envelopes, &seeds);

@@ -19,7 +19,7 @@ pub(crate) struct Envelope {
     /// Incarnation of the receiver, as the sender knows it.
     #[prost(uint64, tag = "2")]
     pub(crate) to: u64,
-    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub(crate) body: Option<Body>,
     /// The sender's optional features, one bit each. The first release sends none and ignores their messages.
     #[prost(uint64, tag = "15")]
@@ -39,7 +39,7 @@ pub(crate) enum Body {
     Hello(Hello),
     /// The leader asks the receiver to seal.
     #[prost(message, tag = "6")]
-    HandOver(GroupVersion),
+    HandOver(HandOver),
     /// The leader's log no longer reaches back to the receiver's: fetch from the archive.
     #[prost(message, tag = "7")]
     Fetch(GroupVersion),
@@ -52,6 +52,31 @@ pub(crate) enum Body {
     /// The answer to that.
     #[prost(message, tag = "10")]
     StoreChecked(StoreChecked),
+    /// A follower that is nearer to ZooKeeper asks for the leadership. Sent only in answer to a heartbeat with a latency.
+    #[prost(message, tag = "11")]
+    LeadRequest(LeadRequest),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct HandOver {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) group: Bytes,
+    /// The version of the leader's ballot.
+    #[prost(int32, tag = "2")]
+    pub(crate) version: i32,
+    /// The transfer answers a [`LeadRequest`].
+    #[prost(bool, tag = "3")]
+    pub(crate) is_for_latency: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct LeadRequest {
+    /// The receiver's ballots that the sender is ready to take.
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) ballots: Vec<GroupVersion>,
+    /// The median duration of the sender's ZooKeeper transactions.
+    #[prost(uint64, tag = "2")]
+    pub(crate) median_latency_micros: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -168,6 +193,9 @@ pub(crate) struct Beat {
     /// The silence after which the sender may be challenged, in microseconds, if it uses fast timers.
     #[prost(uint64, optional, tag = "3")]
     pub(crate) fast_timeout_micros: Option<u64>,
+    /// The duration of the sender's fastest recent ZooKeeper transaction, if it takes part in leadership placement.
+    #[prost(uint64, optional, tag = "4")]
+    pub(crate) best_latency_micros: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -10,6 +10,8 @@ pub struct Options {
     ///
     /// It takes effect between nodes that have both set one, while the follower is caught up.
     pub fast_timeout: Option<Duration>,
+    /// Moves leadership to the node whose ZooKeeper transactions are clearly faster, among those that have this on.
+    pub lead_near_zookeeper: bool,
     /// Makes leaders take a snapshot once replaying the WAL's tail would cost more than restoring the newest snapshot.
     ///
     /// This is the shortest time between two such snapshots of a group. It must not be zero.

@@ -80,6 +80,8 @@ pub struct Keepers {
     pub appends_dropped: BTreeSet<u64>,
     /// Nodes whose way to the servers is slow.
     pub dragged: BTreeSet<u64>,
+    /// What the distance to the ensemble adds to each way of a node.
+    pub distances: BTreeMap<u64, Micros>,
     /// The servers get on with nothing until then.
     pub paused_until: Micros,
     /// Servers that apply nothing new.
@@ -209,10 +211,11 @@ impl World {
     /// How long a process' request or answer takes, one way.
     fn way(&mut self, pid: Pid, organ: Organ) -> Micros {
         let Some(mut roll) = self.roll_of(pid, organ) else { return self.mix.keeper.max };
-        let dragged =
-            self.processes.get(&pid).is_some_and(|process| self.keepers.dragged.contains(&process.place.node));
+        let node = self.processes[&pid].place.node;
+        let dragged = self.keepers.dragged.contains(&node);
+        let distance = self.keepers.distances.get(&node).copied().unwrap_or(0);
         let paused = self.keepers.paused_until.saturating_sub(self.now);
-        paused + self.takes(&mut roll, self.mix.keeper) * if dragged { DRAG } else { 1 }
+        paused + distance + self.takes(&mut roll, self.mix.keeper) * if dragged { DRAG } else { 1 }
     }
 
     pub fn serve(&mut self, pid: Pid, connection: u64) {

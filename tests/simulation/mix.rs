@@ -157,6 +157,7 @@ pub struct Mix {
     /// Whether nodes withdraw their candidacy and transfer the leadership to chosen nodes.
     pub steers_elections: bool,
     pub fast_timeout: Option<Micros>,
+    pub lead_near_zookeeper: bool,
     /// Whether every command grants a lease in group time. The mix must not make clocks run fast then.
     pub uses_time: bool,
     /// If set, a third of the commands exceed this size and are logged in parts.

@@ -117,7 +117,7 @@ impl World {
             (0..self.groups.len()).map(|group| Host::new(self.durable, self.mix.uses_time, &disk.group(group).machine));
         let replicas: Vec<Replica> = hosts.map(Replica::new).collect();
         let window = [4, 16, 128][roll.random_range(0..3)];
-        let core = Core::with_options(config, &self.options());
+        let core = Core::with_options(config, &self.options(place.node));
         let process = Process {
             pid,
             place,
@@ -161,9 +161,10 @@ impl World {
         self.after(sync, Happening::DiskSync(place));
     }
 
-    fn options(&self) -> Options {
+    fn options(&self, node: u64) -> Options {
         let mut options = Options::default();
         options.fast_timeout = self.mix.fast_timeout.map(Duration::from_micros);
+        options.lead_near_zookeeper = self.mix.lead_near_zookeeper && !self.network.without_features.contains(&node);
         options.early_snapshot_interval = self.mix.early_snapshots.map(Duration::from_micros);
         options.early_snapshot_floor_bytes = 16 << 10;
         options.log_memory = self.mix.log_memory;

@@ -12,6 +12,7 @@ mod large;
 mod lives;
 mod membership;
 mod passes;
+mod placement;
 mod reads;
 mod repair;
 mod seals;
@@ -85,6 +86,18 @@ schedules! {
     elections::fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link,
     elections::a_needless_fast_failover_slows_both_nodes_down,
     elections::fast_timers_apply_during_a_small_snapshot,
+    placement::leadership_follows_zookeepers_leader_without_failing_a_call,
+    placement::a_small_or_brief_gain_moves_no_leadership,
+    placement::noise_moves_no_leadership,
+    placement::load_on_the_leader_moves_no_leadership,
+    placement::alternating_latencies_move_leadership_ever_more_rarely,
+    placement::placement_needs_the_option_on_both_nodes,
+    placement::a_requested_transfer_is_undone_only_after_minutes,
+    placement::a_restarted_node_gets_the_leadership_back,
+    placement::the_nearest_candidate_ends_up_leading,
+    placement::a_node_whose_disk_hung_does_not_ask_for_the_leadership,
+    placement::a_node_without_the_store_does_not_ask_for_the_leadership,
+    placement::many_groups_move_with_one_measurement,
     membership::all_members_are_replaced_without_failing_a_call,
     membership::dead_members_are_replaced_without_losing_a_write,
     membership::a_removed_node_does_not_win_with_a_delayed_seal,

@@ -71,6 +71,7 @@ impl NodeState {
 pub(crate) struct Driver {
     pub(crate) config: Config,
     pub(crate) fast_timeout: Option<Duration>,
+    pub(crate) lead_near_zookeeper: bool,
     pub(crate) early_snapshots: bool,
     pub(crate) log_memory: u64,
     pub(crate) inbox: Inputs,
@@ -130,6 +131,7 @@ pub(super) async fn run(driver: Driver) {
     let Driver {
         config,
         fast_timeout,
+        lead_near_zookeeper,
         early_snapshots,
         log_memory,
         inbox,
@@ -149,6 +151,7 @@ pub(super) async fn run(driver: Driver) {
     let node = config.node;
     let options = Options {
         fast_timeout,
+        lead_near_zookeeper,
         early_snapshot_interval: early_snapshots.then_some(EARLY_SNAPSHOT_INTERVAL),
         early_snapshot_floor_bytes: EARLY_SNAPSHOT_FLOOR_BYTES,
         log_memory: Some(log_memory),

@@ -9,13 +9,14 @@ use super::latency::latency_histogram;
 use crate::replica::status::{FailoverCause, GroupStatus, Mode, Role, SuccessionReport};
 
 const RECENT_MAX: usize = 16;
-const CAUSES: [FailoverCause; 6] = [
+const CAUSES: [FailoverCause; 7] = [
     FailoverCause::Transfer,
     FailoverCause::Vacant,
     FailoverCause::LeaderDied,
     FailoverCause::LeaderRestarted,
     FailoverCause::LeaderSilent,
     FailoverCause::LeaderStalled,
+    FailoverCause::NearZooKeeper,
 ];
 
 /// A change of leader, as this node saw it.
@@ -46,7 +47,8 @@ impl Takeover {
     pub fn phases(&self) -> [(&'static str, Duration); 5] {
         let SuccessionReport { detect, seal, read, replay, stand, .. } = self.report;
         // In a transfer, the old leader was still serving after its last heartbeat.
-        let detect = if self.cause == FailoverCause::Transfer { Duration::ZERO } else { detect };
+        let is_transfer = matches!(self.cause, FailoverCause::Transfer | FailoverCause::NearZooKeeper);
+        let detect = if is_transfer { Duration::ZERO } else { detect };
         [("detect", detect), ("seal", seal), ("read", read), ("replay", replay), ("commit", stand)]
     }
 

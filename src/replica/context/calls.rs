@@ -17,6 +17,7 @@ use crate::replica::event::{GroupNumber, NodeId, Now};
 pub(crate) enum Owner {
     Registry(RegistryCall),
     Challenge(ChallengeCall),
+    LatencyProbe,
     Group(GroupNumber, GroupCall),
 }
 

@@ -32,7 +32,7 @@ use super::context::{BallotCall, Context, GroupCall, Purpose, StoreOwner, StoreP
 use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token, ENTRY_MEMORY};
 use super::input::GroupInput;
 use super::liveness::{Claim, SuspicionChange, Verdict};
-use super::message::{Beat, ForwardBody, RaftBytes, StoreCheck, StoreChecked};
+use super::message::{Beat, ForwardBody, HandOver, RaftBytes, StoreCheck, StoreChecked};
 use super::status::{FailoverCause, ReasonCode, Role, StoreStatus};
 use crate::error::{GroupError, ProposeError};
 pub(crate) use role::HolderNews;
@@ -40,7 +40,7 @@ use role::{or_fail, RoleState, Step, Transition, STAY};
 pub use shared::proposal_bytes_max;
 #[cfg(any(test, fuzzing))]
 pub(crate) use shared::Report;
-use shared::{BallotNews, Caller, Condition, Fitness, Shared};
+use shared::{BallotNews, Caller, Condition, Fitness, Shared, CAUGHT_UP_ENTRIES};
 use transitions::CurrentRole;
 
 #[derive(Debug)]
@@ -273,11 +273,30 @@ impl Replica {
         self.run(cx, |role, shared, cx| role.raft_message(shared, cx, peer, bytes));
     }
 
-    pub(crate) fn asked_to_lead(&mut self, cx: &mut Context<'_>, peer: NodeId, version: i32) {
-        if self.shared.ballot.names(peer, version) {
-            self.shared.detector.asked_to_lead(peer, version);
+    pub(crate) fn asked_to_lead(&mut self, cx: &mut Context<'_>, peer: NodeId, request: &HandOver) {
+        if self.shared.ballot.names(peer, request.version) {
+            self.shared.detector.asked_to_lead(peer, request.version);
+            self.shared.placement.asked_to_lead(cx, peer, request);
             self.check_leader(cx);
         }
+    }
+
+    /// Whether to ask the peer, which is further from ZooKeeper, for this version of the ballot.
+    pub(crate) fn wants_leadership(&self, cx: &Context<'_>, peer: NodeId, version: i32) -> bool {
+        self.role.kind() == Role::Follower && self.shared.ballot.names(peer, version) && self.shared.may_volunteer(cx)
+    }
+
+    /// A peer that is nearer to ZooKeeper asks for this version of the ballot. Returns whether a transfer starts.
+    pub(crate) fn leadership_requested(&mut self, cx: &Context<'_>, peer: NodeId, version: i32) -> bool {
+        let starts = self.role.held_ballot().is_some_and(|held| held.version == version)
+            && self.role.is_steady()
+            && self.shared.info.linked_peers(cx).any(|linked| linked == peer)
+            && self.lag(peer).is_some_and(|lag| lag < CAUGHT_UP_ENTRIES)
+            && self.shared.placement.try_transfer(cx, version);
+        if starts {
+            self.role.transfer_to(&self.shared, cx, peer);
+        }
+        starts
     }
 
     pub(crate) fn asked_to_catch_up(&mut self, cx: &mut Context<'_>, peer: NodeId, version: i32) {

@@ -7,6 +7,7 @@ use bequest_recovery::record::Addresses;
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::placement::Placement;
 use super::replicas::Replicas;
 use crate::replica::context::{Context, Environment};
 use crate::replica::event::{Effect, Incarnation, LinkEvent, NodeId};
@@ -35,7 +36,13 @@ pub(super) fn peer_registered(
     }
 }
 
-pub(super) fn event(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, event: LinkEvent) {
+pub(super) fn event(
+    env: &mut Environment,
+    replicas: &mut Replicas,
+    placement: Option<&mut Placement>,
+    peer: NodeId,
+    event: LinkEvent,
+) {
     let state = env.facts.peers.entry(peer).or_default();
     match event {
         LinkEvent::Up { incarnation } => link_up(env, replicas, peer, incarnation),
@@ -50,17 +57,19 @@ pub(super) fn event(env: &mut Environment, replicas: &mut Replicas, peer: NodeId
                 replicas.each(env, |replica, cx| replica.connection_refused(cx, peer, incarnation));
             }
         }
-        LinkEvent::Message(bytes) => receive(env, replicas, peer, bytes),
+        LinkEvent::Message(bytes) => receive(env, replicas, placement, peer, bytes),
     }
 }
 
-pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas) {
+pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas, placement: Option<&Placement>) {
     let (mut beat, facts) = (replicas.heartbeat(cx), cx.facts);
     // A needless failover would restart a large snapshot, and its chunks delay the answer to a challenge.
     // A leader that is reconnecting to ZooKeeper cannot answer one at all.
     let fast_timeout =
         facts.fast.timeout(cx.config, facts.groups).filter(|_| facts.connected && !cx.calls.uploads.any_large(cx.now));
     beat.fast_timeout_micros = fast_timeout.map(|timeout| timeout.as_micros() as u64);
+    let latency = placement.and_then(|placement| placement.latency.best(cx));
+    beat.best_latency_micros = latency.map(|latency| latency.as_micros() as u64);
     for peer in facts.peers.keys().filter(|peer| facts.is_linked(**peer)) {
         cx.send(*peer, Body::Beat(beat.clone()));
     }
@@ -86,7 +95,13 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     replicas.each(env, |replica, cx| replica.link_up(cx, peer, incarnation));
 }
 
-fn receive(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, bytes: Bytes) {
+fn receive(
+    env: &mut Environment,
+    replicas: &mut Replicas,
+    placement: Option<&mut Placement>,
+    peer: NodeId,
+    bytes: Bytes,
+) {
     let (Ok(envelope), Some(own)) = (Envelope::decode(bytes), env.facts.incarnation()) else { return };
     let interval = env.facts.heartbeat_interval(&env.config);
     let Some(state) = env.facts.peers.get_mut(&peer) else { return };
@@ -107,6 +122,9 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, bytes: 
         Some(Body::Beat(beat)) => {
             state.fast_timeout = beat.fast_timeout_micros.map(Duration::from_micros);
             state.pace.beat(env.now, interval, env.config.election_timeout);
+            if let Some(placement) = placement {
+                placement.heartbeat(&mut env.context(), replicas, peer, &beat);
+            }
             for (ballots, news) in [(beat.leading, HolderNews::Serving), (beat.succeeding, HolderNews::Recovering)] {
                 for ballot in ballots {
                     replicas
@@ -127,8 +145,13 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, bytes: 
                 replicas.with_uuid(env, &log.group, |replica, cx| replica.peer_is_cold(cx, peer, sender, log.last));
             }
         }
-        Some(Body::HandOver(ballot)) => {
-            replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_lead(cx, peer, ballot.version));
+        Some(Body::HandOver(request)) => {
+            replicas.with_uuid(env, &request.group, |replica, cx| replica.asked_to_lead(cx, peer, &request));
+        }
+        Some(Body::LeadRequest(request)) => {
+            if let Some(placement) = placement {
+                placement.request(env, replicas, peer, &request);
+            }
         }
         Some(Body::Fetch(ballot)) => {
             replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_catch_up(cx, peer, ballot.version));

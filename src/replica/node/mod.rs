@@ -3,7 +3,9 @@
 mod agenda;
 mod challenge;
 mod compat;
+mod latency;
 mod links;
+mod placement;
 mod registry;
 mod replicas;
 mod roster;
@@ -23,6 +25,7 @@ use super::liveness::{testimony, SuspicionChange, Verdict};
 use super::status::{FailoverCause, ReasonCode, StoreStatus};
 use super::Options;
 use challenge::{Challenges, Question};
+use placement::Placement;
 use registry::{News, Registry};
 use replicas::Replicas;
 use shutdown::Shutdown;
@@ -47,6 +50,8 @@ pub struct Core {
     env: Environment,
     registry: Registry,
     challenges: Challenges,
+    /// Set if [`Options::lead_near_zookeeper`] is on.
+    placement: Option<Placement>,
     replicas: Replicas,
     last_heartbeat: Now,
     shutdown: Shutdown,
@@ -65,6 +70,7 @@ impl Core {
             env,
             registry: Registry::new(),
             challenges: Challenges::default(),
+            placement: options.lead_near_zookeeper.then(Placement::default),
             replicas: Replicas::default(),
             last_heartbeat: Now::default(),
             shutdown: Shutdown::default(),
@@ -190,11 +196,11 @@ impl Core {
     }
 
     fn event(&mut self, event: Event) {
-        let Self { env, replicas, .. } = self;
+        let Self { env, replicas, placement, .. } = self;
         match event {
             Event::Tick => {}
             Event::Keeper(event) => self.zookeeper_event(event),
-            Event::Link(peer, event) => links::event(env, replicas, peer, event),
+            Event::Link(peer, event) => links::event(env, replicas, placement.as_mut(), peer, event),
             Event::Probed { nonce } => {
                 let news = self.registry.probed(&mut env.context(), nonce);
                 self.registry_news(news);
@@ -231,6 +237,9 @@ impl Core {
                 facts.session = Some(session);
                 facts.connect(now);
                 facts.session_timeout = Duration::from_millis(timeout_ms);
+                if let Some(placement) = &mut self.placement {
+                    placement.connected(&mut self.env.context());
+                }
                 self.registry.connected(&mut self.env.context());
                 if self.env.facts.registered.is_some() {
                     self.resume();
@@ -270,8 +279,13 @@ impl Core {
     fn outcome(&mut self, id: RequestId, session: SessionNumber, outcome: Outcome) {
         let env = &mut self.env;
         let Some((owner, sent)) = env.calls.take(id) else { return };
-        if matches!(outcome, Outcome::Ok(Reply::Done)) {
+        let is_done = matches!(outcome, Outcome::Ok(Reply::Done));
+        // Probes must not change the timeouts of a follower, which otherwise writes nothing.
+        if is_done && !matches!(owner, Owner::LatencyProbe) {
             env.facts.wrote(env.now, sent);
+            if let Some(placement) = &mut self.placement {
+                placement.latency.transaction_succeeded(env.now, sent);
+            }
         }
         if owner.is_append() && matches!(outcome, Outcome::Ok(_)) {
             env.facts.appended = env.now;
@@ -293,6 +307,11 @@ impl Core {
                 }
                 if let Some(question) = question {
                     self.answer_challenge(&question);
+                }
+            }
+            Owner::LatencyProbe => {
+                if let Some(placement) = &mut self.placement {
+                    placement.latency.probe_ended(env.now, sent, is_done);
                 }
             }
             Owner::Group(group, call) => {
@@ -346,9 +365,12 @@ impl Core {
             }
         }
         self.challenges.tick(cx);
+        if let Some(placement) = &mut self.placement {
+            placement.latency.tick(cx);
+        }
         if cx.now.since(self.last_heartbeat) >= cx.facts.heartbeat_interval(cx.config) {
             self.last_heartbeat = cx.now;
-            links::send_heartbeats(cx, &mut self.replicas);
+            links::send_heartbeats(cx, &mut self.replicas, self.placement.as_ref());
         }
     }
 
@@ -358,6 +380,7 @@ impl Core {
             self.registry.wake_at(config.poll),
             self.challenges.wake_at(config.poll),
             Some(self.last_heartbeat + self.env.facts.heartbeat_interval(config)),
+            self.placement.as_ref().and_then(|placement| placement.latency.wake_at(&self.env.facts)),
             self.shutdown.wake_at(),
             self.replicas.wake_at(),
         ];

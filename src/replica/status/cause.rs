@@ -16,6 +16,8 @@ pub enum FailoverCause {
     LeaderSilent,
     /// The leader answered a liveness probe, but no longer led or made no progress.
     LeaderStalled,
+    /// The leader transferred its leadership because this node's ZooKeeper transactions were clearly faster.
+    NearZooKeeper,
 }
 
 impl FailoverCause {
@@ -28,6 +30,7 @@ impl FailoverCause {
             Self::LeaderRestarted => "leader_restarted",
             Self::LeaderSilent => "leader_silent",
             Self::LeaderStalled => "leader_stalled",
+            Self::NearZooKeeper => "near_zookeeper",
         }
     }
 }

@@ -15,7 +15,7 @@ struct Envelope {
     from: u64,
     #[prost(uint64, tag = "2")]
     to: u64,
-    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
     body: Option<Body>,
 }
 
@@ -37,6 +37,8 @@ enum Body {
     StoreCheck(Vec<u8>),
     #[prost(bytes = "vec", tag = "10")]
     StoreChecked(Vec<u8>),
+    #[prost(bytes = "vec", tag = "11")]
+    LeadRequest(Vec<u8>),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -93,6 +95,7 @@ pub fn message(bytes: &Bytes) -> (String, bool) {
         Body::Fetch(_) => ("fetch from the archive".to_owned(), false),
         Body::StoreCheck(_) => ("store check".to_owned(), false),
         Body::StoreChecked(_) => ("result of a store check".to_owned(), false),
+        Body::LeadRequest(_) => ("request to lead".to_owned(), false),
         Body::Forward(forward) => (forward_message(forward), false),
     }
 }

@@ -86,6 +86,7 @@ const TWO: Mix = Mix {
     administration: Administration::Off,
     steers_elections: false,
     fast_timeout: None,
+    lead_near_zookeeper: false,
     uses_time: false,
     entry_bytes_max: None,
     store: None,

@@ -275,6 +275,7 @@ impl RoleState for Leader {
         }
         self.reads.reject(shared, cx);
         shared.reject_batch(cx);
+        shared.leadership_ended(cx);
         snapshot::cancel_upload(shared, cx);
     }
 

@@ -6,7 +6,7 @@ use super::exit::Exit;
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::{Condition, Shared, VersionedBallot};
-use crate::replica::message::Body;
+use crate::replica::message::{Body, HandOver};
 
 /// After this long the leader resigns, whether or not it has asked a follower.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -39,7 +39,9 @@ impl Transfer {
         // The request follows the entries on the same link, so it need not wait for their acknowledgement.
         if sent == engine.last() && self.asked_at.is_none() {
             self.asked_at = Some(cx.now);
-            cx.send(peer, Body::HandOver(shared.info.ballot_name(ballot.version)));
+            let (group, version) = (shared.info.uuid().to_bytes(), ballot.version);
+            let is_for_latency = shared.placement.is_transferring(version);
+            cx.send(peer, Body::HandOver(HandOver { group, version, is_for_latency }));
         }
         Ok(())
     }

@@ -23,6 +23,8 @@ pub(crate) enum Cause {
     Silent,
     #[error("the leader handed over")]
     HandOver,
+    #[error("the leader handed over because this node is nearer to zookeeper")]
+    Nearer,
 }
 
 impl From<Cause> for FailoverCause {
@@ -34,6 +36,7 @@ impl From<Cause> for FailoverCause {
             Cause::Denied => Self::LeaderStalled,
             Cause::Silent => Self::LeaderSilent,
             Cause::HandOver => Self::Transfer,
+            Cause::Nearer => Self::NearZooKeeper,
         }
     }
 }

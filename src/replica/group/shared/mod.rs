@@ -11,6 +11,7 @@ mod forward;
 mod hints;
 mod info;
 mod local_log;
+mod placement;
 mod repair_wait;
 mod report;
 mod reporter;
@@ -42,6 +43,7 @@ use hints::RecoveryHints;
 use info::GroupInfo;
 use local_log::LocalLog;
 pub(super) use local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
+use placement::PlacementHistory;
 pub(super) use repair_wait::RepairWait;
 use report::Findings;
 pub(crate) use report::Report;
@@ -58,7 +60,7 @@ pub(super) use watchdog::Fitness;
 use watchdog::Watchdog;
 
 /// A replica with fewer unapplied entries than this can take over without a noticeable delay.
-const CAUGHT_UP_ENTRIES: u64 = 8_192;
+pub(super) const CAUGHT_UP_ENTRIES: u64 = 8_192;
 /// The defect of a chunk that ZooKeeper does not let this node read.
 pub(super) const CHUNK_REFUSED: &str = "chunk refused";
 
@@ -73,6 +75,7 @@ pub(crate) struct Shared {
     pub(super) repair_wait: Option<RepairWait>,
     pub(super) store_probe: StoreProbe,
     pub(super) store_transfers: StoreTransfers,
+    pub(super) placement: PlacementHistory,
     pub(super) batch: ProposalBatch,
     pub(super) forwarder: Forwarder,
     pub(super) detector: FailureDetector,
@@ -96,6 +99,7 @@ impl Shared {
             repair_wait: None,
             store_probe: StoreProbe::default(),
             store_transfers: StoreTransfers::default(),
+            placement: PlacementHistory::default(),
             batch: ProposalBatch::default(),
             forwarder: Forwarder::new(nonce, number),
             detector: FailureDetector::default(),
@@ -281,6 +285,20 @@ impl Shared {
     /// Whether this replica could take over at once and serve.
     pub(super) fn is_fit_to_lead(&self, cx: &Context<'_>) -> bool {
         self.may_lead(cx) && self.is_caught_up() && self.watchdog.stall(cx).is_none()
+    }
+
+    /// Whether this replica may ask a healthy leader for the leadership.
+    pub(super) fn may_volunteer(&self, cx: &Context<'_>) -> bool {
+        self.is_fit_to_lead(cx)
+            && self.store_probe.problem().is_none()
+            && self.append_failures.failed_at().is_none()
+            && self.placement.may_request(cx.now)
+    }
+
+    pub(super) fn leadership_ended(&mut self, cx: &Context<'_>) {
+        if self.watchdog.stall(cx).is_some() {
+            self.placement.stalled(cx.now);
+        }
     }
 
     /// The stalled component because of which this node leaves the group to a linked peer, if any (I8).
