@@ -112,6 +112,7 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
     let driver = Driver {
         config: core_config(config, peer_address.clone(), nonce, cluster),
         fast_timeout: settings.fast_failover,
+        lead_near_zookeeper: false,
         early_snapshots: settings.early_snapshots,
         log_memory: settings.log_memory(config),
         inbox: receiver,
