@@ -9,7 +9,7 @@
 //! does not mistake that for its own.
 //!
 //! To write to what is on the disk already is cheaper than to let a file grow: the file system has nothing to write down for it, and a
-//! sync, of ZooKeeper's log too where that is on the same disk, need not wait for that (`design.md`, section 10).
+//! sync, of ZooKeeper's log too where that is on the same disk, need not wait for that (`docs/internals/local-storage.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
