@@ -42,10 +42,11 @@ fn the_readme_example_is_an_excerpt_of_compiled_code() {
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
+fn every_page_is_in_a_table_of_contents() {
     for page in manual() {
-        let path = page.strip_prefix(ROOT).expect("a path in the repository").display();
-        assert!(README.contains(&format!("]({path})")), "no link to {path}");
+        let path = page.strip_prefix(ROOT).expect("a path in the repository");
+        let contents = if path.starts_with("docs/internals") { include_str!("../design.md") } else { README };
+        assert!(contents.contains(&format!("]({}) |", path.display())), "not listed: {}", path.display());
     }
 }
 
