@@ -144,10 +144,15 @@ impl Facts {
 
     /// The silence after which to challenge `peer`, if both nodes use fast timers.
     pub(crate) fn fast_timeout(&self, now: Now, config: &Config, peer: NodeId) -> Option<Duration> {
-        // After an outage of ZooKeeper, the leader may reconnect later than this node.
-        let peer = self.peers.get(&peer).filter(|_| now.since(self.connected_at) >= config.election_timeout * 2)?;
+        let peer = self.peers.get(&peer)?;
+        // After an outage of ZooKeeper, the leader may reconnect later than this node. It sends messages meanwhile.
+        let is_reconnecting = now.since(peer.heard) < config.election_timeout;
+        if is_reconnecting && now.since(self.connected_at) < config.election_timeout * 2 {
+            return None;
+        }
         let timeout = self.fast.timeout(config, self.groups)?.max(peer.fast_timeout?).min(config.election_timeout);
-        Some(peer.pace.patience(timeout).max(self.latency_floor()))
+        // ZooKeeper's latency delays no heartbeat, and a challenge measures it anew.
+        Some(peer.pace.patience(timeout))
     }
 
     pub(crate) fn heartbeat_interval(&self, config: &Config) -> Duration {

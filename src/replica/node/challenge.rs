@@ -238,7 +238,9 @@ impl Challenges {
                 if let Some(asked) = self.asked(peer).filter(|asked| asked.nonce == nonce) {
                     // ZooKeeper may have stood still until now. Then the holder has as much to catch up with as this took.
                     let took = cx.now.since(asked.began);
-                    asked.due = Some(cx.now + asked.patience.max(asked.time_after(took)));
+                    // The last look takes as long as this write did, which is no stall on a distant ensemble.
+                    asked.longest_look = took.min(asked.patience / 2);
+                    asked.due = Some(cx.now + asked.patience.max(asked.time_after(took) - asked.longest_look));
                 }
             }
             (Call::Write { peer, nonce, replace }, Outcome::Refused(refusal)) => {
