@@ -2,6 +2,8 @@
 #![cfg(feature = "zookeeper")]
 
 mod rig;
+#[path = "zookeeper/servers.rs"]
+mod servers;
 
 use bequest_harness::{Close, ZooKeeperServer};
 use bequest_recovery::address::Address;

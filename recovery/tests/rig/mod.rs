@@ -6,7 +6,7 @@ use bequest_recovery::address::Address;
 use bequest_recovery::keeper::{
     Keeper, KeeperEvent, Op, Outcome, Reason, Refusal, Reply, Request, RequestId, SessionNumber, Stat, Urgency,
 };
-use bequest_recovery::zookeeper::{Config, ZooKeeper};
+use bequest_recovery::zookeeper::{Config, Options, ZooKeeper};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -56,6 +56,10 @@ struct Events {
 
 impl Rig {
     pub(crate) fn start(config: Config) -> Self {
+        Self::with_options(config, Options::default())
+    }
+
+    pub(crate) fn with_options(config: Config, options: Options) -> Self {
         let events = Arc::new(Events { list: Mutex::new(Vec::new()), count: watch::Sender::new(0) });
         let heard = Arc::clone(&events);
         let sink = move |event| {
@@ -63,7 +67,8 @@ impl Rig {
             list.push(event);
             heard.count.send_replace(list.len());
         };
-        let keeper = ZooKeeper::start(config, sink, &tokio::runtime::Handle::current());
+        let (keeper, work) = ZooKeeper::with_options(config, options, sink);
+        tokio::spawn(work);
         Self { keeper: Some(keeper), events, next: AtomicU64::new(1) }
     }
 

@@ -22,8 +22,8 @@ use super::names::Names;
 use super::security::Security;
 use super::transport::Target;
 
-/// The delay before a server is tried again. It grows by a sixteenth of the outage, and by all of it after a rejection.
-const RETRY_MIN: Duration = Duration::from_millis(20);
+/// The delay before a server is tried again. It grows by 1/32 of the outage, and by all of it after a rejection.
+const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// Names are resolved separately once a search has taken this long, and again at doubling intervals.
 const LOOKUP_AFTER: Duration = Duration::from_millis(100);
@@ -147,7 +147,7 @@ impl Search {
     }
 
     fn failed(&mut self, server: Target, failure: Failure) {
-        let growth = if failure.is_rejection() { self.elapsed() } else { self.elapsed() / 16 };
+        let growth = if failure.is_rejection() { self.elapsed() } else { self.elapsed() / 32 };
         // A lookup may have dropped the server.
         if let Some(latest) = self.servers.get_mut(&server) {
             *latest = Some(failure);

@@ -21,7 +21,7 @@ use super::transport::Target;
 
 const TIMEOUT_MIN: Duration = Duration::from_millis(50);
 /// The least time that the silent server gets after another one has opened a session.
-const GRACE_MIN: Duration = Duration::from_millis(10);
+const GRACE_MIN: Duration = Duration::from_millis(20);
 const GRACE_MAX: Duration = Duration::from_millis(100);
 /// Each search but the first doubles the timeout, and one is forgotten per interval. That bounds their sustained rate.
 const FORGET_INTERVAL: Duration = Duration::from_secs(5);
