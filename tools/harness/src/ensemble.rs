@@ -169,6 +169,19 @@ impl Ensemble {
         }
     }
 
+    /// Waits until one member leads and all serve, and returns the leader's position.
+    ///
+    /// # Errors
+    /// As [`Ensemble::wait_for_leader`] and [`ZooKeeperServer::wait_until_serving`].
+    pub async fn wait_until_settled(&self) -> Result<usize, Error> {
+        // A deposed leader claims to serve until it notices, so wait for that first.
+        self.wait_for_leader().await?;
+        for server in &self.servers {
+            server.wait_until_serving().await?;
+        }
+        self.wait_for_leader().await
+    }
+
     /// Kills every member.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 //!
 //! - Processes: [`Cluster`] and [`Node`] for bequest, [`ZooKeeperServer`], [`Ensemble`], [`Etcd`] and [`Process`].
 //! - Object stores: a [`TestStore`] on SeaweedFS or in a directory.
-//! - Faults: a TCP [`Proxy`] and [`network`] namespaces.
+//! - Faults: a TCP [`Proxy`], [`network`] namespaces and a [`ControlGroup`].
 //! - Observation: an HTTP [`client`], one for etcd's JSON [`gateway`], [`stats`] and a [`report`] writer.
 //!
 //! By default everything listens on loopback, on ports outside the kernel's ephemeral range. Child processes exit with
@@ -26,6 +26,7 @@
 
 #[cfg(feature = "certificates")]
 mod authority;
+mod cgroup;
 pub mod client;
 mod cluster;
 pub mod confine;
@@ -53,6 +54,7 @@ mod store;
 
 #[cfg(feature = "certificates")]
 pub use authority::{Authority, Issued};
+pub use cgroup::ControlGroup;
 pub use cluster::{wait_until_settled, Cluster};
 pub use duration::{parse_duration, parse_duration_in};
 pub use ensemble::{Ensemble, EnsembleBuilder};

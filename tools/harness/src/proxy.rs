@@ -4,6 +4,7 @@ use crate::{free_port, Error};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -66,6 +67,7 @@ struct Shared {
     flow: watch::Sender<Flow>,
     cut: watch::Sender<Cut>,
     accept: watch::Sender<bool>,
+    delay: watch::Sender<Duration>,
     connections: AtomicU64,
     forwarded: AtomicU64,
     swallowed: AtomicU64,
@@ -93,6 +95,7 @@ impl Proxy {
             flow: watch::Sender::new(Flow::Forward),
             cut: watch::Sender::new(Cut { generation: 0, close: Close::Fin, server_too: true }),
             accept: watch::Sender::new(true),
+            delay: watch::Sender::new(Duration::ZERO),
             connections: AtomicU64::new(0),
             forwarded: AtomicU64::new(0),
             swallowed: AtomicU64::new(0),
@@ -127,6 +130,11 @@ impl Proxy {
     /// connections before [`Proxy::resume`], or the client sees a stream with a hole.
     pub fn swallow_replies(&self) {
         self.shared.flow.send_replace(Flow::SwallowReplies);
+    }
+
+    /// Delays replies by one to two times `delay`, as if the server were far away. Only a zero delay ends this.
+    pub fn delay_replies(&self, delay: Duration) {
+        self.shared.delay.send_replace(delay);
     }
 
     /// Lets exactly `count` more requests through and throws away the rest, as a connection that breaks does. Replies
@@ -239,7 +247,7 @@ async fn connect(client: TcpStream, shared: Arc<Shared>, mut cut: watch::Receive
     let mut replies = Pump { read: server_read, write: client_write, flow: shared.flow.subscribe() };
     let carry = async {
         // One side's end is passed on, and the other direction carried to its own end.
-        tokio::join!(requests.carry_requests(&shared), replies.carry_replies());
+        tokio::join!(requests.carry_requests(&shared), replies.carry_replies(&shared));
     };
     tokio::select! {
         () = carry => return,
@@ -303,8 +311,12 @@ impl Pump {
         let _ = self.write.shutdown().await;
     }
 
-    async fn carry_replies(&mut self) {
+    async fn carry_replies(&mut self, shared: &Shared) {
         while let Some(chunk) = read_chunk(&mut self.read).await {
+            let delay = *shared.delay.borrow();
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
             let flow = self.wait_while_silent().await;
             if flow != Flow::SwallowReplies && self.write.write_all(&chunk).await.is_err() {
                 break;

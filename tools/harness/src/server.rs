@@ -20,6 +20,10 @@ const POLL: Duration = Duration::from_millis(25);
 // Small heap, one collector thread, quick compiler only: a server for tests must start fast and leave the cores alone.
 const JVM_OPTIONS: [&str; 4] =
     ["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.showDateTime=true"];
+/// A symbolic link to `examples/zoo.cfg`. Cargo packages the file's contents.
+const SHIPPED: &str = include_str!("../zoo.cfg");
+/// Prefixes of its lines that describe a host or its first start.
+const HOST_SETTINGS: [&str; 6] = ["server.", "clientPort", "dataDir", "dataLogDir", "db.autocreate", "4lw."];
 
 /// How to start a ZooKeeper server. See [`ZooKeeperServer::builder`].
 #[derive(Clone, Debug)]
@@ -96,6 +100,17 @@ impl ZooKeeperServerBuilder {
     pub fn tick_ms(mut self, tick_ms: u64) -> Self {
         self.tick_ms = tick_ms;
         self
+    }
+
+    /// Uses the timers and limits of `examples/zoo.cfg`. They override [`Self::tick_ms`] and earlier settings.
+    ///
+    /// An ensemble then holds an election whenever its leader stalls for half a second, which happens on a busy host.
+    /// A test that cannot tolerate one keeps the default timers, which allow five seconds.
+    #[must_use]
+    pub fn shipped_settings(self) -> Self {
+        let applies = |line: &&str| !line.starts_with('#') && !HOST_SETTINGS.iter().any(|key| line.starts_with(key));
+        let settings = SHIPPED.lines().filter(applies).filter_map(|line| line.split_once('='));
+        settings.fold(self, |builder, (key, value)| builder.setting(key, value))
     }
 
     /// The Java heap's limit; 256 MiB by default.

@@ -47,6 +47,16 @@ async fn bytes_and_the_end_of_a_stream_pass_in_both_directions() {
 }
 
 #[tokio::test]
+async fn delayed_replies_arrive_late_and_whole() {
+    let (proxy, _listener, mut client, mut server) = connected(Framing::Raw).await;
+    let (delay, began) = (Duration::from_millis(100), std::time::Instant::now());
+    proxy.delay_replies(delay);
+    server.write_all(b"answer").await.expect("connected");
+    assert_eq!(read_some(&mut client).await.expect("connected"), b"answer");
+    assert!(began.elapsed() >= delay);
+}
+
+#[tokio::test]
 async fn a_cut_by_reset_is_seen_as_a_reset_on_both_sides() {
     let (proxy, _listener, mut client, mut server) = connected(Framing::Raw).await;
     proxy.cut(Close::Reset);

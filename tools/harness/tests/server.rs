@@ -90,6 +90,22 @@ async fn an_ensemble_elects_another_leader_when_its_leader_is_killed() {
 }
 
 #[tokio::test]
+async fn shipped_settings_replace_a_silent_leader_on_every_release() {
+    for installation in Installation::every().expect("Java and ZooKeeper are installed") {
+        let server = ZooKeeperServer::builder().installation(installation).shipped_settings();
+        let ensemble = Ensemble::builder(3).server(server).start().await.expect("the ensemble starts");
+        let first = ensemble.wait_until_settled().await.expect("it elects");
+        ensemble.servers()[first].pause().await.expect("the leader can be paused");
+        let second = &ensemble.servers()[ensemble.wait_for_leader().await.expect("the other two elect")];
+        ensemble.servers()[first].resume().expect("it can be resumed");
+        ensemble.wait_until_settled().await.expect("all three serve");
+        let config = std::fs::read_to_string(second.config_path()).expect("its configuration");
+        let last = |key| config.lines().rev().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok()).expect(key);
+        assert!(last("tickTime=") * last("syncLimit=") <= 1000, "{config}");
+    }
+}
+
+#[tokio::test]
 async fn children_die_with_a_parent_that_is_killed() {
     // The test program itself is the parent, run again for this one test with a variable that tells it so.
     let dir = std::env::temp_dir().join(format!("bequest-parent-{}", std::process::id()));
