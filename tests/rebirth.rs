@@ -9,9 +9,13 @@ use serde_json::Value;
 const PATIENCE: Duration = Duration::from_secs(400);
 const PASSWORD: &str = "hunter2";
 
-/// Runs `rebirth` with `arguments` beside the usual ones; returns its results.
+/// Runs `rebirth` on a single ZooKeeper server, which starts faster than the default three; returns its results.
 async fn rebirth(dir: &Path, arguments: &[&str]) -> Value {
-    run(Process::builder(env!("CARGO_BIN_EXE_rebirth")), dir, arguments).await
+    run(program().args(["--ensemble", "1"]), dir, arguments).await
+}
+
+fn program() -> ProcessBuilder {
+    Process::builder(env!("CARGO_BIN_EXE_rebirth"))
 }
 
 async fn run(program: ProcessBuilder, dir: &Path, arguments: &[&str]) -> Value {
@@ -67,15 +71,16 @@ async fn nothing_is_lost_however_the_nodes_die() {
         let results = rebirth(dir.path(), &arguments).await;
         assert_eq!(results["succeeded"], true, "{installation:?}: {results}");
         let steps = results["steps"].as_array().map_or(0, Vec::len);
-        assert_eq!(steps, 9, "every step ran: {results}");
+        assert_eq!(steps, 9, "every step but j ran: {results}");
         assert!(results["totals"]["acked"].as_u64() > Some(100), "{results}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_lost_on_an_ensemble_whose_leader_dies() {
+async fn nothing_is_lost_on_an_ensemble_that_loses_its_leader_or_a_site() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let results = rebirth(dir.path(), &["--ensemble", "3", "--steps", "c,f,h"]).await;
+    let results = run(program(), dir.path(), &["--steps", "c,f,h,j"]).await;
+    assert_eq!(results["steps"][3]["outages"].as_array().map(Vec::len), Some(2), "{results}");
     assert_eq!(results["succeeded"], true, "{results}");
 }
 
@@ -93,8 +98,8 @@ async fn slow_clients_see_a_rebirth_on_an_existing_zookeeper_with_credentials() 
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let zookeeper = ZooKeeperServer::builder().start().await.expect("ZooKeeper starts");
     let url = format!("zk://demo:{PASSWORD}@{}/existing", zookeeper.address());
-    let results = rebirth(dir.path(), &["--zk", &url, "--steps", "h,f", "--pause", "200ms"]).await;
-    assert_eq!(results["steps"].as_array().map(Vec::len), Some(1), "step h is skipped: {results}");
+    let results = run(program(), dir.path(), &["--zk", &url, "--steps", "h,j,f", "--pause", "200ms"]).await;
+    assert_eq!(results["steps"].as_array().map(Vec::len), Some(1), "steps h and j are skipped: {results}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,7 +114,7 @@ async fn a_run_on_an_existing_store_deletes_only_its_own_objects() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let store = TestStore::start().await.expect("the store starts");
     store.write("rebirth-notes/1", "kept".into()).await.expect("written");
-    let program = store.configure(Process::builder(env!("CARGO_BIN_EXE_rebirth")));
+    let program = store.configure(program().args(["--ensemble", "1"]));
     let arguments = ["--snapshot-store", &store.url(), "--steps", "e,f", "--wal-bytes", "1048576"];
     let results = run(program, dir.path(), &arguments).await;
     assert!(results["snapshot_store"].as_str().is_some_and(|url| url.starts_with(&store.url())), "{results}");

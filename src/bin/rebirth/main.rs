@@ -1,4 +1,4 @@
-//! `rebirth`: crashes two nodes in nine ways while clients check that no acknowledged write is lost.
+//! `rebirth`: crashes two nodes in ten ways while clients check that no acknowledged write is lost.
 //!
 //! This is a black-box test: nodes are processes, and clients use the public HTTP API. See `rebirth --help`.
 #![forbid(unsafe_code)]
@@ -57,6 +57,10 @@ async fn run(mut options: Options) -> Result<ExitCode> {
     if options.zk.is_some() && options.steps.contains(&Step::H) {
         println!("skipping step h: an existing ZooKeeper is never killed");
         options.steps.retain(|step| *step != Step::H);
+    }
+    if (options.zk.is_some() || options.ensemble < 3) && options.steps.contains(&Step::J) {
+        println!("skipping step j: it needs a private ensemble of at least three ZooKeeper servers");
+        options.steps.retain(|step| *step != Step::J);
     }
     if options.steps.contains(&Step::F) && !options.requires_rebirth() {
         println!(

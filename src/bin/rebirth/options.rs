@@ -6,9 +6,9 @@ use std::time::Duration;
 use bequest_harness::parse_duration;
 use clap::Parser;
 
-/// Crashes two nodes in nine ways while clients check that no acknowledged write is lost.
+/// Crashes two nodes in ten ways while clients check that no acknowledged write is lost.
 ///
-/// Starts a private ZooKeeper and two `bequest serve` processes. Clients write and read through the HTTP API while the
+/// Starts a private ZooKeeper ensemble and two `bequest serve` processes. Clients write and read through the HTTP API while the
 /// steps run. Exits with 0 only if no acknowledged write was lost, no read was stale, the cluster recovered from every
 /// step, and step f showed a rebirth from a snapshot plus a WAL tail.
 #[derive(Clone, Parser)]
@@ -21,7 +21,7 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) seed: Option<u64>,
     /// Steps of each cycle, in order.
-    #[arg(long, value_delimiter = ',', default_value = "a,b,c,d,e,f,g,h,i")]
+    #[arg(long, value_delimiter = ',', default_value = "a,b,c,d,e,f,g,h,i,j")]
     pub(crate) steps: Vec<Step>,
     /// Writes the results as JSON to this file.
     #[arg(long, value_name = "FILE")]
@@ -35,7 +35,7 @@ pub(crate) struct Options {
     /// Directory with ZooKeeper's jars. Defaults to ZOOKEEPER_HOME, then to Debian's package.
     #[arg(long, value_name = "DIR", conflicts_with = "zk")]
     pub(crate) zookeeper: Option<PathBuf>,
-    /// Uses an existing ZooKeeper, zk://host:port,host:port/path, and creates a znode under that path. Skips step h.
+    /// Uses an existing ZooKeeper, zk://host:port,host:port/path, and creates a znode under that path. Skips steps h and j.
     #[arg(long, value_name = "URL")]
     pub(crate) zk: Option<String>,
     /// Keeps snapshots and older WAL in an object store: s3, file, auto or a URL.
@@ -45,8 +45,8 @@ pub(crate) struct Options {
     /// URL, and deletes its objects after a success. Credentials then come from the AWS_* environment variables.
     #[arg(long, value_name = "STORE", num_args = 0..=1, default_missing_value = "auto")]
     pub(crate) snapshot_store: Option<String>,
-    /// How many ZooKeeper servers to start.
-    #[arg(long, value_name = "SERVERS", default_value_t = 1, conflicts_with = "zk", value_parser = clap::value_parser!(u32).range(1..=7))]
+    /// How many ZooKeeper servers to start. Step j is skipped with fewer than three.
+    #[arg(long, value_name = "SERVERS", default_value_t = 3, conflicts_with = "zk", value_parser = clap::value_parser!(u32).range(1..=7))]
     pub(crate) ensemble: u32,
     /// How many clients write and read.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -119,7 +119,8 @@ Steps:
   f  both nodes are killed and both disks are deleted
   g  the leader is paused beyond its session timeout, then resumed while the other leads
   h  ZooKeeper is killed and restarted under load (in an ensemble, its leader)
-  i  graceful shutdown of the leader";
+  i  graceful shutdown of the leader
+  j  a whole site is lost: the leader and a ZooKeeper server go silent together";
 
 /// A way to die.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
@@ -143,6 +144,8 @@ pub(crate) enum Step {
     H,
     /// Graceful shutdown of the leader.
     I,
+    /// The leader and a ZooKeeper server go silent together.
+    J,
 }
 
 impl Step {
@@ -158,6 +161,7 @@ impl Step {
             Self::G => 'g',
             Self::H => 'h',
             Self::I => 'i',
+            Self::J => 'j',
         }
     }
 
@@ -173,6 +177,7 @@ impl Step {
             Self::G => "the leader is paused beyond its session timeout, then resumed",
             Self::H => "ZooKeeper is killed and restarted",
             Self::I => "graceful shutdown of the leader",
+            Self::J => "a whole site is lost",
         }
     }
 }

@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use bequest_harness::client::{Client, Status, Succession};
+use bequest_harness::Mode;
 
 use super::clock::Moment;
 use super::journal::{Journal, Outage, Rebirth};
@@ -180,6 +181,13 @@ impl<W: World> Run<W> {
             Step::G => self.leader_frozen().await?,
             Step::H => self.zookeeper_killed().await?,
             Step::I => self.leader_shut_down().await?,
+            Step::J => {
+                self.site_lost(Mode::Follower, "a ZooKeeper follower", "j: site lost with a ZooKeeper follower")
+                    .await?;
+                self.both_verified().await?;
+                self.linger(200, 800).await;
+                self.site_lost(Mode::Leader, "ZooKeeper's leader", "j: site lost with ZooKeeper's leader").await?;
+            }
         }
         self.both_verified().await
     }
@@ -381,6 +389,22 @@ impl<W: World> Run<W> {
         self.succeeded("i: leader shut down", fault).await?;
         self.leader_verified().await?;
         self.give_back(leader)
+    }
+
+    /// Paused processes close no connection, so nobody is notified, as after a power failure.
+    async fn site_lost(&mut self, role: Mode, server: &str, kind: &'static str) -> Result<()> {
+        let leader = self.leader().await?;
+        let fault = self.ledger.clock().now();
+        self.world.freeze_site(leader, role).await?;
+        self.journal.tell(format!("paused node {}, the leader, together with {server} (SIGSTOP)", self.id(leader)));
+        self.succeeded(kind, fault).await?;
+        self.leader_verified().await?;
+        self.world.thaw(leader)?;
+        // The former leader is asked while its ZooKeeper server is still silent.
+        self.interrogated(leader).await;
+        self.world.thaw_zookeeper().await?;
+        self.journal.tell("resumed the site (SIGCONT)");
+        Ok(())
     }
 
     /// Kills a node; returns the moment before.

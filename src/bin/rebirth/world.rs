@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use anyhow::{bail, Context, Result};
-use bequest_harness::{node_program, Cluster, Ensemble, ZooKeeperServer};
+use bequest_harness::{node_program, Cluster, Ensemble, Mode, ZooKeeperServer};
 use bequest_recovery::address::Address as ZooKeeperAddress;
 use bequest_recovery::record::Uuid;
 use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
@@ -44,6 +44,10 @@ pub(crate) trait World {
     async fn kill_zookeeper(&mut self) -> Result<String>;
     /// Starts it again and waits until it serves.
     async fn restart_zookeeper(&mut self) -> Result<()>;
+    /// Pauses a node together with a ZooKeeper server in this role.
+    async fn freeze_site(&mut self, node: usize, role: Mode) -> Result<()>;
+    /// Resumes all ZooKeeper servers and waits until they serve.
+    async fn thaw_zookeeper(&mut self) -> Result<()>;
     /// Reads the snapshot index and the start of the WAL from ZooKeeper.
     async fn stored(&self) -> Result<Stored>;
     /// Fails if a process that should live has ended, with the end of its log.
@@ -90,6 +94,13 @@ impl Processes {
     pub(crate) async fn group_uuid(&self) -> Result<Uuid> {
         stored::group_uuid(&self.address).await
     }
+
+    fn ensemble(&self) -> Result<&Ensemble> {
+        match &self.keeper {
+            Keeper::Ensemble { servers, .. } => Ok(servers),
+            Keeper::Server(_) | Keeper::Existing => bail!("a site is lost only with --ensemble 3 or more: omit step j"),
+        }
+    }
 }
 
 /// The name of a run's znode in an existing ZooKeeper, and of its prefix in an existing store.
@@ -115,7 +126,8 @@ async fn start_zookeeper(options: &Options, dir: &Path, seed: u64) -> Result<(Ke
         let url = child_url(url, &run_name(seed)).context("invalid --zk")?;
         return Ok((Keeper::Existing, url));
     }
-    let builder = ZooKeeperServer::builder().home(options.zookeeper.clone()).heap_mb(heap_mb(options));
+    let builder =
+        ZooKeeperServer::builder().home(options.zookeeper.clone()).shipped_settings().heap_mb(heap_mb(options));
     if options.ensemble > 1 {
         let servers = Ensemble::builder(options.ensemble).server(builder).dir(dir.join("zookeeper")).start().await?;
         let url = format!("zk://{}/rebirth", servers.addresses());
@@ -197,6 +209,21 @@ impl World for Processes {
             }
             Keeper::Existing => {}
         }
+        Ok(())
+    }
+
+    async fn freeze_site(&mut self, node: usize, role: Mode) -> Result<()> {
+        let ensemble = self.ensemble()?;
+        let (leader, servers) = (ensemble.wait_until_settled().await?, ensemble.servers());
+        let server = &servers[if role == Mode::Leader { leader } else { (leader + 1) % servers.len() }];
+        tokio::try_join!(self.cluster.nodes[node].process()?.pause(), server.pause())?;
+        Ok(())
+    }
+
+    async fn thaw_zookeeper(&mut self) -> Result<()> {
+        let ensemble = self.ensemble()?;
+        ensemble.servers().iter().try_for_each(ZooKeeperServer::resume)?;
+        ensemble.wait_until_settled().await?;
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use axum::http::{header, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use bequest_harness::Mode;
 use clap::Parser;
 use serde_json::json;
 
@@ -164,6 +165,14 @@ impl World for FakeWorld {
         Ok(())
     }
 
+    async fn freeze_site(&mut self, node: usize, _: Mode) -> Result<()> {
+        self.kill(node)
+    }
+
+    async fn thaw_zookeeper(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     async fn stored(&self) -> Result<Stored> {
         let Shared { lie, index, .. } = *lock(&self.shared);
         let snapshot = if lie == Lie::NoTail { index } else { index.saturating_sub(20) };
@@ -313,7 +322,7 @@ async fn run_with_store(lie: Lie, steps: &str, store: Option<&str>) -> Summary {
 
 #[tokio::test]
 async fn an_honest_world_passes_every_step() {
-    let summary = run(Lie::None, "a,b,c,d,e,f,g,h,i").await;
+    let summary = run(Lie::None, "a,b,c,d,e,f,g,h,i,j").await;
     assert!(summary.succeeded(), "{:?} {:?}", summary.violations, summary.failures);
     assert_eq!(summary.cycles, 1);
     assert!(
@@ -322,7 +331,7 @@ async fn an_honest_world_passes_every_step() {
         summary.totals
     );
     let letters: String = summary.rows.iter().filter_map(|row| row.kind.chars().next()).collect();
-    assert_eq!(letters, "abccdefgghi");
+    assert_eq!(letters, "abccdefgghijj");
     assert_eq!(summary.rebirths.len(), 1);
 }
 
