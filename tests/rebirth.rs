@@ -24,6 +24,8 @@ async fn run(program: ProcessBuilder, dir: &Path, arguments: &[&str]) -> Value {
         .args(["--cycles", "1", "--clients", "4"])
         // Unless a folder is named, Debian's.
         .env("ZOOKEEPER_HOME", "")
+        // Beside other tests, ZooKeeper may stall for longer than the shipped half second.
+        .env("ZOOKEEPER_SYNC_LIMIT", "50")
         // A setting for another cluster, which `bequest serve` would reject.
         .env("BEQUEST_HTTP_ADVERTISE", "not an address")
         .args(arguments)

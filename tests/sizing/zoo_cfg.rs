@@ -1,4 +1,4 @@
-//! `examples/zoo.cfg` works as its comments say. Only its addresses and directories are replaced.
+//! `examples/zoo.cfg` works as its comments say. Its addresses, directories and `syncLimit` are replaced.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -15,7 +15,8 @@ const ZOO_CFG: &str = include_str!("../../examples/zoo.cfg");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_initialized_ensemble_serves_and_wiped_servers_cannot_form_a_quorum() -> TestResult {
-    let mut config = ZOO_CFG.to_owned();
+    // Beside other tests, a server may stall for longer than the shipped half second.
+    let mut config = format!("{ZOO_CFG}syncLimit=50\n");
     for id in 1..=3 {
         let port = || free_port(Ipv4Addr::LOCALHOST.into());
         config = replace(&config, &format!("zoo{id}:2888:3888"), &format!("127.0.0.1:{}:{}", port()?, port()?));

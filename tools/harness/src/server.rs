@@ -104,13 +104,20 @@ impl ZooKeeperServerBuilder {
 
     /// Uses the timers and limits of `examples/zoo.cfg`. They override [`Self::tick_ms`] and earlier settings.
     ///
-    /// An ensemble then holds an election whenever its leader stalls for half a second, which happens on a busy host.
-    /// A test that cannot tolerate one keeps the default timers, which allow five seconds.
+    /// An ensemble then holds an election whenever its leader stalls for half a second, and may never settle on an
+    /// overloaded host. Ordinary tests keep the default timers, or set [`Self::sync_limit_override`].
     #[must_use]
     pub fn shipped_settings(self) -> Self {
         let applies = |line: &&str| !line.starts_with('#') && !HOST_SETTINGS.iter().any(|key| line.starts_with(key));
         let settings = SHIPPED.lines().filter(applies).filter_map(|line| line.split_once('='));
+        let ticks = Self::sync_limit_override();
+        let settings = settings.chain(ticks.as_deref().map(|ticks| ("syncLimit", ticks)));
         settings.fold(self, |builder, (key, value)| builder.setting(key, value))
+    }
+
+    /// The environment variable `ZOOKEEPER_SYNC_LIMIT`, which replaces `syncLimit` in [`Self::shipped_settings`].
+    pub fn sync_limit_override() -> Option<String> {
+        std::env::var("ZOOKEEPER_SYNC_LIMIT").ok().filter(|ticks| !ticks.is_empty())
     }
 
     /// The Java heap's limit; 256 MiB by default.

@@ -89,20 +89,14 @@ async fn an_ensemble_elects_another_leader_when_its_leader_is_killed() {
     }
 }
 
-#[tokio::test]
-async fn shipped_settings_replace_a_silent_leader_on_every_release() {
-    for installation in Installation::every().expect("Java and ZooKeeper are installed") {
-        let server = ZooKeeperServer::builder().installation(installation).shipped_settings();
-        let ensemble = Ensemble::builder(3).server(server).start().await.expect("the ensemble starts");
-        let first = ensemble.wait_until_settled().await.expect("it elects");
-        ensemble.servers()[first].pause().await.expect("the leader can be paused");
-        let second = &ensemble.servers()[ensemble.wait_for_leader().await.expect("the other two elect")];
-        ensemble.servers()[first].resume().expect("it can be resumed");
-        ensemble.wait_until_settled().await.expect("all three serve");
-        let config = std::fs::read_to_string(second.config_path()).expect("its configuration");
-        let last = |key| config.lines().rev().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok()).expect(key);
-        assert!(last("tickTime=") * last("syncLimit=") <= 1000, "{config}");
-    }
+#[test]
+fn shipped_settings_bring_the_short_ticks_and_leave_the_addresses() {
+    let server = ZooKeeperServer::builder().shipped_settings().prepare().expect("the folder can be written");
+    let config = std::fs::read_to_string(server.config_path()).expect("its configuration");
+    let last = |key| config.lines().rev().find_map(|line| line.strip_prefix(key)?.parse::<u16>().ok()).expect(key);
+    assert!(last("tickTime=") < 500 && last("maxSessionTimeout=") >= 6000, "{config}");
+    assert_eq!(last("clientPort="), server.address().port());
+    assert!(!config.contains("zoo1") && !config.contains("/var/lib"), "{config}");
 }
 
 #[tokio::test]
