@@ -25,6 +25,10 @@ pub(crate) enum Name {
     Read(Measure),
     /// Downtime when the leader, its host or ZooKeeper's leader fails, compared with etcd and a bare client.
     Failover(crate::failover::Options),
+    /// Three sites 10 ms apart: latency, and downtime when a site is lost or partitioned, compared with etcd.
+    Sites(crate::sites::Options),
+    /// Ten minutes at full load with snapshots and no fault. Fails on any failover or ZooKeeper election.
+    Soak(crate::soak::Options),
     /// Recovery time after losing both nodes and both disks, compared with a bare reader; and sustained writes.
     Rebirth(crate::rebirth::Options),
     /// Many groups on one pair of nodes: idle cost, memory, throughput, and failover time.
@@ -33,7 +37,7 @@ pub(crate) enum Name {
     Etcd(crate::etcd::Options),
     /// A state beyond ZooKeeper's heap, in an object store: uploads, failover, memory, and rebirth beside a bare download.
     Store(crate::store::Options),
-    /// Runs all benchmarks and writes one report.
+    /// Runs all benchmarks except sites and soak, and writes one report.
     All(Everything),
     /// A node that makes the load it is told to make. Started by this program.
     #[command(hide = true)]

@@ -29,6 +29,8 @@ mod report;
 mod results;
 mod served;
 mod services;
+mod sites;
+mod soak;
 mod steady;
 mod store;
 mod threads;
@@ -61,7 +63,7 @@ fn main() -> ExitCode {
     // A host whose cable can be cut needs a network of its own, which has to be entered before any thread is started.
     let links = match &name {
         Name::Failover(options) if !options.wants_links() => Err("not asked for".to_owned()),
-        Name::Failover(_) | Name::All(_) => confine::enter(),
+        Name::Failover(_) | Name::Sites(_) | Name::All(_) => confine::enter(),
         _ => Err("not needed".to_owned()),
     };
     match run(name, links) {
@@ -84,6 +86,20 @@ async fn run(name: Name, links: Result<(), String>) -> Result<()> {
                 Ok(())
             };
             told_of("failover", &options.common, run).await
+        }
+        Name::Sites(options) => {
+            let run = async |dir: &std::path::Path, seed, outcomes: &mut Vec<_>| {
+                outcomes.push(Box::pin(sites::measure(&options, &links, dir, seed)).await?);
+                Ok(())
+            };
+            told_of("sites", &options.common, run).await
+        }
+        Name::Soak(options) => {
+            let run = async |dir: &std::path::Path, seed, outcomes: &mut Vec<_>| {
+                outcomes.push(Box::pin(soak::measure(&options, dir, seed)).await?);
+                outcomes.iter().try_for_each(soak::verdict)
+            };
+            told_of("soak", &options.common, run).await
         }
         Name::Rebirth(options) => {
             let run = async |dir: &std::path::Path, seed, outcomes: &mut Vec<_>| {

@@ -19,7 +19,6 @@ use crate::options::Common;
 const HEAP_MB: u32 = 4096;
 /// What servers run with in production, in place of what makes them start fast for tests.
 const JVM_OPTIONS: [&str; 3] = ["-XX:-UseSerialGC", "-XX:+UseG1GC", "-XX:TieredStopAtLevel=4"];
-const TICK_MS: u64 = 2000;
 const FOLDER: &str = "/warm-up";
 const OPTIONS: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::anyone_all());
 const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -41,7 +40,7 @@ const COMPILERS: [&str; 2] = ["C1 CompilerThre", "C2 CompilerThre"];
 
 /// A ZooKeeper server as in production.
 pub(crate) fn keeper(home: Option<PathBuf>) -> ZooKeeperServerBuilder {
-    ZooKeeperServer::builder().home(home).heap_mb(HEAP_MB).jvm_opts(JVM_OPTIONS).tick_ms(TICK_MS)
+    ZooKeeperServer::builder().home(home).heap_mb(HEAP_MB).jvm_opts(JVM_OPTIONS).shipped_settings()
 }
 
 /// Starts one server as in production, with its data below `dir`, and warms it up.
@@ -65,7 +64,7 @@ pub(crate) async fn warm_up(servers: &[ZooKeeperServer], options: &Common) -> Re
     for (at, server) in servers.iter().enumerate() {
         for worker in 0..WORKERS {
             let folder = format!("{FOLDER}/{at}-{worker}");
-            workers.push(tokio::spawn(work(connect(server).await?, folder, done.clone())));
+            workers.push(tokio::spawn(keep_working(connect(server).await?, folder, done.clone())));
         }
     }
     while compiling.goes_on() {
@@ -75,7 +74,8 @@ pub(crate) async fn warm_up(servers: &[ZooKeeperServer], options: &Common) -> Re
     for worker in workers {
         worker.await?.context("ZooKeeper rejected a warm-up request")?;
     }
-    client.delete(FOLDER, None).await?;
+    // Fails if an election made a worker abandon its few znodes.
+    let _ = client.delete(FOLDER, None).await;
     println!("ZooKeeper has warmed up for {}", compiling.told());
     Ok(())
 }
@@ -123,8 +123,19 @@ impl Compiling {
     }
 }
 
+/// Starts over after a lost connection: cold servers that compete for a few cores can stall into an election.
+async fn keep_working(client: Client, folder: String, done: Arc<AtomicBool>) -> Result<(), Error> {
+    let mut attempt = 0;
+    loop {
+        match work(&client, format!("{folder}-{attempt}"), &done).await {
+            Err(Error::ConnectionLoss) if !client.state().is_terminated() => attempt += 1,
+            result => return result,
+        }
+    }
+}
+
 /// Appends, reads, lists and trims, as leaders and their heirs do.
-async fn work(client: Client, folder: String, done: Arc<AtomicBool>) -> Result<(), Error> {
+async fn work(client: &Client, folder: String, done: &AtomicBool) -> Result<(), Error> {
     client.create(&folder, b"", &OPTIONS).await?;
     let small = [0x5a; SMALL_BYTES];
     let large = vec![0x5a; LARGE_BYTES];

@@ -1,7 +1,6 @@
 //! Everything that is measured: servers, nodes and clients, all alive at once, of which one at a time has work.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,8 +26,8 @@ const QUIET_REQUESTS: u64 = 20;
 const QUIET_TIME: Duration = Duration::from_millis(100);
 const QUIET_LIMIT: u32 = 100;
 
-/// Starts so many ZooKeeper servers; returns them, and the one that all sessions are on, ours and the bare ones: the
-/// leader. Which one a session draws would otherwise decide what it measures.
+/// Starts so many ZooKeeper servers; returns them and their leader. The bare clients connect to it, which is their
+/// best case. The nodes get all addresses and choose for themselves.
 async fn start_keeper(
     servers: u32,
     options: &Measure,
@@ -58,7 +57,7 @@ pub(crate) struct World {
     pairs: BTreeMap<Contender, Pair>,
     bare: Option<Bare>,
     peer: Option<Peer>,
-    keeper: Option<(Ensemble, SocketAddr)>,
+    keeper: Option<Ensemble>,
     pub(crate) versions: Versions,
 }
 
@@ -88,8 +87,7 @@ impl World {
             let (keeper, leader) = start_keeper(servers, options, authority.as_ref(), &dir.join("zookeeper")).await?;
             let server = &keeper.servers()[leader];
             world.versions.zookeeper = Some(server.info().await?.version);
-            let address = server.address();
-            world.bare = Some(Bare::prepare(address.to_string(), values).await?);
+            world.bare = Some(Bare::prepare(server.address().to_string(), values).await?);
             for contender in contenders.iter().copied() {
                 let (contender, synced) = match contender {
                     Contender::Bequest | Contender::BequestFollower => (Contender::Bequest, false),
@@ -101,11 +99,11 @@ impl World {
                 }
                 let dir = dir.join(contender.name());
                 std::fs::create_dir_all(&dir).context("cannot make a folder for the nodes")?;
-                let zk = format!("zk://{address}/{}", contender.name());
+                let zk = format!("zk://{}/{}", keeper.addresses(), contender.name());
                 let pair = Pair::start(zk, synced, certificates.as_deref(), &dir, seed).await;
                 world.pairs.insert(contender, pair.with_context(|| format!("{} does not start", contender.name()))?);
             }
-            world.keeper = Some((keeper, address));
+            world.keeper = Some(keeper);
         }
         if kind == Kind::Read {
             world.fill().await?;
@@ -128,7 +126,7 @@ impl World {
         let in_flight = entry.case.in_flight.max(FIRST_IN_FLIGHT);
         let case = Case { in_flight, ..entry.case };
         let timing = Timing { warm_up: 0.0, seconds: timing.warm_up * FIRST_WARM_UPS };
-        let mut compiling = Compiling::on(self.keeper.as_ref().map_or(&[], |(keeper, _)| keeper.servers()));
+        let mut compiling = Compiling::on(self.keeper.as_ref().map_or(&[], Ensemble::servers));
         while compiling.goes_on() {
             self.measure(&Entry { case, ..*entry }, timing).await?;
             if once {
@@ -162,11 +160,14 @@ impl World {
 
     /// Waits until what the one before left to be done, like the upload of a snapshot, is done; then frees the disk.
     async fn settle(&self) -> Result<()> {
-        let Some((keeper, address)) = &self.keeper else { return Ok(()) };
-        let mut before = received(*address).await?;
+        let Some(keeper) = &self.keeper else { return Ok(()) };
+        for server in keeper.servers() {
+            server.wait_until_serving().await?;
+        }
+        let mut before = received(keeper).await?;
         for _ in 0..QUIET_LIMIT {
             tokio::time::sleep(QUIET_TIME).await;
-            let now = received(*address).await?;
+            let now = received(keeper).await?;
             if now.saturating_sub(before) < QUIET_REQUESTS {
                 break;
             }
@@ -177,11 +178,15 @@ impl World {
     }
 }
 
-/// Requests a server has got.
-async fn received(server: SocketAddr) -> Result<u64> {
-    let answer = four_letter_word(server, "srvr").await?;
-    let line = answer.lines().find_map(|line| line.strip_prefix("Received: "));
-    line.and_then(|number| number.trim().parse().ok()).with_context(|| format!("unexpected response: {answer}"))
+/// Requests that the servers have received.
+async fn received(ensemble: &Ensemble) -> Result<u64> {
+    let mut sum = 0;
+    for server in ensemble.servers() {
+        let answer = four_letter_word(server.address(), "srvr").await?;
+        let number = answer.lines().find_map(|line| line.strip_prefix("Received: ")?.trim().parse::<u64>().ok());
+        sum += number.with_context(|| format!("unexpected response: {answer}"))?;
+    }
+    Ok(sum)
 }
 
 /// Deletes what ZooKeeper would need only to start again, and purges once an hour: logs and snapshots but the newest.

@@ -31,6 +31,8 @@ async fn bench(arguments: &[&str]) -> (String, Value) {
     let (json, report) = (dir.path().join("json"), dir.path().join("report.html"));
     let process = Process::builder(env!("CARGO_BIN_EXE_bench"))
         .args(arguments)
+        // Beside other tests, ZooKeeper may stall for longer than the shipped half second.
+        .env("ZOOKEEPER_SYNC_LIMIT", "50")
         .args(["--quick", "--seed", "7"])
         .arg("--json")
         .arg(&json)
@@ -43,7 +45,7 @@ async fn bench(arguments: &[&str]) -> (String, Value) {
     assert!(status.success(), "{status}:\n{output}");
     println!("{output}");
     let report = std::fs::read_to_string(&report).expect("the report is written");
-    assert!(report.contains("<svg") || arguments[0] == "etcd", "the report has plots");
+    assert!(report.contains("<svg") || ["etcd", "sites"].contains(&arguments[0]), "the report has plots");
     for outside in ["http:", "https:", "<script"] {
         assert!(!report.contains(outside), "the report reaches outside by {outside}");
     }
@@ -156,6 +158,26 @@ async fn rebirth_is_measured_from_log_and_snapshot_and_beside_writers_that_never
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "two minutes of lost sites; needs network namespaces and /dev/net/tun"]
+async fn sites_are_apart_and_each_row_loses_the_leaders_that_it_names() {
+    let (_, json) = bench(&["sites", "--only", "bequest,etcd", "--program", &node_program()]).await;
+    let rows = json["measurements"].as_array().expect("measurements");
+    assert_eq!(rows.len(), 9 + 8, "{json}");
+    for row in rows {
+        let (name, first) = (row["row"].as_str().expect("a name"), |figure: &str| row["figures"][figure][0].as_f64());
+        if name.starts_with("latency") {
+            assert!(first("put_ms") > Some(8.0) && first("range_ms") > Some(8.0), "no round trip: {row}");
+        }
+        if name.starts_with("leader-site") {
+            assert_eq!(first("failovers"), Some(1.0), "{row}");
+        }
+        if row["contender"] == "bequest" && ["leader-site-near", "third-site-far"].contains(&name) {
+            assert!(first("zookeeper_downtime_ms") > Some(400.0), "ZooKeeper's leader was elsewhere: {row}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn several_groups_serve_again_after_a_death_and_write_nothing_while_idle() {
     let (_, json) = bench(&["all", "--only", "groups"]).await;
     for (at, groups) in [1, 10].into_iter().enumerate() {
@@ -218,6 +240,8 @@ async fn bad_arguments_are_refused_with_the_value_and_what_is_expected() {
         (&["failover", "--kinds", "earthquake"], "earthquake"),
         (&["rebirth", "--tails", "600MiB"], "expected a number of entries up to 1000000"),
         (&["rebirth", "--snapshots", "9GiB"], "expected 1B to 400 MiB"),
+        (&["sites", "--rows", "flood"], "flood"),
+        (&["soak", "--cpu-quota", "0"], "expected 0.01 to 1024 cores"),
         (&["groups", "--groups", "100000"], "expected 1 to 4096"),
         (&["store", "--states", "0.5KiB"], "expected 1 KiB to 500 GiB"),
         (&["store", "--value-bytes", "1.2.3"], "expected a number of bytes"),

@@ -1,0 +1,122 @@
+//! Three sites as network namespaces, about 10 ms apart.
+//!
+//! ```text
+//! site N ── bridge lanN ── wirefilter ── bridge wan
+//!               └── this process
+//! ```
+//!
+//! This process is a client in every site. `wirefilter` adds the delay, because not every kernel has netem.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{ensure, Context, Result};
+use bequest_harness::{confine, network};
+
+pub(super) const SITES: [usize; 3] = [0, 1, 2];
+/// A round trip crosses two uplinks, twice each.
+const UPLINK_DELAY_MS: &str = "2.5";
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Checks that the programs for the delay are installed.
+pub(super) fn available() -> Result<(), String> {
+    if confine::is_installed("vde_switch") && confine::is_installed("wirefilter") {
+        return Ok(());
+    }
+    Err("vde_switch or wirefilter is missing; `scripts/install bench` installs them".to_owned())
+}
+
+/// The processes that carry packets between sites. They also exit when this one does, which closes their input.
+#[derive(Debug)]
+pub(super) struct Network(Vec<Child>);
+
+impl Network {
+    /// Creates the sites. This process must be confined to its own namespaces.
+    pub(super) async fn create() -> Result<Self> {
+        let mut network = Self(Vec::new());
+        ip("link add wan up type bridge")?;
+        for site in SITES {
+            wire(site)?;
+            let hub = format!("/run/hub{site}");
+            network.spawn("vde_switch", &["--hub", "--tap", &format!("inner{site}"), "--sock", &hub])?;
+            let began = Instant::now();
+            while !Path::new(&hub).join("ctl").exists() {
+                ensure!(began.elapsed() < START_TIMEOUT, "vde_switch did not start: check access to /dev/net/tun");
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            network.spawn("wirefilter", &["-v", &format!("{hub}:tap://uplink{site}"), "-d", UPLINK_DELAY_MS])?;
+        }
+        Ok(network)
+    }
+
+    fn spawn(&mut self, program: &str, arguments: &[&str]) -> Result<()> {
+        let mut command = Command::new(program);
+        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        self.0.push(command.spawn().with_context(|| format!("cannot start {program}"))?);
+        Ok(())
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        for child in &mut self.0 {
+            // Fails only if it has exited.
+            let _ = child.kill().and_then(|()| child.wait());
+        }
+    }
+}
+
+/// A site's address, and the command prefix that runs a program there.
+pub(super) fn host(site: usize) -> (IpAddr, Vec<String>) {
+    (address(site), network::on_host(&format!("site{site}")))
+}
+
+/// Drops all packets to and from a site, including those of clients.
+pub(super) fn unplug(site: usize) -> Result<()> {
+    ip(&format!("link set site{site} nomaster"))
+}
+
+pub(super) fn plug(site: usize) -> Result<()> {
+    ip(&format!("link set site{site} master lan{site} up"))
+}
+
+/// Starts or stops dropping the packets between two sites. Both still reach the third site and their clients.
+pub(super) fn partition(sites: [usize; 2], partitioned: bool) -> Result<()> {
+    let state = if partitioned { "on" } else { "off" };
+    sites.iter().try_for_each(|site| ip(&format!("link set uplink{site} type bridge_slave isolated {state}")))
+}
+
+fn wire(site: usize) -> Result<()> {
+    let (name, client) = (format!("site{site}"), 100 + site);
+    network::add_host(&name)
+        .and_then(|()| network::add_cable(&name, &name, address(site)))
+        .map_err(anyhow::Error::msg)?;
+    ip(&format!("-n {name} link set {name} address {}", mac(site)))?;
+    ip(&format!("link add lan{site} address {} up type bridge", mac(client)))?;
+    ip(&format!("addr add {}/32 dev lan{site}", address(client)))?;
+    ip(&format!("route add {}/32 dev lan{site}", address(site)))?;
+    // With ARP, connections to a lost site would fail with "no route to host" instead of hanging.
+    ip(&format!("neigh add {} lladdr {} dev lan{site}", address(site), mac(site)))?;
+    for other in SITES.into_iter().filter(|other| *other != site).chain([client]) {
+        ip(&format!("-n {name} neigh add {} lladdr {} dev {name}", address(other), mac(other)))?;
+    }
+    for (tap, bridge) in [(format!("inner{site}"), format!("lan{site}")), (format!("uplink{site}"), "wan".to_owned())] {
+        ip(&format!("tuntap add {tap} mode tap"))?;
+        ip(&format!("link set {tap} master {bridge} up"))?;
+    }
+    plug(site)
+}
+
+fn address(host: usize) -> IpAddr {
+    Ipv4Addr::new(10, 77, 60, host as u8 + 1).into()
+}
+
+fn mac(host: usize) -> String {
+    format!("02:00:00:00:00:{:02x}", host + 1)
+}
+
+fn ip(arguments: &str) -> Result<()> {
+    confine::run("ip", &arguments.split(' ').collect::<Vec<_>>()).map_err(anyhow::Error::msg)
+}
