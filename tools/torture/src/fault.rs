@@ -47,6 +47,10 @@ pub(crate) enum Kind {
     KeeperRequests,
     /// Refuse a node's connections to ZooKeeper.
     KeeperRefuse,
+    /// Silence all but one of a node's ZooKeeper servers, in turns. It changes sessions, and old requests arrive late.
+    KeeperRotate,
+    /// Add latency between the leader and ZooKeeper. With this fault, the nodes run with --lead-near-zookeeper.
+    KeeperDelay,
     /// Close the connections to a node by FIN, repeatedly.
     PeerFin,
     /// Close them by RST.
@@ -73,12 +77,16 @@ pub(crate) enum Kind {
     FlapAll,
     /// Cut a ZooKeeper server's link.
     LinkMember,
+    /// Cut all links of a node and of a ZooKeeper server at once.
+    SiteLoss,
     /// Kill -9 a ZooKeeper server.
     MemberKill,
     /// Kill -9 the ZooKeeper leader.
     MemberLeaderKill,
     /// Pause a ZooKeeper server, then resume it.
     MemberPause,
+    /// Pause the ZooKeeper leader, then resume it.
+    MemberLeaderPause,
     /// Kill -9 all ZooKeeper servers at once.
     KeeperDown,
     /// Upgrade one ZooKeeper server, in random order; roll back when all are upgraded. Needs two releases.
@@ -130,6 +138,8 @@ const CLIENTS: Parts = 0b11 << 5;
 const MEMBERS: Parts = 1 << 7;
 const STORE: Parts = 1 << 8;
 const STORE_LINKS: Parts = 0b11 << 9;
+const MEMBERSHIP: Parts = 1 << 11;
+const LATENCY: Parts = 1 << 12;
 
 impl Kind {
     /// All of them.
@@ -154,6 +164,8 @@ impl Kind {
         Kind::KeeperSwallow,
         Kind::KeeperRequests,
         Kind::KeeperRefuse,
+        Kind::KeeperRotate,
+        Kind::KeeperDelay,
         Kind::PeerFin,
         Kind::PeerReset,
         Kind::PeerSilence,
@@ -167,9 +179,11 @@ impl Kind {
         Kind::FlapPeers,
         Kind::FlapAll,
         Kind::LinkMember,
+        Kind::SiteLoss,
         Kind::MemberKill,
         Kind::MemberLeaderKill,
         Kind::MemberPause,
+        Kind::MemberLeaderPause,
         Kind::KeeperDown,
         Kind::MemberUpgrade,
         Kind::NodeAdd,
@@ -206,6 +220,8 @@ impl Kind {
             Kind::KeeperSwallow => "keeper-swallow",
             Kind::KeeperRequests => "keeper-requests",
             Kind::KeeperRefuse => "keeper-refuse",
+            Kind::KeeperRotate => "keeper-rotate",
+            Kind::KeeperDelay => "keeper-delay",
             Kind::PeerFin => "peer-fin",
             Kind::PeerReset => "peer-reset",
             Kind::PeerSilence => "peer-silence",
@@ -219,9 +235,11 @@ impl Kind {
             Kind::FlapPeers => "flap-peers",
             Kind::FlapAll => "flap-all",
             Kind::LinkMember => "link-member",
+            Kind::SiteLoss => "site-loss",
             Kind::MemberKill => "member-kill",
             Kind::MemberLeaderKill => "member-leader-kill",
             Kind::MemberPause => "member-pause",
+            Kind::MemberLeaderPause => "member-leader-pause",
             Kind::KeeperDown => "keeper-down",
             Kind::MemberUpgrade => "member-upgrade",
             Kind::NodeAdd => "node-add",
@@ -251,6 +269,7 @@ impl Kind {
             | Kind::FlapPeers
             | Kind::FlapAll
             | Kind::LinkMember
+            | Kind::SiteLoss
             | Kind::LinkStore => Need::Links,
             _ => Need::Nothing,
         }
@@ -277,6 +296,7 @@ impl Kind {
             | Kind::KeeperSwallow
             | Kind::KeeperRequests
             | Kind::KeeperRefuse
+            | Kind::KeeperRotate
             | Kind::LinkKeeper
             | Kind::FlapKeeper => of(KEEPERS),
             Kind::PeerFin
@@ -288,17 +308,20 @@ impl Kind {
             | Kind::FlapPeers => PEERS,
             Kind::LinkClients => of(CLIENTS),
             Kind::Unplug | Kind::FlapAll => of(KEEPERS) | PEERS | of(CLIENTS) | of(STORE_LINKS),
+            Kind::SiteLoss => Kind::Unplug.parts(target) | MEMBERS,
+            Kind::KeeperDelay => LATENCY,
             Kind::StoreKill | Kind::StorePause => STORE,
             Kind::StoreReset | Kind::StoreSilence | Kind::StoreSwallow | Kind::LinkStore => of(STORE_LINKS),
             Kind::LinkMember
             | Kind::MemberKill
             | Kind::MemberLeaderKill
             | Kind::MemberPause
-            | Kind::KeeperDown
+            | Kind::MemberLeaderPause
             | Kind::MemberUpgrade => MEMBERS,
-            // The nemesis waits for a membership change, which needs ZooKeeper.
-            Kind::NodeAdd => MEMBERS,
-            Kind::NodeRemove | Kind::NodeReplace => of(NODES) | MEMBERS,
+            // The nemesis waits for a membership change, which needs a quorum of ZooKeeper.
+            Kind::KeeperDown => MEMBERS | MEMBERSHIP,
+            Kind::NodeAdd => MEMBERSHIP,
+            Kind::NodeRemove | Kind::NodeReplace => of(NODES) | MEMBERSHIP,
         }
     }
 
@@ -320,11 +343,13 @@ impl Kind {
     pub(crate) fn length_ms(self) -> (u64, u64) {
         match self {
             Kind::Kill | Kind::KillBoth | Kind::Wipe | Kind::WipeBoth | Kind::MemberUpgrade => (50, 3000),
-            Kind::Pause | Kind::PauseBoth | Kind::MemberPause => (200, 7000),
+            Kind::Pause | Kind::PauseBoth | Kind::MemberPause | Kind::MemberLeaderPause => (200, 7000),
             // Long enough for a clean end, which is bounded.
             Kind::Stop | Kind::StopBoth => (8000, 9000),
             Kind::DiskGone | Kind::DiskFull | Kind::SyncError | Kind::MemoryGroup | Kind::MemoryLimit => (3000, 6000),
             Kind::KeeperDown => (2000, 9000),
+            // Long enough for the leadership to move.
+            Kind::KeeperDelay => (8000, 16_000),
             // Long enough to fill the WAL.
             _ if self.is_of_store() => (1000, 12_000),
             _ => (300, 6000),
@@ -363,12 +388,22 @@ impl Fault {
         self.kind.parts(self.target)
     }
 
+    /// The ZooKeeper server of a fault whose target is a node.
+    pub(crate) fn server(&self) -> usize {
+        (self.draw % 3) as usize
+    }
+
     /// In words.
     pub(crate) fn describe(&self) -> String {
         let aim = match self.parts() {
-            MEMBERS if matches!(self.kind, Kind::KeeperDown | Kind::MemberLeaderKill | Kind::NodeAdd) => String::new(),
+            _ if self.kind == Kind::SiteLoss => {
+                format!(" node {} and server {}", self.target % 2 + 1, self.server() + 1)
+            }
+            _ if matches!(self.kind, Kind::KeeperDown | Kind::MemberLeaderKill | Kind::MemberLeaderPause) => {
+                String::new()
+            }
             MEMBERS => format!(" server {}", self.target + 1),
-            NODES | STORE => String::new(),
+            NODES | STORE | MEMBERSHIP | LATENCY => String::new(),
             PEERS if matches!(self.kind, Kind::LinkPeers | Kind::FlapPeers) => String::new(),
             _ => format!(" node {}", self.target % 2 + 1),
         };
@@ -388,5 +423,17 @@ mod tests {
         assert_ne!(Kind::Unplug.parts(1) & Kind::KeeperSilence.parts(1), 0);
         assert_ne!(Kind::Unplug.parts(1) & Kind::FlapPeers.parts(0), 0);
         assert_eq!(Kind::Unplug.parts(1) & Kind::KeeperSilence.parts(0), 0);
+    }
+
+    #[test]
+    fn membership_changes_coincide_with_every_fault_that_leaves_zookeeper_a_quorum() {
+        for change in [Kind::NodeAdd, Kind::NodeRemove, Kind::NodeReplace] {
+            for fault in
+                [Kind::SiteLoss, Kind::MemberPause, Kind::MemberLeaderPause, Kind::KeeperRotate, Kind::KeeperDelay]
+            {
+                assert_eq!(change.parts(0) & fault.parts(0), 0, "{change:?} {fault:?}");
+            }
+            assert_ne!(change.parts(0) & Kind::KeeperDown.parts(0), 0);
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -13,9 +13,6 @@ use rustix::process::{prlimit, Pid, Resource, Rlimit};
 const FILLER: &str = "filler";
 /// How long a tracer may take to let go.
 const DETACH_LIMIT: Duration = Duration::from_secs(3);
-/// Where control groups are, and the file with the limit of memory: of the second version, and of the first.
-const GROUPS: [(&str, &str); 2] =
-    [("/sys/fs/cgroup", "memory.max"), ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")];
 
 /// Makes `dir` a small disk of its own.
 ///
@@ -87,47 +84,4 @@ pub(crate) fn limit_memory(pid: u32, more: u64) -> Result<()> {
     // Of what it can write to: address space alone is reserved in advance by far.
     prlimit(Some(pid), Resource::Data, Rlimit { current: limit, maximum: limit }).context("cannot limit its memory")?;
     Ok(())
-}
-
-/// A control group. Dropping it deletes it; its process must be gone.
-#[derive(Debug)]
-pub(crate) struct Group {
-    dir: PathBuf,
-    file: &'static str,
-}
-
-impl Group {
-    /// Makes one.
-    ///
-    /// # Errors
-    /// In words, if that is not permitted.
-    pub(crate) fn make(name: &str) -> Result<Self, String> {
-        let mut refusals = Vec::new();
-        for (root, file) in GROUPS {
-            let dir = Path::new(root).join(format!("bequest-torture-{}-{name}", std::process::id()));
-            if let Err(error) = fs::create_dir(&dir) {
-                refusals.push(format!("{}: {error}", dir.display()));
-                continue;
-            }
-            let group = Self { dir, file };
-            if group.dir.join(file).exists() {
-                return Ok(group);
-            }
-            refusals.push(format!("{root} does not limit memory"));
-        }
-        Err(refusals.join("; "))
-    }
-
-    /// Takes a process in: from now on it may take so many more bytes of memory.
-    pub(crate) fn take(&self, pid: u32, bytes: u64) -> Result<()> {
-        fs::write(self.dir.join(self.file), bytes.to_string()).context("cannot limit a control group's memory")?;
-        fs::write(self.dir.join("cgroup.procs"), pid.to_string()).context("cannot move a process into a control group")
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        // Left behind it would be empty, and limit nothing.
-        let _ = fs::remove_dir(&self.dir);
-    }
 }

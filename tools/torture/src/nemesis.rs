@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest_harness::{confine, Close, Process};
+use bequest_harness::{confine, Close, ControlGroup, Process, Proxy};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::fault::{Fault, Kind};
 use super::history::{Clock, Moment};
-use super::limits::{self, Group};
+use super::limits;
 use super::load::Shared;
 use super::membership::{self, ABSENT_NODE};
 use super::network::{self, Cable};
@@ -48,7 +48,7 @@ pub(crate) struct Nemesis {
     clock: Clock,
     /// Who traces each node, and which of its lives.
     tracers: [Option<(Process, u32)>; 2],
-    groups: [Option<Group>; 2],
+    groups: [Option<ControlGroup>; 2],
     pub(crate) spans: Vec<Span>,
     pub(crate) rounds: Vec<Round>,
     /// Whether the group served again after the last round.
@@ -100,7 +100,7 @@ impl Nemesis {
                     from[at] = self.clock.now();
                     self.begin(world, fault).await?;
                 }
-                Step::Again(count) => again(world, fault, count)?,
+                Step::Again(count) => again(world, fault, count).await?,
                 Step::End => {
                     self.end(world, fault).await?;
                     world.note(format!("{} ended", fault.describe()));
@@ -228,9 +228,11 @@ impl Nemesis {
             }
             Kind::MemoryGroup => {
                 if let Some(process) = world.nodes[target].process() {
-                    let group = Group::make(&format!("node{}", target + 1)).map_err(anyhow::Error::msg)?;
+                    let group =
+                        ControlGroup::memory(&format!("node{}", target + 1), random.random_range(64..=512) << 10)
+                            .map_err(anyhow::Error::msg)?;
                     // It may have ended by itself a moment ago, and that is told elsewhere.
-                    let _ = group.take(process.pid(), random.random_range(64..=512) << 10);
+                    let _ = group.add(process.pid());
                     self.groups[target] = Some(group);
                 }
             }
@@ -246,6 +248,18 @@ impl Nemesis {
             Kind::FlapKeeper => cut(&[Cable::Keeper(target)])?,
             Kind::FlapPeers => cut(&[Cable::Peers(target)])?,
             Kind::LinkMember => cut(&[Cable::Member(fault.target)])?,
+            Kind::SiteLoss => cut(&site_cables(fault))?,
+            Kind::KeeperRotate => silence_all_but(world, target, fault.server()).await,
+            Kind::KeeperDelay => {
+                let leader = world.leader().await.unwrap_or(target);
+                let delay = Duration::from_millis(random.random_range(10..=40));
+                world.keepers[leader].iter().for_each(|proxy| proxy.delay_replies(delay));
+                world.note(format!("ZooKeeper's replies to node {} are delayed by {delay:?}", leader + 1));
+            }
+            Kind::MemberLeaderPause => {
+                let leader = world.ensemble.leader().await.unwrap_or(fault.target);
+                drop(world.ensemble.servers()[leader].pause().await);
+            }
             Kind::MemberKill => kill_member(world, fault.target).await?,
             Kind::MemberUpgrade => upgrade_member(world, fault.target).await?,
             Kind::MemberLeaderKill => {
@@ -299,7 +313,16 @@ impl Nemesis {
             Kind::LinkClients => join(&[Cable::Clients(target)])?,
             Kind::Unplug | Kind::FlapAll => join(&network::cables(target))?,
             Kind::LinkMember => join(&[Cable::Member(fault.target)])?,
-            Kind::MemberPause => drop(world.ensemble.servers()[fault.target].resume()),
+            Kind::SiteLoss => join(&site_cables(fault))?,
+            Kind::KeeperDelay => {
+                if let Some(leader) = world.leader().await {
+                    world.note(format!("node {} leads at the end of the delay", leader + 1));
+                }
+                world.keepers.iter().flatten().for_each(|proxy| proxy.delay_replies(Duration::ZERO));
+            }
+            Kind::MemberPause | Kind::MemberLeaderPause => {
+                world.ensemble.servers().iter().for_each(|server| drop(server.resume()));
+            }
             Kind::MemberKill | Kind::MemberLeaderKill | Kind::KeeperDown | Kind::MemberUpgrade => {
                 world.down = [false; 3];
                 world.supervise()?;
@@ -357,6 +380,7 @@ fn repetitions(fault: &Fault) -> Vec<(Duration, u32)> {
         fault.kind,
         Kind::KeeperFin
             | Kind::KeeperReset
+            | Kind::KeeperRotate
             | Kind::PeerFin
             | Kind::PeerReset
             | Kind::FlapKeeper
@@ -376,7 +400,7 @@ fn repetitions(fault: &Fault) -> Vec<(Duration, u32)> {
     }
 }
 
-fn again(world: &mut World, fault: &Fault, count: u32) -> Result<()> {
+async fn again(world: &mut World, fault: &Fault, count: u32) -> Result<()> {
     let target = fault.target % 2;
     let flap = |cables: &[Cable]| if count.is_multiple_of(2) { join(cables) } else { cut(cables) };
     match fault.kind {
@@ -385,12 +409,22 @@ fn again(world: &mut World, fault: &Fault, count: u32) -> Result<()> {
         Kind::FlapAll => flap(&network::cables(target))?,
         Kind::KeeperFin => world.keepers[target].iter().for_each(|proxy| proxy.cut(Close::Fin)),
         Kind::KeeperReset => world.keepers[target].iter().for_each(|proxy| proxy.cut(Close::Reset)),
+        Kind::KeeperRotate => silence_all_but(world, target, (fault.server() + 1 + count as usize) % 3).await,
         Kind::PeerFin => world.peers[target].cut(Close::Fin),
         Kind::PeerReset => world.peers[target].cut(Close::Reset),
         Kind::StoreReset => world.store()?.reset(target),
         _ => {}
     }
     Ok(())
+}
+
+async fn silence_all_but(world: &World, node: usize, server: usize) {
+    world.keepers[node].iter().for_each(Proxy::silence);
+    world.keepers[node][server].resume().await;
+}
+
+fn site_cables(fault: &Fault) -> Vec<Cable> {
+    network::cables(fault.target % 2).into_iter().chain([Cable::Member(fault.server())]).collect()
 }
 
 /// Faults between a node and ZooKeeper, or towards a node.
@@ -512,7 +546,7 @@ pub(crate) fn available(
 ) -> (Vec<Kind>, Vec<(Kind, String)>) {
     use super::fault::Need;
     let trace = limits::can_trace();
-    let group = Group::make("probe").map(drop);
+    let group = ControlGroup::memory("probe", 1 << 20).map(drop);
     let mut left_out = Vec::new();
     let mut here = Vec::new();
     for kind in kinds {

@@ -111,7 +111,7 @@ impl World {
         let program = node_program(options.program.as_deref())?;
         let hosts = (0..3).filter(|_| permitted.links);
         let hosts = hosts.map(|member| (Cable::Member(member).far(), network::on_member(member)));
-        let mut server = ZooKeeperServer::builder().home(options.zookeeper.clone()).heap_mb(384);
+        let mut server = ZooKeeperServer::builder().home(options.zookeeper.clone()).shipped_settings().heap_mb(384);
         if let Some(releases) = &releases {
             server = server.installation(releases.old.installation.clone());
         }
@@ -228,6 +228,17 @@ impl World {
         self.http.settled_leader(self.addresses()).await
     }
 
+    /// The position of a node that claims to lead. Unlike [`World::settled_leader`], it barely waits for a silent one.
+    pub(crate) async fn leader(&self) -> Option<usize> {
+        let http = Client::new(STATUS_LIMIT / 10);
+        for (at, address) in self.addresses().into_iter().enumerate() {
+            if http.status(address).await.is_ok_and(|status| status.role == "leader") {
+                return Some(at);
+            }
+        }
+        None
+    }
+
     /// An administrative command, which reaches ZooKeeper without the nodes' proxies.
     pub(crate) fn admin_command(&self, arguments: &[&str]) -> ProcessBuilder {
         let node = &self.nodes[0].inner;
@@ -286,6 +297,9 @@ impl Node {
         inner.options = vec![format!("--advertise={}", place.advertise), "--session-timeout=2s".to_owned()];
         inner.environment.push(("RUST_BACKTRACE".to_owned(), "1".to_owned()));
         inner.options.extend(options.fast_failover.then(|| "--fast-failover".to_owned()));
+        if options.faults.is_empty() || options.faults.contains(&Kind::KeeperDelay) {
+            inner.options.push("--lead-near-zookeeper".to_owned());
+        }
         let (first_id, may_forward) = (inner.id, !options.no_forward);
         Self {
             inner,

@@ -28,6 +28,8 @@ async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
     let (edn, report) = (dir.path().join("edn"), dir.path().join("report.html"));
     let process = Process::builder(env!("CARGO_BIN_EXE_torture"))
         .args(["--minutes", "0.65", "--patience", "240"])
+        // Beside other tests, ZooKeeper may stall for longer than the shipped half second.
+        .env("ZOOKEEPER_SYNC_LIMIT", "50")
         .arg("--program")
         .arg(node_program())
         .arg("--edn")
@@ -102,6 +104,17 @@ async fn membership_changes_with_fast_failover_lose_nothing() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let command = torture(dir.path(), "node-add,node-remove,node-replace,kill,wipe,pause,peer-reset,keeper-swallow");
     let ran = command.args(["--minutes", "1", "--fast-failover"]).run(PATIENCE).await;
+    let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+    assert!(status.success() && !output.contains("not injected"), "{status}:\n{output}");
+}
+
+#[tokio::test]
+#[ignore = "two minutes of lost sites, silent ZooKeeper servers and membership changes"]
+async fn lost_sites_and_replaced_sessions_lose_nothing_during_membership_changes() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let faults =
+        "site-loss,member-pause,member-leader-pause,keeper-rotate,keeper-delay,node-add,node-remove,node-replace";
+    let ran = torture(dir.path(), faults).args(["--minutes", "2"]).run(PATIENCE).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success() && !output.contains("not injected"), "{status}:\n{output}");
 }
