@@ -50,9 +50,9 @@ pub use config::Options;
 #[doc(hidden)]
 pub use credentials::Identities;
 pub use request::{frame_bytes, FRAME_BYTES_MAX};
-pub use secure::{secure, SecureError, Secured};
+pub use secure::{secure, secure_with, SecureError, Secured};
 pub use security::Security;
-pub use transport::four_letter_word;
+pub use transport::{four_letter_word, four_letter_word_with};
 
 /// Carries requests to a real ZooKeeper ensemble. Dropping it ends its session; what is outstanding is unknown then.
 #[derive(Debug)]

@@ -29,8 +29,13 @@ const INSPECTED_MAX: usize = 256;
 /// root without data or children is closed to anonymous writers. A step that ZooKeeper denies is skipped: creating the
 /// cluster then fails, or [`find_unprotected`] reports the root.
 pub async fn prepare_root(address: &Address) {
+    prepare_root_with(address, &Security::of(&address.servers)).await;
+}
+
+/// Like [`prepare_root`], with these settings instead of the registered ones.
+pub async fn prepare_root_with(address: &Address, security: &Security) {
     let root = address.chroot.as_str();
-    with_session(address, |client| async move {
+    with_session(address, security, |client| async move {
         let mut above = "/";
         for (end, _) in root.match_indices('/').skip(1) {
             unless_refused(create_parent(&client, above, &root[..end]).await)?;
@@ -43,8 +48,13 @@ pub async fn prepare_root(address: &Address) {
 
 /// Returns a znode of the cluster that anyone may modify. Searches a bounded number of znodes, breadth first.
 pub async fn find_unprotected(address: &Address) -> Option<String> {
+    find_unprotected_with(address, &Security::of(&address.servers)).await
+}
+
+/// Like [`find_unprotected`], with these settings instead of the registered ones.
+pub async fn find_unprotected_with(address: &Address, security: &Security) -> Option<String> {
     let root = address.chroot.as_str();
-    with_session(address, |client| async move {
+    with_session(address, security, |client| async move {
         // Other children of the root are not part of the cluster.
         let prefix = root.trim_end_matches('/');
         let mut queue = VecDeque::from([root.to_owned(), format!("{prefix}{GROUPS}"), format!("{prefix}{NODES}")]);
@@ -116,12 +126,12 @@ fn unless_refused<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
 }
 
 /// Repeats idempotent `work`, each time on a new session without a chroot, until it succeeds.
-async fn with_session<T, F>(address: &Address, work: impl Fn(Client) -> F) -> T
+async fn with_session<T, F>(address: &Address, security: &Security, work: impl Fn(Client) -> F) -> T
 where
     F: Future<Output = Result<T, Error>>,
 {
     let config = Config::new(Address { chroot: "/".to_owned(), ..address.clone() });
-    let ensemble = Ensemble::new(config, Security::of(&address.servers));
+    let ensemble = Ensemble::new(config, security.clone());
     loop {
         let mut search = ensemble.search();
         let client = loop {

@@ -96,7 +96,18 @@ pub enum SecureError {
 /// # Errors
 /// See [`SecureError`].
 pub async fn secure(address: &Address, previous: Option<&Path>) -> Result<Secured, SecureError> {
-    let security = Security::of(&address.servers);
+    secure_with(address, previous, &Security::of(&address.servers)).await
+}
+
+/// Secures a cluster with the credentials in `security`, instead of the [registered](Security::register) ones.
+///
+/// # Errors
+/// See [`SecureError`].
+pub async fn secure_with(
+    address: &Address,
+    previous: Option<&Path>,
+    security: &Security,
+) -> Result<Secured, SecureError> {
     if !security.has_credentials(address) {
         return Err(SecureError::NoCredentials);
     }
@@ -104,7 +115,7 @@ pub async fn secure(address: &Address, previous: Option<&Path>) -> Result<Secure
     let anonymous = Address { credentials: None, ..address.clone() };
     let (mut report, mut attempts) = (Secured::default(), 0);
     loop {
-        let current = open(address, &security).await?;
+        let current = open(address, security).await?;
         let previous = match &previous {
             Some(security) => Some(open(&anonymous, security).await?),
             None => None,

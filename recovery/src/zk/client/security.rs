@@ -1,7 +1,4 @@
-//! TLS and credentials for ZooKeeper, and the process-wide table of which servers they apply to.
-//!
-//! [`Address`] and [`Config`](super::Config) are exhaustive and cannot carry them. With the table, no user of an address
-//! can forget to pass them on.
+//! TLS and credentials for ZooKeeper, and the process-wide table for clients that are given none.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,8 +18,8 @@ struct Table {
 
 /// TLS and credentials for connections to ZooKeeper.
 ///
-/// Register the settings before opening a node or any other client. They then apply to every ZooKeeper client that the
-/// process starts for those servers. Credentials in an address are used in addition.
+/// Give them to the node or client that is to use them. One that is given none falls back on those that were
+/// [registered](Self::register) in the process before it started. Credentials in an address are used in addition.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     tls: Option<ClientTls>,
@@ -90,7 +87,8 @@ impl Security {
         registered.map_or(&table.default, |(_, security)| security).clone()
     }
 
-    pub(super) fn has_credentials(&self, address: &Address) -> bool {
+    /// Returns whether sessions with these settings have credentials, from a file or from `address`.
+    pub fn has_credentials(&self, address: &Address) -> bool {
         self.credentials.is_some() || address.credentials.is_some()
     }
 

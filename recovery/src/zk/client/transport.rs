@@ -71,7 +71,14 @@ pub(super) fn rejected(cause: impl Into<String>) -> io::Error {
 /// # Errors
 /// If the connection or the TLS handshake fails.
 pub async fn four_letter_word(server: &Server, word: &str) -> io::Result<String> {
-    let security = Security::of(std::slice::from_ref(server));
+    four_letter_word_with(server, word, &Security::of(std::slice::from_ref(server))).await
+}
+
+/// Like [`four_letter_word`], with these settings instead of the registered ones.
+///
+/// # Errors
+/// As for [`four_letter_word`].
+pub async fn four_letter_word_with(server: &Server, word: &str, security: &Security) -> io::Result<String> {
     let (reader, mut writer) = dial(&server.into(), security.tls()).await?;
     send(&mut writer, word.as_bytes()).await?;
     let mut answer = Vec::new();
