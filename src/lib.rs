@@ -3,25 +3,27 @@
 //! Either node can serve alone, and both can be rebuilt from ZooKeeper after losing their disks. An acknowledged write is
 //! never lost as long as ZooKeeper keeps its data.
 //!
-//! Implement [`StateMachine`], open a [`Node`], and join a [`Group`] to write and read.
+//! There are three types to learn. An [`Admin`] creates a group. A [`Node`] joins it with your [`StateMachine`] or
+//! [`TypedStateMachine`]. A [`Client`] writes and reads, on either node and through failovers.
 //!
 //! ```no_run
 //! # #[cfg(feature = "node-lite")]
 //! # async fn example(machine: impl bequest::StateMachine) -> Result<(), Box<dyn std::error::Error>> {
-//! use bequest::{Node, Role};
+//! use bequest::admin::GroupBuilder;
+//! use bequest::{Admin, Node};
 //!
-//! let node = Node::builder(1)
-//!     .keeper("zk://zoo1:2181,zoo2:2181,zoo3:2181/shop")
-//!     .listen("10.0.0.1:7001")
-//!     .data_dir("/var/lib/shop")
-//!     .open()
-//!     .await?;
-//! // Creates the group if it does not exist. Joining never does.
-//! node.bootstrap("orders", &[1, 2]).await?;
-//! let group = node.join("orders", machine).await?;
-//! group.watch_status().wait_for(|status| matches!(status.role, Role::Leader | Role::Stopped)).await;
-//! let response = group.propose("a command").await?;
-//! # drop(response);
+//! let zk = "zk://zoo1:2181,zoo2:2181,zoo3:2181/shop";
+//!
+//! // Once, at installation. Joining never creates a group.
+//! Admin::connect(zk).await?.create(GroupBuilder::new("orders", &[1, 2])).await?;
+//!
+//! // On each node, at every start.
+//! let node = Node::builder(1).zookeeper(zk).listen("10.0.0.1:7001").data_dir("/var/lib/shop").open().await?;
+//! let client = node.join("orders", machine).await?.client();
+//!
+//! let written = client.propose("a command").await?;
+//! println!("applied at index {}: {:?}", written.index, written.answer);
+//! println!("{:?}", client.read("a query").await?);
 //! # Ok(())
 //! # }
 //! ```
@@ -29,20 +31,19 @@
 //! # Errors and retries
 //!
 //! An indeterminate write returns [`ProposeError::Unknown`], never success or failure. To retry safely, use a
-//! [`Session`]: its requests take effect at most once, even across failovers.
+//! [`session`]: its requests take effect at most once, even across failovers.
 //!
 //! # Monitoring
 //!
 //! A node stops on a fatal error, such as a disk failure. Await [`Node::ended`] alongside your service, then drop the node
-//! and reopen it. Use [`Group::health`] for health checks, and [`monitor`] for metrics and diagnostics. Logs are
+//! and reopen it. Use [`Client::status`] for health checks, and [`monitor`] for metrics and diagnostics. Logs are
 //! `tracing` events: install a global subscriber before opening a node.
 //!
 //! # Limits
 //!
-//! A group has 1 to [`VOTERS_MAX`] nodes, a command has at most [`Group::proposal_bytes_max`] bytes, and the state must
-//! fit in ZooKeeper's heap ([`zookeeper_heap_bytes`]) unless the group has a
-//! [snapshot store](admin::GroupBuilder::snapshot_store). Async calls need a Tokio runtime with timers. The node runs on
-//! its own threads.
+//! A group has 1 to 7 nodes, a command has at most [`Client::proposal_bytes_max`] bytes, and the state must fit in
+//! ZooKeeper's heap (see [`limits`]) unless the group has a [snapshot store](admin::GroupBuilder::snapshot_store). Async
+//! calls need a Tokio runtime with timers. The node runs on its own threads.
 //!
 //! # Features
 //!
@@ -51,8 +52,11 @@
 //! | `node-lite` | [`Node`], for your own state machine | no |
 //! | `node` (default) | `node-lite` and a key-value store on RocksDB (`Node::join_key_value`) | yes |
 //! | `etcd` (default) | `node` and the module `etcd`: etcd's v3 API and coordination recipes | yes |
-//! | `object-store` (default) | `node-lite` and snapshot stores on S3 or in a shared directory (`StoreSettings`) | no |
+//! | `object-store` (default) | `node-lite` and snapshot stores on S3 or in a shared directory (`config::StoreSettings`) | no |
 //! | `programs` (default) | `etcd`, `object-store` and the programs `bequest` and `rebirth` | yes |
+//!
+//! In a library or service, set `default-features = false` and name the features that you use. Only `programs` depends
+//! on the command-line parser, and on the harness with which `bequest dev` and `rebirth` start ZooKeeper.
 #![forbid(unsafe_code)]
 
 // Files of the tests that unit tests share call this crate by its name.
@@ -60,14 +64,20 @@
 extern crate self as bequest;
 
 #[cfg(feature = "node-lite")]
+pub mod admin;
+#[cfg(feature = "node-lite")]
 mod client;
 #[doc(hidden)]
 pub mod command;
+mod compat;
 #[cfg(feature = "node-lite")]
 mod driver;
 mod error;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+pub mod limits;
+#[cfg(feature = "node-lite")]
+pub mod monitor;
 #[cfg(feature = "node-lite")]
 mod node;
 mod node_id;
@@ -91,69 +101,61 @@ pub mod testkit;
 #[cfg_attr(not(feature = "node-lite"), allow(dead_code, reason = "without sockets only what judges bytes is used"))]
 mod wire;
 
-pub use command::{SessionRequest, LARGE_PROPOSAL_BYTES_MAX};
-pub use error::{GroupError, Leader, NodeError, ProposeError, ReadError};
-pub use replica::event::NodeId;
-pub use replica::status::{
-    GroupStatus, Mode, ReasonCode, RestoreProgress, Role, StoreContents, StoreStatus, SuccessionReport,
-};
-pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
-#[doc(hidden)]
-pub use state_machine::{applier as apply, sessions};
+/// The types of a node's settings and of addresses.
+#[cfg(feature = "node-lite")]
+pub mod config {
+    #[doc(inline)]
+    pub use bequest_recovery::address::{Address, AddressError};
+    #[cfg(feature = "object-store")]
+    #[doc(inline)]
+    pub use bequest_recovery::store::Settings as StoreSettings;
+    #[doc(inline)]
+    pub use bequest_recovery::store::{Location as StoreLocation, LocationError as StoreLocationError};
+
+    pub use crate::driver::disk::DiskSync;
+    pub use crate::node::settings::ConfigError;
+}
+
+/// Leader election for a service that runs on the members of a group, and leader detection for its clients.
+#[cfg(feature = "node-lite")]
+pub mod election {
+    pub use crate::client::election::{Election, ElectionError, Leadership, Member};
+    pub use crate::ops::detect::{DetectError, DetectedLeader, LeaderDetector};
+}
 
 pub use bequest_recovery::record::{Addresses, Uuid};
-
-#[cfg(feature = "object-store")]
-#[doc(inline)]
-pub use bequest_recovery::store::Settings as StoreSettings;
-#[cfg(feature = "node-lite")]
-#[doc(inline)]
-pub use bequest_recovery::store::{Location as StoreLocation, LocationError as StoreLocationError};
-#[cfg(feature = "node-lite")]
-pub use bequest_recovery::{
-    address::{Address, AddressError},
-    record::Limits,
-};
-#[cfg(feature = "node-lite")]
-#[doc(hidden)]
-pub use bequest_recovery::{keeper::Reason, record::RecordError};
 /// Storage errors, and the commands and queries of the built-in key-value store.
 #[cfg(feature = "node-lite")]
 pub use bequest_storage as storage;
 #[cfg(feature = "node")]
 pub use client::kv_client::{KvClient, KvClientError};
+pub use error::{GroupError, Leader, NodeError, ProposeError, ReadError};
+pub use replica::event::NodeId;
+pub use replica::status::ReasonCode;
+pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 #[cfg(feature = "node-lite")]
-#[doc(hidden)]
-pub use node::config::endpoint;
-#[cfg(feature = "etcd")]
-#[doc(hidden)]
-pub use port::PortServer;
-#[cfg(feature = "node-lite")]
+#[doc(inline)]
 pub use {
-    client::changes::{Change, Changes, ChangesError},
-    client::election::{Election, ElectionError, Leadership, Member},
-    client::group::{Group, Request, Session, PROPOSAL_BYTES_MAX},
-    client::status_watch::StatusWatch,
+    bequest_recovery::record::Limits,
+    client::status::{ReplicaRole, Status},
     client::typed_client::{TypedClient, TypedError},
-    client::{Client, Committed},
-    driver::disk::DiskSync,
-    driver::monitor::health::Health,
-    driver::net::counters::PeerCounters,
-    node::config::{ConfigError, NodeConfig},
-    node::error::{HandOverError, JoinError, OpenError},
-    node::{Node, NodeBuilder},
-    ops::admin,
-    ops::backup,
-    ops::bootstrap::{bootstrap, BootstrapError, Bootstrapped, VOTERS_MAX},
-    ops::detect::{DetectError, DetectedLeader, LeaderDetector},
-    ops::group_builder::default_limits_with_store,
-    ops::heap::{limits_for_zookeeper_heap, zookeeper_heap_bytes, HeapTooSmall},
-    ops::heap::{limits_for_zookeeper_heap_with_store, zookeeper_heap_bytes_with_store},
-    ops::monitor,
-    replica::event::default_limits,
+    client::{changes, forward::Committed, group::Group, handle::Client, session},
+    node::error::{JoinError, OpenError},
+    node::{builder::NodeBuilder, running::Node},
+    ops::{admin::Admin, backup},
     state_machine::join_context::JoinContext,
     state_machine::typed::{codec::CodecError, Typed, TypedStateMachine},
 };
 
-/// The maximum size of a snapshot chunk, in bytes.
-pub const CHUNK_BYTES_MAX: usize = 512 * 1024;
+#[doc(hidden)]
+pub use compat::*;
+
+// For the programs, the simulator and the fuzzers.
+#[cfg(feature = "etcd")]
+#[doc(hidden)]
+pub use port::PortServer;
+#[doc(hidden)]
+pub use state_machine::{applier as apply, sessions};
+#[cfg(feature = "node-lite")]
+#[doc(hidden)]
+pub use {bequest_recovery::keeper::Reason, bequest_recovery::record::RecordError, node::settings::endpoint};

@@ -3,3 +3,11 @@
 /// The id of a node, unique in its cluster. It must be from 1 to 2^63 - 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
+
+#[cfg(feature = "node-lite")]
+impl NodeId {
+    /// The highest bit marks witnesses.
+    pub(crate) fn is_valid(self) -> bool {
+        self.0 != 0 && self.0 >> 63 == 0
+    }
+}

@@ -1,16 +1,15 @@
 //! TLS and authentication between nodes, to ZooKeeper, and on a client port.
 //!
 //! ```no_run
-//! use bequest::security::{ClientTls, PeerTls, ZooKeeperSecurity};
+//! use bequest::security::{ClientTls, Credentials, PeerTls, ZooKeeperSecurity};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let zk = "zk://zoo1:2281,zoo2:2281,zoo3:2281/shop";
-//! ZooKeeperSecurity::new()
+//! let zookeeper = ZooKeeperSecurity::new()
 //!     .with_tls(ClientTls::load("zookeeper-ca.pem", None)?)
-//!     .with_credentials_file("zookeeper.secret")?
-//!     .register(&zk.parse()?);
+//!     .with_credentials_file("zookeeper.secret")?;
 //! let node = bequest::Node::builder(1)
-//!     .keeper(zk)
+//!     .zookeeper("zk://zoo1:2281,zoo2:2281,zoo3:2281/shop")
+//!     .credentials(Credentials::new().zookeeper(zookeeper))
 //!     .listen("10.0.0.1:7001")
 //!     .peer_tls(PeerTls::load(1, "node-1.pem", "node-1.key", "ca.pem")?)
 //!     .data_dir("/var/lib/shop")
@@ -27,18 +26,21 @@
 //! a change. If the new content is invalid, the old content stays in use and a warning is logged. Established
 //! connections stay open.
 
+mod credentials;
 #[cfg(feature = "etcd")]
 mod guard;
 
 #[doc(inline)]
 pub use bequest_recovery::zookeeper::{
-    secure as secure_zookeeper, SecureError, Secured, Security as ZooKeeperSecurity,
+    secure as secure_zookeeper, secure_with as secure_zookeeper_with, SecureError, Secured,
+    Security as ZooKeeperSecurity,
 };
 #[doc(inline)]
 pub use bequest_security::{
     Accepted, Access, Caller, Cause, ClientCredentials, ClientPort, ClientTls, FileStatus, PeerTls, Refusal, Refusals,
     SecurityError, ServerTls, Stream, Tokens,
 };
+pub use credentials::Credentials;
 #[cfg(feature = "etcd")]
 pub(crate) use guard::is_health_check;
 #[cfg(feature = "etcd")]

@@ -1,4 +1,4 @@
-//! The stream of commands that this node's state machine has applied.
+//! The stream of commands that this node has applied. [`Client::changes`](crate::Client::changes) opens one.
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -26,7 +26,7 @@ pub struct Change {
 pub enum ChangesError {
     /// The changes are not in this node's [history](crate::NodeBuilder::change_history).
     ///
-    /// Read the state with [`Group::read_stale`], and open a new stream at the returned index plus one.
+    /// Read the state with [`read_stale`](crate::Client::read_stale), and open a new stream at the returned index plus one.
     #[error("changes compacted: requested={requested} oldest={oldest}; read the state and resume after its index, or raise change_history")]
     Compacted {
         /// The index that the stream has reached.
@@ -42,9 +42,9 @@ pub enum ChangesError {
     ShutDown,
 }
 
-/// A stream of applied commands, each once and in log order. Created by [`Group::changes`].
+/// A stream of applied commands, each once and in log order. Created by [`Client::changes`](crate::Client::changes).
 ///
-/// It continues through failovers. Retries that a [`Session`](crate::Session) has deduplicated do not appear. A slow
+/// It continues through failovers. Retries that a [`Session`](crate::session::Session) has deduplicated do not appear. A slow
 /// reader delays nothing; if it falls too far behind, it gets [`ChangesError::Compacted`].
 pub struct Changes {
     group: Group,
@@ -89,7 +89,7 @@ impl Changes {
         tokio::select! {
             biased;
             Ok(()) = self.log.changed() => Ok(()),
-            () = stopped => Err(self.group.status().stopped.map_or(ChangesError::ShutDown, ChangesError::Stopped)),
+            () = stopped => Err(self.group.stopped().map_or(ChangesError::ShutDown, ChangesError::Stopped)),
         }
     }
 }

@@ -7,12 +7,13 @@ use bequest_recovery::record::Addresses;
 use tokio::sync::{oneshot, watch};
 
 use super::group::Group;
+use super::status::{ReplicaRole, Status};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::{Observations, Tenure};
 use crate::error::{GroupError, Leader};
 use crate::replica::event::NodeId;
 use crate::replica::input::GroupInput;
-use crate::replica::status::{GroupStatus, Mode, Role};
+use crate::replica::status::Role;
 use crate::replica::MemberLink;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,16 +77,16 @@ pub struct Member {
     pub is_leader: bool,
 }
 
-/// This node's part in the election of a group's leader. Created by [`Group::election`].
+/// This node's part in the election of a group's leader. Created by [`Client::election`](crate::Client::election).
 ///
 /// A node is a candidate from the start, unless it was opened with [`candidate(false)`](crate::NodeBuilder::candidate).
 /// Candidates have no order, and a new one does not displace a working leader.
 ///
 /// ```no_run
 /// # async fn serve(fencing_token: u64) {}
-/// # async fn example(group: bequest::Group) -> Result<(), bequest::ElectionError> {
+/// # async fn example(client: bequest::Client) -> Result<(), bequest::election::ElectionError> {
 /// loop {
-///     let leadership = group.election().leadership().await?;
+///     let leadership = client.election().leadership().await?;
 ///     tokio::select! {
 ///         () = serve(leadership.token()) => return Ok(()),
 ///         () = leadership.lost() => println!("standing by"),
@@ -112,7 +113,7 @@ impl Election {
 
     /// Returns the serving leader, or `None` during a failover or without ZooKeeper. This is a routing hint, not a lock.
     pub fn leader(&self) -> Option<Leader> {
-        serving_leader(self.group.status())
+        self.status().serving_leader().cloned()
     }
 
     /// Makes this node a candidate, if it is not one already.
@@ -167,17 +168,17 @@ impl Election {
                 members: members.iter().map(|member| member.node.0).collect(),
             });
         };
-        let before = self.group.status();
+        let before = self.status();
         if target.is_leader {
             return Ok(());
-        } else if before.role != Role::Leader {
-            return Err(ElectionError::NotLeader { leader: serving_leader(before) });
+        } else if before.role != ReplicaRole::Leader {
+            return Err(ElectionError::NotLeader { leader: before.serving_leader().cloned() });
         } else if !target.is_alive {
             return Err(ElectionError::Unreachable { node });
         }
         let next_leader = |seen: &Observations| {
-            let status = seen.health().status;
-            (status.term > before.term).then_some(status).and_then(serving_leader)
+            let status = Status::new(seen);
+            status.serving_leader().filter(|_| status.term > before.term).cloned()
         };
         let transfer = async {
             self.send(GroupInput::TransferTo(target.node)).await?;
@@ -187,6 +188,27 @@ impl Election {
             leader if leader == node => Ok(()),
             leader => Err(ElectionError::NotElected { node, leader }),
         }
+    }
+
+    /// Transfers the leadership to an up-to-date follower, or steps down if there is none. The node stays a candidate.
+    ///
+    /// Returns once this node no longer leads, without waiting for the next leader.
+    ///
+    /// # Errors
+    /// `NotLeader`, `TimedOut` after 10 s, `Stopped` or `ShutDown`.
+    pub async fn resign(&self) -> Result<(), ElectionError> {
+        let before = self.status();
+        if before.role != ReplicaRole::Leader {
+            return Err(ElectionError::NotLeader { leader: before.serving_leader().cloned() });
+        }
+        if !self.group.shared.calls.send(Call::HandOver { group: self.group.shared.number }) {
+            return Err(self.why_stopped());
+        }
+        with_timeout(self.wait_for(|seen| (seen.role() != Role::Leader).then_some(()))).await
+    }
+
+    fn status(&self) -> Status {
+        Status::new(&self.group.shared.status.borrow())
     }
 
     /// Passes an input to the core, and waits until the status reflects it.
@@ -199,7 +221,7 @@ impl Election {
         let (answer, answered) = oneshot::channel();
         // A failed send drops `answer`.
         self.group.shared.calls.send(Call::Members { group: self.group.shared.number, answer });
-        answered.await.ok().filter(|_| self.group.status().stopped.is_none()).ok_or_else(|| self.why_stopped())
+        answered.await.ok().filter(|_| self.group.stopped().is_none()).ok_or_else(|| self.why_stopped())
     }
 
     async fn wait_for<T>(&self, find: impl Fn(&Observations) -> Option<T>) -> Result<T, ElectionError> {
@@ -213,7 +235,7 @@ impl Election {
     }
 
     fn why_stopped(&self) -> ElectionError {
-        self.group.status().stopped.map_or(ElectionError::ShutDown, ElectionError::Stopped)
+        self.group.stopped().map_or(ElectionError::ShutDown, ElectionError::Stopped)
     }
 }
 
@@ -247,10 +269,6 @@ impl Leadership {
     pub async fn lost(&self) {
         drop(self.status.clone().wait_for(|seen| seen.tenure() != Some(self.tenure)).await);
     }
-}
-
-fn serving_leader(status: GroupStatus) -> Option<Leader> {
-    status.leader.filter(|_| matches!(status.mode, Mode::Full | Mode::Solo))
 }
 
 async fn with_timeout<T>(request: impl Future<Output = Result<T, ElectionError>>) -> Result<T, ElectionError> {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use crate::driver::event_loop::call::Permits;
-use crate::node::config::NodeConfig;
 
 // Bytes per semaphore permit.
 const UNIT_BYTES: usize = 1024;
@@ -21,13 +20,12 @@ pub(crate) struct Gate {
 impl Gate {
     /// Sizes the limits, which all groups share, from what one group may have in flight. The core bounds the calls that
     /// it has accepted.
-    pub(crate) fn new(config: &NodeConfig) -> Self {
-        let calls = config.proposals_in_flight + config.reads_in_flight;
-        let units = config.proposal_bytes_in_flight / UNIT_BYTES * 2;
+    pub(crate) fn new(calls: usize, proposal_bytes_in_flight: usize) -> Self {
+        let units = proposal_bytes_in_flight / UNIT_BYTES * 2;
         Self {
             calls: Arc::new(Semaphore::new(calls)),
             units: Arc::new(Semaphore::new(units)),
-            proposal_bytes_in_flight: config.proposal_bytes_in_flight,
+            proposal_bytes_in_flight,
         }
     }
 
@@ -50,22 +48,15 @@ impl Gate {
 mod tests {
     use super::*;
 
-    fn gate() -> (NodeConfig, Gate) {
-        let config = NodeConfig::new(1, "zk://localhost/x", "localhost:7000", "/tmp/x");
-        let gate = Gate::new(&config);
-        (config, gate)
-    }
-
     #[test]
     fn calls_beyond_the_bound_are_refused_until_earlier_ones_are_taken() {
-        let (config, gate) = gate();
-        let full = 2 * (config.proposal_bytes_in_flight >> 20);
+        let (calls, mebibytes) = (16_384, 16);
+        let (gate, full) = (Gate::new(calls, mebibytes << 20), 2 * mebibytes);
         let mut inside: Vec<Permits> = (0..full).map(|_| gate.enter((1 << 20) - 1).expect("room")).collect();
         assert_eq!(gate.enter(0).expect_err("full"), "bytes waiting for the raft thread");
         inside.pop();
         drop(gate.enter(1000).expect("room again"));
         inside.clear();
-        let calls = config.proposals_in_flight + config.reads_in_flight;
         let inside: Vec<Permits> = (0..calls).map(|_| gate.enter(0).expect("room")).collect();
         assert_eq!(gate.enter(0).expect_err("full"), "calls waiting for the raft thread");
         drop(inside);
@@ -73,10 +64,7 @@ mod tests {
 
     #[test]
     fn all_that_a_group_may_have_in_flight_has_room_at_once() {
-        let (mut config, _) = gate();
-        config.proposals_in_flight = 4096;
-        config.proposal_bytes_in_flight = 4096 * 65 * 1024;
-        let gate = Gate::new(&config);
+        let gate = Gate::new(4096, 4096 * 65 * 1024);
         let inside: Vec<Permits> = (0..4096).map(|_| gate.enter(64 * 1024).expect("room")).collect();
         drop(inside);
     }

@@ -5,7 +5,7 @@ use bequest_storage::kv_response::Response;
 use bequest_storage::{KvAnswer, KvCommand, KvQuery, KvResponse};
 use bytes::Bytes;
 
-use super::Client;
+use super::handle::Client;
 use crate::error::{ProposeError, ReadError};
 
 /// A handle to the built-in key-value store on any node, with the guarantees of [`Client`].
@@ -64,6 +64,11 @@ impl KvClient {
     /// Wraps the client of a group from [`Node::join_key_value`](crate::Node::join_key_value), and keeps its timeout.
     pub fn new(client: Client) -> Self {
         Self { client }
+    }
+
+    /// Returns the underlying client, for the status, the election and the change stream.
+    pub fn client(&self) -> &Client {
+        &self.client
     }
 
     /// Sets `key` to `value`.

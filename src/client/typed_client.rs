@@ -4,8 +4,8 @@ use std::any::type_name;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use super::group::Group;
-use super::{Client, Committed};
+use super::forward::Committed;
+use super::handle::Client;
 use crate::error::{ProposeError, ReadError};
 use crate::state_machine::typed::codec::CodecError;
 use crate::state_machine::typed::{Typed, TypedStateMachine, TYPE_QUERY};
@@ -72,9 +72,9 @@ impl<M: TypedStateMachine> TypedClient<M> {
         Self::unchecked(self.client.with_timeout(timeout))
     }
 
-    /// Returns the group, for its status, election and change stream.
-    pub fn group(&self) -> &Group {
-        self.client.group()
+    /// Returns the underlying client, for the status, the election and the change stream.
+    pub fn client(&self) -> &Client {
+        &self.client
     }
 
     /// Replicates a command, and returns its answer and index; see [`Client::propose`].

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use super::inbox::{Inbox, Input};
 use super::monitor::store::StoreStatistics;
 use crate::replica::input::StoreCall;
+use crate::security::Credentials;
 
 /// A client that has had no request for this long is closed. No request takes as long.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(15 * 60);
@@ -24,6 +25,7 @@ pub(crate) struct Stores {
     /// Only waits for replies. The clients have their own threads.
     runtime: Handle,
     statistics: Arc<StoreStatistics>,
+    credentials: Credentials,
 }
 
 struct Open {
@@ -34,8 +36,13 @@ struct Open {
 }
 
 impl Stores {
-    pub(crate) fn new(inbox: Inbox, runtime: Handle, statistics: Arc<StoreStatistics>) -> Self {
-        Self { clients: HashMap::new(), inbox, runtime, statistics }
+    pub(crate) fn new(
+        inbox: Inbox,
+        runtime: Handle,
+        statistics: Arc<StoreStatistics>,
+        credentials: Credentials,
+    ) -> Self {
+        Self { clients: HashMap::new(), inbox, runtime, statistics, credentials }
     }
 
     /// Starts a request without blocking.
@@ -84,7 +91,7 @@ impl Stores {
             return Ok(open.client.clone());
         }
         let location = Location::parse(url).map_err(|error| error.to_string())?;
-        let client = Client::open(&location).map_err(|error| error.to_string())?;
+        let client = self.credentials.open_store(&location).map_err(|error| error.to_string())?;
         let open = Open { client: client.clone(), used_at: Instant::now(), counted: Traffic::default() };
         self.clients.insert(url.to_owned(), open);
         Ok(client)

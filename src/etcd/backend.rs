@@ -9,7 +9,8 @@ use bequest_recovery::backup::Metadata;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::{Client, ElectionError, Group, Member, Mode, ProposeError, ReadError, Uuid};
+use crate::election::{ElectionError, Member};
+use crate::{Client, Group, ProposeError, ReadError, Uuid};
 
 type Call<'a, T> = Pin<Box<dyn Future<Output = Result<T, BackendError>> + Send + 'a>>;
 
@@ -38,39 +39,39 @@ impl Backend for GroupBackend {
     }
 
     fn status(&self) -> BackendStatus {
-        let group = self.client.group().status();
+        let group = self.client.status();
         let mut status = BackendStatus::default();
         (status.cluster_id, status.member_id, status.term) = (self.cluster_id, self.node, group.term);
-        (status.commit_index, status.applied_index) = (group.commit, group.applied);
-        // In the other modes, the named node may be dead or still recovering.
-        status.leader = group.leader.filter(|_| matches!(group.mode, Mode::Full | Mode::Solo)).map(|it| it.node.0);
+        (status.commit_index, status.applied_index) = (group.commit_index, group.applied_index);
+        status.leader = group.serving_leader().map(|leader| leader.node.0);
         status
     }
 
     fn members(&self) -> Call<'_, Vec<proto::Member>> {
         Box::pin(async {
-            let members = self.client.group().election().members().await.map_err(of_election)?;
+            let members = self.client.election().members().await.map_err(of_election)?;
             Ok(members.into_iter().map(describe).collect())
         })
     }
 
     fn transfer_leadership(&self, target: u64) -> Call<'_, ()> {
-        Box::pin(async move { self.client.group().election().transfer_to(target).await.map_err(of_election) })
+        Box::pin(async move { self.client.election().transfer_to(target).await.map_err(of_election) })
     }
 
     fn describe_group(&self) -> Call<'_, Bytes> {
         Box::pin(async {
             let group = self.client.group();
-            let members = group.election().members().await.map_err(of_election)?;
+            let members = self.client.election().members().await.map_err(of_election)?;
+            let status = self.client.status();
             let metadata = Metadata {
                 name: group.name().to_owned(),
                 uuid: group.shared.uuid.to_bytes(),
-                api: Some(super::API.to_owned()),
+                api: Some(super::group::API.to_owned()),
                 members: members.iter().map(|member| member.node.0).collect(),
-                limits: group.limits(),
+                limits: status.limits.clone(),
                 // No entry is replayed, so the limits of the past do not matter.
-                initial_limits: group.limits(),
-                last_term: group.status().term,
+                initial_limits: status.limits,
+                last_term: status.term,
                 ..Metadata::default()
             };
             Ok(metadata.encode_to_vec().into())

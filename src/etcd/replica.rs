@@ -8,10 +8,11 @@ use bequest_etcd::{Server, ServerConfig};
 use tokio::net::TcpListener;
 
 use super::backend::GroupBackend;
+use super::group::API;
 use super::machine::EtcdMachine;
-use super::API;
+use crate::port::PortServer;
 use crate::security::ClientPort;
-use crate::{Group, JoinContext, JoinError, Node, PortServer, Role};
+use crate::{Group, JoinContext, JoinError, Node, ReplicaRole};
 
 /// Time to send the responses that are in flight when the group has stopped.
 const RESPONSES_TIMEOUT: Duration = Duration::from_millis(500);
@@ -33,7 +34,7 @@ impl std::fmt::Debug for Etcd {
 }
 
 impl Etcd {
-    /// Joins a group that [`create_group`](super::create_group) has created. Its store is in the node's data directory.
+    /// Joins a group made with [`group_builder`](super::group_builder). Its store is in the node's data directory.
     ///
     /// The member list reports each node's [`client_address`](crate::NodeBuilder::client_address), and some clients
     /// connect to it.
@@ -117,6 +118,6 @@ impl Etcd {
     }
 
     async fn stopped(&self) {
-        self.group.watch_status().wait_for(|status| status.role == Role::Stopped).await;
+        self.group.client().wait_for_status(|status| status.role == ReplicaRole::Stopped).await;
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::error::{JoinError, OpenError};
 use crate::driver::requester::Requester;
 use crate::error::{GroupError, NodeError};
-use crate::CHUNK_BYTES_MAX;
+use crate::state_machine::traits::CHUNK_BYTES_MAX;
 
 // The largest request that a node sends: one chunk or entry, plus overhead.
 const REQUEST_BYTES_MAX: usize = CHUNK_BYTES_MAX + 8 * 1024;
@@ -84,12 +84,10 @@ fn denied(path: &str) -> OpenError {
     OpenError::Node(NodeError::Denied { path: path.to_owned() })
 }
 
-/// A node's session, which waits for ZooKeeper without a timeout.
-struct NodeSession<'a>(&'a Requester);
-
-impl Transport for NodeSession<'_> {
+/// A node's session waits for ZooKeeper without a timeout.
+impl Transport for Requester {
     async fn request(&self, request: Request) -> Result<Outcome, AdminError> {
-        let outcome = self.0.request(request).await;
+        let outcome = Requester::request(self, request).await;
         if let Outcome::Unknown(cause) = &outcome {
             tracing::debug!(cause, "waiting for zookeeper");
             tokio::time::sleep(PAUSE).await;
@@ -100,7 +98,7 @@ impl Transport for NodeSession<'_> {
 
 /// Reads a group's current configuration. If that fails, [`read_genesis`] or the core reports why.
 pub(super) async fn read_group(requester: &Requester, name: &str) -> Option<GroupView> {
-    admin::read(&NodeSession(requester), name).await.ok()
+    admin::read(requester, name).await.ok()
 }
 
 /// Checks that `node` may join the group. `stored` is the group of that name on its disk.
@@ -159,7 +157,7 @@ async fn is_missing(requester: &Requester, path: &str) -> bool {
 }
 
 /// Waits until this ZooKeeper session sees a group that another session created.
-pub(super) async fn wait_for_group(requester: &Requester, name: &str) {
+pub(crate) async fn wait_for_group(requester: &Requester, name: &str) {
     let path = GroupPaths::new(name).genesis().to_owned();
     loop {
         let found = requester.request(Request::Exists { path: path.clone(), watch: false }).await;

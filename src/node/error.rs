@@ -1,12 +1,10 @@
-//! Errors from opening a node, joining a group and transferring leadership.
+//! Errors from opening a node and joining a group.
 
-use std::time::Duration;
-
-use super::config::ConfigError;
+use super::settings::ConfigError;
 use crate::error::{GroupError, NodeError};
-use crate::ops::bootstrap::BootstrapError;
+use crate::ops::bootstrap::{api_name, BootstrapError};
 
-/// An error from [`Node::open`](crate::Node::open). Nothing is left running.
+/// An error from [`NodeBuilder::open`](crate::NodeBuilder::open). Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -75,7 +73,7 @@ pub enum JoinError {
         /// The operating system's error.
         message: String,
     },
-    /// The group's [API label](crate::admin::create_group_with_api) is not that of this state machine.
+    /// The group's [API label](crate::admin::GroupBuilder::api) is not that of this state machine.
     #[error(
         "group has another API: name={name} given={} found={}; join it with its own state machine, or check the group's name",
         api_name(.given.as_deref()),
@@ -90,24 +88,4 @@ pub enum JoinError {
         /// The label of the group.
         found: Option<String>,
     },
-}
-
-/// Names an API label in a message. The command line calls a group without one `kv`.
-pub(crate) fn api_name(api: Option<&str>) -> &str {
-    api.unwrap_or("kv (no label)")
-}
-
-/// An error from a leadership transfer. No data is lost.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum HandOverError {
-    /// This node does not lead.
-    #[error("not leader: nothing to hand over")]
-    NotLeader,
-    /// The transfer timed out because the node is stalled. The node steps down when it resumes.
-    #[error("still leading after {0:?}")]
-    StillLeading(Duration),
-    /// The node has ended.
-    #[error("node is shut down")]
-    ShutDown,
 }

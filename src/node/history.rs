@@ -23,6 +23,7 @@ use crate::driver::requester::Requester;
 use crate::error::GroupError;
 use crate::ops::store_access::StoreAccess;
 use crate::replica::event::LocalGroup;
+use crate::security::Credentials;
 use crate::state_machine::audit::SessionAudit;
 use crate::state_machine::preamble::Preamble;
 use crate::state_machine::sessions::SessionTable;
@@ -52,13 +53,19 @@ pub(super) async fn audit_local_log(audit: &SessionAudit, store: &Store, log: &L
 pub(super) async fn audit_snapshots(
     audit: &SessionAudit,
     requester: &Requester,
+    credentials: &Credentials,
     name: &str,
     group: Uuid,
     log: Option<&LocalGroup>,
 ) -> Result<(), JoinError> {
     let in_local_log = log.map_or(0..0, |log| log.entries.base().index + 1..log.entries.last().index + 1);
-    let snapshots =
-        Snapshots { requester, paths: GroupPaths::new(name), group, in_local_log, store: StoreAccess::default() };
+    let snapshots = Snapshots {
+        requester,
+        paths: GroupPaths::new(name),
+        group,
+        in_local_log,
+        store: StoreAccess::new(credentials),
+    };
     for _ in 0..SNAPSHOT_ATTEMPTS {
         if Box::pin(snapshots.audit(audit)).await? {
             return Ok(());

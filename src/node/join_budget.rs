@@ -4,10 +4,11 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{watch, Mutex, OwnedSemaphorePermit, Semaphore};
 
-use crate::client::status_watch::StatusWatch;
+use crate::driver::monitor::health::Observations;
 use crate::replica::event::LocalGroup;
+use crate::replica::status::GroupStatus;
 
 /// Bytes per semaphore permit.
 const UNIT_BYTES: u64 = 1024;
@@ -53,14 +54,15 @@ impl JoinBudget {
 
 impl Loaded {
     /// Frees the room when the group has applied what was loaded. That may be after the join has returned.
-    pub(super) fn release_when_applied(self, mut status: StatusWatch) {
+    pub(super) fn release_when_applied(self, mut status: watch::Receiver<Observations>) {
         let Self { permit, commit } = self;
         tokio::spawn(async move {
-            let applied = status.wait_for(|status| status.applied >= commit || status.stopped.is_some());
+            let is_done = |GroupStatus { applied, stopped, .. }| applied >= commit || stopped.is_some();
+            let applied = async { drop(status.wait_for(|seen| is_done(seen.health().status)).await) };
             // The timer does not depend on the caller's runtime having one.
             let timeout = async_io::Timer::after(HOLD_MAX);
             tokio::select! {
-                _ = applied => {}
+                () = applied => {}
                 _ = timeout => {}
             }
             drop(permit);

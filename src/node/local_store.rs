@@ -3,21 +3,18 @@
 use std::collections::HashMap;
 
 use bequest_recovery::record::Uuid;
-use bequest_storage::{GroupMeta, GroupUuid, Opened, Options, StorageError, Store};
+use bequest_storage::{GroupMeta, GroupUuid, Opened, StorageError, Store};
 
-use super::config::NodeConfig;
 use super::error::{JoinError, OpenError};
+use super::settings::Settings;
 use crate::driver::disk::local_group;
 use crate::error::GroupError;
 use crate::replica::event::LocalGroup;
 
 /// Opens the store and reads every log, so that corruption is found while it can still be repaired from ZooKeeper.
 /// Returns the groups that have a log.
-pub(super) async fn open_store(
-    config: &NodeConfig,
-    options: Options,
-) -> Result<(Store, HashMap<String, GroupUuid>), OpenError> {
-    let dir = config.data_dir.clone();
+pub(super) async fn open_store(settings: &Settings) -> Result<(Store, HashMap<String, GroupUuid>), OpenError> {
+    let (dir, options) = (settings.data_dir.clone(), settings.storage.clone());
     let opened = tokio::task::spawn_blocking(move || -> Result<_, StorageError> {
         let mut attempts = 0;
         loop {

@@ -8,13 +8,12 @@ use bequest_lifeline::Lifeline;
 use bequest_recovery::address::Address;
 use bequest_recovery::keeper::Keeper;
 use bequest_recovery::record::{Addresses, Uuid};
-use bequest_recovery::zookeeper::{Config as KeeperConfig, ZooKeeper};
+use bequest_recovery::zookeeper::{Config as KeeperConfig, Options, ZooKeeper};
 use bequest_storage::{GroupUuid, Store};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::cluster::cluster_exists;
-use super::config::NodeConfig;
 use super::error::OpenError;
 use super::local_store::{check_identity, open_store};
 use super::settings::Settings;
@@ -35,7 +34,7 @@ use crate::driver::sandbox::Sink;
 use crate::driver::store::Stores;
 use crate::error::NodeError;
 use crate::ops::bootstrap::{check_legacy_path, warn_if_unprotected};
-use crate::ops::monitor::Monitor;
+use crate::ops::monitor::handle::Monitor;
 use crate::replica::event::{Config, Event, NodeId};
 
 /// Maximum segments in flight across all groups. More would not speed ZooKeeper up, and groups that wait form larger
@@ -46,7 +45,6 @@ const APPENDS_IN_FLIGHT: usize = 64;
 pub(super) struct Components {
     pub(super) inbox: Inbox,
     pub(super) calls: Calls,
-    pub(super) counters: Arc<Counters>,
     pub(super) monitor: Monitor,
     pub(super) requester: Requester,
     pub(super) state: watch::Receiver<NodeState>,
@@ -57,36 +55,39 @@ pub(super) struct Components {
     pub(super) peer_address: String,
 }
 
-pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Components, OpenError> {
-    let address = config.check()?;
-    settings.check(config)?;
+pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
+    let address = settings.check()?;
     let runtime = IoRuntime::start().map_err(OpenError::Thread)?;
     let raft_thread = RaftThread::start(runtime.handle().clone()).map_err(OpenError::Thread)?;
     let (inbox, calls, receiver) = channels();
     let waiting = Arc::<Waiting>::default();
     let sink = event_sink(inbox.clone(), waiting.clone());
     let (keeper, close_session) = match &settings.sandbox {
-        Some(sandbox) => (sandbox.connect(NodeId(config.id), sink), Box::pin(async {}) as CloseSession),
-        None => connect(config, &address, &raft_thread, inbox.clone(), sink),
+        Some(sandbox) => (sandbox.connect(NodeId(settings.id), sink), Box::pin(async {}) as CloseSession),
+        None => connect(settings, &address, &raft_thread, inbox.clone(), sink),
     };
     let requester = Requester::new(&keeper, waiting);
     let open_local = async {
-        let (store, local) = open_store(config, settings.storage.clone()).await?;
-        let cluster = check_identity(&store, config.id)?;
-        Ok::<_, OpenError>((store, local, cluster, listen(config, &runtime).await?))
+        let (store, local) = open_store(settings).await?;
+        let cluster = check_identity(&store, settings.id)?;
+        Ok::<_, OpenError>((store, local, cluster, listen(settings, &runtime).await?))
     };
     // Local errors are returned immediately, even without ZooKeeper. ZooKeeper errors wait for the store to open, so
     // that no background task holds the directory when the caller retries.
     let find_cluster = async {
         // This goes first because it logs while ZooKeeper is unreachable.
         let exists = cluster_exists(&requester, &address).await;
-        Ok(check_legacy_path(&config.keeper).await.map_err(OpenError::AmbiguousAddress).and(exists))
+        Ok(check_legacy_path(&settings.zookeeper.0, &settings.credentials)
+            .await
+            .map_err(OpenError::AmbiguousAddress)
+            .and(exists))
     };
     let ((store, local, cluster, listener), exists) = tokio::try_join!(open_local, find_cluster)?;
     let exists = exists?;
 
-    let bound = listener.local_addr().map_err(|source| OpenError::Listen { address: config.listen.clone(), source })?;
-    let peer_address = config.advertised(bound.port());
+    let bound =
+        listener.local_addr().map_err(|source| OpenError::Listen { address: settings.listen.clone(), source })?;
+    let peer_address = settings.advertised(bound.port());
     let nonce = rand::random();
     let lifeline = start_lifeline(&listener, nonce);
     let counters = Arc::<Counters>::default();
@@ -101,27 +102,27 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
              (--peer-cert, --peer-key, --peer-ca)"
         );
     }
-    let peers = Peers::new(NodeId(config.id), nonce, port, inbox.clone(), handle.clone(), counters.clone(), tls);
+    let peers = Peers::new(NodeId(settings.id), nonce, port, inbox.clone(), handle.clone(), counters.clone(), tls);
     handle.spawn(net::listener::listen(peers.clone(), listener));
-    let disk = Disk::start(store.clone(), config.id, config.disk_sync, inbox.clone()).map_err(no_thread)?;
+    let disk = Disk::start(store.clone(), settings.id, settings.disk_sync, inbox.clone()).map_err(no_thread)?;
     let pool = Machines::start(machine_threads()).map_err(no_thread)?;
     let (state_sender, state) = watch::channel(NodeState::Starting);
     let statistics = Arc::<ZooKeeperStatistics>::default();
     let store_statistics = Arc::<StoreStatistics>::default();
-    let monitor = Monitor::new(config.id, &address, statistics.clone(), counters.clone(), store_statistics.clone());
+    let monitor = Monitor::new(settings.id, &address, statistics.clone(), counters.clone(), store_statistics.clone());
     let driver = Driver {
-        config: core_config(config, peer_address.clone(), nonce, cluster),
+        config: core_config(settings, peer_address.clone(), nonce, cluster),
         fast_timeout: settings.fast_failover,
-        lead_near_zookeeper: false,
+        lead_near_zookeeper: settings.lead_near_zookeeper,
         early_snapshots: settings.early_snapshots,
-        log_memory: settings.log_memory(config),
+        log_memory: settings.log_memory(),
         inbox: receiver,
         keeper,
         sandbox: settings.sandbox.clone(),
         peers,
         disk,
         #[cfg(feature = "object-store")]
-        stores: Stores::new(inbox.clone(), handle.clone(), store_statistics),
+        stores: Stores::new(inbox.clone(), handle.clone(), store_statistics, settings.credentials.clone()),
         watchdog: Watchdog::start().map_err(no_thread)?,
         meter: ZooKeeperMeter::new(statistics),
         state: state_sender,
@@ -132,14 +133,14 @@ pub(super) async fn open(config: &NodeConfig, settings: &Settings) -> Result<Com
     let mut threads = Threads { pool: Some(pool), ..Threads::default() };
     if exists {
         if settings.sandbox.is_none() {
-            handle.spawn(warn_if_unprotected(address));
+            handle.spawn(warn_if_unprotected(address, settings.credentials.clone()));
         }
         threads.raft = Some(raft_thread.begin(driver).map_err(no_thread)?);
     } else {
         tracing::warn!(%address, "no cluster at this address yet");
         threads.waiting = Some((raft_thread, driver));
     }
-    Ok(Components { inbox, calls, counters, monitor, requester, state, store, local, threads, peer_address })
+    Ok(Components { inbox, calls, monitor, requester, state, store, local, threads, peer_address })
 }
 
 /// Events for the core wait in the inbox, in order, until it starts.
@@ -153,16 +154,17 @@ fn event_sink(inbox: Inbox, waiting: Arc<Waiting>) -> Sink {
 
 /// Starts the ZooKeeper client on the raft thread.
 fn connect(
-    config: &NodeConfig,
+    settings: &Settings,
     address: &Address,
     raft_thread: &RaftThread,
     inbox: Inbox,
     sink: Sink,
 ) -> (Arc<dyn Keeper>, CloseSession) {
-    let mut keeper = KeeperConfig::new(address.clone()).session_timeout(config.session_timeout);
+    let mut keeper = KeeperConfig::new(address.clone()).session_timeout(settings.session_timeout);
     // A single group must be able to fill its window.
-    keeper.window_shared = keeper.window_shared.max(config.segments_in_flight);
-    let mut options = bequest_recovery::zookeeper::Options::default();
+    keeper.window_shared = keeper.window_shared.max(settings.segments_in_flight);
+    let mut options = Options::default();
+    options.security = Some(settings.credentials.for_zookeeper(address));
     options.prefers_fastest = true;
     let (keeper, work) = ZooKeeper::with_options(keeper, options, sink);
     raft_thread.spawn(async move {
@@ -195,9 +197,9 @@ fn start_lifeline(listener: &TcpListener, nonce: u64) -> Option<Lifeline> {
         .ok()
 }
 
-async fn listen(config: &NodeConfig, runtime: &IoRuntime) -> Result<TcpListener, OpenError> {
-    let address = config.listen_address().to_owned();
-    let failed = |source| OpenError::Listen { address: config.listen_address().to_owned(), source };
+async fn listen(settings: &Settings, runtime: &IoRuntime) -> Result<TcpListener, OpenError> {
+    let address = settings.listen_address().to_owned();
+    let failed = |source| OpenError::Listen { address: settings.listen_address().to_owned(), source };
     // On the runtime that will use it.
     let bound = runtime.handle().spawn(async move { TcpListener::bind(address).await }).await;
     bound.map_err(|error| failed(std::io::Error::other(error)))?.map_err(failed)
@@ -217,22 +219,22 @@ fn close_session(keeper: Arc<ZooKeeper>) -> CloseSession {
     })
 }
 
-fn core_config(config: &NodeConfig, peer: String, nonce: u64, cluster: Option<Uuid>) -> Config {
+fn core_config(settings: &Settings, peer: String, nonce: u64, cluster: Option<Uuid>) -> Config {
     Config {
-        node: NodeId(config.id),
-        addresses: Addresses { peer, client: config.client_address.clone() },
+        node: NodeId(settings.id),
+        addresses: Addresses { peer, client: settings.client_address.clone() },
         nonce,
         seed: rand::random(),
         cluster,
-        beat: config.beat,
-        election_timeout: config.election_timeout,
-        poll: config.poll,
-        segment_bytes: config.segment_bytes,
-        segments_in_flight: config.segments_in_flight,
+        beat: settings.beat,
+        election_timeout: settings.election_timeout,
+        poll: settings.poll,
+        segment_bytes: settings.segment_bytes,
+        segments_in_flight: settings.segments_in_flight,
         appends_in_flight: APPENDS_IN_FLIGHT,
-        proposal_bytes_in_flight: config.proposal_bytes_in_flight,
-        proposals_in_flight: config.proposals_in_flight,
-        reads_in_flight: config.reads_in_flight,
-        log_cache_bytes: config.log_cache_bytes,
+        proposal_bytes_in_flight: settings.proposal_bytes_in_flight,
+        proposals_in_flight: settings.proposals_in_flight,
+        reads_in_flight: settings.reads_in_flight,
+        log_cache_bytes: settings.log_cache_bytes,
     }
 }

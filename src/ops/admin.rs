@@ -1,62 +1,18 @@
-//! Creates, inspects, reconfigures and deletes groups. This needs only ZooKeeper: no member has to be running.
-//!
-//! ```no_run
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let admin = bequest::admin::Admin::connect("zk://zoo1:2181/shop").await?;
-//! admin.create_group("orders", &[1, 2], bequest::default_limits()).await?;
-//! admin.add_member("orders", 3).await?;
-//! // Start node 3, and wait for its `join` to return.
-//! admin.remove_member("orders", 1).await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! Only a group at *level* 2 can be changed or deleted. [`create_group`] creates such a group.
-//! [`bootstrap`](crate::bootstrap) creates one at level 1, which every release can join, and [`Admin::upgrade`] raises it.
+//! [`Admin`]: creates, inspects, reconfigures and deletes groups.
 
 use std::sync::Arc;
 
 use bequest_recovery::address::Address;
-use bequest_recovery::admin::{self, Change};
-#[doc(inline)]
-pub use bequest_recovery::admin::{AdminError, MemberInfo, MoveProgress};
+use bequest_recovery::admin::{self, Change, MoveProgress};
+pub(super) use bequest_recovery::admin::{AdminError, MemberInfo};
 use bequest_recovery::record::{Limits, Uuid};
 use bequest_recovery::store::Location;
 
-use super::bootstrap::{BootstrapError, Bootstrapped, Level, NewGroup};
+use super::bootstrap::{BootstrapError, Bootstrapped, NewGroup};
 use super::connection::{Connection, TIMEOUT};
-pub use super::group_builder::GroupBuilder;
+use super::group_builder::GroupBuilder;
 use super::store_admin;
-
-/// Like [`bootstrap`](crate::bootstrap), but a new group is at level 2. An existing group keeps its level.
-///
-/// # Errors
-/// See [`BootstrapError`].
-pub async fn create_group(
-    address: &str,
-    name: &str,
-    members: &[u64],
-    limits: Limits,
-) -> Result<Bootstrapped, BootstrapError> {
-    super::bootstrap::create_at(address, name, members, limits, Level::Two).await
-}
-
-/// Like [`create_group`], with an *API label* that names the group's state machine and never changes.
-///
-/// Only [`Node::join_api`](crate::Node::join_api) with the same label can join the group, so no node applies its log
-/// to another state machine. A label has the form of a group's name.
-///
-/// # Errors
-/// See [`BootstrapError`].
-pub async fn create_group_with_api(
-    address: &str,
-    name: &str,
-    members: &[u64],
-    limits: Limits,
-    api: &str,
-) -> Result<Bootstrapped, BootstrapError> {
-    super::bootstrap::create_at(address, name, members, limits, Level::Labelled(api)).await
-}
+use crate::security::Credentials;
 
 /// A group's identity and current configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +24,7 @@ pub struct GroupInfo {
     pub uuid: Uuid,
     /// The group's level: 1 or 2.
     pub level: u32,
-    /// The group's [API label](create_group_with_api), if it has one.
+    /// The group's [API label](GroupBuilder::api), if it has one.
     pub api: Option<String>,
     /// The number of changes since the group was created.
     pub revision: u64,
@@ -106,8 +62,17 @@ impl Admin {
     /// # Errors
     /// If the address is malformed or ambiguous.
     pub async fn connect(address: &str) -> Result<Self, AdminError> {
+        Self::connect_with(address, Credentials::new()).await
+    }
+
+    /// Like [`connect`](Self::connect), with credentials for ZooKeeper and for snapshot stores. Backups and restores
+    /// through this handle use them too.
+    ///
+    /// # Errors
+    /// As for [`connect`](Self::connect).
+    pub async fn connect_with(address: &str, credentials: Credentials) -> Result<Self, AdminError> {
         let (legacy, address) = (Address::legacy(address), address.parse()?);
-        let connection = Arc::new(Connection::open(&address));
+        let connection = Arc::new(Connection::open(&address, &credentials));
         if let Some(legacy) = legacy {
             let checked = tokio::time::timeout(TIMEOUT, connection.refuse_cluster_at(&legacy)).await;
             checked.map_err(|_| connection.no_answer())??;
@@ -122,42 +87,21 @@ impl Admin {
         Self { connection: Arc::new(Connection::on_keeper(start)), address: None }
     }
 
-    /// Creates a group at level 2, and the cluster if it does not exist. See [`create_group`].
+    /// Creates the described group, and the cluster if it does not exist. Returns when the group is durable.
     ///
-    /// # Errors
-    /// See [`BootstrapError`].
-    pub async fn create_group(
-        &self,
-        name: &str,
-        members: &[u64],
-        limits: Limits,
-    ) -> Result<Bootstrapped, BootstrapError> {
-        NewGroup::new(name, members, limits, Level::Two)?.create(&self.connection, self.address.as_ref(), None).await
-    }
-
-    /// Like [`create_group`](Self::create_group), with an API label. See [`create_group_with_api`].
+    /// Call it at installation, not at every start: there it would turn a mistyped path into a new, empty group. It is
+    /// atomic and safe to repeat. An existing group must have these members and limits, or have been created with them.
     ///
-    /// # Errors
-    /// See [`BootstrapError`].
-    pub async fn create_group_with_api(
-        &self,
-        name: &str,
-        members: &[u64],
-        limits: Limits,
-        api: &str,
-    ) -> Result<Bootstrapped, BootstrapError> {
-        let group = NewGroup::new(name, members, limits, Level::Labelled(api))?;
-        group.create(&self.connection, self.address.as_ref(), None).await
-    }
-
-    /// Creates the described group, and the cluster if it does not exist. Safe to repeat.
+    /// With credentials for ZooKeeper, the cluster's znodes are private to them, including an empty root that an
+    /// operator created with the default ACL. Missing parents of the path get the ACL of the znode above them. The ACLs
+    /// of an existing cluster are not changed; a warning is logged if they let anyone write.
     ///
     /// A new group's snapshot store is tested first: a scratch object is written, read, listed and deleted.
     ///
     /// # Errors
     /// See [`BootstrapError`].
     pub async fn create(&self, group: GroupBuilder) -> Result<Bootstrapped, BootstrapError> {
-        group.validate()?.create(&self.connection, self.address.as_ref(), None).await
+        NewGroup::new(&group)?.create(&self.connection, self.address.as_ref()).await
     }
 
     /// Returns the group of this name, even if it has been deleted.
@@ -224,7 +168,7 @@ impl Admin {
 
     /// Replaces the limits for every write that starts after this returns. Lowering a limit deletes no data.
     ///
-    /// Check [`zookeeper_heap_bytes`](crate::zookeeper_heap_bytes) before raising a limit. The state limit can be up to
+    /// Check [`zookeeper_heap_bytes`](crate::limits::zookeeper_heap_bytes) before raising a limit. The state limit can be up to
     /// 1 GiB, or 1 TiB with a snapshot store.
     ///
     /// # Errors
@@ -293,7 +237,7 @@ impl Admin {
             tokio::time::sleep(store_admin::UPLOAD_GRACE).await;
         }
         let remain = |cause| AdminError::ObjectsRemain { name: name.to_owned(), url: url.to_owned(), uuid, cause };
-        Box::pin(store_admin::remove_objects(url, uuid)).await.map_err(remain)?;
+        Box::pin(store_admin::remove_objects(url, self.connection.credentials(), uuid)).await.map_err(remain)?;
         admin::release_store(&self.connection.operation(), name, uuid).await?;
         Ok(is_changed)
     }
@@ -308,10 +252,6 @@ impl Admin {
         let is_changed = self.change(name, Change::Delete(uuid)).await?;
         admin::release_store(&self.connection.operation(), name, uuid).await?;
         Ok(is_changed)
-    }
-
-    pub(super) fn connection(&self) -> &Connection {
-        &self.connection
     }
 
     pub(super) async fn create_cluster(&self) -> Result<(), BootstrapError> {

@@ -2,34 +2,37 @@
 //!
 //! Each step is one idempotent transaction, so a call can be repeated after a crash or a lost reply.
 
+mod error;
+
 use std::time::Duration;
 
-use bequest_recovery::address::{Address, AddressError};
-use bequest_recovery::admin::{self, limit_remedy, AdminError, BadLimit, GroupView};
+use bequest_recovery::address::Address;
+use bequest_recovery::admin::{self, AdminError, BadLimit, GroupView};
 use bequest_recovery::api::{decode_genesis, is_valid_api};
 use bequest_recovery::genesis::{
     cluster_parents, cluster_record, found_group, found_group_with_store, found_labelled_group,
 };
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::path::{valid_group_name, GroupPaths};
-use bequest_recovery::record::{open, Cluster, Genesis, Limits, Record, RecordError, Uuid};
-use bequest_recovery::store::{Location, LocationError};
-use bequest_recovery::zookeeper::{acl, Security};
+use bequest_recovery::record::{open, Cluster, Genesis, Limits, Record, Uuid};
+use bequest_recovery::store::Location;
+use bequest_recovery::zookeeper::acl;
 use bytes::Bytes;
 
+pub(crate) use self::error::api_name;
+pub use self::error::BootstrapError;
 use super::connection::{Connection, TIMEOUT};
+use super::group_builder::GroupBuilder;
 use super::store_admin;
-use crate::node::config::valid_node_id;
-use crate::node::error::api_name;
+use crate::limits::{default_limits, default_limits_with_store, VOTERS_MAX};
+use crate::node_id::NodeId;
+use crate::security::Credentials;
 
-/// The maximum number of nodes in a group.
-///
-/// With seven witnesses beside them, one node and ZooKeeper are a majority.
-pub const VOTERS_MAX: usize = bequest_recovery::level::MEMBERS_MAX;
-
+/// The largest WAL limit of any group.
+const WAL_BYTES_MAX: u64 = 1 << 40;
 const ACL_CHECK_LIMIT: Duration = Duration::from_secs(10);
 
-/// Whether [`bootstrap`] created the group or found it.
+/// Whether [`Admin::create`](crate::Admin::create) created the group or found it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bootstrapped {
     /// The group was created.
@@ -38,210 +41,22 @@ pub enum Bootstrapped {
     AlreadyThere,
 }
 
-/// An error from [`bootstrap`]. Creation is atomic and safe to retry.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum BootstrapError {
-    /// The address is not one.
-    #[error(transparent)]
-    Address(#[from] AddressError),
-    /// The name cannot name a group.
-    #[error("bad group name: name={name}; 1 to 64 letters, digits, _ - . and no dot first")]
-    Name {
-        /// The name.
-        name: String,
-    },
-    /// These nodes cannot be a group.
-    #[error("bad voters: voters={voters:?}; 1 to {VOTERS_MAX} different node ids, each 1 or above with the highest bit clear")]
-    Voters {
-        /// The nodes.
-        voters: Vec<u64>,
-    },
-    /// A limit that no group could live with.
-    #[error("bad limit: {what}={given}; {min} to {max}{}", limit_remedy(what, *.given, *.max))]
-    Limit {
-        /// Which one, as in [`Limits`].
-        what: &'static str,
-        /// The value.
-        given: u64,
-        /// The least it may be.
-        min: u64,
-        /// The most it may be.
-        max: u64,
-    },
-    /// The group is there, with other voters.
-    #[error(
-        "group has other voters: name={name} given={given:?} found={found:?}; choose another name, or join it as it is"
-    )]
-    OtherVoters {
-        /// The name.
-        name: String,
-        /// The voters asked for.
-        given: Vec<u64>,
-        /// The voters it has.
-        found: Vec<u64>,
-    },
-    /// The group is there, with other limits.
-    #[error("group has other limits: name={name} given={given:?} found={found:?}; pass those, or change them with `bequest group limits`")]
-    OtherLimits {
-        /// The name.
-        name: String,
-        /// The limits asked for.
-        given: Limits,
-        /// The limits it has.
-        found: Option<Limits>,
-    },
-    /// The text cannot be an API label.
-    #[error("bad API label: api={api}; 1 to 64 letters, digits, _ - . and no dot first")]
-    #[non_exhaustive]
-    Api {
-        /// The label.
-        api: String,
-    },
-    /// The group exists, with another API label.
-    #[error(
-        "group has another API: name={name} given={} found={}; pass the existing one, or choose another name. A group's API cannot change",
-        api_name(.given.as_deref()),
-        api_name(.found.as_deref())
-    )]
-    #[non_exhaustive]
-    OtherApi {
-        /// The name.
-        name: String,
-        /// The label asked for.
-        given: Option<String>,
-        /// The label it has.
-        found: Option<String>,
-    },
-    /// The URL of the snapshot store is malformed.
-    #[error(transparent)]
-    StoreUrl(LocationError),
-    /// The snapshot store failed a test. Nothing was created.
-    #[error("no group was created: {cause}")]
-    #[non_exhaustive]
-    StoreUnusable {
-        /// The store.
-        url: String,
-        /// What failed, and the remedy.
-        cause: String,
-    },
-    /// The group exists, with another snapshot store or without one.
-    #[error(
-        "group has another snapshot store: name={name} given={} found={}; {}",
-        .given.as_deref().unwrap_or("none"),
-        .found.as_deref().unwrap_or("none"),
-        if .found.is_some() {
-            "pass the existing one, or choose another name. A store cannot be changed or removed"
-        } else {
-            "omit it, or move the group with `bequest group store`"
-        }
-    )]
-    #[non_exhaustive]
-    OtherStore {
-        /// The name.
-        name: String,
-        /// The store asked for.
-        given: Option<String>,
-        /// The store it has.
-        found: Option<String>,
-    },
-    /// The path holds something that is not a cluster of ours.
-    #[error("path is in use: path={path} {error}; choose another path")]
-    Foreign {
-        /// The znode.
-        path: String,
-        /// What is wrong with its content.
-        error: RecordError,
-    },
-    /// A part of a cluster is there without the cluster, or belongs to something else.
-    #[error("cannot create cluster: znode already exists: path={path}; use another path, or delete it if unused")]
-    InTheWay {
-        /// The znode.
-        path: String,
-    },
-    /// ZooKeeper refuses.
-    #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL and the credentials in the address")]
-    Refused {
-        /// The znode.
-        path: String,
-        /// Why.
-        reason: Reason,
-    },
-    /// ZooKeeper did not answer in time. The group may be there or not: call again.
-    #[error("no answer from zookeeper: address={address} last={last}; check that it runs, then try again")]
-    NoAnswer {
-        /// Where it was looked for, without credentials.
-        address: String,
-        /// What was heard last.
-        last: String,
-    },
-    /// An earlier release read the address as a different path, and a cluster exists there.
-    #[error(
-        "ambiguous ZooKeeper address: an earlier release read it as another path, and a cluster exists there; \
-         use {existing} on every node to keep that cluster, or {intended} for a separate one"
-    )]
-    AmbiguousPath {
-        /// An unambiguous address of the existing cluster, without the password.
-        existing: String,
-        /// An unambiguous address of the path as it is read now, without the password.
-        intended: String,
-    },
-    /// The remains of a deleted group of this name are corrupt, or its objects have not been removed.
-    #[error("cannot replace the deleted group: {0}")]
-    Replace(AdminError),
-}
-
-/// Creates a group, and its cluster if that does not exist.
-///
-/// Missing parents of the path are created too. Returns when the group is durable in ZooKeeper. Must be called within a
-/// tokio runtime. If the future is dropped the group may be there or not; calling again is safe.
-///
-/// With credentials in the address, the cluster's znodes are private to that user, including an empty root that an
-/// operator created with the default ACL. New parents get the ACL of the znode above them. The ACLs of an existing
-/// cluster are not changed; a warning is logged if they let anyone write.
-///
-/// The group is at level 1, which every release can join; [`admin::create_group`](crate::admin::create_group) creates one
-/// that can be reconfigured. If the name is that of a deleted group, the new group is at level 2. An existing group
-/// must have these voters and limits, or have been created with them.
-///
-/// # Errors
-/// See [`BootstrapError`]; it never leaves a part of a group.
-pub async fn bootstrap(
-    address: &str,
-    name: &str,
-    voters: &[u64],
-    limits: Limits,
-) -> Result<Bootstrapped, BootstrapError> {
-    create_at(address, name, voters, limits, Level::One).await
-}
-
-pub(super) async fn create_at(
-    address: &str,
-    name: &str,
-    voters: &[u64],
-    limits: Limits,
-    level: Level<'_>,
-) -> Result<Bootstrapped, BootstrapError> {
-    let (legacy, address) = (Address::legacy(address), address.parse()?);
-    let group = NewGroup::new(name, voters, limits, level)?;
-    group.create(&Connection::open(&address), Some(&address), legacy.as_ref()).await
-}
-
 /// Fails if an earlier release read `address` as another path and a cluster exists there.
 ///
 /// Waits for ZooKeeper without a time limit, but only if the two paths differ.
-pub(crate) async fn check_legacy_path(address: &str) -> Result<(), BootstrapError> {
+pub(crate) async fn check_legacy_path(address: &str, credentials: &Credentials) -> Result<(), BootstrapError> {
     let Some(legacy) = Address::legacy(address) else { return Ok(()) };
-    let zk = Connection::open(&address.parse()?);
+    let zk = Connection::open(&address.parse()?, credentials);
     zk.refuse_cluster_at(&legacy).await.map_err(|error| from_admin(&zk, error))
 }
 
-/// Logs a warning if the address has credentials but anyone may modify the cluster's znodes.
-pub(crate) async fn warn_if_unprotected(address: Address) {
-    if !Security::authenticates(&address) {
+/// Logs a warning if there are credentials for ZooKeeper, but anyone may modify the cluster's znodes.
+pub(crate) async fn warn_if_unprotected(address: Address, credentials: Credentials) {
+    let security = credentials.for_zookeeper(&address);
+    if !security.has_credentials(&address) {
         return;
     }
-    match tokio::time::timeout(ACL_CHECK_LIMIT, Box::pin(acl::find_unprotected(&address))).await {
+    match tokio::time::timeout(ACL_CHECK_LIMIT, Box::pin(acl::find_unprotected_with(&address, &security))).await {
         Ok(None) => {}
         Ok(Some(path)) => tracing::warn!(
             path,
@@ -256,11 +71,11 @@ pub(crate) async fn warn_if_unprotected(address: Address) {
 pub(super) async fn create_cluster(zk: &Connection, address: &Address) -> Result<(), BootstrapError> {
     let cluster = NewCluster { address, zk };
     tokio::time::timeout(TIMEOUT, Box::pin(cluster.create())).await.map_err(|_| from_admin(zk, zk.no_answer()))??;
-    warn_if_unprotected(address.clone()).await;
+    warn_if_unprotected(address.clone(), zk.credentials().clone()).await;
     Ok(())
 }
 
-pub(super) fn check_limits(limits: &Limits) -> Result<(), BootstrapError> {
+fn check_limits(limits: &Limits) -> Result<(), BootstrapError> {
     admin::check_limits(limits).map_err(bad_limit)
 }
 
@@ -274,7 +89,7 @@ fn check_voters(voters: &[u64]) -> Result<Vec<u64>, BootstrapError> {
     sorted.dedup();
     let valid = sorted.len() == voters.len()
         && (1..=VOTERS_MAX).contains(&sorted.len())
-        && sorted.iter().all(|voter| valid_node_id(*voter));
+        && sorted.iter().all(|voter| NodeId(*voter).is_valid());
     if valid {
         Ok(sorted)
     } else {
@@ -282,72 +97,55 @@ fn check_voters(voters: &[u64]) -> Result<Vec<u64>, BootstrapError> {
     }
 }
 
-#[derive(Clone, Copy)]
-pub(super) enum Level<'a> {
-    One,
-    Two,
-    /// Level 2, with an API label.
-    Labelled(&'a str),
-}
-
-impl<'a> Level<'a> {
-    fn api(self) -> Option<&'a str> {
-        match self {
-            Self::One | Self::Two => None,
-            Self::Labelled(api) => Some(api),
-        }
-    }
-}
-
 /// A validated request for a group.
-pub(super) struct NewGroup<'a> {
+pub(crate) struct NewGroup<'a> {
     name: &'a str,
     uuid: Uuid,
     voters: Vec<u64>,
     limits: Limits,
-    level: Level<'a>,
+    level: u32,
+    api: Option<&'a str>,
     store: Option<Location>,
 }
 
 impl<'a> NewGroup<'a> {
-    pub(super) fn new(name: &'a str, voters: &[u64], limits: Limits, level: Level<'a>) -> Result<Self, BootstrapError> {
-        Self::with_store(name, voters, limits, level, None)
-    }
-
-    /// A group with a store is at level 2.
-    pub(super) fn with_store(
-        name: &'a str,
-        voters: &[u64],
-        limits: Limits,
-        level: Level<'a>,
-        store: Option<Location>,
-    ) -> Result<Self, BootstrapError> {
+    pub(crate) fn new(group: &'a GroupBuilder) -> Result<Self, BootstrapError> {
+        let (name, level, api) = (group.name.as_str(), group.level, group.api.as_deref());
+        let store = group.store.clone().transpose().map_err(BootstrapError::StoreUrl)?;
+        let limits = group.limits.clone().unwrap_or_else(if store.is_some() {
+            default_limits_with_store
+        } else {
+            default_limits
+        });
+        if limits.wal_bytes < group.wal_bytes_min {
+            let (given, min, max) = (limits.wal_bytes, group.wal_bytes_min, WAL_BYTES_MAX);
+            return Err(BootstrapError::Limit { what: "wal_bytes", given, min, max });
+        }
         if !valid_group_name(name) {
             return Err(BootstrapError::Name { name: name.to_owned() });
         }
-        if let Some(api) = level.api().filter(|api| !is_valid_api(api)) {
+        if let Some(api) = api.filter(|api| !is_valid_api(api)) {
             return Err(BootstrapError::Api { api: api.to_owned() });
         }
-        let voters = check_voters(voters)?;
+        if !matches!((level, api, &store), (1, None, None) | (2, _, _)) {
+            return Err(BootstrapError::Level { level });
+        }
+        let voters = check_voters(&group.members)?;
         match store {
             Some(_) => admin::check_limits_with_store(&limits).map_err(bad_limit)?,
             None => check_limits(&limits)?,
         }
-        Ok(Self { name, uuid: random_uuid(), voters, limits, level, store })
+        Ok(Self { name, uuid: random_uuid(), voters, limits, level, api, store })
     }
 
-    /// Creates the group, and the cluster if its `address` is given. Refuses if a cluster exists at `legacy`.
+    /// Creates the group, and the cluster if its `address` is given.
     pub(super) async fn create(
         &self,
         zk: &Connection,
         address: Option<&Address>,
-        legacy: Option<&Address>,
     ) -> Result<Bootstrapped, BootstrapError> {
         Box::pin(self.probe_store(zk)).await?;
         let create = Box::pin(async {
-            if let Some(legacy) = legacy {
-                zk.refuse_cluster_at(legacy).await.map_err(|error| from_admin(zk, error))?;
-            }
             if let Some(address) = address {
                 NewCluster { address, zk }.create().await?;
             }
@@ -355,7 +153,7 @@ impl<'a> NewGroup<'a> {
         });
         let done = tokio::time::timeout(TIMEOUT, create).await.map_err(|_| from_admin(zk, zk.no_answer()))??;
         if let Some(address) = address {
-            warn_if_unprotected(address.clone()).await;
+            warn_if_unprotected(address.clone(), zk.credentials().clone()).await;
         }
         Ok(done)
     }
@@ -389,7 +187,7 @@ impl<'a> NewGroup<'a> {
                 // This call created it, by an attempt whose reply was lost or by reusing the name.
                 Ok(view) if view.uuid == self.uuid => return Ok(Bootstrapped::Created),
                 Ok(view) if view.ballot.is_deleted() => {
-                    let (limits, api, store) = (self.limits.clone(), self.level.api(), self.store.as_ref());
+                    let (limits, api, store) = (self.limits.clone(), self.api, self.store.as_ref());
                     let reused = admin::reuse_name(&operation, &view, self.uuid, &self.voters, limits, api, store);
                     reused.await.map_err(|error| from_admin(zk, error))?;
                 }
@@ -407,9 +205,9 @@ impl<'a> NewGroup<'a> {
     fn transaction(&self) -> Vec<Op> {
         let (name, uuid, voters, limits) = (self.name, self.uuid, &self.voters, self.limits.clone());
         let request = match (self.level, &self.store) {
-            (level, Some(store)) => found_group_with_store(name, uuid, voters, limits, level.api(), store),
-            (Level::One, None) => found_group(name, uuid, voters, limits),
-            (level, None) => found_labelled_group(name, uuid, voters, limits, level.api()),
+            (_, Some(store)) => found_group_with_store(name, uuid, voters, limits, self.api, store),
+            (1, None) => found_group(name, uuid, voters, limits),
+            (_, None) => found_labelled_group(name, uuid, voters, limits, self.api),
         };
         match request {
             Request::Multi(ops) => ops,
@@ -436,8 +234,8 @@ impl<'a> NewGroup<'a> {
         limits: Option<Limits>,
     ) -> Result<Bootstrapped, BootstrapError> {
         let name = self.name.to_owned();
-        if self.level.api() != api {
-            let (given, found) = (self.level.api().map(str::to_owned), api.map(str::to_owned));
+        if self.api != api {
+            let (given, found) = (self.api.map(str::to_owned), api.map(str::to_owned));
             return Err(BootstrapError::OtherApi { name, given, found });
         }
         if self.voters != genesis.voters && self.voters != voters {
@@ -476,8 +274,9 @@ impl NewCluster<'_> {
     }
 
     async fn create_parents(&self) -> Result<(), BootstrapError> {
-        if Security::authenticates(self.address) {
-            Box::pin(acl::prepare_root(self.address)).await;
+        let security = self.zk.credentials().for_zookeeper(self.address);
+        if security.has_credentials(self.address) {
+            Box::pin(acl::prepare_root_with(self.address, &security)).await;
         }
         // After `prepare_root` these exist, unless ZooKeeper refuses them; the reason is then reported here.
         for (end, _) in self.zk.root().match_indices('/').skip(1) {
@@ -540,10 +339,8 @@ async fn get(zk: &Connection, path: &str) -> Result<Option<(Bytes, i32)>, Bootst
 
 fn from_admin(zk: &Connection, error: AdminError) -> BootstrapError {
     match error {
-        AdminError::NoAnswer { address, last } => BootstrapError::NoAnswer { address, last },
-        AdminError::AmbiguousPath { existing, intended } => BootstrapError::AmbiguousPath { existing, intended },
         AdminError::Refused { path, reason } => BootstrapError::Refused { path: zk.path(&path), reason },
-        error => BootstrapError::Replace(error),
+        error => BootstrapError::from_admin(error),
     }
 }
 
@@ -572,6 +369,15 @@ mod tests {
         assert_eq!(check_voters(&[2, 1]), Ok(vec![1, 2]));
         for bad in [&[][..], &[1, 1], &[0], &[1 << 63], &[1, 2, 3, 4, 5, 6, 7, 8]] {
             assert_eq!(check_voters(bad), Err(BootstrapError::Voters { voters: bad.to_vec() }));
+        }
+    }
+
+    #[test]
+    fn level_one_takes_no_label_and_no_store() {
+        let at = |level| GroupBuilder::new("orders", &[1]).level(level);
+        assert_eq!(NewGroup::new(&at(1)).err(), None);
+        for group in [at(0), at(3), at(1).api("ledger"), at(1).snapshot_store("file:///store")] {
+            assert_eq!(NewGroup::new(&group).err(), Some(BootstrapError::Level { level: group.level }));
         }
     }
 }

@@ -1,6 +1,5 @@
-//! A ZooKeeper session outside any node, for creating and administering groups.
+//! A ZooKeeper session outside any node: for administration, diagnosis and leader detection.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,62 +8,116 @@ use bequest_recovery::admin::{AdminError, Transport};
 use bequest_recovery::export::Session;
 use bequest_recovery::keeper::{Keeper, KeeperEvent, Op, Outcome, Reason, Refusal, Request, SessionNumber};
 use bequest_recovery::path::GROUPS;
-use bequest_recovery::zookeeper::{self, ZooKeeper};
-use tokio::runtime::Handle;
+use bequest_recovery::zookeeper::{Config, Options, ZooKeeper};
+use tokio::sync::Notify;
 use tokio::time::{timeout_at, Instant};
 
 use crate::driver::requester::{Requester, Waiting};
 use crate::driver::sandbox::Sink;
 use crate::driver::sync::lock;
+use crate::security::Credentials;
 
 /// How long to wait while ZooKeeper does not answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The session has no chroot, so that it can create the parents of the cluster's path.
+/// Reconnects by itself, and replaces an expired session.
 pub(super) struct Connection {
     _keeper: Arc<dyn Keeper>,
     requester: Requester,
     /// The address without its password, for errors.
     address: String,
-    /// The cluster's path, or empty for `/`.
+    /// The cluster's path as this session sees it, or empty for `/`.
     root: String,
-    failures: Arc<Mutex<Failures>>,
-    /// The number of the session that connected last.
-    session: Arc<AtomicU64>,
+    credentials: Credentials,
+    state: Arc<Mutex<State>>,
+    changed: Arc<Notify>,
 }
 
-/// The latest causes, for [`AdminError::NoAnswer`].
 #[derive(Default)]
-struct Failures {
-    connection: Option<String>,
-    request: Option<String>,
+struct State {
+    /// The number of the session that connected last.
+    session: u64,
+    granted_timeout: Option<Duration>,
+    disconnects: u64,
+    /// The latest causes, for [`AdminError::NoAnswer`].
+    connection_failure: Option<String>,
+    request_failure: Option<String>,
+}
+
+impl State {
+    /// Returns whether a watch has fired or the connection has changed.
+    fn observe(&mut self, event: KeeperEvent) -> bool {
+        match event {
+            KeeperEvent::Connected { session, timeout_ms, .. } => {
+                self.session = session.0;
+                self.granted_timeout = Some(Duration::from_millis(timeout_ms));
+                self.connection_failure = None;
+            }
+            KeeperEvent::Disconnected { .. } | KeeperEvent::Expired { .. } => self.disconnects += 1,
+            KeeperEvent::Changed { .. } => {}
+            KeeperEvent::Trouble(cause) => {
+                self.connection_failure = Some(cause);
+                return false;
+            }
+            KeeperEvent::Outcome { .. } => return false,
+        }
+        true
+    }
 }
 
 impl Connection {
-    pub(super) fn open(address: &Address) -> Self {
-        let config = zookeeper::Config::new(Address { chroot: "/".to_owned(), ..address.clone() });
-        let connection = Self::on_keeper(|sink| Arc::new(ZooKeeper::start(config, sink, &Handle::current())));
+    /// Opens a session without a chroot, so that it can create the parents of the cluster's path.
+    pub(super) fn open(address: &Address, credentials: &Credentials) -> Self {
+        let connection = Self::start(Config::new(Address { chroot: "/".to_owned(), ..address.clone() }), credentials);
         Self { address: address.to_string(), root: address.chroot.trim_end_matches('/').to_owned(), ..connection }
     }
 
+    /// Opens a session on the current runtime, with the chroot in `config`.
+    pub(super) fn start(config: Config, credentials: &Credentials) -> Self {
+        let (address, mut options) = (config.address.to_string(), Options::default());
+        options.security = Some(credentials.for_zookeeper(&config.address));
+        let connection = Self::on_keeper(|sink| {
+            let (keeper, work) = ZooKeeper::with_options(config, options, sink);
+            tokio::spawn(work);
+            Arc::new(keeper)
+        });
+        Self { address, credentials: credentials.clone(), ..connection }
+    }
+
     pub(super) fn on_keeper(start: impl FnOnce(Sink) -> Arc<dyn Keeper>) -> Self {
-        let (waiting, failures) = (Arc::<Waiting>::default(), Arc::<Mutex<Failures>>::default());
-        let session = Arc::<AtomicU64>::default();
+        let (waiting, state, changed) = <(Arc<Waiting>, Arc<Mutex<State>>, Arc<Notify>)>::default();
         let sink = {
-            let (waiting, failures, current) = (waiting.clone(), failures.clone(), session.clone());
-            move |event| match waiting.sift(event) {
-                Some(KeeperEvent::Trouble(cause)) => lock(&failures).connection = Some(cause),
-                Some(KeeperEvent::Connected { session, .. }) => {
-                    current.store(session.0, Ordering::SeqCst);
-                    lock(&failures).connection = None;
+            let (waiting, state, changed) = (waiting.clone(), state.clone(), changed.clone());
+            move |event| {
+                if waiting.sift(event).is_some_and(|event| lock(&state).observe(event)) {
+                    changed.notify_one();
                 }
-                _ => {}
             }
         };
         let keeper = start(Box::new(sink));
         let requester = Requester::new(&keeper, waiting);
-        Self { requester, _keeper: keeper, address: "in-process".to_owned(), root: String::new(), failures, session }
+        let (address, root, credentials) = ("in-process".to_owned(), String::new(), Credentials::new());
+        Self { _keeper: keeper, requester, address, root, credentials, state, changed }
+    }
+
+    pub(super) fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// The session timeout that ZooKeeper granted last.
+    pub(super) fn granted_timeout(&self) -> Option<Duration> {
+        lock(&self.state).granted_timeout
+    }
+
+    /// The number of connections that were lost.
+    pub(super) fn disconnects(&self) -> u64 {
+        lock(&self.state).disconnects
+    }
+
+    /// Waits until a watch has fired or the connection has changed since the previous call.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
     }
 
     pub(super) fn root(&self) -> &str {
@@ -91,7 +144,7 @@ impl Connection {
         let outcome = self.requester.request(request).await;
         if let Outcome::Unknown(cause) = &outcome {
             tracing::debug!(cause, "zookeeper did not answer, trying again");
-            lock(&self.failures).request = Some(cause.clone());
+            lock(&self.state).request_failure = Some(cause.clone());
             tokio::time::sleep(RETRY_DELAY).await;
         }
         outcome
@@ -119,8 +172,8 @@ impl Connection {
     }
 
     pub(super) fn no_answer(&self) -> AdminError {
-        let failures = lock(&self.failures);
-        let last = failures.connection.as_deref().or(failures.request.as_deref()).unwrap_or("timed out").to_owned();
+        let State { connection_failure, request_failure, .. } = &*lock(&self.state);
+        let last = connection_failure.as_deref().or(request_failure.as_deref()).unwrap_or("timed out").to_owned();
         AdminError::NoAnswer { address: self.address.clone(), last }
     }
 
@@ -163,6 +216,6 @@ impl Transport for Operation<'_> {
 
 impl Session for Operation<'_> {
     fn session(&self) -> SessionNumber {
-        SessionNumber(self.connection.session.load(Ordering::SeqCst))
+        SessionNumber(lock(&self.connection.state).session)
     }
 }

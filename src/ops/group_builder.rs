@@ -1,22 +1,14 @@
-//! Creates a group with optional settings.
+//! The description of a new group.
 
-use bequest_recovery::genesis::{DEFAULT_LIMITS, DEFAULT_LIMITS_WITH_STORE};
 use bequest_recovery::record::Limits;
-use bequest_recovery::store::Location;
+use bequest_recovery::store::{Location, LocationError};
 
-use super::bootstrap::{BootstrapError, Level, NewGroup};
-
-/// Returns the default limits of a group with a snapshot store. They differ from
-/// [`default_limits`](crate::default_limits) only in the state limit, which is 100 GiB.
-pub fn default_limits_with_store() -> Limits {
-    DEFAULT_LIMITS_WITH_STORE
-}
-
-/// Describes a new group at level 2, for [`Admin::create`](crate::admin::Admin::create).
+/// Describes a new group, for [`Admin::create`](crate::Admin::create).
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// use bequest::admin::{Admin, GroupBuilder};
+/// use bequest::admin::GroupBuilder;
+/// use bequest::Admin;
 ///
 /// let admin = Admin::connect("zk://zoo1:2181/shop").await?;
 /// admin.create(GroupBuilder::new("orders", &[1, 2]).snapshot_store("s3://shop/bequest")).await?;
@@ -26,26 +18,41 @@ pub fn default_limits_with_store() -> Limits {
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct GroupBuilder {
-    name: String,
-    members: Vec<u64>,
-    limits: Option<Limits>,
-    api: Option<String>,
+    pub(super) name: String,
+    pub(super) members: Vec<u64>,
+    pub(super) limits: Option<Limits>,
+    pub(super) level: u32,
+    pub(super) api: Option<String>,
     /// Parsed at once, so that credentials in a refused URL are not kept.
-    store: Option<Result<Location, BootstrapError>>,
+    pub(super) store: Option<Result<Location, LocationError>>,
+    /// The smallest WAL limit with which the group's API works.
+    pub(crate) wal_bytes_min: u64,
 }
 
 impl GroupBuilder {
     /// Describes a group with default limits, whose snapshots are in ZooKeeper.
     pub fn new(name: impl Into<String>, members: &[u64]) -> Self {
-        Self { name: name.into(), members: members.to_vec(), limits: None, api: None, store: None }
+        let (name, members) = (name.into(), members.to_vec());
+        Self { name, members, limits: None, level: 2, api: None, store: None, wal_bytes_min: 0 }
     }
 
-    /// Sets the limits. The default is [`default_limits`](crate::default_limits), or [`default_limits_with_store`].
+    /// Sets the limits. The default is [`default_limits`](crate::limits::default_limits), or
+    /// [`default_limits_with_store`](crate::limits::default_limits_with_store).
     pub fn limits(self, limits: Limits) -> Self {
         Self { limits: Some(limits), ..self }
     }
 
-    /// Sets the [API label](crate::admin::create_group_with_api).
+    /// Sets the [level](crate::admin) of a new group. The default is 2. Choose 1 only if nodes of release 0.1.0 must join.
+    ///
+    /// An existing group keeps its level, and one that reuses the name of a deleted group is always at level 2.
+    pub fn level(self, level: u32) -> Self {
+        Self { level, ..self }
+    }
+
+    /// Sets the *API label*, which names the group's state machine and never changes. It has the form of a group's name.
+    ///
+    /// Only [`Node::join_api`](crate::Node::join_api) with the same label can join the group, so no node applies its
+    /// log to another state machine.
     pub fn api(self, label: impl Into<String>) -> Self {
         Self { api: Some(label.into()), ..self }
     }
@@ -53,15 +60,8 @@ impl GroupBuilder {
     /// Keeps snapshots and older WAL in `s3://bucket/prefix` or `file:///shared/dir`, for the group's whole life.
     ///
     /// The state limit can then be up to 1 TiB. This process and every node need the feature `object-store` and access
-    /// to the store. Credentials come from each process's environment.
+    /// to the store. See [`Credentials`](crate::security::Credentials).
     pub fn snapshot_store(self, url: &str) -> Self {
-        Self { store: Some(Location::parse(url).map_err(BootstrapError::StoreUrl)), ..self }
-    }
-
-    pub(super) fn validate(&self) -> Result<NewGroup<'_>, BootstrapError> {
-        let store = self.store.clone().transpose()?;
-        let defaults = if store.is_some() { DEFAULT_LIMITS_WITH_STORE } else { DEFAULT_LIMITS };
-        let level = self.api.as_deref().map_or(Level::Two, Level::Labelled);
-        NewGroup::with_store(&self.name, &self.members, self.limits.clone().unwrap_or(defaults), level, store)
+        Self { store: Some(Location::parse(url)), ..self }
     }
 }

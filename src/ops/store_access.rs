@@ -7,6 +7,7 @@ use bequest_recovery::export::{ObjectStore, StoreError};
 use bequest_recovery::store::{Location, Reply, Request};
 
 use super::store_admin::{self, Client};
+use crate::security::Credentials;
 
 /// An operation can have run for hours, so it outlasts a restart of the store.
 const RETRY_TIME: Duration = Duration::from_secs(120);
@@ -14,23 +15,25 @@ const RETRY_TIME: Duration = Duration::from_secs(120);
 /// Sends the requests of one operation on one group. The first request opens the client.
 pub(crate) struct StoreAccess {
     client: OnceLock<Result<Client, String>>,
+    credentials: Credentials,
     retry_time: Duration,
 }
 
-impl Default for StoreAccess {
-    fn default() -> Self {
-        Self::new(RETRY_TIME)
-    }
-}
-
 impl StoreAccess {
-    pub(crate) fn new(retry_time: Duration) -> Self {
-        Self { client: OnceLock::new(), retry_time }
+    pub(crate) fn new(credentials: &Credentials) -> Self {
+        Self { client: OnceLock::new(), credentials: credentials.clone(), retry_time: RETRY_TIME }
+    }
+
+    pub(super) fn with_retry_time(self, retry_time: Duration) -> Self {
+        Self { retry_time, ..self }
     }
 
     /// Contacts nothing.
     pub(super) fn client(&self, url: &str) -> Result<&Client, StoreError> {
-        let open = || store_admin::open(&Location::parse(url).map_err(|error| error.to_string())?, self.retry_time);
+        let open = || {
+            let location = Location::parse(url).map_err(|error| error.to_string())?;
+            store_admin::open(&location, &self.credentials, self.retry_time)
+        };
         self.client.get_or_init(open).as_ref().map_err(|cause| StoreError::new(url, cause))
     }
 }

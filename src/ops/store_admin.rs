@@ -9,6 +9,7 @@ use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Location, Reply, Request, DELETE_NAMES_MAX};
 
 use super::connection::Connection;
+use crate::security::Credentials;
 #[cfg(feature = "object-store")]
 pub(super) use bequest_recovery::store::Client;
 
@@ -21,10 +22,10 @@ const LISTINGS_MAX: usize = 8;
 
 /// Prepares a store that an operator has named. Writes, reads, lists and deletes a scratch object.
 pub(super) async fn probe(zk: &Connection, location: &Location) -> Result<(), String> {
-    let client = open(location, RETRY_TIME)?;
+    let client = open(location, zk.credentials(), RETRY_TIME)?;
     let Some(directory) = location.directory() else { return client.probe().await.map_err(|error| error.to_string()) };
     // A new store fails this check, so it is not repeated.
-    if let Err(error) = open(location, Duration::ZERO)?.check().await {
+    if let Err(error) = open(location, zk.credentials(), Duration::ZERO)?.check().await {
         // Marking an empty mount point would let that group's leader write to the wrong disk.
         if let Some(name) = group_using(zk, location).await.map_err(|error| error.to_string())? {
             return Err(format!("{error}; group {name} uses this directory, so it is not created again"));
@@ -63,8 +64,8 @@ async fn group_using(zk: &Connection, location: &Location) -> Result<Option<Stri
 }
 
 /// Deletes a deleted group's objects until a listing shows none.
-pub(super) async fn remove_objects(url: &str, group: Uuid) -> Result<(), String> {
-    let client = open(&Location::parse(url).map_err(|error| error.to_string())?, RETRY_TIME)?;
+pub(super) async fn remove_objects(url: &str, credentials: &Credentials, group: Uuid) -> Result<(), String> {
+    let client = open(&Location::parse(url).map_err(|error| error.to_string())?, credentials, RETRY_TIME)?;
     for _ in 0..LISTINGS_MAX {
         let names = match client.execute(Request::List(group)).await {
             Reply::Names(names) if names.is_empty() => return Ok(()),
@@ -82,8 +83,15 @@ pub(super) async fn remove_objects(url: &str, group: Uuid) -> Result<(), String>
     Err("new objects keep appearing; stop the group's nodes".to_owned())
 }
 
-pub(super) fn open(location: &Location, retry_time: Duration) -> Result<Client, String> {
-    Client::open(location).map(|client| client.with_retry_time(retry_time)).map_err(|error| error.to_string())
+#[cfg(feature = "object-store")]
+pub(super) fn open(location: &Location, credentials: &Credentials, retry_time: Duration) -> Result<Client, String> {
+    credentials.open_store(location).map(|client| client.with_retry_time(retry_time)).map_err(|error| error.to_string())
+}
+
+#[cfg(not(feature = "object-store"))]
+pub(super) fn open(_: &Location, _: &Credentials, _: Duration) -> Result<Client, String> {
+    Err("cannot use a snapshot store: this program was built without the feature `object-store` of the bequest crate"
+        .into())
 }
 
 fn cause(reply: Reply) -> String {
@@ -99,14 +107,6 @@ pub(super) enum Client {}
 
 #[cfg(not(feature = "object-store"))]
 impl Client {
-    fn open(_: &Location) -> Result<Self, &'static str> {
-        Err("cannot use a snapshot store: this program was built without the feature `object-store` of the bequest crate")
-    }
-
-    fn with_retry_time(self, _: Duration) -> Self {
-        self
-    }
-
     pub(super) fn ignored_settings(&self) -> &[String] {
         match *self {}
     }

@@ -22,7 +22,7 @@ use super::traits::{MachineError, Restore, Snapshot, StateMachine};
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::event::{Apply, Token};
-use crate::CHUNK_BYTES_MAX;
+use crate::state_machine::traits::CHUNK_BYTES_MAX;
 
 /// The result of a committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::traits::MachineError;
-use crate::CHUNK_BYTES_MAX;
+use crate::state_machine::traits::CHUNK_BYTES_MAX;
 
 const HEADER_MAGIC: &[u8] = b"bequest";
 const CRC_BYTES: usize = 4;

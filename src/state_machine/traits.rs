@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+/// The maximum size of a snapshot chunk, in bytes.
+pub const CHUNK_BYTES_MAX: usize = 512 * 1024;
+
 /// An error returned by a state machine.
 ///
 /// Unless a method says otherwise, it stops the group on this node. No data is lost.
@@ -186,7 +189,7 @@ pub trait StateMachine: Send + 'static {
 
 /// A consistent view of a state machine's state, which can be written out in chunks.
 pub trait Snapshot: Send {
-    /// Writes the state as at most 11,800 chunks of 1 to [`CHUNK_BYTES_MAX`](crate::CHUNK_BYTES_MAX) bytes.
+    /// Writes the state as at most 11,800 chunks of 1 to [`CHUNK_BYTES_MAX`] bytes.
     ///
     /// Aim for an average of at least 128 KiB. With too many chunks the snapshot fails, the WAL fills, and proposals
     /// are rejected as busy. Identical chunks are stored once across snapshots, so keep chunk boundaries stable.

@@ -10,10 +10,10 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use super::world::World;
-use crate::admin::Admin;
+use crate::admin::{Admin, BootstrapError, GroupBuilder};
+use crate::limits::default_limits;
 use crate::{
-    default_limits, BootstrapError, Client, Group, JoinError, Limits, Node, NodeBuilder, OpenError, StateMachine,
-    Typed, TypedClient, TypedStateMachine,
+    Client, Group, JoinError, Limits, Node, NodeBuilder, OpenError, StateMachine, Typed, TypedClient, TypedStateMachine,
 };
 
 const GROUP: &str = "test";
@@ -80,7 +80,7 @@ impl<M: StateMachine> ClusterBuilder<M> {
     pub async fn start(self) -> Result<Cluster<M>, ClusterError> {
         let (dir, members) = (TempDir::with_prefix("bequest-test-")?, self.members.clone());
         let mut cluster = Cluster { running: BTreeMap::new(), world: World::new(), settings: self, dir };
-        cluster.admin().create_group(GROUP, &members, cluster.settings.limits.clone()).await?;
+        cluster.admin().create(GroupBuilder::new(GROUP, &members).limits(cluster.settings.limits.clone())).await?;
         for node in members {
             cluster.restart(node).await?;
         }
@@ -145,7 +145,7 @@ impl<M: StateMachine> Cluster<M> {
         let admin = self.admin();
         let serves = |node: &u64| {
             self.world.reaches_zookeeper(*node)
-                && self.group(*node).is_ok_and(|group| group.health().is_serving_leader())
+                && self.client(*node).is_ok_and(|client| client.status().is_serving_leader())
         };
         let wait = async {
             loop {

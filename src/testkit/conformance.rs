@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use crate::{RowChange, StateMachine, CHUNK_BYTES_MAX};
+use crate::limits::CHUNK_BYTES_MAX;
+use crate::{RowChange, StateMachine};
 
 /// The library's own entries leave gaps between the indexes of commands.
 const INDEX_STEP: u64 = 2;

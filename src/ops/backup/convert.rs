@@ -13,8 +13,8 @@ use super::background::{Reporter, Stage};
 use super::info::Imported;
 use super::output::Writer;
 use super::pipe;
+use crate::limits::{default_limits, default_limits_with_store};
 use crate::state_machine::preamble::{write_preamble, Header};
-use crate::{default_limits, default_limits_with_store};
 
 /// A restored group's revisions continue at its epoch shifted by this.
 const REVISION_EPOCH_SHIFT: u32 = 40;

@@ -117,7 +117,7 @@ pub enum RescueError {
     #[error(
         "the state exceeds the given limit: bytes={bytes} state_bytes={limit}; pass the group's original limits. With a \
          snapshot store, the default was --state-bytes {}GiB",
-        crate::default_limits_with_store().state_bytes >> 30
+        crate::limits::default_limits_with_store().state_bytes >> 30
     )]
     #[non_exhaustive]
     StateExceedsLimit {

@@ -27,8 +27,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// write that was acknowledged before it began, but no history, users or roles. The snapshot is kept in a temporary
 /// file beside the output. Memory grows by about 100 bytes for each key.
 ///
-/// The group is named `kv`, and has the members 1 and 2 and the [default limits](crate::default_limits). With more than
-/// 256 MiB of keys, it has [those for a snapshot store](crate::default_limits_with_store).
+/// The group is named `kv`, and has the members 1 and 2 and the [default limits](crate::limits::default_limits). With more than
+/// 256 MiB of keys, it has [those for a snapshot store](crate::limits::default_limits_with_store).
 #[derive(Debug)]
 #[must_use]
 pub struct ImportJob {

@@ -12,7 +12,7 @@ pub struct BackupInfo {
     pub name: String,
     /// The group's UUID. A restored group gets a new one.
     pub uuid: Uuid,
-    /// The group's [API label](crate::admin::create_group_with_api).
+    /// The group's [API label](crate::admin::GroupBuilder::api).
     pub api: Option<String>,
     /// The group's members. After a rescue, only the surviving node is known.
     pub members: Vec<u64>,

@@ -64,13 +64,13 @@ impl RescueJob {
         .await
     }
 
-    /// The group's [API label](crate::admin::create_group_with_api), to choose the state machine.
+    /// The group's [API label](crate::admin::GroupBuilder::api), to choose the state machine.
     pub fn api(&self) -> Option<&str> {
         self.copy.api.as_deref()
     }
 
     /// Sets the limits that the group was created with, which only ZooKeeper stored. The default is
-    /// [`default_limits`], so pass [`default_limits_with_store`](crate::default_limits_with_store) for a group that was
+    /// [`default_limits`], so pass [`default_limits_with_store`](crate::limits::default_limits_with_store) for a group that was
     /// created with a snapshot store.
     ///
     /// With another state limit, the last entries may be accepted or rejected differently than they were.

@@ -87,7 +87,8 @@ impl RestoreJob {
     /// [`BackupError::Read`], [`BackupError::Bootstrap`] or [`BackupError::Restore`].
     pub async fn run(self, admin: &Admin) -> Result<(Restored, BackupInfo), BackupError> {
         let (Self { input: path, epoch, name, members, store, observer }, admin) = (self, admin.clone());
-        let (store, access) = (store.transpose().map_err(BootstrapError::StoreUrl)?, StoreAccess::default());
+        let store = store.transpose().map_err(BootstrapError::StoreUrl)?;
+        let access = StoreAccess::new(admin.connection.credentials());
         // Verifying the file can take long, so missing credentials are reported first.
         if let Some(store) = &store {
             access.client(&store.to_string()).map_err(|error| unusable(store, error.cause))?;
@@ -96,7 +97,7 @@ impl RestoreJob {
             let Input { file, summary, info } = Input::open(&path, &mut reporter)?;
             let (name, members) = (name.as_ref().unwrap_or(&info.name), members.as_ref().unwrap_or(&info.members));
             let plan = Plan::new(summary, name, members, epoch, store.as_ref()).map_err(BackupError::Restore)?;
-            let (caller, zk) = (reporter.caller(), admin.connection().operation());
+            let (caller, zk) = (reporter.caller(), admin.connection.operation());
             if let Some(store) = &store {
                 caller.block_on(probe(&admin, name, store))??;
             }
@@ -115,10 +116,10 @@ impl RestoreJob {
 
 /// Tests the store before its URL is bound to the name. Nothing is uploaded if the group is in use.
 async fn probe(admin: &Admin, name: &str, store: &Location) -> Result<(), BackupError> {
-    match admin::read(&admin.connection().operation(), name).await {
+    match admin::read(&admin.connection.operation(), name).await {
         Ok(view) if !view.ballot.is_deleted() && !view.ballot.is_restoring() => Ok(()),
         Err(error @ AdminError::NoAnswer { .. }) => Err(BackupError::Restore(error.into())),
-        _ => store_admin::probe(admin.connection(), store).await.map_err(|cause| unusable(store, cause)),
+        _ => store_admin::probe(&admin.connection, store).await.map_err(|cause| unusable(store, cause)),
     }
 }
 

@@ -52,7 +52,9 @@ impl BackupJob {
             let output = Output::create(&path, &caller)?;
             let mut sink = Sink { output: &output, reporter, draft: None };
             let (zk, store, mut take) =
-                (admin.connection().operation(), StoreAccess::default(), |part: Part<'_>| sink.take(part));
+                (admin.connection.operation(), StoreAccess::new(admin.connection.credentials()), |part: Part<'_>| {
+                    sink.take(part)
+                });
             let summary = match caller.block_on(export(&zk, Some(&store), &group, Some(rand::random()), &mut take))? {
                 Ok(summary) => summary,
                 Err(ExportError::Sink(cause)) => return Err(output.error(cause)),

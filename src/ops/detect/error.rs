@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bequest_recovery::address::AddressError;
 
-/// An error from a [`LeaderDetector`](crate::LeaderDetector). A ZooKeeper outage is not an error.
+/// An error from a [`LeaderDetector`](crate::election::LeaderDetector). A ZooKeeper outage is not an error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DetectError {

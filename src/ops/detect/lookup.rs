@@ -8,7 +8,7 @@ use super::error::DetectError;
 use super::session::{Failure, Session};
 use crate::node_id::NodeId;
 
-/// A leader, as a [`LeaderDetector`](crate::LeaderDetector) reports it.
+/// A leader, as a [`LeaderDetector`](crate::election::LeaderDetector) reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DetectedLeader {

@@ -20,6 +20,8 @@ pub use lookup::DetectedLeader;
 use lookup::Lookup;
 use session::{Failure, Session};
 
+use crate::security::Credentials;
+
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 const SESSION_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(600);
 /// Watches report the changes. Polls show that ZooKeeper still answers.
@@ -33,8 +35,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// timeout that it granted, the detector reports no leader, and keeps trying.
 ///
 /// ```no_run
-/// # async fn example() -> Result<(), bequest::DetectError> {
-/// let mut detector = bequest::LeaderDetector::new("zk://zoo1:2181,zoo2:2181,zoo3:2181/shop", "orders")?;
+/// # async fn example() -> Result<(), bequest::election::DetectError> {
+/// let mut detector = bequest::election::LeaderDetector::new("zk://zoo1:2181,zoo2:2181,zoo3:2181/shop", "orders")?;
 /// loop {
 ///     match detector.next().await? {
 ///         Some(leader) => println!("connect to {}", leader.addresses.client),
@@ -69,17 +71,22 @@ impl LeaderDetector {
     /// # Panics
     /// If called outside a Tokio runtime. The detector runs on that runtime, which needs I/O and timers.
     pub fn new(address: &str, group: &str) -> Result<Self, DetectError> {
-        Self::with_session_timeout(address, group, SESSION_TIMEOUT)
+        Self::new_with(address, group, SESSION_TIMEOUT, &Credentials::new())
     }
 
-    /// Like [`LeaderDetector::new`], but requests another session timeout. ZooKeeper may grant more or less.
+    /// Like [`LeaderDetector::new`], with credentials and another session timeout. ZooKeeper may grant more or less.
     ///
     /// # Errors
     /// [`DetectError::Address`], [`DetectError::Name`] or [`DetectError::SessionTimeout`].
     ///
     /// # Panics
     /// If called outside a Tokio runtime.
-    pub fn with_session_timeout(address: &str, group: &str, timeout: Duration) -> Result<Self, DetectError> {
+    pub fn new_with(
+        address: &str,
+        group: &str,
+        timeout: Duration,
+        credentials: &Credentials,
+    ) -> Result<Self, DetectError> {
         let address = address.parse()?;
         if !valid_group_name(group) {
             return Err(DetectError::Name { name: group.to_owned() });
@@ -87,7 +94,7 @@ impl LeaderDetector {
         if !SESSION_TIMEOUTS.contains(&timeout) {
             return Err(DetectError::SessionTimeout { given: timeout });
         }
-        let (session, lookup) = (Session::connect(address, timeout), Lookup::new(group));
+        let (session, lookup) = (Session::connect(address, timeout, credentials), Lookup::new(group));
         let (publisher, state) = watch::channel(State::Starting);
         tokio::spawn(async move {
             tokio::select! {
@@ -153,7 +160,7 @@ async fn follow(
         expiry = valid_until;
         state.send_replace(State::Connected(leader));
         let pause = (session.timeout() / POLLS_PER_TIMEOUT).min(expiry.saturating_duration_since(Instant::now()));
-        let _ = timeout(pause, session.changed()).await;
+        let _ = timeout(pause, session.connection.changed()).await;
     }
 }
 

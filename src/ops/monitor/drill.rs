@@ -4,9 +4,11 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use crate::client::election::ElectionError;
+use crate::client::forward;
 use crate::client::group::Group;
 use crate::command::Command;
-use crate::{Client, ProposeError, ReasonCode, Role};
+use crate::error::ProposeError;
+use crate::replica::status::{ReasonCode, Role};
 
 /// The time in which a follower must acknowledge a new entry to count as healthy.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,19 +65,19 @@ pub enum DrillError {
 /// # Errors
 /// See [`DrillError`].
 pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillError> {
-    let (health, client) = (group.health(), group.client());
+    let health = group.shared.status.borrow().health();
     let Some(from) = health.status.leader.as_ref().filter(|_| health.is_serving_leader()).map(|own| own.node.0) else {
         return Err(DrillError::NotLeader { role: health.status.role, reason_code: health.reason_code });
     };
-    let (index, baseline) = write(&client).await.map_err(DrillError::NotWritable)?;
+    let (index, baseline) = write(group).await.map_err(DrillError::NotWritable)?;
     let to = healthy_follower(group, from, to, index).await?;
 
-    let election = group.election();
+    let election = group.client().election();
     let (mut transfer, mut transferred) = (pin!(election.transfer_to(to)), false);
     let mut downtime = Duration::ZERO;
     loop {
         // Only a write that starts after the transfer proves that the new leader commits.
-        let (is_last, mut probe) = (transferred, pin!(write(&client)));
+        let (is_last, mut probe) = (transferred, pin!(write(group)));
         let written = loop {
             tokio::select! {
                 biased;
@@ -91,17 +93,20 @@ pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillErro
 }
 
 /// Commits an empty entry. Returns its index and the time that this took.
-async fn write(client: &Client) -> Result<(u64, Duration), ProposeError> {
+async fn write(group: &Group) -> Result<(u64, Duration), ProposeError> {
     let started = Instant::now();
-    Ok((client.submit_encoded(Command::Internal.encode()).await?.index, started.elapsed()))
+    Ok((
+        forward::write_encoded(group, forward::DEFAULT_TIMEOUT, Command::Internal.encode()).await?.index,
+        started.elapsed(),
+    ))
 }
 
 /// Waits for a connected follower that has acknowledged `index`.
 async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u64) -> Result<u64, DrillError> {
-    let (election, deadline) = (group.election(), Instant::now() + CATCH_UP_TIMEOUT);
+    let (election, deadline) = (group.client().election(), Instant::now() + CATCH_UP_TIMEOUT);
     loop {
         // Read first, so that a later lag can only understate what a follower has.
-        let commit = group.status().commit;
+        let commit = group.client().status().commit_index;
         let mut followers = election.links().await?;
         followers.retain(|link| link.node.0 != own && wanted.is_none_or(|wanted| wanted == link.node.0));
         let mut found = Vec::new();

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use bequest_recovery::address::Address;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
@@ -14,7 +15,6 @@ use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::Counters;
 use crate::driver::sync::lock;
-use crate::Address;
 
 type JoinedGroup = (String, watch::Receiver<Observations>);
 

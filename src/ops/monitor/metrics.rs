@@ -9,7 +9,8 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::metrics::TypedMetric;
 use prometheus_client::registry::Registry;
 
-use super::overview::{role_name, GroupOverview, Overview, ROLES};
+use super::overview::{GroupOverview, Overview};
+use crate::client::status::ReplicaRole;
 use crate::driver::monitor::failovers::Takeover;
 use crate::driver::monitor::statistics::GroupStatistics;
 use crate::driver::monitor::store::StoreStatistics;
@@ -68,40 +69,42 @@ type Labels = Vec<(&'static str, String)>;
 type Gauge = (&'static str, &'static str, fn(&GroupOverview) -> Option<u64>);
 
 const GROUP_GAUGES: [Gauge; 21] = [
-    ("healthy", "Whether the replica is a working leader or follower.", |g| Some(g.health.is_healthy().into())),
-    ("leader", "Whether the replica is a working leader.", |g| Some(g.health.is_serving_leader().into())),
-    ("term", "The replica's Raft term.", |g| Some(g.health.status.term)),
+    ("healthy", "Whether the replica is a working leader or follower.", |g| Some(g.status.is_healthy().into())),
+    ("leader", "Whether the replica is a working leader.", |g| Some(g.status.is_serving_leader().into())),
+    ("term", "The replica's Raft term.", |g| Some(g.status.term)),
     ("members", "The number of nodes in the group.", |g| Some(g.members.len() as u64).filter(|count| *count > 0)),
-    ("last_index", "The last index in the local log.", |g| Some(g.health.status.last)),
-    ("commit_index", "The last index known to be committed.", |g| Some(g.health.status.commit)),
-    ("applied_index", "The last index applied to the state machine.", |g| Some(g.health.status.applied)),
+    ("last_index", "The last index in the local log.", |g| Some(g.status.last_index)),
+    ("commit_index", "The last index known to be committed.", |g| Some(g.status.commit_index)),
+    ("applied_index", "The last index applied to the state machine.", |g| Some(g.status.applied_index)),
     ("apply_lag_entries", "Committed entries that the state machine has not applied.", |g| {
-        Some(g.health.status.commit.saturating_sub(g.health.status.applied))
+        Some(g.status.commit_index.saturating_sub(g.status.applied_index))
     }),
-    ("snapshot_index", "The last index that the newest snapshot covers.", |g| Some(g.health.status.snapshot)),
+    ("snapshot_index", "The last index that the newest snapshot covers.", |g| Some(g.status.snapshot_index)),
     ("snapshot_age_seconds", "Time since this node first saw the newest snapshot, or joined the group.", |g| {
         Some(g.snapshot_age.as_secs())
     }),
-    ("wal_bytes", "The size of the entries in the WAL.", |g| Some(g.health.status.wal_bytes)),
-    ("wal_limit_bytes", "The WAL size at which writes are refused.", |g| Some(g.limits.wal_bytes)),
+    ("wal_bytes", "The size of the entries in the WAL.", |g| Some(g.status.wal_bytes)),
+    ("wal_limit_bytes", "The WAL size at which writes are refused.", |g| Some(g.status.limits.wal_bytes)),
     ("wal_segments", "The segments in the WAL. Only the leader counts them.", GroupOverview::wal_segments),
-    ("wal_limit_segments", "The number of segments at which writes are refused.", |g| Some(g.limits.wal_segments)),
-    ("state_bytes", "The size of the state, if the state machine reports it.", |g| g.health.state_bytes),
-    ("state_limit_bytes", "The group's limit on the size of the state.", |g| Some(g.limits.state_bytes)),
+    ("wal_limit_segments", "The number of segments at which writes are refused.", |g| {
+        Some(g.status.limits.wal_segments)
+    }),
+    ("state_bytes", "The size of the state, if the state machine reports it.", |g| g.status.state_bytes),
+    ("state_limit_bytes", "The group's limit on the size of the state.", |g| Some(g.status.limits.state_bytes)),
     ("store_available", "0 while the replica's requests to its snapshot store fail.", |g| {
-        Some(g.health.store.as_ref()?.problem.is_none().into())
+        Some(g.status.store.as_ref()?.problem.is_none().into())
     }),
     ("store_snapshot_bytes", "The size of the newest snapshot in the store. Only the leader knows it.", |g| {
-        Some(g.health.store.as_ref()?.contents?.snapshot_bytes)
+        Some(g.status.store.as_ref()?.contents?.snapshot_bytes)
     }),
     ("store_log_bytes", "The size of the log in the store after that snapshot. Only the leader knows it.", |g| {
-        Some(g.health.store.as_ref()?.contents?.log_bytes)
+        Some(g.status.store.as_ref()?.contents?.log_bytes)
     }),
     ("restore_done_bytes", "The bytes that the current restore from the store has read.", |g| {
-        Some(g.health.store.as_ref()?.restore?.done_bytes)
+        Some(g.status.store.as_ref()?.restore?.done_bytes)
     }),
     ("restore_size_bytes", "The bytes that the current restore from the store must read.", |g| {
-        Some(g.health.store.as_ref()?.restore?.total_bytes)
+        Some(g.status.store.as_ref()?.restore?.total_bytes)
     }),
 ];
 
@@ -150,10 +153,10 @@ impl Encoder<'_> {
         }
         let flag = |is_set: bool| ConstGauge::new(u64::from(is_set));
         let roles = groups.iter().flat_map(|g| {
-            ROLES.map(|role| (labels(g, [("role", role_name(role))]), flag(role == g.health.status.role)))
+            ReplicaRole::ALL.map(|role| (labels(g, [("role", role.as_str())]), flag(role == g.status.role)))
         });
         self.family("role", "1 for the replica's current role, and 0 for the others.", roles)?;
-        let reasons = groups.iter().map(|g| (labels(g, [("code", g.health.reason_code.as_str())]), flag(true)));
+        let reasons = groups.iter().map(|g| (labels(g, [("code", g.status.reason_code.as_str())]), flag(true)));
         self.family("reason", "The replica's current reason code.", reasons)?;
         let peers = || {
             let peers = groups.iter().flat_map(|g| g.members.iter().map(move |member| (g, member)));

@@ -3,25 +3,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bequest_recovery::address::Address;
+use bequest_recovery::record::{Addresses, Limits};
+
+use crate::client::status::{ReplicaRole, Status};
 use crate::driver::monitor::failovers::Failover;
-use crate::driver::monitor::health::Observations;
+use crate::driver::monitor::health::{Health, Observations};
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
+use crate::driver::net::counters::PeerCounters;
 use crate::replica::MemberLink;
-use crate::{Addresses, Health, Limits, PeerCounters, Role};
-
-pub(super) const ROLES: [Role; 6] =
-    [Role::Birth, Role::Follower, Role::Successor, Role::Leader, Role::Resigning, Role::Stopped];
-
-pub(super) fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Birth => "starting",
-        Role::Follower => "follower",
-        Role::Successor => "candidate",
-        Role::Leader => "leader",
-        Role::Resigning => "resigning",
-        Role::Stopped => "stopped",
-    }
-}
 
 /// A node, its ZooKeeper connection and its groups.
 #[derive(Clone, Debug)]
@@ -54,7 +44,7 @@ pub struct ZooKeeperOverview {
 }
 
 impl ZooKeeperOverview {
-    pub(super) fn new(address: &crate::Address, statistics: &ZooKeeperStatistics) -> Self {
+    pub(super) fn new(address: &Address, statistics: &ZooKeeperStatistics) -> Self {
         let unless_zero = |duration: Duration| (!duration.is_zero()).then_some(duration);
         Self {
             servers: address.servers.iter().map(ToString::to_string).collect(),
@@ -73,8 +63,12 @@ pub struct GroupOverview {
     /// The group's name.
     pub name: String,
     /// The replica's role, progress and condition.
+    pub status: Status,
+    /// Superseded by `status`.
+    #[doc(hidden)]
     pub health: Health,
-    /// The group's limits.
+    /// Superseded by `status.limits`.
+    #[doc(hidden)]
     pub limits: Limits,
     /// The group's members, sorted by id. They are sampled twice a second.
     pub members: Vec<MemberOverview>,
@@ -86,20 +80,21 @@ pub struct GroupOverview {
 
 impl GroupOverview {
     pub(super) fn new(node: u64, name: &str, seen: &Observations) -> Self {
-        let (health, statistics) = (seen.health(), &seen.statistics);
+        let (status, statistics) = (Status::new(seen), &seen.statistics);
         let member = |link: &MemberLink| MemberOverview {
             node: link.node.0,
             is_local: link.node.0 == node,
             addresses: link.addresses.clone(),
             silent_for: link.silent_for,
             // The sample may be from before this node stepped down.
-            lag: link.lag.filter(|_| health.status.role == Role::Leader),
+            lag: link.lag.filter(|_| status.role == ReplicaRole::Leader),
         };
         let mut members: Vec<_> = statistics.members.iter().map(member).collect();
         members.sort_by_key(|member| member.node);
         Self {
             name: name.to_owned(),
-            health,
+            status,
+            health: seen.health(),
             limits: seen.limits.clone(),
             members,
             snapshot_age: statistics.snapshot_seen.elapsed(),
@@ -109,7 +104,7 @@ impl GroupOverview {
 
     /// Returns the number of segments in the WAL, which only the leader knows.
     pub fn wal_segments(&self) -> Option<u64> {
-        (self.health.status.role == Role::Leader).then_some(self.health.status.wal_segments)
+        (self.status.role == ReplicaRole::Leader).then_some(self.status.wal_segments)
     }
 }
 

@@ -28,7 +28,8 @@ impl Page {
     pub fn new(overview: &Overview) -> Self {
         Self::document(overview.node, |html| {
             let mut groups: Vec<_> = overview.groups.iter().collect();
-            groups.sort_by_key(|group| (group.health.reason_code == crate::ReasonCode::Ok, &group.name));
+            groups
+                .sort_by_key(|group| (group.status.reason_code == crate::replica::status::ReasonCode::Ok, &group.name));
             groups.iter().take(GROUPS_MAX).try_for_each(|each| group::group(html, each))?;
             if groups.len() > GROUPS_MAX {
                 write!(html, "<section>{} more groups are not shown.</section>", groups.len() - GROUPS_MAX)?;

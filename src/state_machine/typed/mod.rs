@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use self::codec::CodecError;
 use super::traits::{MachineError, Restore, Snapshot, StateMachine};
-use crate::CHUNK_BYTES_MAX;
+use crate::state_machine::traits::CHUNK_BYTES_MAX;
 
 /// The query that returns the Rust type name of a typed state machine. The name is compared only within one process.
 pub(crate) const TYPE_QUERY: &[u8] = b"\xc1type";

@@ -56,11 +56,11 @@ pub(super) fn members(group: &str, members: &[MemberInfo]) -> Finding {
     }
 }
 
-pub(super) async fn acls(address: &Address) -> Finding {
+pub(super) async fn acls(address: &Address, security: &Security) -> Finding {
     let check = Check::new("acl");
-    match timeout(TIMEOUT, acl::find_unprotected(address)).await {
+    match timeout(TIMEOUT, acl::find_unprotected_with(address, security)).await {
         Ok(None) => check.ok("none of the znodes sampled (up to 256) is writable by anyone"),
-        Ok(Some(path)) if Security::authenticates(address) => {
+        Ok(Some(path)) if security.has_credentials(address) => {
             check.error(format!("anyone can modify {path} despite the credentials"), "run `bequest secure`")
         }
         Ok(Some(path)) => check.warning(

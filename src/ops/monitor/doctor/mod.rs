@@ -14,12 +14,13 @@ mod store;
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, GroupView};
+use bequest_recovery::record::Limits;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use crate::limits::heap::{zookeeper_heap_bytes, zookeeper_share};
 use crate::ops::admin::{Admin, AdminError};
-use crate::ops::heap::zookeeper_share;
-use crate::{zookeeper_heap_bytes, Limits};
+use crate::security::Credentials;
 use report::Check;
 pub use report::{Diagnosis, Finding, Severity};
 use rules::Demands;
@@ -40,25 +41,26 @@ pub const STORE_READ_BYTES: u64 = 2 << 30;
 /// # Errors
 /// If the address is malformed or ambiguous.
 pub async fn doctor(address: &str, group: Option<&str>) -> Result<Diagnosis, AdminError> {
-    doctor_with_read_limit(address, group, STORE_READ_BYTES).await
+    doctor_with(address, group, STORE_READ_BYTES, &Credentials::new()).await
 }
 
-/// Like [`doctor`], but reads up to about `store_read_bytes` from each group's snapshot store.
+/// Like [`doctor`], but with these credentials, and reads up to about `store_read_bytes` from each group's snapshot store.
 ///
 /// # Errors
 /// As for [`doctor`].
-pub async fn doctor_with_read_limit(
+pub async fn doctor_with(
     address: &str,
     group: Option<&str>,
     store_read_bytes: u64,
+    credentials: &Credentials,
 ) -> Result<Diagnosis, AdminError> {
     let (address, group, runtime) = (address.to_owned(), group.map(str::to_owned), Handle::current());
-    let (mut sender, result) = oneshot::channel();
+    let (credentials, (mut sender, result)) = (credentials.clone(), oneshot::channel());
     // Hashing whole snapshots would hold up the caller's other tasks.
     tokio::task::spawn_blocking(move || {
         runtime.block_on(async {
             tokio::select! {
-                examined = Box::pin(examine(&address, group.as_deref(), store_read_bytes)) => drop(sender.send(examined)),
+                examined = Box::pin(examine(&address, group.as_deref(), store_read_bytes, &credentials)) => drop(sender.send(examined)),
                 () = sender.closed() => {}
             }
         });
@@ -66,14 +68,19 @@ pub async fn doctor_with_read_limit(
     result.await.expect("the examination does not panic")
 }
 
-async fn examine(address: &str, group: Option<&str>, store_read_bytes: u64) -> Result<Diagnosis, AdminError> {
+async fn examine(
+    address: &str,
+    group: Option<&str>,
+    store_read_bytes: u64,
+    credentials: &Credentials,
+) -> Result<Diagnosis, AdminError> {
     let (parsed, mut findings): (Address, _) = (address.parse()?, Vec::new());
-    let servers = reach(&parsed, &mut findings).await;
+    let servers = reach(&parsed, credentials, &mut findings).await;
     if servers.is_empty() {
         findings.push(Check::new("rebirth").unchecked("nothing else was checked", "make a server reachable first"));
     } else {
         // This refuses an address that an earlier release read differently.
-        Admin::connect(address).await?;
+        Admin::connect_with(address, credentials.clone()).await?;
         let demands = Box::pin(check_cluster(&parsed, &servers, group, store_read_bytes, &mut findings)).await;
         for Reached { server, answers, .. } in &servers {
             findings.extend(rules::server(&server.to_string(), answers, demands));
@@ -87,8 +94,8 @@ async fn examine(address: &str, group: Option<&str>, store_read_bytes: u64) -> R
 }
 
 /// Returns the servers that answer.
-async fn reach(address: &Address, findings: &mut Vec<Finding>) -> Vec<Reached> {
-    let attempts = address.servers.iter().map(|server| Reached::connect(address, server));
+async fn reach(address: &Address, credentials: &Credentials, findings: &mut Vec<Finding>) -> Vec<Reached> {
+    let attempts = address.servers.iter().map(|server| Reached::connect(address, server, credentials));
     let mut reached = Vec::new();
     for (server, attempt) in address.servers.iter().zip(futures::future::join_all(attempts).await) {
         let check = Check::new("server").server(server);
@@ -151,7 +158,7 @@ async fn check_cluster(
         "to test a whole recovery, replace a follower's data as the runbook shows under \"Replace a node\"",
     ));
     let reached = Address { servers: servers.iter().map(|server| server.server.clone()).collect(), ..address.clone() };
-    findings.push(cluster::acls(&reached).await);
+    findings.push(cluster::acls(&reached, &servers[0].connection.credentials().for_zookeeper(&reached)).await);
     demands
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bequest_recovery::address::{Address, Server};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::segment::ENTRY_BYTES_MAX;
-use bequest_recovery::zookeeper::{four_letter_word, FRAME_BYTES_MAX};
+use bequest_recovery::zookeeper::{four_letter_word_with, Security, FRAME_BYTES_MAX};
 use bytes::Bytes;
 use tokio::time::timeout;
 
@@ -14,6 +14,7 @@ use super::facts::Facts;
 use super::report::{Check, Finding};
 use crate::ops::admin::AdminError;
 use crate::ops::connection::Connection;
+use crate::security::Credentials;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const LATENCY_SAMPLES: usize = 11;
@@ -44,14 +45,16 @@ pub(super) struct Answers {
 
 impl Reached {
     /// Returns the cause if the server cannot be used.
-    pub(super) async fn connect(address: &Address, server: &Server) -> Result<Self, String> {
-        let srvr = match timeout(TIMEOUT, four_letter_word(server, "srvr")).await {
+    pub(super) async fn connect(address: &Address, server: &Server, credentials: &Credentials) -> Result<Self, String> {
+        let address = Address { servers: vec![server.clone()], ..address.clone() };
+        let security = credentials.for_zookeeper(&address);
+        let srvr = match timeout(TIMEOUT, four_letter_word_with(server, "srvr", &security)).await {
             // A session would retry until the timeout.
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Err(error.to_string()),
             Ok(Ok(text)) => Facts::parse(&text),
             _ => Facts::default(),
         };
-        let connection = Connection::open(&Address { servers: vec![server.clone()], ..address.clone() });
+        let connection = Connection::open(&address, credentials);
         let mut reached = Self { server: server.clone(), connection, answers: Answers::default() };
         if reached.transact().await.is_none() {
             return Err(match reached.connection.no_answer() {
@@ -59,7 +62,8 @@ impl Reached {
                 other => other.to_string(),
             });
         }
-        let (conf, mntr, envi) = tokio::join!(ask(server, "conf"), ask(server, "mntr"), ask(server, "envi"));
+        let ask = |command| ask(server, command, &security);
+        let (conf, mntr, envi) = tokio::join!(ask("conf"), ask("mntr"), ask("envi"));
         let config = reached.get("/zookeeper/config").await.map(|data| Facts::parse(&String::from_utf8_lossy(&data)));
         reached.answers = Answers { srvr, conf, mntr, envi, config };
         Ok(reached)
@@ -132,7 +136,7 @@ impl Reached {
     }
 }
 
-async fn ask(server: &Server, command: &'static str) -> Facts {
-    let reply = timeout(TIMEOUT, four_letter_word(server, command)).await;
+async fn ask(server: &Server, command: &'static str, security: &Security) -> Facts {
+    let reply = timeout(TIMEOUT, four_letter_word_with(server, command, security)).await;
     reply.ok().and_then(Result::ok).map(|text| Facts::parse(&text)).unwrap_or_default()
 }

@@ -28,8 +28,15 @@ const REPLACE: &str = "keep the nodes running: the leader finds the object and r
 /// Does nothing for a group without a store. At most about `read_bytes_max` are read.
 pub(super) async fn check(server: &Reached, view: &GroupView, read_bytes_max: u64) -> Vec<Finding> {
     let Some(url) = view.ballot.snapshot_store() else { return Vec::new() };
-    let (examination, mut findings) =
-        (Examination { server, view, url, store: StoreAccess::new(RETRY_TIME) }, Vec::new());
+    let (examination, mut findings) = (
+        Examination {
+            server,
+            view,
+            url,
+            store: StoreAccess::new(server.connection.credentials()).with_retry_time(RETRY_TIME),
+        },
+        Vec::new(),
+    );
     match examination.run(read_bytes_max, &mut findings).await {
         Ok(()) => {}
         Err(ExportError::Store(StoreError { cause, .. })) => {

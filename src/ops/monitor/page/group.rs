@@ -4,33 +4,33 @@ use std::fmt::{Result, Write};
 
 use super::text::{age, count, latency, size, Escaped};
 use crate::driver::monitor::failovers::{Failover, Takeover};
-use crate::ops::monitor::overview::{role_name, GroupOverview, MemberOverview};
-use crate::{Mode, ReasonCode, StoreStatus};
+use crate::ops::monitor::overview::{GroupOverview, MemberOverview};
+use crate::replica::status::{ReasonCode, StoreStatus};
 
 pub(super) fn group(html: &mut String, group: &GroupOverview) -> Result {
-    let (health, status) = (&group.health, &group.health.status);
-    let tone = match health.reason_code {
+    let status = &group.status;
+    let tone = match status.reason_code {
         ReasonCode::Ok => "good",
         code if code.can_serve() => "warn",
         _ => "bad",
     };
     write!(html, "<section class=group><header><h2>Group {}</h2>", Escaped(&group.name))?;
-    write!(html, "<span class='badge {tone}'>{}</span>", health.reason_code)?;
+    write!(html, "<span class='badge {tone}'>{}</span>", status.reason_code)?;
     write!(html, "<span class=muted>{}</span></header><dl>", Escaped(&status.reason))?;
     let leader = serving_leader(group).map_or("none".to_owned(), |node| format!("node {node}"));
     write!(html, "<div><dt>Leader<dd class=leader>{leader}</div><div><dt>Term<dd>{}</div>", status.term)?;
-    write!(html, "<div><dt>Committed index<dd>{}</div>", count(status.commit))?;
-    write!(html, "<div><dt>Applied index<dd>{}</div><div><dt>Snapshot index<dd>", count(status.applied))?;
-    match status.snapshot {
+    write!(html, "<div><dt>Committed index<dd>{}</div>", count(status.commit_index))?;
+    write!(html, "<div><dt>Applied index<dd>{}</div><div><dt>Snapshot index<dd>", count(status.applied_index))?;
+    match status.snapshot_index {
         0 => html.push_str("none"),
         index => write!(html, "{} <small>seen {} ago</small>", count(index), age(group.snapshot_age))?,
     }
     html.push_str("</div></dl><dl>");
-    fill(html, "WAL", Some(status.wal_bytes), group.limits.wal_bytes, size)?;
-    fill(html, "WAL segments", group.wal_segments(), group.limits.wal_segments, count)?;
-    fill(html, "State", health.state_bytes, group.limits.state_bytes, size)?;
+    fill(html, "WAL", Some(status.wal_bytes), group.status.limits.wal_bytes, size)?;
+    fill(html, "WAL segments", group.wal_segments(), group.status.limits.wal_segments, count)?;
+    fill(html, "State", status.state_bytes, group.status.limits.state_bytes, size)?;
     html.push_str("</dl>");
-    health.store.iter().try_for_each(|each| store(html, each))?;
+    status.store.iter().try_for_each(|each| store(html, each))?;
     html.push_str("<h3>Nodes</h3><div class=scroll><table class=nodes>");
     html.push_str("<tr><th>Node<th>Role<th>Link<th>Client address<th>Peer address<th class=number>Lag (entries)");
     group.members.iter().try_for_each(|each| member(html, group, each))?;
@@ -40,8 +40,7 @@ pub(super) fn group(html: &mut String, group: &GroupOverview) -> Result {
 }
 
 fn serving_leader(group: &GroupOverview) -> Option<u64> {
-    let status = &group.health.status;
-    status.leader.as_ref().filter(|_| matches!(status.mode, Mode::Full | Mode::Solo)).map(|leader| leader.node.0)
+    group.status.serving_leader().map(|leader| leader.node.0)
 }
 
 fn fill(html: &mut String, title: &str, used: Option<u64>, limit: u64, format: fn(u64) -> String) -> Result {
@@ -77,7 +76,7 @@ fn store(html: &mut String, store: &StoreStatus) -> Result {
 fn member(html: &mut String, group: &GroupOverview, member: &MemberOverview) -> Result {
     let role = match (serving_leader(group) == Some(member.node), member.is_local) {
         (true, _) => "<span class='badge accent'>leader</span>",
-        (false, true) => role_name(group.health.status.role),
+        (false, true) => group.status.role.as_str(),
         (false, false) if member.silent_for.is_some() && serving_leader(group).is_some() => "follower",
         (false, false) => "&ndash;",
     };

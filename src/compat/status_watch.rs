@@ -5,10 +5,10 @@ use tokio::sync::watch;
 use crate::driver::monitor::health::Observations;
 use crate::replica::status::GroupStatus;
 
-/// Waits for changes of a group's status.
+/// Superseded by [`Client::wait_for_status`](crate::Client::wait_for_status).
 #[derive(Clone, Debug)]
 pub struct StatusWatch {
-    pub(crate) status: watch::Receiver<Observations>,
+    pub(super) status: watch::Receiver<Observations>,
 }
 
 impl StatusWatch {

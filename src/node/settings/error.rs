@@ -2,14 +2,14 @@
 
 use bequest_recovery::address::AddressError;
 
-/// An invalid value in a [`NodeConfig`](crate::NodeConfig).
+/// An invalid setting of a [`NodeBuilder`](crate::NodeBuilder).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
     /// A field is malformed or out of range.
     #[error("bad configuration: {field}={value}; {what}")]
     Field {
-        /// The field's name.
+        /// The setting's name. The two intervals are called `beat` and `poll`.
         field: &'static str,
         /// The rejected value.
         value: String,

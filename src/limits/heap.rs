@@ -4,7 +4,7 @@
 //! never crosses a region boundary, so znodes occupy more than their length: 1.5 times when just over a third of a
 //! region, and twice from half a region on (a humongous object).
 
-use bequest_recovery::genesis::DEFAULT_LIMITS_WITH_STORE;
+use bequest_recovery::genesis::{DEFAULT_LIMITS, DEFAULT_LIMITS_WITH_STORE};
 use bequest_recovery::record::Limits;
 
 const MIB: u64 = 1 << 20;
@@ -23,7 +23,7 @@ const SEGMENT_OVERHEAD_BYTES: u64 = 1024;
 /// With a snapshot store, a manifest takes the place of each snapshot. It fits one znode, whatever the state's size.
 const MANIFEST_BYTES: u64 = MIB;
 
-/// From a group with room for a few of the largest proposals to the largest state that `bootstrap` accepts.
+/// From a group with room for a few of the largest proposals to the largest state that a group without a store may have.
 const STATE_MIB: std::ops::RangeInclusive<u64> = 4..=1024;
 /// With a snapshot store: from the same smallest WAL to the default one.
 const WAL_MIB: std::ops::RangeInclusive<u64> = 4..=DEFAULT_LIMITS_WITH_STORE.wal_bytes / MIB;
@@ -66,9 +66,9 @@ pub fn zookeeper_heap_bytes(limits: &Limits) -> u64 {
 /// The WAL limit equals the state limit, up to its default. The result assumes that the group has the heap to itself.
 ///
 /// ```
-/// let limits = bequest::limits_for_zookeeper_heap(1 << 30)?;
+/// let limits = bequest::limits::limits_for_zookeeper_heap(1 << 30)?;
 /// assert_eq!(limits.state_bytes, 33 << 20);
-/// # Ok::<(), bequest::HeapTooSmall>(())
+/// # Ok::<(), bequest::limits::HeapTooSmall>(())
 /// ```
 ///
 /// # Errors
@@ -99,18 +99,18 @@ pub fn limits_for_zookeeper_heap_with_store(heap_bytes: u64) -> Result<Limits, H
 }
 
 /// The limits of what ZooKeeper holds for a group with a store. `unmoved_bytes` is a snapshot from before its move.
-pub(super) fn zookeeper_share(limits: &Limits, unmoved_bytes: u64) -> Limits {
+pub(crate) fn zookeeper_share(limits: &Limits, unmoved_bytes: u64) -> Limits {
     Limits { state_bytes: MANIFEST_BYTES.max(unmoved_bytes), ..limits.clone() }
 }
 
 /// A WAL much smaller than the state would cause a snapshot upload for every few writes.
 fn limits_for_state(state_mib: u64) -> Limits {
     let state_bytes = state_mib * MIB;
-    limits_for_wal(state_bytes.min(crate::default_limits().wal_bytes), state_bytes)
+    limits_for_wal(state_bytes.min(DEFAULT_LIMITS.wal_bytes), state_bytes)
 }
 
 fn limits_for_wal(wal_bytes: u64, state_bytes: u64) -> Limits {
-    let defaults = crate::default_limits();
+    let defaults = DEFAULT_LIMITS;
     Limits { wal_bytes, wal_segments: defaults.wal_segments * wal_bytes / defaults.wal_bytes, state_bytes }
 }
 
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn default_limits_need_the_documented_heap() {
-        assert_eq!(zookeeper_heap_bytes(&crate::default_limits()), 5602 * MIB);
+        assert_eq!(zookeeper_heap_bytes(&DEFAULT_LIMITS), 5602 * MIB);
     }
 
     #[test]
@@ -163,6 +163,6 @@ mod tests {
     fn extreme_values_saturate() {
         let limits = Limits { wal_bytes: u64::MAX, wal_segments: u64::MAX, state_bytes: u64::MAX };
         assert_eq!(zookeeper_heap_bytes(&limits), u64::MAX);
-        assert_eq!(limits_for_zookeeper_heap(u64::MAX), Ok(Limits { state_bytes: 1 << 30, ..crate::default_limits() }));
+        assert_eq!(limits_for_zookeeper_heap(u64::MAX), Ok(Limits { state_bytes: 1 << 30, ..DEFAULT_LIMITS }));
     }
 }

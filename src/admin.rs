@@ -1,0 +1,26 @@
+//! Creates, inspects, reconfigures and deletes groups. This needs only ZooKeeper: no member has to be running.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! use bequest::admin::GroupBuilder;
+//!
+//! let admin = bequest::Admin::connect("zk://zoo1:2181/shop").await?;
+//! admin.create(GroupBuilder::new("orders", &[1, 2])).await?;
+//! admin.add_member("orders", 3).await?;
+//! // Start node 3, and wait for its `join` to return.
+//! admin.remove_member("orders", 1).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Only a group at *level* 2 can be changed or deleted. That is the default. Every release can join a group at
+//! [level 1](GroupBuilder::level), and [`Admin::upgrade`] raises it.
+
+#[doc(inline)]
+pub use bequest_recovery::admin::{AdminError, MemberInfo, MoveProgress};
+
+#[doc(hidden)]
+pub use crate::compat::creation::{create_group, create_group_with_api};
+pub use crate::ops::admin::{Admin, GroupInfo};
+pub use crate::ops::bootstrap::{BootstrapError, Bootstrapped};
+pub use crate::ops::group_builder::GroupBuilder;

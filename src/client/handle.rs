@@ -1,0 +1,207 @@
+//! [`Client`]: writes, reads and status on any node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::changes::Changes;
+use super::election::Election;
+use super::forward::{self, Committed};
+use super::group::Group;
+use super::session::Session;
+use super::status::Status;
+use crate::command::{Command, SessionRequest};
+use crate::driver::apply::MachineJob;
+use crate::error::{ProposeError, ReadError};
+
+/// Longer timeouts are cut to this, so that a deadline cannot overflow.
+const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// A handle to a group for writes, reads and status, on the leader or on a follower. Created by [`Group::client`].
+///
+/// Each call waits out failovers, full queues and ZooKeeper elections until its [timeout](Self::with_timeout). Clones
+/// may be used concurrently.
+///
+/// ```no_run
+/// # async fn example(group: bequest::Group) -> Result<(), Box<dyn std::error::Error>> {
+/// let client = group.client();
+/// let written = client.propose("a command").await?;
+/// println!("{:?}", client.read_at(written.index, "a query").await?);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Client {
+    group: Group,
+    timeout: Duration,
+}
+
+impl Group {
+    /// Returns a handle for writes, reads and status that works on every node and waits out failovers.
+    pub fn client(&self) -> Client {
+        Client { group: self.clone(), timeout: forward::DEFAULT_TIMEOUT }
+    }
+}
+
+impl Client {
+    /// Sets the time limit of each call. The default is 10 s.
+    ///
+    /// It covers all waiting. If the state machine or the Raft thread is stalled, a call returns 100 ms after it.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: timeout.min(TIMEOUT_MAX), ..self }
+    }
+
+    /// The replica that this client uses, for its name and the leader-only path.
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
+    /// Replicates a command through whichever node leads. It takes effect at most once, and exactly once on success.
+    ///
+    /// On success the command is durable in ZooKeeper and applied on this node. Concurrent proposals may take effect in
+    /// any order. If the future is dropped, the command may still take effect.
+    ///
+    /// # Errors
+    /// Only after `Unknown` may the command take effect.
+    /// - `Unknown`: while it was in flight, the timeout passed, or this replica stopped or had to restore a snapshot.
+    /// - `Busy`: there was no room for it before the timeout.
+    /// - `NotLeader`: no leader served before the timeout, or the named one is unreachable or runs an older release.
+    /// - `ProposalTooLarge`, `LevelTooLow`, `Stopped` and `ShuttingDown`: see [`ProposeError`].
+    pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Committed, ProposeError> {
+        forward::write(&self.group, self.timeout, Command::Plain(command.into())).await
+    }
+
+    /// Opens a client session, whose requests take effect at most once even if they are retried.
+    ///
+    /// Use a session to retry after `Unknown`, or on another node after this one has died. Sessions are part of the
+    /// replicated state. A group retains 1,024 sessions and 32 MiB of their responses. Beyond either limit it evicts the
+    /// least recently used session.
+    ///
+    /// # Errors
+    /// As for [`propose`](Self::propose). After `Unknown`, open another session; the first is eventually evicted.
+    pub async fn open_session(&self) -> Result<Session, ProposeError> {
+        Ok(self.resume_session(forward::write(&self.group, self.timeout, Command::OpenSession).await?.index, 1))
+    }
+
+    /// Resumes a session that was opened on any node of this group.
+    ///
+    /// Every request below `next_sequence` must be completed or abandoned, and no later one may have been sent. To
+    /// resume after a crash, call [`Session::request`], persist [`Session::next_sequence`], and only then send.
+    pub fn resume_session(&self, session: u64, next_sequence: u64) -> Session {
+        Session::new(self.group.clone(), session, next_sequence, Some(self.timeout))
+    }
+
+    /// Closes a session and frees its stored responses. Succeeds also if the session is already gone.
+    ///
+    /// Its later requests and retries fail with `SessionGone`, so wait for those in flight first.
+    ///
+    /// # Errors
+    /// `LevelTooLow` at [level](Status::level) 1, where sessions end only by eviction. Otherwise as for
+    /// [`propose`](Self::propose). It is always safe to retry.
+    pub async fn close_session(&self, session: u64) -> Result<(), ProposeError> {
+        forward::close_session(&self.group, self.timeout, session).await
+    }
+
+    /// Sends one attempt of a session request that the caller has numbered. [`Session`] does the numbering for you.
+    ///
+    /// The same request, with the same bytes, may be retried on any node of this group. A retry returns the original
+    /// answer with a later index.
+    ///
+    /// # Errors
+    /// As for [`propose`](Self::propose). `SessionGone`, `Superseded` and `SequenceReused` mean that *this attempt* was
+    /// not applied. `BadSessionRequest` means that the numbers are invalid.
+    pub async fn propose_in_session(
+        &self,
+        request: SessionRequest,
+        command: impl Into<Bytes>,
+    ) -> Result<Committed, ProposeError> {
+        forward::write(&self.group, self.timeout, Command::InSession(request, command.into())).await
+    }
+
+    /// Runs a linearizable query on this node: the result reflects every command acknowledged before this call.
+    ///
+    /// # Errors
+    /// `NotLeader` as for [`propose`](Self::propose). `Busy` if this node's state machine did not catch up and answer
+    /// before the timeout. See [`ReadError`] for the rest.
+    pub async fn read(&self, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
+        forward::read(&self.group, self.timeout, None, query.into())
+            .await
+            .inspect_err(|error| self.group.read_failed(error))
+    }
+
+    /// Runs a query once this node has applied `index`. The result may also reflect later commands.
+    ///
+    /// This makes no request to the leader or to ZooKeeper.
+    ///
+    /// # Errors
+    /// `Busy` if `index` was not applied before the timeout. See [`ReadError`] for the rest.
+    pub async fn read_at(&self, index: u64, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
+        forward::read(&self.group, self.timeout, Some(index), query.into())
+            .await
+            .inspect_err(|error| self.group.read_failed(error))
+    }
+
+    /// Queries this node's state at once, so the result may be stale. Returns the applied index and the result.
+    ///
+    /// Works without a leader and without ZooKeeper.
+    ///
+    /// # Errors
+    /// If the state machine rejects the query or is restoring a snapshot, or the replica has stopped.
+    pub async fn read_stale(&self, query: impl Into<Bytes>) -> Result<(u64, Bytes), ReadError> {
+        self.read_locally(query.into()).await.inspect_err(|error| self.group.read_failed(error))
+    }
+
+    async fn read_locally(&self, query: Bytes) -> Result<(u64, Bytes), ReadError> {
+        let reads = self.group.shared.stale_reads.clone();
+        let permit = reads.try_acquire_owned().map_err(|_| ReadError::Busy { reason: "stale reads waiting" })?;
+        let (answer, answered) = oneshot::channel();
+        self.group.shared.machine.submit(MachineJob::QueryStale { query, answer, permit });
+        answered.await.unwrap_or_else(|_| Err(self.group.unread()))
+    }
+
+    /// Returns a stream of the commands that this node applies at index `from` or later.
+    ///
+    /// To mirror the state, read it with [`read_stale`](Self::read_stale) and start at the returned index plus one.
+    /// [`NodeBuilder::change_history`](crate::NodeBuilder::change_history) sets how far back a stream can start.
+    pub fn changes(&self, from: u64) -> Changes {
+        Changes::new(self.group.clone(), from)
+    }
+
+    /// Returns a handle for running a service on whichever node leads this group.
+    pub fn election(&self) -> Election {
+        Election { group: self.group.clone() }
+    }
+
+    /// Returns the status of this node's replica. Never waits for the Raft thread.
+    pub fn status(&self) -> Status {
+        Status::new(&self.group.shared.status.borrow())
+    }
+
+    /// Waits, without a timeout, for a status that satisfies `wanted`. Returns `None` once the node has stopped.
+    ///
+    /// `wanted` sees the current status and then the latest after each change, so it may miss a brief one. The role
+    /// [`Stopped`](crate::ReplicaRole::Stopped) is final until the node is reopened, so accept that too. Cancel safe.
+    pub async fn wait_for_status(&self, mut wanted: impl FnMut(&Status) -> bool) -> Option<Status> {
+        let mut seen = self.group.shared.status.clone();
+        loop {
+            // `wanted` may block, so it must not run under the lock that the Raft thread takes to publish.
+            let status = Status::new(&seen.borrow_and_update());
+            if wanted(&status) {
+                return Some(status);
+            }
+            seen.changed().await.ok()?;
+        }
+    }
+
+    /// The size of the largest command that the group accepts now, in bytes.
+    ///
+    /// At [level](Status::level) 2 it is half of the WAL limit, between
+    /// [`PROPOSAL_BYTES_MAX`](crate::limits::PROPOSAL_BYTES_MAX) and
+    /// [`LARGE_PROPOSAL_BYTES_MAX`](crate::limits::LARGE_PROPOSAL_BYTES_MAX). At level 1 and in the key-value store it is
+    /// `PROPOSAL_BYTES_MAX`. A command must also fit the WAL.
+    pub fn proposal_bytes_max(&self) -> usize {
+        self.group.command_bytes_max()
+    }
+}

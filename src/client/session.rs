@@ -1,0 +1,124 @@
+//! Client sessions, for retrying a write safely. [`Client::open_session`](crate::Client::open_session) opens one.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::forward;
+use super::group::Group;
+use super::sequence::Sequences;
+use crate::command::Command;
+#[doc(inline)]
+pub use crate::command::SessionRequest;
+use crate::error::ProposeError;
+
+/// A client session, whose requests take effect at most once even if they are retried.
+///
+/// This handle numbers the requests, and its clones share the numbers. Only one client may use a session at a time.
+#[derive(Clone, Debug)]
+pub struct Session {
+    group: Group,
+    id: u64,
+    open: Arc<Mutex<Sequences>>,
+    /// `None` if requests take the leader-only path.
+    forward_timeout: Option<Duration>,
+}
+
+impl Session {
+    pub(crate) fn new(group: Group, id: u64, next_sequence: u64, forward_timeout: Option<Duration>) -> Self {
+        Self { group, id, open: Arc::new(Mutex::new(Sequences::starting_at(next_sequence))), forward_timeout }
+    }
+
+    /// The session's id: the index of the entry that opened it.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Returns the next request's sequence number. All lower numbers without a live [`Request`] are settled.
+    pub fn next_sequence(&self) -> u64 {
+        self.numbers().next()
+    }
+
+    /// Sends a new request once. After an error it is abandoned; use [`request`](Self::request) to be able to retry.
+    ///
+    /// # Errors
+    /// As for [`Client::propose_in_session`](crate::Client::propose_in_session).
+    pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Bytes, ProposeError> {
+        self.request(command)?.send().await
+    }
+
+    /// Assigns a sequence number to a command, which can then be sent repeatedly.
+    ///
+    /// # Errors
+    /// `Busy` if too many requests were made since the oldest one that is still open.
+    pub fn request(&self, command: impl Into<Bytes>) -> Result<Request, ProposeError> {
+        let taken = self.numbers().take();
+        let sequence = taken.ok_or(ProposeError::Busy { reason: "open requests of the client session" })?;
+        Ok(Request { session: self.clone(), sequence, command: command.into() })
+    }
+
+    /// Closes the session, also for this handle's clones. Works on any node. Dropping a handle does not close it.
+    ///
+    /// # Errors
+    /// As for [`Client::close_session`](crate::Client::close_session).
+    pub async fn close(&self) -> Result<(), ProposeError> {
+        forward::close_session(&self.group, self.forward_timeout.unwrap_or(forward::DEFAULT_TIMEOUT), self.id).await
+    }
+
+    fn numbers(&self) -> MutexGuard<'_, Sequences> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A retryable request of a [`Session`].
+///
+/// Dropping it settles its sequence number, which allows the group to discard the response.
+#[derive(Debug)]
+pub struct Request {
+    session: Session,
+    sequence: u64,
+    command: Bytes,
+}
+
+impl Request {
+    /// Sends one attempt. The command takes effect at most once, and every successful attempt returns the same
+    /// response.
+    ///
+    /// May be retried after any error except `SessionGone`, `Superseded` and `SequenceReused`.
+    ///
+    /// # Errors
+    /// As for [`Client::propose_in_session`](crate::Client::propose_in_session).
+    pub async fn send(&self) -> Result<Bytes, ProposeError> {
+        self.send_to(&self.session.group).await
+    }
+
+    /// Makes an attempt through another replica of the same group.
+    ///
+    /// # Errors
+    /// As for [`send`](Self::send). [`ProposeError::OtherGroup`] if `group` is not the session's group.
+    pub async fn send_to(&self, group: &Group) -> Result<Bytes, ProposeError> {
+        // Session ids are log indexes, so another group may have an unrelated session with the same id.
+        let (expected, found) = (self.session.group.shared.uuid, group.shared.uuid);
+        if expected != found {
+            return Err(ProposeError::OtherGroup { name: group.name().to_owned(), expected, found });
+        }
+        let (numbers, command) = (self.numbers(), self.command.clone());
+        match self.session.forward_timeout {
+            Some(timeout) => Ok(forward::write(group, timeout, Command::InSession(numbers, command)).await?.answer),
+            None => group.propose_in_session_as_leader(numbers, command).await,
+        }
+    }
+
+    /// Returns the request's current numbers, for forwarding it to another process's replica of the same group.
+    pub fn numbers(&self) -> SessionRequest {
+        let lowest_open = self.session.numbers().lowest_open();
+        SessionRequest { session: self.session.id, sequence: self.sequence, lowest_open }
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        self.session.numbers().settle(self.sequence);
+    }
+}

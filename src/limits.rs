@@ -1,0 +1,29 @@
+//! The limits of a group, and the ZooKeeper heap that they need.
+
+#[cfg(feature = "node-lite")]
+pub(crate) mod heap;
+
+#[doc(inline)]
+pub use crate::command::LARGE_PROPOSAL_BYTES_MAX;
+#[doc(inline)]
+pub use crate::replica::event::default_limits;
+pub use crate::state_machine::traits::CHUNK_BYTES_MAX;
+#[cfg(feature = "node-lite")]
+pub use heap::{
+    limits_for_zookeeper_heap, limits_for_zookeeper_heap_with_store, zookeeper_heap_bytes,
+    zookeeper_heap_bytes_with_store, HeapTooSmall,
+};
+
+/// The maximum size of a command at level 1 and in the key-value store, in bytes. See `Client::proposal_bytes_max`.
+pub const PROPOSAL_BYTES_MAX: usize = crate::replica::PROPOSAL_BYTES_MAX - crate::command::COMMAND_OVERHEAD_BYTES_MAX;
+
+/// The maximum number of nodes in a group.
+///
+/// With seven witnesses beside them, one node and ZooKeeper are a majority.
+pub const VOTERS_MAX: usize = bequest_recovery::level::MEMBERS_MAX;
+
+/// Returns the default limits of a group with a snapshot store. They differ from [`default_limits`] only in the state
+/// limit, which is 100 GiB.
+pub fn default_limits_with_store() -> bequest_recovery::record::Limits {
+    bequest_recovery::genesis::DEFAULT_LIMITS_WITH_STORE
+}

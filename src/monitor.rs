@@ -1,0 +1,36 @@
+//! Metrics, a status page and diagnostics.
+//!
+//! A running node has a [`Monitor`], and its leader can rehearse a failover with [`drill()`]. [`inspect()`] and
+//! [`doctor()`] need no node.
+//!
+//! ```no_run
+//! # async fn example(node: &bequest::Node) -> Result<(), Box<dyn std::error::Error>> {
+//! let monitor = node.monitor();
+//! let for_prometheus = monitor.metrics();
+//! let for_browsers = bequest::monitor::Page::new(&monitor.overview());
+//!
+//! for finding in bequest::monitor::doctor("zk://zoo1:2181,zoo2:2181,zoo3:2181/shop", None).await?.findings {
+//!     println!("{}: {}", finding.severity.as_str(), finding.message);
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+pub use crate::ops::monitor::doctor::{doctor, doctor_with, Diagnosis, Finding, Severity, STORE_READ_BYTES};
+pub use crate::ops::monitor::drill::{drill, DrillError, Transfer};
+pub use crate::ops::monitor::handle::Monitor;
+pub use crate::ops::monitor::inspect::{inspect, inspect_all, Inspection};
+pub use crate::ops::monitor::metrics::{encode_text, METRICS_CONTENT_TYPE};
+pub use crate::ops::monitor::overview::{GroupOverview, MemberOverview, Overview, ZooKeeperOverview};
+pub use crate::ops::monitor::page::Page;
+#[doc(inline)]
+pub use bequest_recovery::admin::{SnapshotInfo, StoredObjects, WalUsage};
+
+#[doc(hidden)]
+pub use crate::compat::monitoring::doctor_with_read_limit;
+pub use crate::driver::monitor::failovers::{Failover, Takeover};
+pub use crate::driver::net::counters::PeerCounters;
+#[doc(inline)]
+pub use crate::replica::status::{
+    FailoverCause, RestoreProgress, StoreContents, StoreStatus, SuccessionReport as FailoverReport,
+};

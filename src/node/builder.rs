@@ -1,0 +1,259 @@
+//! [`NodeBuilder`]: one method for each setting of a node.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::error::OpenError;
+use super::running::Node;
+use super::settings::{RawAddress, Settings};
+use crate::driver::disk::DiskSync;
+use crate::driver::sandbox::Sandbox;
+use crate::security::Credentials;
+
+impl Node {
+    /// Returns a builder for the node with this permanent id, from 1 to 2^63 - 1.
+    ///
+    /// [`zookeeper`](NodeBuilder::zookeeper), [`listen`](NodeBuilder::listen) and [`data_dir`](NodeBuilder::data_dir)
+    /// are required.
+    pub fn builder(id: u64) -> NodeBuilder {
+        NodeBuilder { settings: Settings::new(id) }
+    }
+}
+
+/// Configures and opens a [`Node`]. Created by [`Node::builder`].
+#[derive(Clone, Debug)]
+pub struct NodeBuilder {
+    pub(crate) settings: Settings,
+}
+
+impl NodeBuilder {
+    /// Runs the node in the test kit. The address only appears in messages.
+    pub(crate) fn sandbox(mut self, sandbox: Arc<dyn Sandbox>) -> Self {
+        self.settings.sandbox = Some(sandbox);
+        self.zookeeper("zk://in-process.invalid:2181/test")
+    }
+
+    /// Sets the ZooKeeper address: `zk://[user:password@]host:port,host:port/path`.
+    #[must_use]
+    pub fn zookeeper(mut self, address: impl Into<String>) -> Self {
+        self.settings.zookeeper = RawAddress(address.into());
+        self
+    }
+
+    /// Sets the credentials and TLS settings with which this node reaches ZooKeeper and snapshot stores.
+    #[must_use]
+    pub fn credentials(mut self, credentials: Credentials) -> Self {
+        self.settings.credentials = credentials;
+        self
+    }
+
+    /// Sets the `host:port` on which to listen for peers. With port 0 the system picks one; see [`Node::peer_address`].
+    #[must_use]
+    pub fn listen(mut self, address: impl Into<String>) -> Self {
+        self.settings.listen = address.into();
+        self
+    }
+
+    /// Sets the `host:port` that peers dial. Defaults to the listen address. Port 0 stands for the bound port.
+    #[must_use]
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.settings.advertise = Some(address.into());
+        self
+    }
+
+    /// Sets the address that the status and `NotLeader` errors report for this node. Any text, such as a URL.
+    #[must_use]
+    pub fn client_address(mut self, text: impl Into<String>) -> Self {
+        self.settings.client_address = text.into();
+        self
+    }
+
+    /// Sets the data directory. If it is lost, the node is rebuilt from ZooKeeper.
+    ///
+    /// Do not delete it after [`WentBackwards`](crate::GroupError::WentBackwards): it is then the only record of what
+    /// ZooKeeper lost.
+    #[must_use]
+    pub fn data_dir(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.settings.data_dir = dir.into();
+        self
+    }
+
+    /// Sets when the local log is synced to disk. The default is [`DiskSync::Background`].
+    #[must_use]
+    pub fn disk_sync(mut self, when: DiskSync) -> Self {
+        self.settings.disk_sync = when;
+        self
+    }
+
+    /// Sets the ZooKeeper session timeout to request: 1 s to 10 min, by default 6 s. A failover does not wait for it.
+    #[must_use]
+    pub fn session_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.session_timeout = timeout;
+        self
+    }
+
+    /// Sets the time between a leader's heartbeats: 5 ms to 10 s, by default 30 ms.
+    #[must_use]
+    pub fn heartbeat_interval(mut self, interval: Duration) -> Self {
+        self.settings.beat = interval;
+        self
+    }
+
+    /// Sets the time without a heartbeat before the leader is suspected: 20 ms to 1 min, by default 150 ms.
+    ///
+    /// It must be at least three heartbeat intervals, and increases with ZooKeeper latency and heartbeat jitter.
+    #[must_use]
+    pub fn election_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.election_timeout = timeout;
+        self
+    }
+
+    /// Replaces a frozen or unplugged leader after about twice `timeout`, instead of twice the election timeout.
+    ///
+    /// Off by default. Set it on every node; 30 ms suits a local network. It must be at least 15 ms and less than the
+    /// election timeout, or [`open`](Self::open) fails. It costs three heartbeats per `timeout`, and a pause of the
+    /// leader can cause a needless failover, after which the timeout doubles for ten minutes.
+    #[must_use]
+    pub fn fast_failover(mut self, timeout: Duration) -> Self {
+        self.settings.fast_failover = Some(timeout);
+        self
+    }
+
+    /// Sets the interval of the reads that back up ZooKeeper watches: 50 ms to 1 min, by default 2 s. It increases with
+    /// the number of groups.
+    #[must_use]
+    pub fn poll_interval(mut self, interval: Duration) -> Self {
+        self.settings.poll = interval;
+        self
+    }
+
+    /// Sets the bytes of entries in a WAL segment, unless one entry is larger: 4 KiB to 512 KiB, by default 256 KiB.
+    #[must_use]
+    pub fn segment_bytes(mut self, bytes: usize) -> Self {
+        self.settings.segment_bytes = bytes;
+        self
+    }
+
+    /// Sets how many WAL segments each group may have in flight to ZooKeeper: 1 to 64, by default 8.
+    #[must_use]
+    pub fn segments_in_flight(mut self, segments: usize) -> Self {
+        self.settings.segments_in_flight = segments;
+        self
+    }
+
+    /// Sets how many accepted but unapplied proposals each group may have: 1 to 1,048,576, by default 8,192.
+    #[must_use]
+    pub fn proposals_in_flight(mut self, proposals: usize) -> Self {
+        self.settings.proposals_in_flight = proposals;
+        self
+    }
+
+    /// Sets the bytes of each group's accepted but unapplied proposals: 1 MiB to 4 GiB, by default 16 MiB.
+    #[must_use]
+    pub fn proposal_bytes_in_flight(mut self, bytes: usize) -> Self {
+        self.settings.proposal_bytes_in_flight = bytes;
+        self
+    }
+
+    /// Sets how many pending reads each group may have: 1 to 1,048,576, by default 8,192.
+    #[must_use]
+    pub fn reads_in_flight(mut self, reads: usize) -> Self {
+        self.settings.reads_in_flight = reads;
+        self
+    }
+
+    /// Sets the bytes of applied entries that each group caches for lagging followers. The default is 8 MiB.
+    ///
+    /// An idle group, or a node that is short of [`log_memory`](Self::log_memory), caches less.
+    #[must_use]
+    pub fn log_cache_bytes(mut self, bytes: u64) -> Self {
+        self.settings.log_cache_bytes = bytes;
+        self
+    }
+
+    /// Sets whether this node's leaders take a snapshot once replaying the WAL would take longer than restoring the state.
+    ///
+    /// The default is `true`, which keeps a rebirth short. Such snapshots are at least a second apart and run at most 5%
+    /// of the time. With `false`, only the WAL limits trigger snapshots.
+    #[must_use]
+    pub fn early_snapshots(mut self, enabled: bool) -> Self {
+        self.settings.early_snapshots = enabled;
+        self
+    }
+
+    /// Sets the budget for log entries in memory, for all groups together: caches, proposals in flight, the backlogs of
+    /// followers, and WAL tails that are being read.
+    ///
+    /// Near the budget, proposals are rejected as busy and followers catch up more slowly. Every group can always make
+    /// progress, and a failover may exceed the budget. The default is 256 MiB, or more if one group's limits
+    /// need that. [`open`](Self::open) fails unless it is between 16 MiB and 1 TiB.
+    #[must_use]
+    pub fn log_memory(mut self, bytes: u64) -> Self {
+        self.settings.log_memory = Some(bytes);
+        self
+    }
+
+    /// Sets whether this node may lead the groups that it joins. The default is `true`.
+    ///
+    /// With `false`, it never leads a group before [`Election::enter`](crate::election::Election::enter) is called for it.
+    #[must_use]
+    pub fn candidate(mut self, is_candidate: bool) -> Self {
+        self.settings.is_candidate = is_candidate;
+        self
+    }
+
+    /// Moves the leadership to the node whose ZooKeeper transactions are clearly faster. Off by default.
+    ///
+    /// It takes effect between nodes that both have it on. Each of them then sends four empty transactions per second.
+    #[must_use]
+    pub fn lead_near_zookeeper(mut self, enabled: bool) -> Self {
+        self.settings.lead_near_zookeeper = enabled;
+        self
+    }
+
+    /// Sets the bytes of recent commands and answers that each group retains for [`Client::changes`](crate::Client::changes).
+    ///
+    /// The default is 4 MiB for the first 16 groups that the node joins, and nothing for the others. While a stream is
+    /// open, the limit is at least 32 MiB. The history is in memory, and starts after the state that the state machine
+    /// last recovered or restored.
+    #[must_use]
+    pub fn change_history(mut self, bytes: usize) -> Self {
+        self.settings.change_history_bytes = Some(bytes);
+        self
+    }
+
+    /// Sets the memory and file limits of the local store. They may differ between nodes and between restarts.
+    ///
+    /// [`open`](Self::open) fails if a write buffer or log file is below 1 MiB, or `open_files_max` is below 20.
+    #[must_use]
+    pub fn storage(mut self, options: bequest_storage::Options) -> Self {
+        self.settings.storage = options;
+        self
+    }
+
+    /// Requires mutual TLS between this node and its peers. Set it on every node.
+    ///
+    /// A node with TLS and one without do not link, and communicate through ZooKeeper as in a network partition.
+    #[must_use]
+    pub fn peer_tls(mut self, tls: bequest_security::PeerTls) -> Self {
+        self.settings.peer_tls = Some(tls);
+        self
+    }
+
+    /// Opens the data directory and the peer port, and registers the node in its cluster.
+    ///
+    /// Waits for ZooKeeper without a timeout, and logs while it does. Dropping the future stops everything that it
+    /// started; the directory is released once reads in progress have finished.
+    ///
+    /// If the cluster does not exist yet, returns without registering. The first [`join`](Node::join) after its
+    /// creation then registers the node.
+    ///
+    /// Corrupt local data is moved aside and rebuilt from ZooKeeper.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub async fn open(self) -> Result<Node, OpenError> {
+        Node::start(self.settings).await
+    }
+}

@@ -1,0 +1,483 @@
+//! [`Node`]: joins groups, and shuts down.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use bequest_recovery::path::valid_group_name;
+use bequest_recovery::record::{Genesis, Uuid};
+use bequest_storage::GroupUuid;
+use tokio::sync::watch;
+
+use super::cluster::Metadata;
+use super::error::{JoinError, OpenError};
+use super::join_budget::JoinBudget;
+use super::open::{open, Components};
+use super::settings::Settings;
+use super::threads::Threads;
+use super::{cluster, erase, history, local_store};
+use crate::client::gate::Gate;
+use crate::client::group::{Group, Shared};
+use crate::client::quota::Quota;
+use crate::client::typed_client::TypedClient;
+use crate::driver::monitor::health::Observations;
+use crate::ops::monitor::handle::Monitor;
+use crate::state_machine::join_context::JoinContext;
+#[cfg(feature = "node")]
+use crate::state_machine::kv::KeyValue;
+
+use crate::command::LARGE_PROPOSAL_BYTES_MAX;
+use crate::driver::apply::{Machine, Machines, Recovery, Started};
+use crate::driver::event_loop::call::{Call, Join};
+use crate::driver::event_loop::inputs::Calls;
+use crate::driver::event_loop::raft::NodeState;
+use crate::driver::inbox::Inbox;
+use crate::driver::monitor::publisher::Publisher;
+use crate::driver::requester::Requester;
+use crate::driver::sync::lock;
+use crate::error::{GroupError, NodeError};
+use crate::replica::event::{default_limits, GroupNumber, LocalGroup};
+use crate::replica::status::Role;
+use crate::state_machine::audit::SessionAudit;
+use crate::state_machine::traits::{MachineError, StateMachine};
+use crate::state_machine::typed::{Typed, TypedStateMachine};
+
+// Time allowed for leadership transfers in a graceful shutdown. After it the node stops as in a crash.
+const SHUT_DOWN_LIMIT: Duration = Duration::from_secs(5);
+// A node that is dropped waits this long for its threads.
+const DROP_LIMIT: Duration = Duration::from_secs(2);
+
+/// A member of a cluster, which hosts replicas of one or more groups.
+///
+/// Dropping a node stops it immediately, like a crash: no acknowledged write is lost, and another node takes over. The
+/// drop blocks for up to 2 s while the node's threads exit. [`shutdown`](Self::shutdown) transfers leadership first.
+pub struct Node {
+    pub(crate) settings: Settings,
+    peer_address: String,
+    inbox: Inbox,
+    calls: Calls,
+    gate: Arc<Gate>,
+    join_budget: JoinBudget,
+    monitor: Monitor,
+    pub(crate) requester: Requester,
+    state: watch::Receiver<NodeState>,
+    groups: Arc<Mutex<Groups>>,
+    store: bequest_storage::Store,
+}
+
+#[derive(Default)]
+struct Groups {
+    joined: HashSet<String>,
+    numbers: u32,
+    // Groups that have a local log and are not joined yet.
+    local: HashMap<String, GroupUuid>,
+    // The statuses of the replicas that were started.
+    hosted: Vec<watch::Receiver<Observations>>,
+    threads: Threads,
+}
+
+/// Reserves a group name during a join. Dropping it releases the name unless it was taken.
+struct Reserved {
+    groups: Arc<Mutex<Groups>>,
+    name: String,
+    taken: bool,
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        if !self.taken {
+            lock(&self.groups).joined.remove(&self.name);
+        }
+    }
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").field("id", &self.id()).finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    pub(super) async fn start(settings: Settings) -> Result<Self, OpenError> {
+        let Components { inbox, calls, monitor, requester, mut state, store, local, threads, peer_address } =
+            open(&settings).await?;
+        let running = threads.raft.is_some();
+        // Built before the wait below, so that dropping this future stops the threads.
+        let node = Self {
+            gate: Arc::new(Gate::new(
+                settings.proposals_in_flight + settings.reads_in_flight,
+                settings.proposal_bytes_in_flight,
+            )),
+            join_budget: JoinBudget::new(settings.log_memory()),
+            settings,
+            peer_address,
+            inbox,
+            calls,
+            monitor,
+            requester,
+            state: state.clone(),
+            groups: Arc::new(Mutex::new(Groups { local, threads, ..Groups::default() })),
+            store,
+        };
+        if running {
+            let registered = state.wait_for(|state| *state != NodeState::Starting).await.map(|state| state.clone());
+            if let Ok(NodeState::Failed(error)) = registered {
+                return Err(OpenError::Node(error));
+            }
+            let stored = node.groups().local.clone();
+            for (name, uuid) in erase::find_deleted(&node.requester, stored).await {
+                node.erase(&name, uuid).await?;
+            }
+        }
+        Ok(node)
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> u64 {
+        self.settings.id
+    }
+
+    /// Returns the `host:port` that peers dial. A configured port 0 is replaced by the bound port.
+    pub fn peer_address(&self) -> &str {
+        &self.peer_address
+    }
+
+    /// Starts this node's replica of an existing group, and replays from ZooKeeper what it lacks.
+    ///
+    /// Write and read through the returned group's [`client`](Group::client).
+    ///
+    /// Returns once the replica is a follower or the leader. Waits for ZooKeeper without a timeout. If the future is
+    /// dropped, the join may still complete, and only reopening the node yields a handle to the group.
+    ///
+    /// Never creates a group. If the group does not exist or this node is not a member, the join fails and may be
+    /// retried later.
+    ///
+    /// # Errors
+    /// See [`JoinError`].
+    pub async fn join(&self, name: &str, machine: impl StateMachine) -> Result<Group, JoinError> {
+        let reserved = self.reserve(name)?;
+        let metadata = self.genesis(name, None).await?;
+        let bind_to = Some(metadata.0);
+        self.host(reserved, metadata, Box::new(machine), bind_to, LARGE_PROPOSAL_BYTES_MAX).await
+    }
+
+    /// Joins a group that has this [API label](crate::admin::GroupBuilder::api), with the state machine that `open`
+    /// returns.
+    ///
+    /// `open` may block. It is called once the label has been checked, and may keep files in [`JoinContext::dir`].
+    ///
+    /// # Errors
+    /// As for [`join`](Self::join). The join may be retried if `open` fails.
+    pub async fn join_api<M: StateMachine>(
+        &self,
+        name: &str,
+        api: &str,
+        open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,
+    ) -> Result<Group, JoinError> {
+        let reserved = self.reserve(name)?;
+        let (uuid, genesis) = self.genesis(name, Some(api)).await?;
+        let (store, api) = (self.store.clone(), api.to_owned());
+        let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
+        let opened = tokio::task::spawn_blocking(move || {
+            let dir = store.machine_dir(uuid.0, &api).map_err(|error| error.to_string())?;
+            let machine = open(&JoinContext { uuid, initial_limits, dir }).map_err(|error| error.to_string())?;
+            // If the caller is cancelled, the name is released only after the state machine is dropped.
+            Ok((machine, reserved))
+        });
+        let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
+        let (machine, reserved) = opened.map_err(|message| GroupError::Failed { message })?;
+        self.host(reserved, (uuid, genesis), Box::new(machine), Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
+    }
+
+    /// Returns a group's [API label](crate::admin::GroupBuilder::api), to choose how to join it.
+    ///
+    /// Waits for ZooKeeper without a timeout.
+    ///
+    /// # Errors
+    /// As for [`join`](Self::join): if the group does not exist, this node is not a member, or it has joined already.
+    pub async fn group_api(&self, name: &str) -> Result<Option<String>, JoinError> {
+        let _reserved = self.reserve(name)?;
+        Ok(self.metadata(name).await?.api)
+    }
+
+    /// Joins a group that runs a [`TypedStateMachine`]. `initial` is the state before the group's first command.
+    ///
+    /// # Errors
+    /// As for [`join`](Self::join).
+    pub async fn join_typed<M: TypedStateMachine>(&self, name: &str, initial: M) -> Result<TypedClient<M>, JoinError> {
+        Ok(TypedClient::unchecked(self.join(name, Typed::new(initial)).await?.client()))
+    }
+
+    /// Reads the group's metadata and checks its API label. A join can still be retried if this fails.
+    async fn genesis(&self, name: &str, given: Option<&str>) -> Result<(Uuid, Genesis), JoinError> {
+        let Metadata { uuid, genesis, api: found } = self.metadata(name).await?;
+        if found.as_deref() != given {
+            return Err(JoinError::OtherApi { name: name.to_owned(), given: given.map(str::to_owned), found });
+        }
+        Ok((uuid, genesis))
+    }
+
+    async fn metadata(&self, name: &str) -> Result<Metadata, JoinError> {
+        tokio::select! {
+            found = Box::pin(self.find_group(name)) => found,
+            why = self.why_ended() => Err(why),
+        }
+    }
+
+    async fn find_group(&self, name: &str) -> Result<Metadata, JoinError> {
+        let Some(view) = cluster::read_group(&self.requester, name).await else {
+            return cluster::read_genesis(&self.requester, name).await;
+        };
+        let mut stored = self.groups().local.get(name).copied().map(Uuid);
+        if let Some(deleted) = stored.take_if(|uuid| view.ballot.has_tombstone(*uuid)) {
+            self.erase(name, deleted).await?;
+        }
+        cluster::check_membership(&view, self.id(), stored)?;
+        Ok(Metadata { uuid: view.uuid, genesis: view.genesis, api: view.api })
+    }
+
+    async fn erase(&self, name: &str, uuid: Uuid) -> Result<(), NodeError> {
+        erase::erase(&self.store, name, uuid).await?;
+        self.groups().local.remove(name);
+        Ok(())
+    }
+
+    /// Erases the groups that were deleted while they were hosted. The node's threads must have exited.
+    async fn erase_hosted(&self) {
+        let hosted = std::mem::take(&mut self.groups().hosted);
+        for status in hosted {
+            let Some(GroupError::Deleted { name, uuid }) = status.borrow().health().status.stopped else { continue };
+            if let Err(error) = self.erase(&name, uuid).await {
+                tracing::warn!(group = name, %error, "cannot erase a deleted group; the next start tries again");
+            }
+        }
+    }
+
+    async fn host(
+        &self,
+        reserved: Reserved,
+        (uuid, genesis): (Uuid, Genesis),
+        machine: Box<dyn StateMachine>,
+        bind_to: Option<Uuid>,
+        command_bytes_max: usize,
+    ) -> Result<Group, JoinError> {
+        let name = reserved.name.clone();
+        let (number, stored, pool) = self.begin_join(reserved)?;
+        // Report a foreign data directory before a foreign state, because it is the more general mistake.
+        if let Some(local) = stored.map(Uuid).filter(|local| *local != uuid) {
+            return Err(GroupError::OtherGroup { name, local, found: uuid }.into());
+        }
+        let started = Machine::start(&pool, number, &name, machine, bind_to, self.inbox.clone());
+        drop(pool);
+        let Started { machine, ended, recovered } =
+            started.map_err(|error| JoinError::Thread { message: error.to_string() })?;
+        self.groups().threads.machines.push(ended);
+        machine.retain_changes(self.settings.change_history_of(number));
+        let Recovery { applied, audit, uses_time } = match recovered.await {
+            Ok(recovered) => recovered?,
+            Err(_) => {
+                let message = "the thread that recovers the state machine ended".to_owned();
+                return Err(JoinError::Thread { message });
+            }
+        };
+        let (local, loaded) = match stored {
+            Some(uuid) => self.join_budget.load(local_store::load_group(&self.store, uuid, applied)).await?,
+            None => (None, None),
+        };
+        // An audit can wait for the snapshot store, and must not hold up other joins.
+        let loaded = loaded.filter(|_| audit.is_none());
+        if let Some(audit) = &audit {
+            self.audit(audit, &name, uuid, local.as_deref()).await?;
+        }
+        let publisher = Publisher::new(&name, genesis.limits.unwrap_or_else(default_limits).state_bytes);
+        let status = publisher.subscribe();
+        self.groups().hosted.push(status.clone());
+        if let Some(loaded) = loaded {
+            loaded.release_when_applied(status.clone());
+        }
+        self.monitor.add_group(&name, status.clone());
+        let join = Join {
+            group: number,
+            uuid,
+            name: name.clone(),
+            local,
+            applied,
+            audit,
+            machine: machine.clone(),
+            status: publisher,
+            is_candidate: self.settings.is_candidate,
+            uses_time,
+        };
+        if !self.calls.send(Call::Join(Box::new(join))) {
+            return Err(self.why_ended().await);
+        }
+        // A candidate may not have read the WAL yet.
+        let started = |seen: &Observations| matches!(seen.role(), Role::Follower | Role::Leader | Role::Stopped);
+        let stopped = status.clone().wait_for(started).await.map(|seen| seen.health().status.stopped);
+        let Ok(stopped) = stopped else { return Err(self.why_ended().await) };
+        match stopped {
+            None => {}
+            Some(GroupError::Node(error)) => return Err(JoinError::Node(error)),
+            Some(error) => return Err(JoinError::Group(error)),
+        }
+        Ok(Group::new(Shared {
+            name,
+            uuid,
+            number,
+            calls: self.calls.clone(),
+            gate: self.gate.clone(),
+            // These equal the core's limits, so the core has room for every admitted call.
+            client_writes: Quota::new(self.settings.proposals_in_flight, self.settings.proposal_bytes_in_flight),
+            client_reads: Quota::new(self.settings.reads_in_flight, self.settings.proposal_bytes_in_flight),
+            election_timeout: self.settings.election_timeout,
+            machine,
+            uses_time,
+            command_bytes_max,
+            stale_reads: Group::stale_reads(),
+            status,
+        }))
+    }
+
+    /// Joins a group that runs the built-in key-value store: put, delete, compare-and-set, get and scan.
+    ///
+    /// [`KvClient`](crate::KvClient) has a method for each of them. For a plain [`Client`](crate::Client), the
+    /// commands, queries and responses are the messages in [`storage`](crate::storage). Requires the `node` feature.
+    ///
+    /// # Errors
+    /// As for [`join`](Self::join).
+    #[cfg(feature = "node")]
+    pub async fn join_key_value(&self, name: &str) -> Result<Group, JoinError> {
+        // Reserve first: only one state machine may have the state open.
+        let reserved = self.reserve(name)?;
+        let (uuid, genesis) = self.genesis(name, None).await?;
+        let store = self.store.clone();
+        let opened = tokio::task::spawn_blocking(move || {
+            // If the caller is cancelled, the name is released only after the state machine is dropped.
+            KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, reserved, genesis))
+        });
+        let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
+        let (machine, reserved, genesis) = opened?;
+        // The store keys each state by its group's UUID and always keeps rows, so it needs no binding.
+        self.host(reserved, (uuid, genesis), Box::new(machine), None, crate::limits::PROPOSAL_BYTES_MAX).await
+    }
+
+    /// Checks a durable state that is not bound to a group against this group's history.
+    async fn audit(
+        &self,
+        audit: &SessionAudit,
+        name: &str,
+        uuid: Uuid,
+        log: Option<&LocalGroup>,
+    ) -> Result<(), JoinError> {
+        tracing::warn!(
+            group = name,
+            "durable state has no current group row; expected once after an upgrade, otherwise check that \
+             StateMachine::commit and Restore::finish store `rows`"
+        );
+        if let Some(log) = log {
+            history::audit_local_log(audit, &self.store, log).await?;
+        }
+        tokio::select! {
+            result = history::audit_snapshots(audit, &self.requester, &self.settings.credentials, name, uuid, log) => result,
+            why = self.why_ended() => Err(why),
+        }
+    }
+
+    fn reserve(&self, name: &str) -> Result<Reserved, JoinError> {
+        if !valid_group_name(name) {
+            return Err(JoinError::Name { name: name.to_owned() });
+        }
+        match self.groups().joined.insert(name.to_owned()) {
+            true => Ok(Reserved { groups: self.groups.clone(), name: name.to_owned(), taken: false }),
+            false => Err(JoinError::AlreadyJoined { name: name.to_owned() }),
+        }
+    }
+
+    /// Takes the name permanently, because a replica may exist from here on.
+    fn begin_join(&self, mut reserved: Reserved) -> Result<(GroupNumber, Option<GroupUuid>, Arc<Machines>), JoinError> {
+        reserved.taken = true;
+        let mut groups = self.groups();
+        let Some(pool) = groups.threads.pool.clone() else { return Err(JoinError::ShutDown) };
+        if let Some((raft_thread, driver)) = groups.threads.waiting.take() {
+            let begun = raft_thread.begin(driver).map_err(|error| JoinError::Thread { message: error.to_string() })?;
+            groups.threads.raft = Some(begun);
+        }
+        groups.numbers += 1;
+        Ok((GroupNumber(groups.numbers), groups.local.remove(&reserved.name), pool))
+    }
+
+    /// Waits until the node has stopped, and returns the cause as a join error.
+    async fn why_ended(&self) -> JoinError {
+        self.ended().await.map_or_else(JoinError::Node, |()| JoinError::ShutDown)
+    }
+
+    /// Returns a handle to the node's metrics and status page.
+    pub fn monitor(&self) -> Monitor {
+        self.monitor.clone()
+    }
+
+    /// Waits until the node has stopped.
+    ///
+    /// After a failure, the data directory is released once the node is dropped and its last write has returned.
+    ///
+    /// # Errors
+    /// The cause, unless it was [`shutdown`](Self::shutdown). Fix it and reopen the node.
+    pub async fn ended(&self) -> Result<(), NodeError> {
+        let mut state = self.state.clone();
+        let ended = state.wait_for(NodeState::has_ended).await.map(|state| state.clone());
+        match ended {
+            Ok(NodeState::Failed(error)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Shuts down gracefully: rejects new proposals, drains those in flight and transfers every leadership.
+    ///
+    /// Takes at most about seven seconds, after which the node stops as in a crash. On return the data directory is
+    /// released, unless a state machine is still busy or a join was in progress.
+    ///
+    /// # Errors
+    /// The cause, if the node had already failed.
+    pub async fn shutdown(self) -> Result<(), NodeError> {
+        let began = Instant::now();
+        // A node that is waiting for its cluster has no event loop yet.
+        if self.groups().threads.waiting.is_none() {
+            // Fails if the node is already stopping. The cause is returned below.
+            self.calls.send(Call::ShutDown);
+            let mut state = self.state.clone();
+            let ended = async { drop(state.wait_for(NodeState::has_ended).await) };
+            if tokio::time::timeout(SHUT_DOWN_LIMIT, ended).await.is_err() {
+                tracing::warn!(limit = ?SHUT_DOWN_LIMIT, "graceful shutdown timed out, stopping immediately");
+                self.calls.send(Call::Abort);
+            }
+        }
+        let threads = self.take_threads();
+        let left = SHUT_DOWN_LIMIT.saturating_sub(began.elapsed()).max(DROP_LIMIT);
+        if tokio::task::spawn_blocking(move || threads.join(left)).await.unwrap_or(false) {
+            self.erase_hosted().await;
+        } else {
+            tracing::warn!("timed out waiting for a state machine or the disk to stop");
+        }
+        match &*self.state.borrow() {
+            NodeState::Failed(error) => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    fn take_threads(&self) -> Threads {
+        std::mem::take(&mut self.groups().threads)
+    }
+
+    fn groups(&self) -> MutexGuard<'_, Groups> {
+        lock(&self.groups)
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // Fails if the raft thread has ended, which is what is wanted.
+        self.calls.send(Call::Abort);
+        let threads = self.take_threads();
+        threads.join(DROP_LIMIT);
+    }
+}

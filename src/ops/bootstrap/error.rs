@@ -1,0 +1,185 @@
+//! The error from creating a group.
+
+use bequest_recovery::address::AddressError;
+use bequest_recovery::admin::{limit_remedy, AdminError};
+use bequest_recovery::keeper::Reason;
+use bequest_recovery::record::{Limits, RecordError};
+use bequest_recovery::store::LocationError;
+
+use crate::limits::VOTERS_MAX;
+
+/// An error from [`Admin::create`](crate::Admin::create). Creation is atomic and safe to retry.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BootstrapError {
+    /// The address is not one.
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    /// The name cannot name a group.
+    #[error("bad group name: name={name}; 1 to 64 letters, digits, _ - . and no dot first")]
+    Name {
+        /// The name.
+        name: String,
+    },
+    /// These nodes cannot be a group.
+    #[error("bad voters: voters={voters:?}; 1 to {VOTERS_MAX} different node ids, each 1 or above with the highest bit clear")]
+    Voters {
+        /// The nodes.
+        voters: Vec<u64>,
+    },
+    /// A limit that no group could live with.
+    #[error("bad limit: {what}={given}; {min} to {max}{}", limit_remedy(what, *.given, *.max))]
+    Limit {
+        /// Which one, as in [`Limits`].
+        what: &'static str,
+        /// The value.
+        given: u64,
+        /// The least it may be.
+        min: u64,
+        /// The most it may be.
+        max: u64,
+    },
+    /// The group is there, with other voters.
+    #[error(
+        "group has other voters: name={name} given={given:?} found={found:?}; choose another name, or join it as it is"
+    )]
+    OtherVoters {
+        /// The name.
+        name: String,
+        /// The voters asked for.
+        given: Vec<u64>,
+        /// The voters it has.
+        found: Vec<u64>,
+    },
+    /// The group is there, with other limits.
+    #[error("group has other limits: name={name} given={given:?} found={found:?}; pass those, or change them with `bequest group limits`")]
+    OtherLimits {
+        /// The name.
+        name: String,
+        /// The limits asked for.
+        given: Limits,
+        /// The limits it has.
+        found: Option<Limits>,
+    },
+    /// The text cannot be an API label.
+    #[error("bad API label: api={api}; 1 to 64 letters, digits, _ - . and no dot first")]
+    #[non_exhaustive]
+    Api {
+        /// The label.
+        api: String,
+    },
+    /// The group exists, with another API label.
+    #[error(
+        "group has another API: name={name} given={} found={}; pass the existing one, or choose another name. A group's API cannot change",
+        api_name(.given.as_deref()),
+        api_name(.found.as_deref())
+    )]
+    #[non_exhaustive]
+    OtherApi {
+        /// The name.
+        name: String,
+        /// The label asked for.
+        given: Option<String>,
+        /// The label it has.
+        found: Option<String>,
+    },
+    /// The URL of the snapshot store is malformed.
+    #[error(transparent)]
+    StoreUrl(LocationError),
+    /// The snapshot store failed a test. Nothing was created.
+    #[error("no group was created: {cause}")]
+    #[non_exhaustive]
+    StoreUnusable {
+        /// The store.
+        url: String,
+        /// What failed, and the remedy.
+        cause: String,
+    },
+    /// The group exists, with another snapshot store or without one.
+    #[error(
+        "group has another snapshot store: name={name} given={} found={}; {}",
+        .given.as_deref().unwrap_or("none"),
+        .found.as_deref().unwrap_or("none"),
+        if .found.is_some() {
+            "pass the existing one, or choose another name. A store cannot be changed or removed"
+        } else {
+            "omit it, or move the group with `bequest group store`"
+        }
+    )]
+    #[non_exhaustive]
+    OtherStore {
+        /// The name.
+        name: String,
+        /// The store asked for.
+        given: Option<String>,
+        /// The store it has.
+        found: Option<String>,
+    },
+    /// The path holds something that is not a cluster of ours.
+    #[error("path is in use: path={path} {error}; choose another path")]
+    Foreign {
+        /// The znode.
+        path: String,
+        /// What is wrong with its content.
+        error: RecordError,
+    },
+    /// A part of a cluster is there without the cluster, or belongs to something else.
+    #[error("cannot create cluster: znode already exists: path={path}; use another path, or delete it if unused")]
+    InTheWay {
+        /// The znode.
+        path: String,
+    },
+    /// ZooKeeper refuses.
+    #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL and the credentials in the address")]
+    Refused {
+        /// The znode.
+        path: String,
+        /// Why.
+        reason: Reason,
+    },
+    /// ZooKeeper did not answer in time. The group may be there or not: call again.
+    #[error("no answer from zookeeper: address={address} last={last}; check that it runs, then try again")]
+    NoAnswer {
+        /// Where it was looked for, without credentials.
+        address: String,
+        /// What was heard last.
+        last: String,
+    },
+    /// An earlier release read the address as a different path, and a cluster exists there.
+    #[error(
+        "ambiguous ZooKeeper address: an earlier release read it as another path, and a cluster exists there; \
+         use {existing} on every node to keep that cluster, or {intended} for a separate one"
+    )]
+    AmbiguousPath {
+        /// An unambiguous address of the existing cluster, without the password.
+        existing: String,
+        /// An unambiguous address of the path as it is read now, without the password.
+        intended: String,
+    },
+    /// The remains of a deleted group of this name are corrupt, or its objects have not been removed.
+    #[error("cannot replace the deleted group: {0}")]
+    Replace(AdminError),
+    /// No group can be created at this level with these options.
+    #[error("bad level: level={level}; 2, or 1 for a group without an API label and without a snapshot store")]
+    #[non_exhaustive]
+    Level {
+        /// The level.
+        level: u32,
+    },
+}
+
+impl BootstrapError {
+    pub(crate) fn from_admin(error: AdminError) -> Self {
+        match error {
+            AdminError::Address(error) => Self::Address(error),
+            AdminError::NoAnswer { address, last } => Self::NoAnswer { address, last },
+            AdminError::AmbiguousPath { existing, intended } => Self::AmbiguousPath { existing, intended },
+            error => Self::Replace(error),
+        }
+    }
+}
+
+/// Names an API label in a message. The command line calls a group without one `kv`.
+pub(crate) fn api_name(api: Option<&str>) -> &str {
+    api.unwrap_or("kv (no label)")
+}
