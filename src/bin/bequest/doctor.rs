@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{ensure, Result};
 use bequest::admin::{Admin, MemberInfo};
 use bequest::monitor::{self, Diagnosis, Finding, Severity};
+use bequest::security::Credentials;
 use bytes::Bytes;
 use hyper::Method;
 use serde_json::{json, Value};
@@ -22,7 +23,8 @@ const SEVERITIES: [Severity; 4] = [Severity::Error, Severity::Warning, Severity:
 pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
     let Doctor { inspect: Inspect { cluster, group, format }, strict, store_read_bytes, security } = options;
     let store_read_bytes = store_read_bytes.unwrap_or(monitor::STORE_READ_BYTES);
-    let mut diagnosis = monitor::doctor_with_read_limit(&cluster.zk, group.as_deref(), store_read_bytes).await?;
+    let mut diagnosis =
+        monitor::doctor_with(&cluster.zk, group.as_deref(), store_read_bytes, &Credentials::new()).await?;
     ask_nodes(&cluster.zk, &security, &mut diagnosis).await?;
     if format.json {
         print(&to_json(&diagnosis).to_string());

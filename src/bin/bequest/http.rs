@@ -43,7 +43,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::Router;
 use bequest::etcd::Etcd;
-use bequest::{Group, Mode, ReasonCode, PROPOSAL_BYTES_MAX};
+use bequest::limits::PROPOSAL_BYTES_MAX;
+use bequest::replica::status::Mode;
+use bequest::{Group, ReasonCode};
 use tokio::sync::{Semaphore, SetOnce};
 
 use monitoring::Monitoring;

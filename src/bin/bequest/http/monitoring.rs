@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{Html, IntoResponse, Response};
 use bequest::monitor::{encode_text, Monitor, Page, METRICS_CONTENT_TYPE};
-use bequest::Health;
+use bequest::Status;
 use prometheus_client::collector::Collector;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -50,9 +50,9 @@ impl Monitoring {
         let _ = self.node.set(node);
     }
 
-    /// The health of the node's group, which is known before the join completes.
-    pub(super) fn health(&self) -> Option<Health> {
-        Some(self.node.get()?.overview().groups.pop()?.health)
+    /// The status of the node's group, which is known before the join completes.
+    pub(super) fn status(&self) -> Option<Status> {
+        Some(self.node.get()?.overview().groups.pop()?.status)
     }
 
     pub(super) fn joined(&self) {

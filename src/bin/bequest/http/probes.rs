@@ -10,7 +10,7 @@ use axum::body::Bytes;
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use bequest::{Group, ReasonCode};
+use bequest::ReasonCode;
 
 use super::refusal::Refusal;
 use super::Service;
@@ -37,7 +37,7 @@ pub(super) enum Check {
 
 impl Check {
     pub(super) async fn run(self, service: &Service) -> Result<(), ReasonCode> {
-        let health = service.group.get().map(Group::health).or_else(|| service.monitoring.health());
+        let health = service.group.get().map(|group| group.client().status()).or_else(|| service.monitoring.status());
         let code = health.as_ref().map_or_else(|| service.waits().1, |health| health.reason_code);
         match self {
             _ if matches!(code, ReasonCode::CoreStalled | ReasonCode::Stopped) => Err(code),

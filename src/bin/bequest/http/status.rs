@@ -8,7 +8,9 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
-use bequest::{Group, GroupStatus, Health, Mode, ReadError, ReasonCode, Role, StoreStatus, SuccessionReport};
+use bequest::monitor::{FailoverReport, StoreStatus};
+use bequest::replica::status::Mode;
+use bequest::{Group, ReadError, ReasonCode, ReplicaRole, Status};
 use bequest_storage::KvQuery;
 use serde_json::{json, Value};
 
@@ -20,7 +22,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `GET /status`
 pub(super) async fn status(State(service): State<Arc<Service>>) -> Response {
-    let mut body = service.group.get().map_or_else(|| starting(&service), |group| details(&group.health()));
+    let mut body = service.group.get().map_or_else(|| starting(&service), |group| details(&group.client().status()));
     body["node"] = service.node.into();
     body["group"] = service.name.as_str().into();
     body["log_lines_dropped"] = service.log_lines_dropped.load(Ordering::Relaxed).into();
@@ -44,7 +46,7 @@ pub(super) async fn health(State(service): State<Arc<Service>>, uri: Uri) -> Res
 /// `GET /leader`
 pub(super) async fn leader(State(service): State<Arc<Service>>) -> Response {
     let is_leader = match service.group.get() {
-        Some(group) => group.health().is_serving_leader() && confirm_leadership(group).await,
+        Some(group) => group.client().status().is_serving_leader() && confirm_leadership(group).await,
         None => false,
     };
     let (_, mut body) = summary(&service);
@@ -66,14 +68,14 @@ fn check(passed: bool, body: Value) -> Response {
 
 /// Returns whether the node is healthy, and the body that says why.
 fn summary(service: &Service) -> (bool, Value) {
-    let health = service.group.get().map(Group::health);
-    let healthy = health.as_ref().is_some_and(Health::is_healthy);
-    let mut body = match health {
-        Some(Health { status, reason_code, .. }) => json!({
+    let status = service.group.get().map(|group| group.client().status());
+    let healthy = status.as_ref().is_some_and(Status::is_healthy);
+    let mut body = match status {
+        Some(status) => json!({
             "role": role(status.role),
             "mode": mode(&status.mode),
             "reason": status.reason,
-            "reason_code": reason_code.as_str(),
+            "reason_code": status.reason_code.as_str(),
         }),
         None => starting(service),
     };
@@ -83,16 +85,15 @@ fn summary(service: &Service) -> (bool, Value) {
 
 fn starting(service: &Service) -> Value {
     let (waits, code, reason) = service.waits();
-    let mut body =
-        json!({ "role": role(Role::Birth), "mode": mode(&waits), "reason": reason, "reason_code": code.as_str() });
+    let mut body = json!({ "role": role(ReplicaRole::Starting), "mode": mode(&waits), "reason": reason, "reason_code": code.as_str() });
     // A join lasts as long as the restore, which can be many minutes.
-    if let Some(Health { store: found, status, reason_code, .. }) = service.monitoring.health() {
+    if let Some(Status { store: found, reason, reason_code, .. }) = service.monitoring.status() {
         let awaits_repair = reason_code == ReasonCode::AwaitingRepair;
         if awaits_repair {
             body["reason_code"] = reason_code.as_str().into();
         }
         if awaits_repair || found.as_ref().is_some_and(|found| found.restore.is_some()) {
-            body["reason"] = status.reason.into();
+            body["reason"] = reason.into();
         }
         if let Some(found) = found {
             body["store"] = store(&found);
@@ -101,10 +102,9 @@ fn starting(service: &Service) -> Value {
     body
 }
 
-fn details(health: &Health) -> Value {
-    let status = &health.status;
-    let GroupStatus { leader, succession, .. } = status;
-    let leader = leader
+fn details(status: &Status) -> Value {
+    let leader = status
+        .leader
         .as_ref()
         .map(|leader| json!({ "node": leader.node.0, "http": leader.addresses.client, "peer": leader.addresses.peer }));
     json!({
@@ -113,30 +113,30 @@ fn details(health: &Health) -> Value {
         "leader": leader,
         "mode": mode(&status.mode),
         "reason": status.reason,
-        "reason_code": health.reason_code.as_str(),
-        "last": status.last,
-        "commit": status.commit,
-        "applied": status.applied,
-        "snapshot": status.snapshot,
+        "reason_code": status.reason_code.as_str(),
+        "last": status.last_index,
+        "commit": status.commit_index,
+        "applied": status.applied_index,
+        "snapshot": status.snapshot_index,
         // After a restore these can exceed 2^53, where many JSON parsers round numbers.
         "exact": {
             "term": status.term.to_string(),
-            "last": status.last.to_string(),
-            "commit": status.commit.to_string(),
-            "applied": status.applied.to_string(),
-            "snapshot": status.snapshot.to_string(),
+            "last": status.last_index.to_string(),
+            "commit": status.commit_index.to_string(),
+            "applied": status.applied_index.to_string(),
+            "snapshot": status.snapshot_index.to_string(),
         },
         "wal": { "bytes": status.wal_bytes, "segments": status.wal_segments },
         "state": {
-            "bytes": health.state_bytes,
-            "limit": health.state_bytes_limit,
-            "nearly_full": health.is_state_nearly_full(),
+            "bytes": status.state_bytes,
+            "limit": status.state_bytes_limit,
+            "nearly_full": status.is_state_nearly_full(),
         },
-        "store": health.store.as_ref().map(store),
-        "busy": status.busy,
+        "store": status.store.as_ref().map(store),
+        "busy": status.proposals_busy,
         "proposals": status.proposals,
-        "successions": status.successions,
-        "succession": report(succession),
+        "successions": status.failovers,
+        "succession": report(&status.last_failover),
         "stopped": status.stopped.as_ref().map(ToString::to_string),
     })
 }
@@ -159,8 +159,8 @@ fn store(store: &StoreStatus) -> Value {
     })
 }
 
-fn report(report: &SuccessionReport) -> Value {
-    let SuccessionReport { entries, bytes, detect, seal, read, replay, stand } = report;
+fn report(report: &FailoverReport) -> Value {
+    let FailoverReport { entries, bytes, detect, seal, read, replay, stand } = report;
     json!({
         "entries": entries,
         "bytes": bytes,
@@ -176,14 +176,12 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-fn role(role: Role) -> &'static str {
+/// These routes keep their released names for two of the roles.
+fn role(role: ReplicaRole) -> &'static str {
     match role {
-        Role::Birth => "birth",
-        Role::Follower => "follower",
-        Role::Successor => "successor",
-        Role::Leader => "leader",
-        Role::Resigning => "resigning",
-        Role::Stopped => "stopped",
+        ReplicaRole::Starting => "birth",
+        ReplicaRole::Candidate => "successor",
+        other => other.as_str(),
     }
 }
 

@@ -87,10 +87,10 @@ impl Store<'_> {
 
     async fn query(&self, query: KvQuery, stale: bool) -> Result<(u64, Option<Answer>), Refusal> {
         let result = if stale {
-            self.group.read_stale(query).await
+            self.group.client().read_stale(query).await
         } else {
             // The state only moves forward, so the result reflects at least this index.
-            let applied = self.group.status().applied;
+            let applied = self.group.client().status().applied_index;
             let answer =
                 if self.forward { self.group.client().read(query).await } else { self.group.read(query).await };
             answer.map(|answer| (applied, answer))
