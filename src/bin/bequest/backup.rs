@@ -60,7 +60,7 @@ fn print_to_stderr(text: &str) {
 }
 
 async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions) -> Result<BackupInfo> {
-    let limits = limits::choose(limits, bequest::default_limits(), Snapshots::InZooKeeper)?;
+    let limits = limits::choose(limits, bequest::limits::default_limits(), Snapshots::InZooKeeper)?;
     tracing::info!(dir = %dir.display(), "copying the data directory");
     let job = RescueJob::open(dir, group, output).await?.limits(limits).on_progress(log_progress());
     Ok(match job.api() {

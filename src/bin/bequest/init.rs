@@ -1,8 +1,8 @@
 //! `bequest init`: creates a group.
 
 use anyhow::{bail, Result};
-use bequest::admin::{self, Admin, GroupBuilder, GroupInfo};
-use bequest::{BootstrapError, Bootstrapped, Limits};
+use bequest::admin::{Admin, BootstrapError, Bootstrapped, GroupBuilder, GroupInfo};
+use bequest::Limits;
 
 use crate::limits::{self, as_flags, Snapshots};
 use crate::logging::print;
@@ -53,18 +53,17 @@ async fn create(options: &Init, limits: Limits) -> Result<Result<Bootstrapped, B
     if let (Level::Two, Api::Etcd) = (options.level, options.api) {
         limits::check_for_etcd(&limits)?;
     }
-    Ok(match (options.level, options.api, &options.snapshot_store) {
+    let mut builder = match (options.level, options.api, &options.snapshot_store) {
         (Level::One, Api::Etcd, _) => bail!("--api etcd needs a group of level 2; omit --level 1"),
         (Level::One, _, Some(_)) => bail!("--snapshot-store needs a group of level 2; omit --level 1"),
-        (Level::One, Api::KeyValue, None) => bequest::bootstrap(zk, group, &voters, limits).await,
-        (Level::Two, Api::KeyValue, None) => admin::create_group(zk, group, &voters, limits).await,
-        (Level::Two, Api::Etcd, None) => bequest::etcd::create_group(zk, group, &voters, limits).await,
-        (Level::Two, api, Some(url)) => {
-            let builder = GroupBuilder::new(group, &voters).limits(limits).snapshot_store(url);
-            let builder = if api == Api::Etcd { builder.api(api.name()) } else { builder };
-            Admin::connect(zk).await?.create(builder).await
-        }
-    })
+        (Level::One, Api::KeyValue, None) => GroupBuilder::new(group, &voters).level(1),
+        (Level::Two, Api::KeyValue, _) => GroupBuilder::new(group, &voters),
+        (Level::Two, Api::Etcd, _) => bequest::etcd::group_builder(group, &voters),
+    };
+    if let Some(url) = &options.snapshot_store {
+        builder = builder.snapshot_store(url);
+    }
+    Ok(Admin::connect(zk).await?.create(builder.limits(limits)).await)
 }
 
 /// A group may have moved to a store that the options do not name.

@@ -4,7 +4,8 @@ use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 
 use anyhow::{ensure, Context, Result};
-use bequest::{DetectedLeader, LeaderDetector};
+use bequest::election::{DetectedLeader, LeaderDetector};
+use bequest::security::Credentials;
 use serde_json::json;
 
 use crate::options::Leader;
@@ -14,7 +15,7 @@ const NO_LEADER: u8 = 3;
 
 pub(crate) async fn leader(options: Leader) -> Result<ExitCode> {
     let Leader { place, watch, format, session_timeout } = options;
-    let mut detector = LeaderDetector::with_session_timeout(&place.cluster.zk, &place.group, session_timeout)?;
+    let mut detector = LeaderDetector::new_with(&place.cluster.zk, &place.group, session_timeout, &Credentials::new())?;
     loop {
         let leader = detector.next().await?.map(row);
         ensure!(

@@ -2,7 +2,8 @@
 
 use anyhow::{ensure, Result};
 use bequest::etcd::WAL_BYTES_MIN;
-use bequest::{HeapTooSmall, Limits};
+use bequest::limits::HeapTooSmall;
+use bequest::Limits;
 
 use crate::logging::print;
 use crate::options::{format_size, LimitOptions};
@@ -21,8 +22,8 @@ impl Snapshots {
 
     pub(crate) fn default_limits(self) -> Limits {
         match self {
-            Self::InZooKeeper => bequest::default_limits(),
-            Self::InStore => bequest::default_limits_with_store(),
+            Self::InZooKeeper => bequest::limits::default_limits(),
+            Self::InStore => bequest::limits::default_limits_with_store(),
         }
     }
 
@@ -32,16 +33,16 @@ impl Snapshots {
 
     fn heap_bytes(self, limits: &Limits) -> u64 {
         match self {
-            Self::InZooKeeper => bequest::zookeeper_heap_bytes(limits),
-            Self::InStore => bequest::zookeeper_heap_bytes_with_store(limits),
+            Self::InZooKeeper => bequest::limits::zookeeper_heap_bytes(limits),
+            Self::InStore => bequest::limits::zookeeper_heap_bytes_with_store(limits),
         }
     }
 
     /// Replaces those of `limits` that depend on the heap.
     fn fit(self, limits: &Limits, heap_bytes: u64) -> Result<Limits, HeapTooSmall> {
         match self {
-            Self::InZooKeeper => bequest::limits_for_zookeeper_heap(heap_bytes),
-            Self::InStore => bequest::limits_for_zookeeper_heap_with_store(heap_bytes)
+            Self::InZooKeeper => bequest::limits::limits_for_zookeeper_heap(heap_bytes),
+            Self::InStore => bequest::limits::limits_for_zookeeper_heap_with_store(heap_bytes)
                 .map(|derived| Limits { state_bytes: limits.state_bytes, ..derived }),
         }
     }

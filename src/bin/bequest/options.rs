@@ -140,10 +140,15 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_FORWARD")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     pub(crate) forward: bool,
-    /// Suspect a silent leader after this time, which is 30ms if omitted. Set it on every node.
+    /// Suspect a silent leader after this time, or `off`. The flag alone means 30ms. Both nodes must enable it.
+    /// Without the flag it is 60ms, or off if --election-timeout is above its default or at most 60ms.
     #[arg(long, value_name = "TIME", value_parser = fast_failover, env = "BEQUEST_FAST_FAILOVER")]
-    #[arg(num_args = 0..=1, default_value = "off", default_missing_value = "on")]
-    pub(crate) fast_failover: TimeOrOff,
+    #[arg(num_args = 0..=1, default_missing_value = "on")]
+    fast_failover: Option<TimeOrOff>,
+    /// Move leadership to the node whose ZooKeeper transactions are clearly faster. Set it on every node.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_LEAD_NEAR_ZOOKEEPER")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    pub(crate) lead_near_zookeeper: bool,
     /// Take a snapshot once replaying the WAL would take longer than restoring the state. If false, only the WAL limits
     /// trigger snapshots.
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_EARLY_SNAPSHOTS")]
@@ -161,6 +166,12 @@ pub(crate) struct Serve {
     pub(crate) response_bytes: Option<usize>,
     #[command(flatten)]
     pub(crate) security: Box<security::NodeSecurity>,
+}
+
+impl Serve {
+    pub(crate) fn fast_failover(&self) -> TimeOrOff {
+        self.fast_failover.unwrap_or_else(|| time::fast_failover_default(self.election_timeout))
+    }
 }
 
 #[derive(Args)]
@@ -286,14 +297,18 @@ mod tests {
     fn fast_failover_is_a_switch_or_a_time() {
         let base = "bequest serve --zk zk://h:1/p --node 1 --listen h:2 --http h:3 --data-dir d";
         for (flag, millis) in [
-            ("", None),
+            ("", Some(60)),
+            (" --election-timeout 61ms", Some(60)),
+            (" --election-timeout 60ms", None),
+            (" --election-timeout 151ms", None),
+            (" --election-timeout 1s --fast-failover", Some(30)),
             (" --fast-failover=off", None),
             (" --fast-failover --forward", Some(30)),
             (" --fast-failover=true", Some(30)),
             (" --fast-failover 45ms", Some(45)),
         ] {
             let Command::Serve(serve) = parse(&format!("{base}{flag}")) else { panic!("serve") };
-            assert_eq!(serve.fast_failover, millis.map(Duration::from_millis), "{flag:?}");
+            assert_eq!(serve.fast_failover(), millis.map(Duration::from_millis), "{flag:?}");
         }
         assert!(fast_failover("30").is_err_and(|message| message.contains("ms")));
     }

@@ -1,8 +1,8 @@
 //! `bequest secure`: restricts a cluster's znodes to the current ZooKeeper credentials.
 
 use anyhow::Result;
+use bequest::config::Address;
 use bequest::security::secure_zookeeper;
-use bequest::Address;
 
 use crate::logging::print;
 use crate::options::Secure;

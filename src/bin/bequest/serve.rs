@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure, Context, Result};
+use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::{DiskSync, Group, GroupError, JoinError, Node, PortServer};
+use bequest::{Group, GroupError, JoinError, Node, PortServer};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
 
@@ -109,27 +110,24 @@ async fn start(options: &Serve, security: &Security, http: &str, service: &Servi
     let Serve { place, node, listen, advertise, data_dir, election_timeout, beat, session_timeout, sync_disk, .. } =
         options;
     let mut builder =
-        Node::builder(*node).keeper(&place.cluster.zk).listen(listen).client_address(http).data_dir(data_dir);
+        Node::builder(*node).zookeeper(&place.cluster.zk).listen(listen).client_address(http).data_dir(data_dir);
     if let Some(advertise) = advertise {
         builder = builder.advertise(advertise);
     }
     if let Some(tls) = &security.peers {
         builder = builder.peer_tls(tls.clone());
     }
-    if let Some(timeout) = options.fast_failover {
+    if let Some(timeout) = options.fast_failover() {
         builder = builder.fast_failover(timeout);
     }
     let node = builder
+        .lead_near_zookeeper(options.lead_near_zookeeper)
         .early_snapshots(options.early_snapshots)
         .log_memory(options.log_memory)
-        .configure(|config| {
-            config.election_timeout = *election_timeout;
-            config.beat = *beat;
-            config.session_timeout = *session_timeout;
-            if *sync_disk {
-                config.disk_sync = DiskSync::BeforeAcknowledging;
-            }
-        })
+        .election_timeout(*election_timeout)
+        .heartbeat_interval(*beat)
+        .session_timeout(*session_timeout)
+        .disk_sync(if *sync_disk { DiskSync::BeforeAcknowledging } else { DiskSync::Background })
         .open()
         .await?;
     service.connected();
@@ -140,7 +138,7 @@ async fn start(options: &Serve, security: &Security, http: &str, service: &Servi
     });
     let refused = || format!("cannot join group={} at {}", place.group, place.cluster.without_credentials());
     let group = joined.with_context(refused)?;
-    let limit = group.limits().state_bytes;
+    let limit = group.client().status().limits.state_bytes;
     if options::state_bytes_variable().is_some_and(|wanted| wanted != limit) {
         let limit = format_size(limit);
         tracing::warn!(%limit, "ignoring BEQUEST_STATE_BYTES: change the group's limit with `bequest group limits`");
@@ -157,8 +155,9 @@ async fn join(node: &Node, options: &Serve, security: &Security, service: &Servi
     }
     let etcd = Etcd::join_with(node, name, with_login(etcd_config(options), &security.clients)).await?;
     let group = etcd.group().clone();
-    if group.limits().wal_bytes < etcd::WAL_BYTES_MIN {
-        let (limit, needed) = (format_size(group.limits().wal_bytes), format_size(etcd::WAL_BYTES_MIN));
+    let wal_bytes = group.client().status().limits.wal_bytes;
+    if wal_bytes < etcd::WAL_BYTES_MIN {
+        let (limit, needed) = (format_size(wal_bytes), format_size(etcd::WAL_BYTES_MIN));
         tracing::warn!(%limit, %needed, "the WAL is too small for large requests; raise it with `bequest group limits`");
     }
     service.joined_etcd(etcd);
@@ -199,7 +198,7 @@ async fn shut_down(node: Node, service: &Service, port: &PortServer) -> Result<(
 
 /// Waits until the group stops. Returns the cause if the node was removed, the group was deleted, or its store failed.
 async fn must_exit(group: &Group, is_etcd: bool) -> Option<anyhow::Error> {
-    let error = group.watch_status().wait_for(|status| status.stopped.is_some()).await?.stopped?;
+    let error = group.client().wait_for_status(|status| status.stopped.is_some()).await?.stopped?;
     match error {
         GroupError::NotAVoter { .. } | GroupError::Removed { .. } | GroupError::Deleted { .. } => {
             Some(with_remedy(error, group.name()))

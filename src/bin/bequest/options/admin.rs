@@ -170,12 +170,12 @@ pub(crate) struct Format {
 
 /// Only `init` reads limits from the environment. In `group limits`, an old variable would undo earlier changes.
 fn with_init_defaults(arg: Arg) -> Arg {
-    let defaults = bequest::default_limits();
+    let defaults = bequest::limits::default_limits();
     let (variable, default) = match arg.get_id().as_str() {
         "wal_bytes" => ("BEQUEST_WAL_BYTES", format_size(defaults.wal_bytes)),
         "wal_segments" => ("BEQUEST_WAL_SEGMENTS", defaults.wal_segments.to_string()),
         "state_bytes" => {
-            let with_store = format_size(bequest::default_limits_with_store().state_bytes);
+            let with_store = format_size(bequest::limits::default_limits_with_store().state_bytes);
             (
                 "BEQUEST_STATE_BYTES",
                 format!("{}, or {with_store} with --snapshot-store", format_size(defaults.state_bytes)),

@@ -1,6 +1,6 @@
 //! Options that select a cluster and a group.
 
-use bequest::Address;
+use bequest::config::Address;
 use clap::Args;
 
 use super::values;

@@ -9,8 +9,8 @@ mod number;
 
 use std::path::PathBuf;
 
+use bequest::config::{StoreLocation, StoreLocationError};
 use bequest::endpoint::clean;
-use bequest::{StoreLocation, StoreLocationError};
 
 pub(crate) use address::{http_advertised, http_listen, peer_address};
 pub(crate) use log::{log_filter, log_format, LogFilter, LogFormat};

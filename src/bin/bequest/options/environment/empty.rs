@@ -2,8 +2,8 @@
 
 use std::ffi::OsStr;
 
+use bequest::config::Address;
 use bequest::endpoint::clean;
-use bequest::Address;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, Error};
 

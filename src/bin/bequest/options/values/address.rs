@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use bequest::{endpoint, ConfigError};
+use bequest::config::ConfigError;
+use bequest::endpoint;
 
 /// Parses a peer address. The node's configuration check validates the host and the port.
 pub(crate) fn peer_address(text: &str) -> Result<String, String> {
