@@ -2,7 +2,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use bequest::{DetectedLeader, LeaderDetector};
+use bequest::election::{DetectedLeader, LeaderDetector};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -17,7 +17,7 @@ impl bequest::TypedStateMachine for Counter {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let zk = std::env::var("ZK").map_err(|_| "set ZK to zk://HOST:PORT/PATH")?;
-    let node = bequest::Node::builder(1).keeper(zk).listen("127.0.0.1:0").data_dir("counter-data").open().await?;
+    let node = bequest::Node::builder(1).zookeeper(zk).listen("127.0.0.1:0").data_dir("counter-data").open().await?;
     let counter = node.join_typed("counter", Counter(0)).await?;
     println!("sum: {}", counter.propose(5).await?.answer);
     println!("read: {}", counter.read(()).await?);

@@ -1,6 +1,9 @@
-//! `counter.rs` with the byte-level `StateMachine` trait. Run it with a ZooKeeper address like
-//! `zk://127.0.0.1:2181/demo`, an address for the peer port like `127.0.0.1:7001`, and a directory.
-use bequest::{MachineError, Node, Restore, Role, Snapshot, StateMachine};
+//! `counter.rs` with the byte-level `StateMachine` trait, and with the group created through the library.
+//!
+//! Run `embed zk://127.0.0.1:2181/demo` once to create the group. Then each run with two more arguments, an address for
+//! the peer port like `127.0.0.1:7001` and a directory, adds 5.
+use bequest::admin::GroupBuilder;
+use bequest::{Admin, MachineError, Node, Restore, Snapshot, StateMachine};
 use bytes::Bytes;
 
 /// Commands are numbers to add; every response is the sum.
@@ -46,17 +49,19 @@ impl Restore for Restored<'_> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [zookeeper, listen, dir] = &arguments[..] else { return Err("usage: embed ZOOKEEPER LISTEN DIR".into()) };
-    // For a first try only. A service creates its group once, at installation: creating it at startup would turn a
-    // mistyped ZooKeeper path into a new, empty group.
-    if std::fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none()) {
-        bequest::bootstrap(zookeeper, "counter", &[1, 2], bequest::default_limits()).await?;
+    match &arguments[..] {
+        // A separate step, because at startup it would turn a mistyped ZooKeeper path into a new, empty group.
+        [zookeeper] => {
+            Admin::connect(zookeeper).await?.create(GroupBuilder::new("counter", &[1, 2])).await?;
+        }
+        [zookeeper, listen, dir] => {
+            let node = Node::builder(1).zookeeper(zookeeper).listen(listen).data_dir(dir).open().await?;
+            let client = node.join("counter", Counter::default()).await?.client();
+            println!("sum: {}", String::from_utf8_lossy(&client.propose("5").await?.answer));
+            println!("read: {}", String::from_utf8_lossy(&client.read("").await?));
+            node.shutdown().await?;
+        }
+        _ => return Err("usage: embed ZOOKEEPER [LISTEN DIR]".into()),
     }
-    let node = Node::builder(1).keeper(zookeeper).listen(listen).data_dir(dir).open().await?;
-    let group = node.join("counter", Counter::default()).await?;
-    // Only the leader serves proposals, so a follower waits here until it takes over.
-    group.watch_status().wait_for(|status| matches!(status.role, Role::Leader | Role::Stopped)).await;
-    println!("sum: {}", String::from_utf8_lossy(&group.propose("5").await?));
-    println!("read: {}", String::from_utf8_lossy(&group.read("").await?));
-    Ok(node.shutdown().await?)
+    Ok(())
 }

@@ -35,13 +35,13 @@ async fn main() -> Result<(), Error> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [zk, id, peer, listen, dir] = &arguments[..] else { return Err("usage: master ZK ID PEER LISTEN DIR".into()) };
     let listener = TcpListener::bind(listen).await?;
-    let builder = Node::builder(id.parse()?).keeper(zk).listen(peer).data_dir(dir);
+    let builder = Node::builder(id.parse()?).zookeeper(zk).listen(peer).data_dir(dir);
     // Agents learn this address from ZooKeeper.
     let node = builder.client_address(listener.local_addr()?.to_string()).open().await?;
     let registry = node.join_typed("masters", Registry::default()).await?;
     loop {
         println!("standby");
-        let leadership = registry.group().election().leadership().await?;
+        let leadership = registry.client().election().leadership().await?;
         tokio::select! {
             served = serve(&listener, &registry, leadership.token()) => served?,
             () = leadership.lost() => {}

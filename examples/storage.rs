@@ -45,7 +45,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [zk, id, peer, http, dir] = &arguments[..] else { return Err("usage: storage ZK ID PEER HTTP DIR".into()) };
     let listener = tokio::net::TcpListener::bind(http).await?;
-    let node = Node::builder(id.parse()?).keeper(zk).listen(peer).data_dir(dir).open().await?;
+    let node = Node::builder(id.parse()?).zookeeper(zk).listen(peer).data_dir(dir).open().await?;
     let objects = node.join_typed("objects", Objects::default()).await?;
     println!("listening on {}", listener.local_addr()?);
     let routes = Router::new().route("/{name}", get(read).post(append)).with_state(objects);

@@ -15,6 +15,7 @@ async fn the_first_example_counts_across_lives_of_its_only_node() -> Result<(), 
     // `cargo test` builds it beside the tests; `cargo test --test embed` alone does not.
     assert!(example.exists(), "{} is missing: run `cargo build --example embed` first", example.display());
     let address = format!("zk://{}/a/new/path", server.address());
+    assert!(Command::new(&example).arg(&address).status()?.success(), "the group is created");
     let run = |life: u32| {
         let listen = format!("127.0.0.1:{}", free_port([127, 0, 0, 1].into())?);
         // In its third life with an empty disk.
