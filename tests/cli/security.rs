@@ -2,6 +2,7 @@
 
 mod certificates;
 mod clients;
+mod embedded;
 mod etcd;
 mod files;
 mod formats;
