@@ -59,7 +59,11 @@ fn http_addresses(port: Option<u16>) -> Result<Option<[SocketAddr; 2]>> {
 /// Starts the cluster and supervises it. Returns only on failure.
 async fn run(installation: Installation, addresses: Option<[SocketAddr; 2]>, dir: &Path, options: &Dev) -> Result<()> {
     print(&format!("Starting ZooKeeper and two nodes in {}", dir.display()));
-    let zookeeper = ZooKeeperServer::builder().installation(installation).heap_mb(HEAP_MIB).dir(dir.join("zookeeper"));
+    let zookeeper = ZooKeeperServer::builder()
+        .installation(installation)
+        .shipped_settings()
+        .heap_mb(HEAP_MIB)
+        .dir(dir.join("zookeeper"));
     let mut zookeeper = zookeeper.start().await?;
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let mut cluster = Cluster::new(&program, &format!("zk://{}/dev", zookeeper.address()), dir)?;
