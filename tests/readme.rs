@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const README: &str = include_str!("../README.md");
 
-fn pages_in(folder: &str) -> Vec<PathBuf> {
+fn files_in(folder: &str, extension: &str) -> Vec<PathBuf> {
     let entries = Path::new(ROOT).join(folder).read_dir().expect("a folder");
     let paths = entries.map(|entry| entry.expect("an entry").path());
-    paths.filter(|path| path.extension().is_some_and(|extension| extension == "md")).collect()
+    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
 fn manual() -> Vec<PathBuf> {
-    ["docs", "docs/guides", "docs/reference", "docs/internals"].map(pages_in).concat()
+    ["docs", "docs/guides", "docs/reference", "docs/internals"].map(|folder| files_in(folder, "md")).concat()
 }
 
 fn pages() -> Vec<PathBuf> {
-    [pages_in(""), manual()].concat()
+    [files_in("", "md"), manual()].concat()
 }
 
 /// A page without its code blocks.
@@ -31,14 +31,19 @@ fn anchor(line: &str) -> Option<String> {
 }
 
 #[test]
-fn the_readme_example_is_an_excerpt_of_compiled_code() {
+fn rust_code_is_an_excerpt_of_compiled_code() {
+    let read = |path: &PathBuf| std::fs::read_to_string(path).expect("a readable file");
     let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
-    let example = unindented(include_str!("../examples/counter.rs"));
-    let blocks: Vec<&str> = README.split("```").filter_map(|block| block.strip_prefix("rust\n")).collect();
-    assert!(!blocks.is_empty(), "the README has no example");
-    for block in blocks {
-        assert!(example.contains(&unindented(block)), "not in examples/counter.rs:\n{block}");
+    let files = [files_in("examples", "rs"), files_in("tests/cli/tutorial", "rs")].concat();
+    let sources: Vec<String> = files.iter().map(|file| unindented(&read(file))).collect();
+    let mut checked = 0;
+    for page in pages() {
+        for block in read(&page).split("```").filter_map(|block| block.strip_prefix("rust\n")).map(unindented) {
+            assert!(sources.iter().any(|source| source.contains(&block)), "{}: not compiled:\n{block}", page.display());
+            checked += 1;
+        }
     }
+    assert!(checked > 15, "only {checked} blocks were found");
 }
 
 #[test]

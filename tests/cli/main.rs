@@ -22,3 +22,4 @@ mod security;
 mod settings;
 mod single;
 mod store_admin;
+mod tutorial;
