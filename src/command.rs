@@ -12,7 +12,7 @@ use prost::Message;
 /// Bytes by which an encoded command may be longer than the data it carries.
 pub const COMMAND_OVERHEAD_BYTES_MAX: usize = 64;
 
-/// The maximum size of a command in a group of level 2, in bytes. See `Group::proposal_bytes_max`.
+/// The maximum size of a command in a group of level 2, in bytes. See `Client::proposal_bytes_max`.
 pub const LARGE_PROPOSAL_BYTES_MAX: usize = 8 << 20;
 
 /// The maximum size of an encoded command that is logged in parts.

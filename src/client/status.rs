@@ -156,6 +156,11 @@ impl Status {
         self.leader.as_ref().filter(|_| matches!(self.mode, Mode::Full | Mode::Solo))
     }
 
+    /// Returns whether a leader serves, and this node is linked to every other member.
+    pub fn is_fully_linked(&self) -> bool {
+        self.mode == Mode::Full
+    }
+
     /// Returns whether the state has reached 80% of its limit.
     pub fn is_state_nearly_full(&self) -> bool {
         self.is_state_nearly_full

@@ -47,14 +47,15 @@ impl Monitor {
         lock(&self.groups).push((name.to_owned(), status));
     }
 
-    /// Returns all metrics in Prometheus's text format, to be served as [`METRICS_CONTENT_TYPE`](super::METRICS_CONTENT_TYPE).
+    /// Returns all metrics in Prometheus's text format, to be served as
+    /// [`METRICS_CONTENT_TYPE`](crate::monitor::METRICS_CONTENT_TYPE).
     pub fn metrics(&self) -> String {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self.clone()));
         encode_text(&registry)
     }
 
-    /// Returns the node's current state. [`Page::new`](super::Page::new) renders it.
+    /// Returns the node's current state. [`Page::new`](crate::monitor::Page::new) renders it.
     pub fn overview(&self) -> Overview {
         self.sample(|_| ()).0
     }

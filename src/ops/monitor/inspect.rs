@@ -27,7 +27,8 @@ impl Inspection {
     }
 }
 
-/// Describes one group. No node has to be running. The data is not verified; [`doctor`](super::doctor()) does that.
+/// Describes one group. No node has to be running. The data is not verified;
+/// [`doctor`](crate::monitor::doctor()) does that.
 ///
 /// # Errors
 /// If the group does not exist, has been deleted or cannot be read.
