@@ -64,7 +64,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "BYTES")]
     wal_bytes: Option<u64>,
     /// WAL limit in segments.
-    #[arg(long, value_name = "SEGMENTS", default_value_t = bequest::default_limits().wal_segments)]
+    #[arg(long, value_name = "SEGMENTS", default_value_t = bequest::limits::default_limits().wal_segments)]
     pub(crate) wal_segments: u64,
     /// Session timeout of the nodes; step g pauses the leader for longer than this. 2s by default, and 4s with --zk.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
@@ -93,8 +93,11 @@ pub(crate) const PADDED_WAL_BYTES_MAX: u64 = 64 << 20;
 impl Options {
     /// The WAL size limit. The default grows with the state, so that a large state is not snapshotted continuously.
     pub(crate) fn wal_bytes(&self) -> u64 {
-        let max =
-            if self.snapshot_store.is_some() { PADDED_WAL_BYTES_MAX } else { bequest::default_limits().wal_bytes };
+        let max = if self.snapshot_store.is_some() {
+            PADDED_WAL_BYTES_MAX
+        } else {
+            bequest::limits::default_limits().wal_bytes
+        };
         self.wal_bytes.unwrap_or(self.state_bytes.clamp(DEFAULT_WAL_BYTES_MIN, max))
     }
 

@@ -147,7 +147,7 @@ fn heap_mb(options: &Options) -> u32 {
 
 /// Of a group that has so much, and what clients write beside it.
 fn state_limit(state_bytes: u64) -> u64 {
-    (state_bytes + state_bytes / 4).max(bequest::default_limits().state_bytes)
+    (state_bytes + state_bytes / 4).max(bequest::limits::default_limits().state_bytes)
 }
 
 impl World for Processes {

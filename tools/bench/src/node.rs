@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest::{Client, DiskSync, Group, Mode, Node, Role};
+use bequest::admin::GroupBuilder;
+use bequest::config::DiskSync;
+use bequest::{Admin, Client, Group, Limits, Node, ReplicaRole, Status};
 use bequest_harness::free_port;
 use bequest_storage::{kv_answer, kv_response, KvAnswer, KvCommand, KvQuery, KvResponse};
 use prost::Message;
@@ -43,15 +45,18 @@ pub(crate) enum Order {
 /// What it answers.
 pub(crate) type Report = Result<Measured, String>;
 
+/// Creates a group of the nodes 1 and 2.
+pub(crate) async fn create(zk: &str, name: &str, limits: Limits) -> Result<()> {
+    Admin::connect(zk).await?.create(GroupBuilder::new(name, &[1, 2]).limits(limits).level(1)).await?;
+    Ok(())
+}
+
 /// Opens a node and joins the group.
 pub(crate) async fn open(id: u64, place: &Place) -> Result<(Node, Group)> {
     let port = free_port([127, 0, 0, 1].into())?;
     let synced = if place.synced { DiskSync::BeforeAcknowledging } else { DiskSync::Background };
-    let builder = Node::builder(id).keeper(&place.keeper).listen(format!("127.0.0.1:{port}")).data_dir(&place.disk);
-    let builder = builder.configure(|config| {
-        config.disk_sync = synced;
-        config.proposal_bytes_in_flight = PROPOSAL_BYTES_IN_FLIGHT;
-    });
+    let builder = Node::builder(id).zookeeper(&place.keeper).listen(format!("127.0.0.1:{port}")).data_dir(&place.disk);
+    let builder = builder.disk_sync(synced).proposal_bytes_in_flight(PROPOSAL_BYTES_IN_FLIGHT);
     let builder = if place.fast_failover { builder.fast_failover(FAST_FAILOVER) } else { builder };
     let builder = match &place.tls {
         Some(dir) => crate::tls::node(builder, id, dir)?,
@@ -65,17 +70,17 @@ pub(crate) async fn open(id: u64, place: &Place) -> Result<(Node, Group)> {
 /// The leader's process: does what it is told over the connection it makes, and ends with it.
 pub(crate) async fn lead(place: &Place) -> Result<()> {
     let (node, group) = open(1, place).await?;
-    take_orders(group, Role::Leader, place).await?;
+    take_orders(group, ReplicaRole::Leader, place).await?;
     Ok(node.shutdown().await?)
 }
 
 /// Executes orders while in `role`, until the control connection closes.
-async fn take_orders(group: Group, role: Role, place: &Place) -> Result<()> {
+async fn take_orders(group: Group, role: ReplicaRole, place: &Place) -> Result<()> {
     let Some(control) = place.control else { return std::future::pending().await };
-    wait_for(&group, |group| group.status().role == role).await.with_context(|| format!("no role {role:?}"))?;
+    wait_for(&group, |status| status.role == role).await.with_context(|| format!("no role {role:?}"))?;
     let (orders, mut answers) = TcpStream::connect(control).await?.into_split();
     let mut orders = BufReader::new(orders).lines();
-    let client = (role == Role::Follower).then(|| group.client());
+    let client = (role == ReplicaRole::Follower).then(|| group.client());
     let target = Arc::new(Library { group, client, values: Values::new(place.seed) });
     let numbers = Arc::<AtomicU64>::default();
     while let Some(line) = orders.next_line().await? {
@@ -87,18 +92,18 @@ async fn take_orders(group: Group, role: Role, place: &Place) -> Result<()> {
     Ok(())
 }
 
-async fn obey(target: &Arc<Library>, role: Role, numbers: &Arc<AtomicU64>, order: Order) -> Result<Measured> {
+async fn obey(target: &Arc<Library>, role: ReplicaRole, numbers: &Arc<AtomicU64>, order: Order) -> Result<Measured> {
     // Also after a leadership that the other node gives back.
-    let full = |group: &Group| group.status().role == role && group.status().mode == Mode::Full;
+    let full = |status: &Status| status.role == role && status.is_fully_linked();
     wait_for(&target.group, full).await.context("the nodes did not connect")?;
     match order {
         Order::Pair => {}
         Order::Fill => load::fill(target, numbers, keys(READ_BYTES), READ_BYTES).await?,
         Order::Measure(case, timing) => {
-            let term = target.group.status().term;
+            let term = target.group.client().status().term;
             let mut measured = load::measure(target, numbers, case, timing).await?;
             // A client handle hides failovers, but a follower that led for a while has not measured forwarding.
-            let changes = target.group.status().term - term;
+            let changes = target.group.client().status().term - term;
             if target.client.is_some() && changes > 0 {
                 measured.errors.insert("the leader changed".to_owned(), changes);
             }
@@ -108,22 +113,16 @@ async fn obey(target: &Arc<Library>, role: Role, numbers: &Arc<AtomicU64>, order
     Ok(Measured::default())
 }
 
-async fn wait_for(group: &Group, holds: impl Fn(&Group) -> bool) -> Result<()> {
-    let mut watch = group.watch_status();
-    let held = async {
-        while !holds(group) {
-            watch.changed().await.context("the node has shut down")?;
-        }
-        Ok(())
-    };
-    tokio::time::timeout(START_LIMIT, held).await?
+pub(crate) async fn wait_for(group: &Group, holds: impl Fn(&Status) -> bool) -> Result<()> {
+    let status = tokio::time::timeout(START_LIMIT, group.client().wait_for_status(holds)).await?;
+    status.map(drop).context("the node has shut down")
 }
 
 /// The follower's process. It exits with its parent or its control connection.
 pub(crate) async fn follow(place: &Place) -> Result<()> {
     let (node, group) = open(2, place).await?;
     tokio::select! {
-        result = take_orders(group.clone(), Role::Follower, place) => result?,
+        result = take_orders(group.clone(), ReplicaRole::Follower, place) => result?,
         () = stay_follower(&group) => {}
     }
     Ok(node.shutdown().await?)
@@ -134,10 +133,10 @@ async fn stay_follower(group: &Group) {
     let parent = rustix::process::getppid();
     while rustix::process::getppid() == parent {
         tokio::time::sleep(POLL).await;
-        let status = group.status();
-        if status.role == Role::Leader && status.mode == Mode::Full {
+        let status = group.client().status();
+        if status.role == ReplicaRole::Leader && status.is_fully_linked() {
             // Refused means that it goes on leading until the next try.
-            let _ = group.hand_over().await;
+            let _ = group.client().election().resign().await;
         }
     }
 }

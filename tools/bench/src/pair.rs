@@ -4,7 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bequest::{bootstrap, default_limits, Limits};
+use bequest::limits::default_limits;
+use bequest::Limits;
 use bequest_harness::Process;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -28,7 +29,7 @@ impl Pair {
     /// Creates a group of two at `keeper`, starts both nodes and waits until they are linked.
     pub(crate) async fn start(keeper: String, synced: bool, tls: Option<&Path>, dir: &Path, seed: u64) -> Result<Self> {
         let limits = Limits { wal_bytes: WAL_BYTES, ..default_limits() };
-        bootstrap(&keeper, GROUP, &[1, 2], limits).await?;
+        crate::node::create(&keeper, GROUP, limits).await?;
         let place = |name: &str| Place {
             keeper: keeper.clone(),
             disk: dir.join(name),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Context, Result};
-use bequest::default_limits;
+use bequest::limits::default_limits;
 use bequest_harness::client::{Client, RequestError, Status};
 use bequest_harness::report::Html;
 use bequest_harness::stats::Spread;

@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest::{bootstrap, default_limits, Group, Mode, ProposeError, Role};
+use bequest::limits::default_limits;
+use bequest::{Group, ProposeError, ReplicaRole, Status};
 use bequest_harness::report::{nines, plot, Html, Line};
 use bequest_harness::stats::{percentile, Latencies};
 use bequest_harness::{four_letter_word, Process, ZooKeeperServer};
@@ -191,7 +192,7 @@ async fn sample(
     follower: &Process,
     before: Sample,
 ) -> Sample {
-    let status = group.status();
+    let status = group.client().status();
     // On a busy machine ZooKeeper may be silent for too long: the numbers before stay.
     let text = four_letter_word(server.address(), "mntr").await.unwrap_or_default();
     let number = |name: &str, before: u64| {
@@ -329,7 +330,7 @@ pub(crate) async fn measure(
 ) -> Result<Steady> {
     let server = start_warm(options, dir).await?;
     let zk = format!("zk://{}{CHROOT}", server.address());
-    bootstrap(&zk, GROUP, &[1, 2], default_limits()).await?;
+    node::create(&zk, GROUP, default_limits()).await?;
     let place = |disk: &str| Place {
         keeper: zk.clone(),
         disk: dir.join(disk),
@@ -340,25 +341,25 @@ pub(crate) async fn measure(
         seed: 0,
     };
     let (node, group) = node::open(1, &place("leader")).await?;
-    let leads = async { drop(group.watch_status().wait_for(|status| status.role == Role::Leader).await) };
-    tokio::time::timeout(START_LIMIT, leads).await.context("the node did not become leader")?;
+    node::wait_for(&group, |status| status.role == ReplicaRole::Leader)
+        .await
+        .context("the node did not become leader")?;
     let program = std::env::current_exe().context("cannot find this program")?;
     let follower = Process::builder(program).name("follow").args(arguments("follow", &place("follower")));
     let follower = follower.log(dir.join("follow.log")).spawn()?;
-    let full = async { drop(group.watch_status().wait_for(|status| status.mode == Mode::Full).await) };
-    tokio::time::timeout(START_LIMIT, full).await.context("the nodes did not connect")?;
+    node::wait_for(&group, Status::is_fully_linked).await.context("the nodes did not connect")?;
 
     let keys = (state / (KEY_BYTES + VALUE_BYTES)).max(1);
     // A failover during the fill counts, because it lengthens the fast timers for the rest of the run.
-    let won_before = group.status().successions;
+    let won_before = group.client().status().failovers;
     fill(&group, keys).await?;
     let (samples, uploads, counts) = load(length, &group, &server, &follower, keys).await?;
-    let status = group.status();
+    let status = group.client().status();
     // The follower transfers the leadership back, so this node wins one election for each loss.
-    let needless_failovers = status.successions - won_before + u64::from(status.role != Role::Leader);
-    let elections = Elections { fast_failover, successions: status.successions, needless_failovers };
+    let needless_failovers = status.failovers - won_before + u64::from(status.role != ReplicaRole::Leader);
+    let elections = Elections { fast_failover, successions: status.failovers, needless_failovers };
     let steady = sum(state, keys, length.as_secs_f64(), &samples, &uploads, &counts, elections);
-    if status.role == Role::Leader {
+    if status.role == ReplicaRole::Leader {
         node.shutdown().await?;
     }
     follower.kill().await?;

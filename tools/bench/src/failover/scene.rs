@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest::default_limits;
+use bequest::limits::default_limits;
 use bequest_harness::client::Succession;
 use bequest_harness::{longest_gap, network, node_program, Authority, Cluster, Ensemble, Etcd, ZooKeeperServer};
 

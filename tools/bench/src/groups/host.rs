@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest::{Group, Mode, Node, Role};
+use bequest::{Group, Node, ReplicaRole, Status};
 use bequest_harness::free_port;
 use bequest_storage::KvCommand;
 use clap::Args;
@@ -107,13 +107,10 @@ pub(crate) type Report = Result<Answer, String>;
 /// The process.
 pub(crate) async fn host(place: &Place) -> Result<()> {
     let port = free_port([127, 0, 0, 1].into())?;
-    let builder = Node::builder(place.id).keeper(&place.keeper).listen(format!("127.0.0.1:{port}"));
-    let builder = builder.data_dir(&place.disk).configure(|config| {
-        // What was answered counts until the core has heard of it.
-        config.proposals_in_flight = 2 * IN_FLIGHT_MAX;
-        config.proposal_bytes_in_flight = IN_FLIGHT_MAX * 1024;
-    });
-    let node = Arc::new(builder.open().await?);
+    let builder = Node::builder(place.id).zookeeper(&place.keeper).listen(format!("127.0.0.1:{port}"));
+    // What was answered counts until the core has heard of it.
+    let builder = builder.proposals_in_flight(2 * IN_FLIGHT_MAX).proposal_bytes_in_flight(IN_FLIGHT_MAX * 1024);
+    let node = Arc::new(builder.data_dir(&place.disk).open().await?);
     let groups = join(&node, place.groups).await?;
     let all = Arc::new(All { groups, values: Values::new(place.seed) });
     if place.id != 1 {
@@ -161,10 +158,10 @@ async fn give_back(all: Arc<All>) {
     loop {
         tokio::time::sleep(LOOK).await;
         for group in &all.groups {
-            let status = group.status();
-            if status.role == Role::Leader && status.mode == Mode::Full {
+            let status = group.client().status();
+            if status.role == ReplicaRole::Leader && status.is_fully_linked() {
                 // Refused means that it goes on leading until the next look.
-                let _ = group.hand_over().await;
+                let _ = group.client().election().resign().await;
             }
         }
     }
@@ -172,9 +169,9 @@ async fn give_back(all: Arc<All>) {
 
 async fn obey(all: &Arc<All>, numbers: &Arc<AtomicU64>, order: Order) -> Result<Answer> {
     match order {
-        Order::Lead => all.wait_for(|group| group.status().role == Role::Leader).await?,
+        Order::Lead => all.wait_for(|status| status.role == ReplicaRole::Leader).await?,
         Order::Pair => {
-            let full = |group: &Group| group.status().role == Role::Leader && group.status().mode == Mode::Full;
+            let full = |status: &Status| status.role == ReplicaRole::Leader && status.is_fully_linked();
             all.wait_for(full).await?;
         }
         Order::Measure(case, timing) => {
@@ -194,18 +191,15 @@ struct All {
 }
 
 impl All {
-    async fn wait_for(&self, holds: impl Fn(&Group) -> bool) -> Result<()> {
+    async fn wait_for(&self, holds: impl Fn(&Status) -> bool) -> Result<()> {
         let held = async {
             for group in &self.groups {
-                let mut watch = group.watch_status();
-                while !holds(group) {
-                    watch.changed().await.context("the node has shut down")?;
-                }
+                group.client().wait_for_status(&holds).await.context("the node has shut down")?;
             }
             anyhow::Ok(())
         };
         let waited = tokio::time::timeout(START_LIMIT, held).await;
-        let missing = || self.groups.iter().filter(|group| !holds(group)).count();
+        let missing = || self.groups.iter().filter(|group| !holds(&group.client().status())).count();
         waited.with_context(|| format!("{} of {} groups are not ready", missing(), self.groups.len()))?
     }
 

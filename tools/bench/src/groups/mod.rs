@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest::{bootstrap, default_limits};
+use bequest::limits::default_limits;
 use bequest_harness::stats::Spread;
 use bequest_harness::{four_letter_word, Process, ZooKeeperServer};
 use clap::Args;
@@ -279,7 +279,7 @@ async fn run(groups: usize, options: &Options, dir: &Path, seed: u64) -> Result<
 
 async fn create(zk: &str, groups: usize) -> Result<()> {
     // The first one makes the cluster.
-    bootstrap(zk, &name(0), &[1, 2], default_limits()).await?;
+    crate::node::create(zk, &name(0), default_limits()).await?;
     let next = Arc::new(AtomicUsize::new(1));
     let creators: Vec<_> = (0..CREATORS.min(groups))
         .map(|_| {
@@ -290,7 +290,7 @@ async fn create(zk: &str, groups: usize) -> Result<()> {
                     if group >= groups {
                         return anyhow::Ok(());
                     }
-                    bootstrap(&zk, &name(group), &[1, 2], default_limits()).await?;
+                    crate::node::create(&zk, &name(group), default_limits()).await?;
                 }
             })
         })

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use bequest::default_limits;
+use bequest::limits::default_limits;
 use bequest_harness::client::Client;
 use bequest_harness::stats::Spread;
 use bequest_harness::ZooKeeperServer;

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bequest::{default_limits, Limits};
+use bequest::limits::default_limits;
+use bequest::Limits;
 use bequest_harness::client::Client;
 use bequest_harness::{node_program, parse_duration_in, Cluster};
 use clap::Args;

@@ -110,7 +110,7 @@ impl Options {
         if self.common.quick {
             QUICK_WAL_BYTES
         } else {
-            bequest::default_limits().wal_bytes
+            bequest::limits::default_limits().wal_bytes
         }
     }
 }
