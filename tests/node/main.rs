@@ -2,6 +2,7 @@
 
 mod changes;
 mod client;
+mod compat;
 mod cores;
 mod counter;
 mod durable;
@@ -18,5 +19,6 @@ mod pair;
 mod refusals;
 mod store_admin;
 mod store_status;
+mod surface;
 mod typed;
 mod world;

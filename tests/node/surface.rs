@@ -1,0 +1,77 @@
+//! Checks the sources for the size of the documented API, and for uses of superseded calls.
+
+use std::path::{Path, PathBuf};
+
+const ROOT_NAMES_MAX: usize = 50;
+/// The superseded calls and types whose names nothing else has.
+const SUPERSEDED: [&str; 15] = [
+    ".keeper(",
+    "NodeConfig",
+    "bootstrap(",
+    "bootstrap_with(",
+    "::create_group",
+    ".create_group",
+    "GroupStatus",
+    "bequest::Role",
+    "watch_status(",
+    "store_status(",
+    "hand_over(",
+    "peer_counters(",
+    "with_session_timeout(",
+    "doctor_with_read_limit",
+    "bequest::default_limits",
+];
+
+/// Counts the names that the top-level `pub` items of a source file document.
+fn documented_names(source: &str) -> usize {
+    let (mut names, mut item) = (0, String::new());
+    for line in source.lines().filter(|line| !line.trim_start().starts_with("//")) {
+        item += line.trim();
+        // Only the last line of a top-level item ends like this without being indented.
+        if line.starts_with(' ') || !line.ends_with([';', '}']) {
+            continue;
+        }
+        let item = std::mem::take(&mut item);
+        names += match item.split_once("pub ") {
+            Some((attributes, _)) if attributes.contains("doc(hidden)") => 0,
+            Some((_, imports)) if imports.starts_with("use ") => {
+                assert!(!imports.contains('*'), "a glob cannot be counted: {item}");
+                imports.replace(",}", "}").split(',').count()
+            }
+            Some(_) => 1,
+            None => 0,
+        };
+    }
+    names
+}
+
+fn sources(path: &Path) -> Vec<PathBuf> {
+    match path.read_dir() {
+        Ok(entries) => entries.flat_map(|entry| sources(&entry.expect("an entry").path())).collect(),
+        Err(_) => {
+            path.extension().filter(|extension| *extension == "rs").map(|_| path.to_owned()).into_iter().collect()
+        }
+    }
+}
+
+#[test]
+fn the_crate_root_documents_at_most_fifty_names() {
+    let sample =
+        "mod a;\n#[doc(hidden)]\npub mod b;\npub mod c {\n    pub use d;\n}\npub use {\n    e::{F, G},\n    H,\n};";
+    assert_eq!(documented_names(sample), 4);
+    let names = documented_names(include_str!("../../src/lib.rs"));
+    println!("the crate root documents {names} names");
+    assert!((30..=ROOT_NAMES_MAX).contains(&names), "{names} names; put new ones in a module");
+}
+
+#[test]
+fn examples_and_programs_use_no_superseded_call() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let files = ["examples", "src/bin", "tools/bench/src"].map(|folder| sources(&root.join(folder))).concat();
+    assert!(files.len() > 50, "only {} files were found", files.len());
+    for file in files {
+        let source = std::fs::read_to_string(&file).expect("a readable file");
+        let found: Vec<_> = SUPERSEDED.iter().filter(|name| source.contains(*name)).collect();
+        assert!(found.is_empty(), "{} uses {found:?}; src/compat names the replacements", file.display());
+    }
+}
