@@ -5,6 +5,7 @@
 
 mod answer;
 mod auth;
+mod barrier;
 mod budget;
 mod call;
 mod caller;

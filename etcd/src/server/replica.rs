@@ -8,6 +8,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::barrier::Barriers;
 use super::budget::Budget;
 use super::config::ServerConfig;
 use super::errors;
@@ -48,6 +49,7 @@ pub(super) struct Replica {
     pub(super) snapshots: Arc<Budget>,
     pub(super) request_memory: Arc<Budget>,
     pub(super) response_memory: ResponseMemory,
+    barriers: Arc<Barriers>,
     lanes: [Arc<Semaphore>; 3],
 }
 
@@ -61,6 +63,7 @@ impl Replica {
             streams: Budget::new(config.streams_max),
             snapshots: Budget::new(SNAPSHOTS_MAX),
             request_memory: Budget::new(config.request_memory_bytes_max),
+            barriers: Barriers::new(backend.clone()),
             lanes: LANE_WIDTHS.map(|width| Arc::new(Semaphore::new(width))),
             response_memory,
             backend,
@@ -123,7 +126,7 @@ impl Replica {
     /// Returns once the store has every write that was acknowledged before the call.
     pub(super) async fn barrier(&self) -> Result<(), Status> {
         self.recover().await?;
-        self.await_backend(self.backend.barrier()).await
+        self.await_backend(self.barriers.pass()).await
     }
 
     /// Returns once the store is at least as new as anything that this node has shown before.

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,6 +29,10 @@ pub(crate) struct Log {
     pub(crate) unapplied: Mutex<Vec<Command>>,
     /// Without a leader, proposals and barriers wait.
     pub(crate) has_leader: watch::Sender<bool>,
+    /// The number of barriers that have found a leader. A proposal also counts.
+    pub(crate) barriers: AtomicUsize,
+    /// While this is set, a barrier waits after it has applied what was committed at its start.
+    pub(crate) holds_barriers: watch::Sender<bool>,
     /// Proposals fail with this, if it is set.
     pub(crate) failure: Mutex<Option<BackendError>>,
     _directory: tempfile::TempDir,
@@ -41,6 +46,8 @@ impl Log {
             state,
             unapplied: Mutex::default(),
             has_leader: watch::Sender::new(true),
+            barriers: AtomicUsize::new(0),
+            holds_barriers: watch::Sender::new(false),
             failure: Mutex::default(),
             _directory: directory,
         })
@@ -79,7 +86,8 @@ impl Backend for Log {
         Box::pin(async {
             self.has_leader.subscribe().wait_for(|has| *has).await.map(drop).or(Err(BackendError::Stopped))?;
             self.unapplied.lock().unwrap().drain(..).for_each(|command| self.run(command));
-            Ok(())
+            self.barriers.fetch_add(1, Relaxed);
+            self.holds_barriers.subscribe().wait_for(|holds| !holds).await.map(drop).or(Err(BackendError::Stopped))
         })
     }
 

@@ -1,5 +1,6 @@
 //! The server's router over a real store, without a network or a replicated log.
 
+mod barriers;
 mod calls;
 mod fixture;
 mod gateway;
