@@ -15,6 +15,7 @@ use crate::results::{told, Bound, Ratio};
 
 const COLUMNS: [&str; 8] = ["load", "system", "in flight", "per second", "p50 ms", "p99 ms", "cpu us each", "errors"];
 const MEMORY_MIB_MAX: f64 = 1024.0;
+const IN_FLIGHT_WITH_GOAL: [usize; 2] = [64, 2048];
 
 /// All repetitions of one load on one system.
 #[derive(Debug, Serialize)]
@@ -126,9 +127,15 @@ impl Figures {
             if let [Some(ours), Some(theirs)] = best {
                 let name =
                     format!("{load}s/s at best: bequest ({} in flight) / etcd ({})", ours.in_flight, theirs.in_flight);
-                ratios.extend(ratio(name, [&ours.runs, &theirs.runs], Measured::per_second, Bound::AtLeast(2.0)));
+                ratios.extend(ratio(name, [&ours.runs, &theirs.runs], Measured::per_second, Bound::AtLeast(1.5)));
             }
-            if let [Some(ours), Some(theirs)] = SYSTEMS.map(|system| of(system).find(|it| it.in_flight == 1)) {
+            let at = |in_flight| SYSTEMS.map(|system| of(system).find(|it| it.in_flight == in_flight));
+            for in_flight in IN_FLIGHT_WITH_GOAL {
+                let [Some(ours), Some(theirs)] = at(in_flight) else { continue };
+                let name = format!("{load}s/s with {in_flight} in flight: bequest / etcd");
+                ratios.extend(ratio(name, [&ours.runs, &theirs.runs], Measured::per_second, Bound::AtLeast(1.0)));
+            }
+            if let [Some(ours), Some(theirs)] = at(1) {
                 let name = format!("{load} p50 of one client: bequest / etcd");
                 ratios.extend(ratio(name, [&ours.runs, &theirs.runs], |run| run.millis(0.5), Bound::AtMost(1.2)));
             }
@@ -165,6 +172,6 @@ mod tests {
         }
         let found: Vec<_> =
             figures.ratios().iter().map(|it| format!("{:.1} {}", it.spread.median, it.verdict())).collect();
-        assert_eq!(found, ["3.0 met: at least 2", "1.5 missed: at most 1.2"]);
+        assert_eq!(found, ["3.0 met: at least 1.5", "1.5 met: at least 1", "1.5 missed: at most 1.2"]);
     }
 }

@@ -85,9 +85,8 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
     let etcd = etcd.args(settings.clone()).start().await?;
     let ensemble = Ensemble::builder(SERVERS).server(keeper(options.common.zookeeper.clone()));
     let ensemble = ensemble.dir(dir.join("zookeeper")).start().await?;
-    // As in the other benchmarks, because the server that a session draws would otherwise decide the latency.
     let zookeeper = &ensemble.servers()[ensemble.wait_for_leader().await?];
-    let mut cluster = Cluster::new(&program, &format!("zk://{}/etcd", zookeeper.address()), dir)?;
+    let mut cluster = Cluster::new(&program, &format!("zk://{}/etcd", ensemble.addresses()), dir)?;
     cluster.init(&["--api", "etcd"]).await?;
     cluster.start()?;
     cluster.wait_until_settled(SETTLE_TIMEOUT).await?;
@@ -102,10 +101,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
     let (plan, version) = (options.plan(), etcd.version().await?);
     let has_goals = version.starts_with("3.5.") && !options.common.quick;
     let about = vec![
-        format!(
-            "bequest: two nodes, connected to the leader of three ZooKeeper {} servers",
-            zookeeper.info().await?.version
-        ),
+        format!("bequest: two nodes on three ZooKeeper {} servers", zookeeper.info().await?.version),
         format!("etcd {version}: three members with {}", settings.join(" ")),
         format!(
             "one client process with {} connections to each leader; values of {READ_BYTES} bytes",
