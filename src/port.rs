@@ -4,6 +4,7 @@
 //! `admission` limits the connections, and `unread` the responses that wait for their clients.
 
 mod admission;
+mod batching;
 mod connection;
 mod overload;
 pub(crate) mod preface;

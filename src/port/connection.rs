@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 use tower::ServiceExt;
 
 use super::admission::Place;
+use super::batching::after_ready_tasks;
 use super::overload::Overload;
 use super::preface::Scanned;
 use super::request_body::RequestBody;
@@ -58,7 +59,7 @@ struct Connection {
 pub(super) async fn serve(port: Arc<Shared>, router: Router, stream: TcpStream, from: SocketAddr, place: Place) {
     let (abort, etcd) = (place.abort.clone(), bequest_etcd::Connection::default());
     tokio::select! {
-        () = Box::pin(run(port, router, stream, from, place, etcd.clone())) => {}
+        () = after_ready_tasks(Box::pin(run(port, router, stream, from, place, etcd.clone()))) => {}
         () = abort.notified() => {}
         () = etcd.evicted() => {}
     }
