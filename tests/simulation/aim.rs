@@ -38,8 +38,17 @@ const STEPS: [&[Step]; 4] = [
 
 // The last of them is for faults that seldom find what they need in steps that seldom come.
 const RARE: usize = STEPS.len() - 1;
-const RARE_FAULTS: [Fault; 6] =
-    [Fault::DiskWrite, Fault::DiskSync, Fault::DiskFull, Fault::Member, Fault::Older, Fault::Twin];
+const RARE_FAULTS: [Fault; 9] = [
+    Fault::DiskWrite,
+    Fault::DiskSync,
+    Fault::DiskFull,
+    Fault::Member,
+    Fault::Older,
+    Fault::Twin,
+    Fault::SilentServer,
+    Fault::SilentLeader,
+    Fault::SiteLoss,
+];
 
 /// Those that wait.
 #[derive(Debug, Default)]
@@ -84,10 +93,12 @@ impl World {
         let synced = place.and_then(|place| self.disks.get(&place)).is_none_or(|disk| disk.unsynced() == 0);
         let connection = self.processes.get(&pid).and_then(|process| process.keeper.connection);
         let connected = connection.is_some() && self.troubles.servers.is_empty();
+        let is_ensemble_whole = !self.keepers.down && self.troubles.servers.is_empty();
         let kind = |blow| match blow {
             Blow::Drawn(Fault::DiskWrite | Fault::DiskFull) => false,
             Blow::Drawn(Fault::DiskSync) => !synced,
             Blow::Drawn(Fault::Member) => connected,
+            Blow::Drawn(Fault::SilentServer | Fault::SilentLeader | Fault::SiteLoss) => is_ensemble_whole,
             Blow::Drawn(_) => true,
             _ => false,
         };

@@ -100,6 +100,10 @@ pub const IMPORTANT: &[&str] = &[
     "store: probe",
     "store: seconds until repaired",
     "stopped: damaged object",
+    "session abandoned",
+    "live znode replaced",
+    "zookeeper's leader silent",
+    "succession: the leader handed over because this node is nearer to zookeeper",
 ];
 
 impl Counts {

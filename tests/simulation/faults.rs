@@ -61,12 +61,12 @@ impl Aim {
         use mix::Fault::*;
         let Self { from, to, server, group, .. } = self;
         match fault {
-            KillAll | WipeAll | Outage | Election => "everybody".to_owned(),
-            Lag | Member => format!("server {server}"),
+            KillAll | WipeAll | Outage | Election | SilentLeader => "everybody".to_owned(),
+            Lag | Member | SilentServer => format!("server {server}"),
             Quota | Deny => format!("group {group}"),
             OneWay => format!("n{from} to n{to}"),
             Partition | Reject | Unlink => format!("n{from} and n{to}"),
-            Twin => format!("n{from}"),
+            Twin | SiteLoss => format!("n{from}"),
             _ => self.victim.map_or_else(|| "nobody".to_owned(), |(place, pid)| format!("{place}, {pid:?}")),
         }
     }
@@ -146,6 +146,7 @@ impl World {
             }
             (Member, _) => self.server_dies(roll, &aim),
             (Election, _) => self.servers_elect(roll),
+            (SilentServer | SilentLeader | SiteLoss, _) => self.trouble_site(roll, fault, &aim),
             (Deny, _) => self.deny(roll, &aim),
             (_, None) => {}
             (DiskWrite | DiskSync | DiskFull | Flip, Some((place, pid))) => {
@@ -183,6 +184,7 @@ impl World {
                 let notice = roll.random_range(1..SECOND * 2 / 5);
                 self.mute(pid, mute, notice);
             }
+            (Abandon, Some((_, pid))) => self.silence_session(roll, pid),
             (Expire, Some((_, pid))) => {
                 if let Some(session) = self.processes.get(&pid).and_then(|process| process.keeper.session) {
                     self.expire_session(session);

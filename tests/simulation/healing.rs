@@ -43,6 +43,9 @@ impl World {
             _ => "healed later",
         });
         self.must_converge();
+        if self.mix.site_distance > 0 {
+            self.must_settle();
+        }
         if self.mix.store.is_some() {
             self.must_repair();
             self.must_collect();

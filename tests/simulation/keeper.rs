@@ -64,6 +64,8 @@ pub struct Client {
     seals: BTreeSet<RequestId>,
     serve_at: Micros,
     arrive_at: Micros,
+    /// When it finds the connection dead, it opens a new session instead of resuming this one.
+    pub abandons_session: bool,
     pub silent_since: Option<Micros>,
     lost_at: Micros,
     reconnect_serial: u64,
@@ -80,6 +82,8 @@ pub struct Keepers {
     pub appends_dropped: BTreeSet<u64>,
     /// Nodes whose way to the servers is slow.
     pub dragged: BTreeSet<u64>,
+    /// The server that leads the ensemble.
+    pub leader: usize,
     /// What the distance to the ensemble adds to each way of a node.
     pub distances: BTreeMap<u64, Micros>,
     /// The servers get on with nothing until then.
@@ -116,6 +120,7 @@ impl Client {
             seals: BTreeSet::new(),
             serve_at: 0,
             arrive_at: 0,
+            abandons_session: false,
             silent_since: None,
             lost_at: 0,
             reconnect_serial: 0,
@@ -165,6 +170,9 @@ impl World {
             self.struck(Blow::GivenUp, pid);
         }
         let patience = if given_up { roll.random_range(1..20 * MILLI) } else { PATIENCE };
+        if matches!(&request, Request::Multi(ops) if ops.len() == 2 && ops[0].path().ends_with("/live")) {
+            self.counts.one("live znode replaced");
+        }
         let Some(client) = self.keeper(pid) else { return };
         if is_seal(&request) {
             client.seals.insert(id);

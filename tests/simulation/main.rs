@@ -48,6 +48,7 @@ mod schedules;
 mod sessions;
 mod shrink;
 mod shrunk;
+mod sites;
 mod steps;
 mod store;
 #[path = "../model/succession/mod.rs"]
@@ -67,7 +68,7 @@ use std::sync::Once;
 use decisions::Allowed;
 use shrink::{class, Ended, Trial};
 
-const SEEDS: u64 = mix::BASE_SEEDS + mix::EXTENSION_SEEDS + mix::STORE_SEEDS;
+const SEEDS: u64 = mix::BASE_SEEDS + mix::EXTENSION_SEEDS + mix::STORE_SEEDS + mix::SITE_SEEDS;
 const STEPS: u64 = 5_000;
 const THREADS: usize = 2;
 // So many failures, each of its own kind, are shrunk.
@@ -168,7 +169,8 @@ fn one_seed() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10).chain(SEEDS - 4..SEEDS) {
+    let last_blocks = SEEDS - mix::SITE_SEEDS - 4..SEEDS - mix::SITE_SEEDS + 2;
+    for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10).chain(last_blocks) {
         // Whether its trace is kept makes no difference either.
         let (first, second) = (of_seed(seed).run(false), of_seed(seed).run(true));
         assert_eq!(first.hash, second.hash, "seed {seed}");

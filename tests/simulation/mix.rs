@@ -4,7 +4,7 @@ mod fault;
 mod kinds;
 
 pub use fault::Fault;
-use kinds::{EXTENSIONS, STORES};
+use kinds::{EXTENSIONS, SITES, STORES};
 pub use kinds::{MIXES, QUIET};
 
 /// Microseconds of simulated time.
@@ -138,6 +138,14 @@ pub struct Weights {
     pub member: u32,
     /// The ZooKeeper servers elect another leader.
     pub election: u32,
+    /// A connection goes silent, and its client replaces the session early.
+    pub abandon: u32,
+    /// A ZooKeeper server goes silent for a while.
+    pub silent_server: u32,
+    /// ZooKeeper's leader goes silent, and the other servers elect a new one.
+    pub silent_leader: u32,
+    /// A site's nodes and its ZooKeeper server go silent together.
+    pub site_loss: u32,
 }
 
 /// A kind of run.
@@ -168,6 +176,8 @@ pub struct Mix {
     pub think: Delay,
     /// From node to ZooKeeper, one way, the server's work included.
     pub keeper: Delay,
+    /// Between two sites, one way. Only requests to ZooKeeper pay it, and twice outside the site of its leader.
+    pub site_distance: Micros,
     /// After how long a ZooKeeper server applies what another committed.
     pub behind: Delay,
     /// Between nodes, one way.
@@ -215,24 +225,26 @@ pub struct Mix {
 
 /// A mix by its name.
 pub fn named(name: &str) -> Option<&'static Mix> {
-    MIXES.iter().chain(EXTENSIONS).chain(STORES).find(|mix| mix.name == name)
+    MIXES.iter().chain(EXTENSIONS).chain(STORES).chain(SITES).find(|mix| mix.name == name)
 }
 
-/// Blocks of seeds rotate through the three lists of mixes. The planted bugs depend on the first block, which a new
+/// Blocks of seeds rotate through the four lists of mixes. The planted bugs depend on the first block, which a new
 /// extension does not change.
 pub const BASE_SEEDS: u64 = 500;
 pub const EXTENSION_SEEDS: u64 = 150;
 pub const STORE_SEEDS: u64 = 110;
+pub const SITE_SEEDS: u64 = 60;
 
 /// The mix of a seed. Within a block, each mix gets its share.
 pub fn of_seed(seed: u64) -> &'static Mix {
     if let Some(mix) = std::env::var("BEQUEST_MIX").ok().and_then(|name| named(&name)) {
         return mix;
     }
-    let mixes = match seed % (BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS) {
+    let mixes = match seed % (BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS + SITE_SEEDS) {
         place if place < BASE_SEEDS => MIXES,
         place if place < BASE_SEEDS + EXTENSION_SEEDS => EXTENSIONS,
-        _ => STORES,
+        place if place < BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS => STORES,
+        _ => SITES,
     };
     let total: u64 = mixes.iter().map(|mix| u64::from(mix.share)).sum();
     let mut place = seed % total;

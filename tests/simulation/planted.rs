@@ -117,6 +117,8 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         OutageReplacesObjects => By::Schedule("an_outage_replaces_no_object"),
         AnyFollowerHasTheStore | SmallProbeProvesRoom => By::Schedule("a_general_outage_moves_no_leadership"),
         FirstStoreAnswerSuffices => By::Schedule("the_end_of_an_outage_moves_no_leadership"),
+        LiveOutlivesOtherSessions => By::Schedule("a_live_znode_that_an_abandoned_session_takes_is_created_again"),
+        LoadCountsAsDistance => By::Schedule("load_on_the_leader_moves_no_leadership"),
         _ => By::Lives(50),
     }
 }

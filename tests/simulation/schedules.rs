@@ -16,6 +16,7 @@ mod placement;
 mod reads;
 mod repair;
 mod seals;
+mod sessions;
 mod store;
 mod store_failover;
 mod time;
@@ -98,6 +99,8 @@ schedules! {
     placement::a_node_whose_disk_hung_does_not_ask_for_the_leadership,
     placement::a_node_without_the_store_does_not_ask_for_the_leadership,
     placement::many_groups_move_with_one_measurement,
+    sessions::appends_of_an_abandoned_session_take_effect_once,
+    sessions::a_live_znode_that_an_abandoned_session_takes_is_created_again,
     membership::all_members_are_replaced_without_failing_a_call,
     membership::dead_members_are_replaced_without_losing_a_write,
     membership::a_removed_node_does_not_win_with_a_delayed_seal,

@@ -209,6 +209,7 @@ pub struct World {
 impl World {
     pub fn new(seed: u64, mix: &'static Mix, keep_trace: bool) -> Self {
         let mut world = Self::empty(Dice::seeded(seed), mix, keep_trace);
+        world.place_zookeeper_leader(seed as usize / 7 % mix.servers);
         for place in world.places() {
             let delay = world.roll(Part::Births(place)).random_range(0..20 * MILLI);
             world.after(delay, Happening::Birth(place));

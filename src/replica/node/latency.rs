@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bequest_recovery::keeper::{Op, Request, Urgency};
-use bequest_recovery::path;
+use bequest_recovery::{path, planted};
 
 use crate::replica::context::{Context, Facts, Owner};
 use crate::replica::event::Now;
@@ -84,7 +84,7 @@ impl Latency {
         }
         self.probes.truncate(PROBES_MAX - 1);
         self.probes.push_front(now.since(sent));
-        self.period_probes += u32::from(self.is_alone);
+        self.period_probes += u32::from(self.is_alone || planted!(LoadCountsAsDistance));
         if self.period_probes == PERIOD_PROBES {
             (self.minima, self.period_probes) = ([None, self.minima[0]], 0);
         }

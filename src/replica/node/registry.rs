@@ -8,12 +8,15 @@ use std::collections::BTreeMap;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber, Stat, Urgency};
 use bequest_recovery::record::{self, Addresses, Cluster, Registration, Uuid, FORMAT};
-use bequest_recovery::{level, path};
+use bequest_recovery::{level, path, planted};
 use bytes::Bytes;
 
 use crate::error::NodeError;
 use crate::replica::context::{Context, Owner, RegistryCall as Call, RETRY};
 use crate::replica::event::{Effect, Incarnation, NodeId, Now};
+
+/// `challenge`, `answer` and `live`.
+const REGISTRATION_CHILDREN: i32 = 3;
 
 #[derive(Debug)]
 enum Phase {
@@ -116,6 +119,14 @@ impl Registry {
             ops.insert(0, Op::Delete { path, version: None });
         }
         Self::call(cx, call, Request::Multi(ops));
+    }
+
+    /// A late request of an abandoned session can replace the `live` znode, which then expires with that session.
+    fn restore_live(&mut self, cx: &mut Context<'_>, session: SessionNumber, registration: Stat) {
+        let is_missing = registration.num_children < REGISTRATION_CHILDREN && !planted!(LiveOutlivesOtherSessions);
+        if self.live_on.take_if(|live_on| *live_on == session && is_missing).is_some() {
+            self.create_live(cx, Call::Live);
+        }
     }
 
     /// Follow the registration of a peer from now on.
@@ -242,7 +253,10 @@ impl Registry {
                 Self::call(cx, Call::Read, Request::Get { path: path::node(node), watch: false });
                 None
             }
-            (Call::Watch, Outcome::Ok(Reply::Data(Some((bytes, stat))))) => self.watched(cx, &bytes, stat),
+            (Call::Watch, Outcome::Ok(Reply::Data(Some((bytes, stat))))) => {
+                self.restore_live(cx, session, stat);
+                self.watched(cx, &bytes, stat)
+            }
             (Call::Live | Call::LiveAgain, Outcome::Ok(_)) => {
                 self.live_on = Some(session);
                 None

@@ -21,6 +21,7 @@ impl World {
         let watching = std::mem::take(&mut client.watching);
         let done = std::mem::take(&mut client.done);
         let reported = std::mem::take(&mut client.reported);
+        let abandons_session = std::mem::take(&mut client.abandons_session);
         client.lost_at = now;
         client.falls_silent(now);
         if self.zoo.attached(session).is_some() {
@@ -52,6 +53,12 @@ impl World {
         }
         self.watch_session(session);
         self.drift();
+        if abandons_session {
+            self.counts.one("session abandoned");
+            // The client will not notice when the ensemble ends it.
+            self.keepers.owners.remove(&session);
+            return self.session_over(pid);
+        }
         self.after_connection_lost(pid);
     }
 

@@ -38,10 +38,14 @@ pub enum Fault {
     Deny,
     Member,
     Election,
+    Abandon,
+    SilentServer,
+    SilentLeader,
+    SiteLoss,
 }
 
 impl Fault {
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 37] = [
         Self::Kill,
         Self::Power,
         Self::Wipe,
@@ -75,6 +79,10 @@ impl Fault {
         Self::Deny,
         Self::Member,
         Self::Election,
+        Self::Abandon,
+        Self::SilentServer,
+        Self::SilentLeader,
+        Self::SiteLoss,
     ];
 
     /// In words.
@@ -113,6 +121,10 @@ impl Fault {
             Self::Deny => "access denied",
             Self::Member => "server dies",
             Self::Election => "servers elect",
+            Self::Abandon => "session abandoned",
+            Self::SilentServer => "server silent",
+            Self::SilentLeader => "zookeeper's leader silent",
+            Self::SiteLoss => "site lost",
         }
     }
 
@@ -152,13 +164,17 @@ impl Fault {
             Self::Deny => "deny",
             Self::Member => "member",
             Self::Election => "election",
+            Self::Abandon => "abandon",
+            Self::SilentServer => "silent-server",
+            Self::SilentLeader => "silent-leader",
+            Self::SiteLoss => "site-loss",
         }
     }
 }
 
 impl Weights {
     /// All of them by name, to be drawn from.
-    pub fn list(&self) -> [(Fault, u32); 33] {
+    pub fn list(&self) -> [(Fault, u32); 37] {
         use Fault::*;
         [
             (Kill, self.kill),
@@ -194,6 +210,10 @@ impl Weights {
             (Deny, self.deny),
             (Member, self.member),
             (Election, self.election),
+            (Abandon, self.abandon),
+            (SilentServer, self.silent_server),
+            (SilentLeader, self.silent_leader),
+            (SiteLoss, self.site_loss),
         ]
     }
 }

@@ -36,6 +36,7 @@ const ROUGH: Weights = Weights {
     deny: 2,
     member: 3,
     election: 2,
+    ..NOTHING
 };
 
 const NOTHING: Weights = Weights {
@@ -72,6 +73,10 @@ const NOTHING: Weights = Weights {
     deny: 0,
     member: 0,
     election: 0,
+    abandon: 0,
+    silent_server: 0,
+    silent_leader: 0,
+    site_loss: 0,
 };
 
 const TWO: Mix = Mix {
@@ -92,6 +97,7 @@ const TWO: Mix = Mix {
     store: None,
     think: delay(0, 50 * MILLI),
     keeper: delay(200, 2 * MILLI),
+    site_distance: 0,
     behind: delay(100, 30 * MILLI),
     network: delay(50, 2 * MILLI),
     disk: delay(50, 3 * MILLI),
@@ -498,6 +504,44 @@ pub const STORES: &[Mix] = &[
             ..NOTHING
         },
         ..STORE
+    },
+];
+
+const SITE_FAULTS: Weights = Weights { abandon: 20, silent_server: 10, silent_leader: 4, site_loss: 8, ..NOTHING };
+
+/// Faults are rare enough for leadership to move between them.
+const SITE: Mix = Mix {
+    name: "sites",
+    lead_near_zookeeper: true,
+    site_distance: 5 * MILLI,
+    weights: Weights { drag: 4, kill: 2, wipe: 2, shut_down: 2, veto: 4, quota: 2, partition: 2, ..SITE_FAULTS },
+    think: delay(0, 150 * MILLI),
+    calm: delay(5 * MILLI, 4 * SECOND),
+    killed_in_step: 1,
+    given_up: 5,
+    ..FORWARDING
+};
+
+/// The runs in three sites, with leadership placement and clients that replace silent sessions.
+pub const SITES: &[Mix] = &[
+    SITE,
+    Mix { name: "sites-fast", nodes: 3, groups: 2, clients: 2, fast_timeout: Some(30 * MILLI), ..SITE },
+    Mix { name: "sites-membership", nodes: 4, administration: Administration::Membership, ..SITE },
+    // Sessions are abandoned faster than they expire, in every step of the protocol.
+    Mix {
+        name: "sites-sessions",
+        share: 3,
+        nodes: 3,
+        administration: Administration::Membership,
+        site_distance: 2 * MILLI,
+        lead_near_zookeeper: false,
+        weights: Weights { wipe: 8, veto: 8, quota: 16, hand_over: 4, partition: 12, ..SITE_FAULTS },
+        spell: delay(20 * MILLI, 500 * MILLI),
+        think: delay(0, 20 * MILLI),
+        calm: delay(2 * MILLI, 150 * MILLI),
+        wal_bytes: 3 * 1024,
+        wal_segments: 16,
+        ..SITE
     },
 ];
 
