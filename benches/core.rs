@@ -70,8 +70,8 @@ impl Rig {
     /// Gives events, and what they bring about, until nothing is left to be done.
     fn turn(&mut self, mut events: Vec<Event>) {
         while !events.is_empty() {
-            let effects = self.core.step(self.now, events.drain(..));
-            for effect in effects.list {
+            let output = self.core.handle(self.now, events.drain(..).map(Into::into));
+            for effect in output.effects {
                 events.extend(self.carry_out(effect));
             }
         }

@@ -11,11 +11,11 @@ use super::event::{Event, GroupNumber, NodeId, Token};
 /// The longest interval between two ticks of the group time while the state machine has a deadline.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// An input of [`Core::step_inputs`](super::Core::step_inputs).
+/// An input of [`Core::handle`](super::Core::handle).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Input {
-    /// An input that [`Core::step`](super::Core::step) takes too.
+    /// Something that happened in ZooKeeper, on a link, on the disk or in a state machine, or a call on the leader.
     Event(Event),
     /// A call on one group.
     Group(GroupNumber, GroupInput),
@@ -26,6 +26,8 @@ pub enum Input {
         /// What the store answered.
         reply: store::Reply,
     },
+    /// Adds a group's details to this step's [output](super::output::Output::groups), and changes nothing.
+    Inspect(GroupNumber),
 }
 
 /// A request to a snapshot store. It must be answered exactly once, by [`Input::Store`].

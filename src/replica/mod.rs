@@ -1,26 +1,47 @@
 //! The deterministic core: Raft, with ZooKeeper as a member of every quorum.
 //!
-//! [`Core::step`] takes [events](event::Event) and returns [effects](event::Effect). It uses no clock, thread, source of
-//! randomness or I/O, so the simulator and the real driver run the same code, and a seed replays a run exactly.
-//! Comments cite the invariants of `design.md` (I1 to I8, W1, W2).
+//! A [`Core`] is created from a [`Config`](event::Config) and [`Options`]. Its one call, [`Core::handle`], takes
+//! [inputs](input::Input) and returns an [output](output::Output). It uses no clock, thread, source of randomness or I/O,
+//! so the simulator and the real driver run the same code, and a seed replays a run exactly.
 //!
 //! ZooKeeper holds two things for each group. The *ballot* is one znode that names the node allowed to write; its
 //! version is the fence. The *WAL* holds the log, in znodes called segments. raft-rs sees ZooKeeper as seven virtual
 //! voters, the *witnesses*. They and any one node are a majority, while the nodes alone never are.
 //!
+//! # Invariants
+//!
+//! Comments cite these by name. `design.md` states them in full.
+//!
+//! | Name | Rule |
+//! |---|---|
+//! | W1 | A witness acknowledges an entry only after ZooKeeper has acknowledged its segment and all earlier ones. |
+//! | W2 | A witness votes only for the ballot's holder, whose log contains every sealed WAL. |
+//! | I1 | An acknowledged write is in every later leader's log and state. |
+//! | I2 | After a seal, no append under a lower ballot version succeeds. |
+//! | I3 | A WAL is a verified prefix without gaps. |
+//! | I4 | All nodes apply the same entry at the same index. |
+//! | I5 | Client histories are linearizable, and a retried session request takes effect once. |
+//! | I6 | Corrupt data is repaired or refused, never served. |
+//! | I7 | An unknown outcome is reported as unknown. |
+//! | I8 | After the last fault, some node serves without operator action. |
+//! | I9 | Group time never decreases, and never runs ahead of real time. |
+//! | I10 | Every object of a published manifest is stored, holds the committed history, and is not deleted or rewritten. |
+//!
 //! # One write
 //!
-//! 1. `Event::Propose` reaches the group's replica, which checks the limits and adds the command to a batch
-//!    (`group/shared/batch.rs`).
+//! 1. A `Client` sends `GroupInput::Submit`, which queues the command until a leader can take it
+//!    (`group/shared/forward/writes.rs`). On the leader, it is admitted in the same step (`group/leader/forwarded.rs`).
+//!    A follower sends it there first (`group/follower/forward.rs`). The leader checks the limits, tags the command
+//!    with its origin, and adds it to a batch (`group/shared/batch.rs`).
 //! 2. At the end of the step, the leader gives the batch to raft-rs (`group/leader/proposals.rs`). The new entries go
 //!    to the local disk (`group/shared/local_log.rs`).
 //! 3. In parallel, they go to ZooKeeper as a segment, in a transaction that also checks the ballot's version
 //!    (`group/leader/append.rs`). A deposed leader fails that check (I2).
 //! 4. When ZooKeeper confirms the transaction, the witnesses acknowledge the entries (W1), and raft-rs commits them.
-//! 5. `Effect::Apply` passes them to the state machine, which answers the caller. Followers receive them only now
-//!    (`group/leader/replication.rs`).
+//! 5. `Effect::Apply` passes them to the state machine. Followers receive them only now
+//!    (`group/leader/replication.rs`). The origin finds its tag in the entry, and its state machine answers the caller.
 //!
-//! A caller on a follower takes the same path, by way of `group/shared/forward`.
+//! `Event::Propose` is the leader-only path. It adds the command to the batch directly, without a queue, a tag or a retry.
 //!
 //! # One failover
 //!
@@ -32,6 +53,9 @@
 //! 4. **Replay.** It merges that into its log, which now holds every acknowledged write (I1).
 //! 5. **Campaign.** The witnesses vote for it, because it holds the ballot (W2).
 //! 6. **First commit.** It appends an entry of its own term, and serves once that is committed.
+//!
+//! A transfer replaces step 1 by the leader's request (`group/leader/transfer.rs`). A follower that is nearer to
+//! ZooKeeper can ask for one (`node/placement.rs`).
 //!
 //! # One membership change
 //!
@@ -57,12 +81,12 @@
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | `node` | [`Core`]: registration, peer links, challenges, timers, and routing of events to groups |
+//! | `node` | [`Core`]: registration, peer links, challenges, placement, timers, and routing of events to groups |
 //! | `group` | one replica: its roles, the transitions between them, and the state that they share |
 //! | `raft` | raft-rs, its in-memory log, and validation of its messages |
 //! | `context` | what every handler can use in a step: time, node-wide facts, ZooKeeper requests |
 //! | `message`, `liveness` | what nodes send each other, directly and through ZooKeeper |
-//! | [`event`], [`input`], [`status`] | the interface to the driver |
+//! | [`Options`], [`input`], [`output`], [`event`], [`status`] | the interface to the driver |
 
 mod context;
 pub mod event;
@@ -74,6 +98,7 @@ mod liveness;
 mod message;
 mod node;
 mod options;
+pub mod output;
 mod raft;
 pub mod status;
 
@@ -81,5 +106,6 @@ pub use self::raft::engine::NODES_MAX;
 pub use context::sizes::PROPOSAL_BYTES_MAX;
 pub use event::default_limits;
 pub use group::proposal_bytes_max;
-pub use node::{Core, MemberLink};
+pub use node::Core;
 pub use options::Options;
+pub use output::MemberLink;

@@ -20,6 +20,7 @@ mod backwards;
 mod blows;
 mod clients;
 mod clock;
+mod compat;
 mod counts;
 mod death;
 mod decisions;

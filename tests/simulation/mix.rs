@@ -166,6 +166,8 @@ pub struct Mix {
     pub steers_elections: bool,
     pub fast_timeout: Option<Micros>,
     pub lead_near_zookeeper: bool,
+    /// Whether the cores are driven through the superseded setters and getters.
+    pub uses_released_calls: bool,
     /// Whether every command grants a lease in group time. The mix must not make clocks run fast then.
     pub uses_time: bool,
     /// If set, a third of the commands exceed this size and are logged in parts.

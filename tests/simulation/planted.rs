@@ -55,7 +55,7 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         TermsFromPeers => By::Schedule("a_term_that_no_ballot_showed_deafens_nobody"),
         OldMessagesToANewLife => By::Covered(
             "Only a heartbeat tells what to commit without telling what of, and heartbeats leave in the step that made \
-                  them, behind every link that came up in it (`Core::step`). Besides, what it commits is in ZooKeeper, as above.",
+                  them, behind every link that came up in it (`Core::handle`). Besides, what it commits is in ZooKeeper, as above.",
             &[TimeBeforeEvents, ToldBeforeZooKeeper],
             "a_heartbeat_due_as_a_new_life_is_met_commits_nothing",
         ),

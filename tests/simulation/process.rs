@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bequest::replica::event::{Config, Effect, Event, GroupNumber, Incarnation, NodeId, Token};
 use bequest::replica::input::{GroupInput, Input};
+use bequest::replica::output::{GroupDetails, Output};
 use bequest::replica::status::{GroupStatus, Role};
 use bequest::replica::{Core, Options};
 use bequest_recovery::keeper::KeeperEvent;
@@ -13,6 +14,7 @@ use rand::Rng;
 
 use crate::blows::Blow;
 use crate::clock::Clock;
+use crate::compat;
 use crate::death::Death;
 use crate::dice::{Life, Organ, Part, Roll};
 use crate::forwarding::CallChecker;
@@ -72,6 +74,7 @@ pub struct Replica {
     /// Tokens given to the core and not answered yet.
     pub tokens: BTreeSet<Token>,
     pub status: Option<Box<GroupStatus>>,
+    pub details: GroupDetails,
 }
 
 impl Replica {
@@ -83,6 +86,7 @@ impl Replica {
             writes: VecDeque::new(),
             tokens: BTreeSet::new(),
             status: None,
+            details: GroupDetails::default(),
         }
     }
 
@@ -117,7 +121,8 @@ impl World {
             (0..self.groups.len()).map(|group| Host::new(self.durable, self.mix.uses_time, &disk.group(group).machine));
         let replicas: Vec<Replica> = hosts.map(Replica::new).collect();
         let window = [4, 16, 128][roll.random_range(0..3)];
-        let core = Core::with_options(config, &self.options(place.node));
+        let create = if self.mix.uses_released_calls { compat::create } else { Core::with_options };
+        let core = create(config, &self.options(place.node));
         let process = Process {
             pid,
             place,
@@ -273,22 +278,30 @@ impl World {
         }
         let process = self.processes.get_mut(&pid).expect("still there");
         process.calls.before_step(now, &inputs);
-        let effects = process.core.step_inputs(now, inputs);
-        let store_calls = process.core.take_store_calls();
-        process.calls.after_step(now, &effects.list, self.mix.forwarding, &mut self.counts);
-        if let Some(tale) = &mut self.tale {
-            tale.wants(&effects.list);
+        let Output { effects, store_calls, groups, wake_at, .. } = if self.mix.uses_released_calls {
+            compat::handle(&mut process.core, now, inputs, self.groups.len())
+        } else {
+            // A store's state changes without a status.
+            let inspected = (0..self.groups.len()).filter(|_| self.mix.store.is_some()).map(number);
+            process.core.handle(now, inputs.into_iter().chain(inspected.map(Input::Inspect)))
+        };
+        for (group, details) in groups {
+            process.replicas[group_of(group)].details = details;
         }
-        let wake_in = effects.wake_at.map(|at| process.clock.until(at.since(now).as_micros() as Micros));
-        assert!(effects.wake_at.is_none_or(|at| at > now), "liveness: {pid:?} wants to be woken at once, and spins");
+        process.calls.after_step(now, &effects, self.mix.forwarding, &mut self.counts);
+        if let Some(tale) = &mut self.tale {
+            tale.wants(&effects);
+        }
+        let wake_in = wake_at.map(|at| process.clock.until(at.since(now).as_micros() as Micros));
+        assert!(wake_at.is_none_or(|at| at > now), "liveness: {pid:?} wants to be woken at once, and spins");
         self.steps += 1;
-        self.note(("step", pid.0, effects.list.len(), wake_in), String::new);
+        self.note(("step", pid.0, effects.len(), wake_in), String::new);
         if let Some(wake_in) = wake_in {
             self.after(wake_in.max(1), Happening::Wake(pid, serial));
         }
         let killed = self.befalls(pid, &mut roll, Blow::BetweenEffects, self.mix.killed_in_step);
-        let killed_at = killed.then(|| roll.random_range(0..=effects.list.len()));
-        for (place, effect) in effects.list.into_iter().enumerate() {
+        let killed_at = killed.then(|| roll.random_range(0..=effects.len()));
+        for (place, effect) in effects.into_iter().enumerate() {
             if killed_at == Some(place) {
                 self.counts.one("killed between two effects");
                 self.struck(Blow::BetweenEffects, pid);

@@ -23,6 +23,7 @@ mod time;
 
 use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 
+use bequest::replica::output::GroupDetails;
 use bequest::{GroupStatus, Role};
 
 use crate::dice::Dice;
@@ -186,6 +187,10 @@ impl Stage {
 
     fn status(&self, node: u64) -> &GroupStatus {
         self.process(node).replicas[0].status.as_ref().expect("it has reported a status")
+    }
+
+    fn details(&self, node: u64) -> &GroupDetails {
+        &self.process(node).replicas[0].details
     }
 
     fn term(&self) -> u64 {

@@ -16,7 +16,6 @@ use rand::Rng;
 
 use crate::dice::{Organ, Roll};
 use crate::mix::{Micros, MILLI, SECOND};
-use crate::process::number;
 use crate::world::{Happening, Pid, World};
 use bucket::Bucket;
 pub use bucket::Damage;
@@ -92,7 +91,7 @@ impl World {
             return;
         };
         let Some(group) = self.groups.iter().position(|group| group.mirror.uuid == name.group) else { return };
-        let progress = process.core.store_status(number(group)).and_then(|status| status.restore);
+        let progress = process.replicas[group].details.store.as_ref().and_then(|status| status.restore.as_ref());
         if name.pack > 0 || progress.is_none_or(|progress| progress.done_bytes > 0) {
             return;
         }

@@ -3,7 +3,7 @@
 //! It waits only for inputs: every effect goes to a queue that accepts it immediately. Between turns, the
 //! [thread](super::thread) runs the ZooKeeper client.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::pin::Pin;
@@ -32,10 +32,9 @@ use crate::driver::sandbox::Sandbox;
 #[cfg(feature = "object-store")]
 use crate::driver::store::Stores;
 use crate::error::{GroupError, NodeError, ProposeError, ReadError};
-use crate::replica::event::{
-    Config, Effect, Effects, Event, GroupNumber, LinkEvent, MachineEvent, NodeId, Now, Persist, Token,
-};
+use crate::replica::event::{Config, Effect, Event, GroupNumber, LinkEvent, MachineEvent, NodeId, Now, Persist, Token};
 use crate::replica::input::{GroupInput, Input as CoreInput};
+use crate::replica::output::GroupDetails;
 use crate::replica::status::{GroupStatus, ReasonCode};
 use crate::replica::{Core, Options};
 use crate::state_machine::audit::SessionAudit;
@@ -286,29 +285,30 @@ impl EventLoop<'_> {
         if self.wake_at.is_some_and(|wake_at| wake_at <= now) {
             self.push(Event::Tick);
         }
-        let effects = self.core.step_inputs(now, self.inputs.drain(..));
-        self.permits.clear();
-        self.call_permits = None;
-        let end = self.execute(effects);
-        #[cfg(feature = "object-store")]
-        self.core.take_store_calls().into_iter().for_each(|call| self.stores.submit(call));
-        for (group, answer) in self.member_requests.drain(..) {
-            drop(answer.send(self.core.members(group)));
-        }
         if now >= self.sample_at {
             self.sample_at = now + SAMPLE_INTERVAL;
-            self.sample();
+            self.inputs.extend(self.groups.keys().copied().map(CoreInput::Inspect));
+            #[cfg(feature = "object-store")]
+            self.stores.sample();
+        }
+        let output = self.core.handle(now, self.inputs.drain(..));
+        self.permits.clear();
+        self.call_permits = None;
+        self.wake_at = output.wake_at;
+        // Details go first, so that whoever a status wakes finds those that belong to it.
+        for (number, details) in &output.groups {
+            if let Some(group) = self.groups.get(number) {
+                group.status.set_details(details);
+            }
+        }
+        let end = self.execute(output.effects, &output.groups);
+        #[cfg(feature = "object-store")]
+        output.store_calls.into_iter().for_each(|call| self.stores.submit(call));
+        for (group, answer) in self.member_requests.drain(..) {
+            let members = output.groups.get(&group).and_then(|details| details.members.clone());
+            drop(answer.send(members.unwrap_or_default()));
         }
         end
-    }
-
-    fn sample(&mut self) {
-        for (number, group) in &self.groups {
-            group.status.set_members(self.core.members(*number));
-            group.status.set_store(self.core.store_status(*number));
-        }
-        #[cfg(feature = "object-store")]
-        self.stores.sample();
     }
 
     fn push(&mut self, event: Event) {
@@ -394,7 +394,10 @@ impl EventLoop<'_> {
                 None => drop(answer.send(Err(ReadError::Busy { reason: EXPIRED }))),
             },
             Call::Control { group, input } => self.inputs.push(CoreInput::Group(group, input)),
-            Call::Members { group, answer } => self.member_requests.push((group, answer)),
+            Call::Members { group, answer } => {
+                self.inputs.push(CoreInput::Inspect(group));
+                self.member_requests.push((group, answer));
+            }
             Call::Join(join) => self.join(*join),
             Call::HandOver { group } => self.push(Event::HandOver { group }),
             Call::ShutDown => self.push(Event::ShutDown),
@@ -440,15 +443,14 @@ impl EventLoop<'_> {
         self.groups.insert(group, entry);
     }
 
-    fn execute(&mut self, effects: Effects) -> Option<NodeState> {
-        self.wake_at = effects.wake_at;
+    fn execute(&mut self, effects: Vec<Effect>, details: &BTreeMap<GroupNumber, GroupDetails>) -> Option<NodeState> {
         // Audit first: the core may emit entries to apply before it emits them to persist.
-        for effect in &effects.list {
+        for effect in &effects {
             if let Effect::Persist(group, persist) = effect {
                 self.audit(*group, persist);
             }
         }
-        for effect in effects.list {
+        for effect in effects {
             if !matches!(effect, Effect::Query(..)) {
                 // Before any other effect: the machine's queue keeps the order of the effects.
                 self.flush_queries();
@@ -469,7 +471,7 @@ impl EventLoop<'_> {
                 Effect::FetchLog { group, low, high } => self.writes.push(DiskJob::Fetch { group, low, high }),
                 Effect::RefuseProposal(token, error) => self.refuse_proposal(token, error),
                 Effect::RefuseRead(token, error) => self.refuse_read(token, error),
-                Effect::Status(group, status) => self.status(group, *status),
+                Effect::Status(group, status) => self.status(group, *status, &details[&group]),
                 Effect::StopGroup(group, error) => self.stop_group(group, error),
                 Effect::StopNode(error) => return Some(NodeState::Failed(error)),
                 Effect::Registered { cluster, incarnation } => {
@@ -580,7 +582,7 @@ impl EventLoop<'_> {
         }
     }
 
-    fn status(&mut self, number: GroupNumber, mut status: GroupStatus) {
+    fn status(&mut self, number: GroupNumber, mut status: GroupStatus, details: &GroupDetails) {
         let Some(group) = self.groups.get_mut(&number) else { return };
         match (&status.stopped, &group.failure) {
             (Some(_), Some(failure)) => status.stopped = Some(failure.clone()),
@@ -588,18 +590,11 @@ impl EventLoop<'_> {
             (None, Some(_)) => return,
             (_, None) => {}
         }
-        if let Some((level, limits)) = self.core.level(number).zip(self.core.limits(number)) {
-            group.status.set_configuration(level, limits);
-        }
         group.catch_up.status_changed(&status);
         group.mark_if_caught_up();
         group.status.set_state_bytes(group.machine.state_bytes());
-        group.status.set_store(self.core.store_status(number));
-        if group.status.record(&status, self.core.failover_cause(number)) {
-            // The last sample would contradict this status.
-            group.status.set_members(self.core.members(number));
-        }
-        group.status.set_status(status, self.core.reason_code(number).unwrap_or(ReasonCode::Stopped));
+        group.status.record(&status, details.failover_cause);
+        group.status.set_status(status, details.reason_code.unwrap_or(ReasonCode::Stopped));
     }
 
     fn stop_group(&mut self, number: GroupNumber, error: GroupError) {

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use bequest_recovery::record::Limits;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
 
@@ -14,8 +13,8 @@ use super::health::{is_nearly_full, Health, Observations};
 use super::restore_log::RestoreLog;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
+use crate::replica::output::GroupDetails;
 use crate::replica::status::{FailoverCause, GroupStatus, Mode, ReasonCode, Role, StoreStatus};
-use crate::replica::MemberLink;
 
 /// The sending side of a group's status. Dropping it ends all watches.
 pub(crate) struct Publisher {
@@ -68,9 +67,7 @@ impl Publisher {
     }
 
     /// Records the failover or snapshot that a status shows. Call it before [`Self::set_status`].
-    ///
-    /// Returns whether the role or the mode changes.
-    pub(crate) fn record(&self, status: &GroupStatus, cause: Option<FailoverCause>) -> bool {
+    pub(crate) fn record(&self, status: &GroupStatus, cause: Option<FailoverCause>) {
         self.sender.send_if_modified(|Observations { reported, statistics, .. }| {
             statistics.failovers.observe(status, cause);
             if status.snapshot != reported.status.snapshot {
@@ -78,30 +75,31 @@ impl Publisher {
             }
             false
         });
-        let previous = &self.sender.borrow().reported.status;
-        (previous.role, &previous.mode) != (status.role, &status.mode)
     }
 
     pub(crate) fn record_commit(&self, latency: Duration) {
         self.commit_latency.observe(latency.as_secs_f64());
     }
 
-    pub(crate) fn set_members(&self, members: Vec<MemberLink>) {
-        self.sender.send_if_modified(|current| {
-            current.statistics.members = members;
-            false
-        });
-    }
-
-    /// Publishes the state of the group's snapshot store. Does not wake watches: it is not part of [`GroupStatus`].
-    pub(crate) fn set_store(&self, store: Option<StoreStatus>) {
-        let Some(store) = store else { return };
-        let line = lock(&self.restore_log).observe(Instant::now(), &store);
-        if let Some(line) = line {
-            line.log(&self.name, &store.url);
+    /// Publishes the group's level, limits, members and store. Does not wake watches: they are not in [`GroupStatus`].
+    pub(crate) fn set_details(&self, details: &GroupDetails) {
+        if let Some(store) = &details.store {
+            let line = lock(&self.restore_log).observe(Instant::now(), store);
+            if let Some(line) = line {
+                line.log(&self.name, &store.url);
+            }
         }
         self.sender.send_if_modified(|current| {
-            current.reported.store = Some(store);
+            if let Some((level, limits)) = &details.level_and_limits {
+                current.reported.state_bytes_limit = limits.state_bytes;
+                (current.level, current.limits) = (*level, limits.clone());
+            }
+            if let Some(members) = &details.members {
+                current.statistics.members.clone_from(members);
+            }
+            if details.store.is_some() {
+                current.reported.store.clone_from(&details.store);
+            }
             false
         });
     }
@@ -136,15 +134,6 @@ impl Publisher {
             reported.status.mode = Mode::Fenced;
             reported.store = reported.store.take().map(|store| StoreStatus { url: store.url, ..Default::default() });
             describe(&mut reported.status);
-        });
-    }
-
-    /// Publishes the group's level and limits. Does not wake watches, because a status follows.
-    pub(crate) fn set_configuration(&self, level: u32, limits: Limits) {
-        self.sender.send_if_modified(|current| {
-            current.reported.state_bytes_limit = limits.state_bytes;
-            (current.level, current.limits) = (level, limits);
-            false
         });
     }
 

@@ -15,12 +15,13 @@ pub(crate) mod sizes;
 mod store;
 mod verification;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bequest_recovery::keeper::{Request, Urgency};
 use bequest_recovery::pack::PACK_BYTES;
 
-use super::event::{Config, Effect, NodeId, Now};
+use super::event::{Config, Effect, GroupNumber, NodeId, Now};
 use super::message::{Body, Envelope};
 use super::Options;
 use calls::Calls;
@@ -45,14 +46,16 @@ pub(crate) struct Environment {
     pub(crate) calls: Calls,
     /// The effects of the current step so far.
     pub(crate) effects: Vec<Effect>,
+    /// The groups whose details the step returns, and whether those include the members.
+    pub(crate) detailed: BTreeMap<GroupNumber, bool>,
     random: Random,
 }
 
 impl Environment {
     pub(crate) fn new(config: Config) -> Self {
         let random = Random::new(config.seed);
-        let (now, facts, calls, effects) = Default::default();
-        Self { now, config, facts, calls, effects, random }
+        let (now, facts, calls, effects, detailed) = Default::default();
+        Self { now, config, facts, calls, effects, detailed, random }
     }
 
     /// Applies the options that are on, and leaves the others as they are.
@@ -73,8 +76,8 @@ impl Environment {
     }
 
     pub(crate) fn context(&mut self) -> Context<'_> {
-        let Self { now, config, facts, calls, effects, random } = self;
-        Context { now: *now, config, random, facts, calls, effects }
+        let Self { now, config, facts, calls, effects, detailed, random } = self;
+        Context { now: *now, config, random, facts, calls, effects, detailed }
     }
 }
 
@@ -87,11 +90,17 @@ pub(crate) struct Context<'a> {
     pub(crate) facts: &'a Facts,
     pub(crate) calls: &'a mut Calls,
     effects: &'a mut Vec<Effect>,
+    detailed: &'a mut BTreeMap<GroupNumber, bool>,
 }
 
 impl Context<'_> {
     pub(crate) fn push(&mut self, effect: Effect) {
         self.effects.push(effect);
+    }
+
+    /// Adds the group's details to the step's output. The members cost several allocations, so they are optional.
+    pub(crate) fn add_details(&mut self, group: GroupNumber, has_members: bool) {
+        *self.detailed.entry(group).or_default() |= has_members;
     }
 
     /// Sends a request to ZooKeeper. Its outcome is routed to `owner`.

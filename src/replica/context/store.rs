@@ -74,6 +74,11 @@ impl StoreCalls {
         std::mem::take(&mut self.unsent)
     }
 
+    /// Returns what [`Self::take_unsent`] has just taken.
+    pub(crate) fn put_back(&mut self, calls: Vec<StoreCall>) {
+        self.unsent.extend(calls);
+    }
+
     pub(crate) fn answered(&mut self, id: u64) -> Option<StoreOwner> {
         self.waiting.remove(&id)
     }

@@ -70,7 +70,7 @@ pub struct LocalGroup {
 /// Something that happened.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Time passed. To be given no later than the moment in [`Effects::wake_at`].
+    /// Time passed. To be given no later than the moment in [`Output::wake_at`](super::output::Output::wake_at).
     Tick,
     /// From ZooKeeper.
     Keeper(KeeperEvent),
@@ -354,7 +354,8 @@ pub enum Effect {
     ShutDown,
 }
 
-/// What one step wants done.
+/// Superseded by [`Output`](super::output::Output).
+#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Effects {
     /// In order.

@@ -23,7 +23,7 @@ use std::ops::ControlFlow::Break;
 
 use bequest_recovery::entry::Entry;
 use bequest_recovery::keeper::{Outcome, Reason, SessionNumber};
-use bequest_recovery::record::{Limits, Uuid};
+use bequest_recovery::record::Uuid;
 use bequest_recovery::store;
 use bytes::Bytes;
 
@@ -33,7 +33,8 @@ use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, N
 use super::input::GroupInput;
 use super::liveness::{Claim, SuspicionChange, Verdict};
 use super::message::{Beat, ForwardBody, HandOver, RaftBytes, StoreCheck, StoreChecked};
-use super::status::{FailoverCause, ReasonCode, Role, StoreStatus};
+use super::output::GroupDetails;
+use super::status::{Role, StoreStatus};
 use crate::error::{GroupError, ProposeError};
 pub(crate) use role::HolderNews;
 use role::{or_fail, RoleState, Step, Transition, STAY};
@@ -470,23 +471,23 @@ impl Replica {
         }
     }
 
-    pub(crate) fn level_and_limits(&self) -> Option<(u32, &Limits)> {
-        self.shared.ballot.get().map(|_| (self.shared.info.level(), self.shared.info.limits()))
+    /// The details without the members, whose links only the node knows.
+    pub(crate) fn details(&self) -> GroupDetails {
+        let Shared { ballot, info, status, .. } = &self.shared;
+        GroupDetails {
+            reason_code: status.code(),
+            failover_cause: status.failover_cause(),
+            level_and_limits: ballot.get().map(|_| (info.level(), info.limits().clone())),
+            store: self.store_status(),
+            members: None,
+        }
     }
 
-    pub(crate) fn reason_code(&self) -> Option<ReasonCode> {
-        self.shared.status.code()
-    }
-
-    pub(crate) fn store_status(&self) -> Option<StoreStatus> {
+    fn store_status(&self) -> Option<StoreStatus> {
         let url = self.shared.ballot.get()?.snapshot_store()?.to_owned();
         let status = self.role.store_status();
         let problem = status.problem.or_else(|| self.shared.store_probe.problem().map(str::to_owned));
         Some(StoreStatus { url, problem, ..status })
-    }
-
-    pub(crate) fn failover_cause(&self) -> Option<FailoverCause> {
-        self.shared.status.failover_cause()
     }
 
     /// The committed entries that the peer has not acknowledged, if this replica leads and has had an acknowledgement.

@@ -1,9 +1,14 @@
-//! The released calls that [`Options`] has superseded.
+//! The released calls that [`Options`], [`Core::handle`] and its [`Output`] have superseded.
 
 use std::time::Duration;
 
+use bequest_recovery::record::Limits;
+
 use super::Core;
-use crate::replica::event::Config;
+use crate::replica::event::{Config, Effects, Event, GroupNumber, Now};
+use crate::replica::input::{Input, StoreCall};
+use crate::replica::output::{MemberLink, Output};
+use crate::replica::status::{FailoverCause, ReasonCode, StoreStatus};
 use crate::replica::Options;
 
 #[doc(hidden)]
@@ -42,5 +47,57 @@ impl Core {
     /// Superseded by [`Options::pack_bytes`].
     pub fn set_pack_bytes(&mut self, bytes: u64) {
         self.env.enable(&Options { pack_bytes: Some(bytes), ..Options::default() });
+    }
+
+    /// Superseded by [`Self::handle`].
+    pub fn step(&mut self, now: Now, events: impl IntoIterator<Item = Event>) -> Effects {
+        self.step_inputs(now, events.into_iter().map(Input::Event))
+    }
+
+    /// Superseded by [`Self::handle`].
+    pub fn step_inputs(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) -> Effects {
+        let Output { effects, store_calls, wake_at, .. } = self.handle(now, inputs);
+        self.env.calls.store.put_back(store_calls);
+        Effects { list: effects, wake_at }
+    }
+
+    /// Superseded by [`Output::store_calls`].
+    pub fn take_store_calls(&mut self) -> Vec<StoreCall> {
+        self.env.calls.store.take_unsent()
+    }
+
+    /// Superseded by [`Output::log_memory_used`].
+    pub fn log_memory_used(&self) -> u64 {
+        self.env.calls.memory.total()
+    }
+
+    /// Superseded by [`Output::groups`].
+    pub fn store_status(&self, group: GroupNumber) -> Option<StoreStatus> {
+        self.details(group, false)?.store
+    }
+
+    /// Superseded by [`Output::groups`].
+    pub fn reason_code(&self, group: GroupNumber) -> Option<ReasonCode> {
+        self.details(group, false)?.reason_code
+    }
+
+    /// Superseded by [`Output::groups`].
+    pub fn failover_cause(&self, group: GroupNumber) -> Option<FailoverCause> {
+        self.details(group, false)?.failover_cause
+    }
+
+    /// Superseded by [`Output::groups`].
+    pub fn members(&self, group: GroupNumber) -> Vec<MemberLink> {
+        self.details(group, true).and_then(|details| details.members).unwrap_or_default()
+    }
+
+    /// Superseded by [`Output::groups`].
+    pub fn level(&self, group: GroupNumber) -> Option<u32> {
+        Some(self.details(group, false)?.level_and_limits?.0)
+    }
+
+    /// Superseded by [`Output::groups`].
+    pub fn limits(&self, group: GroupNumber) -> Option<Limits> {
+        Some(self.details(group, false)?.level_and_limits?.1)
     }
 }

@@ -11,38 +11,25 @@ mod replicas;
 mod roster;
 mod shutdown;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNumber};
 use bequest_recovery::planted;
-use bequest_recovery::record::{Addresses, Doubt, Limits};
+use bequest_recovery::record::Doubt;
 
 use super::context::{ChallengeCall, Environment, Owner, Registered};
-use super::event::{Config, Effect, Effects, Event, GroupNumber, MachineEvent, NodeId, Now};
+use super::event::{Config, Effect, Event, GroupNumber, MachineEvent, Now};
 use super::group::Replica;
-use super::input::{Input, StoreCall};
+use super::input::Input;
 use super::liveness::{testimony, SuspicionChange, Verdict};
-use super::status::{FailoverCause, ReasonCode, StoreStatus};
+use super::output::{GroupDetails, MemberLink, Output};
 use super::Options;
 use challenge::{Challenges, Question};
 use placement::Placement;
 use registry::{News, Registry};
 use replicas::Replicas;
 use shutdown::Shutdown;
-
-/// A member of a group, as this node sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct MemberLink {
-    /// The member.
-    pub node: NodeId,
-    /// Its addresses, unless it has never registered.
-    pub addresses: Option<Addresses>,
-    /// The time since its last message, or `None` without a link. It is zero for this node.
-    pub silent_for: Option<Duration>,
-    /// The committed entries that it has not acknowledged, if this node leads it.
-    pub lag: Option<u64>,
-}
 
 /// The protocol state of one node, with a replica for every group that it hosts.
 #[derive(Debug)]
@@ -78,32 +65,12 @@ impl Core {
         }
     }
 
-    /// Returns the bytes that count against [`Options::log_memory`], as of the last step.
-    pub fn log_memory_used(&self) -> u64 {
-        self.env.calls.memory.total()
-    }
-
-    /// Returns the requests to snapshot stores that the steps so far have made. They may be executed in any order.
-    pub fn take_store_calls(&mut self) -> Vec<StoreCall> {
-        self.env.calls.store.take_unsent()
-    }
-
-    /// Returns the state of the group's snapshot store as of the last step, if it has one.
-    pub fn store_status(&self, group: GroupNumber) -> Option<StoreStatus> {
-        self.replicas.get(group)?.store_status()
-    }
-
-    /// Handles events in order, and returns the effects to carry out.
+    /// Runs one step: handles the inputs in order, then the timers that are due.
     ///
-    /// Pass all available events at once: the proposals of one step are batched.
-    pub fn step(&mut self, now: Now, events: impl IntoIterator<Item = Event>) -> Effects {
-        self.step_inputs(now, events.into_iter().map(Input::Event))
-    }
-
-    /// Like [`Self::step`], for all kinds of input.
-    pub fn step_inputs(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) -> Effects {
+    /// Pass all available inputs at once: the proposals of one step are batched.
+    pub fn handle(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>) -> Output {
         if self.halted {
-            return Effects::default();
+            return Output::default();
         }
         self.env.now = now;
         self.env.facts.time(now);
@@ -115,6 +82,7 @@ impl Core {
             match input {
                 Input::Event(event) => self.event(event),
                 Input::Group(group, input) => self.replicas.input(&mut self.env, group, input),
+                Input::Inspect(group) => self.env.context().add_details(group, true),
                 Input::Store { id, reply } => {
                     if let Some(owner) = self.env.calls.store.answered(id) {
                         self.replicas
@@ -136,30 +104,30 @@ impl Core {
         }
         self.replicas.plan(&self.env.context());
         // Callers wait for ZooKeeper, so its requests go first. Effects of different kinds have no order to keep.
-        let mut list = std::mem::take(&mut self.env.effects);
-        list.sort_by_key(|effect| !matches!(effect, Effect::Keeper { .. }));
+        self.env.effects.sort_by_key(|effect| !matches!(effect, Effect::Keeper { .. }));
         // An overdue timer is blocked on something else. Waking at once would spin.
         let interval = self.env.facts.heartbeat_interval(&self.env.config);
         let wake_at = self.wake_at().map(|at| if at > now { at } else { now + interval });
-        Effects { list, wake_at }
+        self.take_output(wake_at)
     }
 
-    /// Returns the reason code of the group's latest [`Effect::Status`], or `None` if there was none yet.
-    ///
-    /// Every change of the code is accompanied by such an effect.
-    pub fn reason_code(&self, group: GroupNumber) -> Option<ReasonCode> {
-        self.replicas.get(group)?.reason_code()
+    fn take_output(&mut self, wake_at: Option<Now>) -> Output {
+        let mut groups = BTreeMap::new();
+        while let Some((group, has_members)) = self.env.detailed.pop_first() {
+            groups.extend(self.details(group, has_members).map(|details| (group, details)));
+        }
+        let Environment { effects, calls, .. } = &mut self.env;
+        let (store_calls, log_memory_used) = (calls.store.take_unsent(), calls.memory.total());
+        Output { effects: std::mem::take(effects), store_calls, groups, wake_at, log_memory_used }
     }
 
-    /// Returns why this node last became the group's leader.
-    pub fn failover_cause(&self, group: GroupNumber) -> Option<FailoverCause> {
-        self.replicas.get(group)?.failover_cause()
+    fn details(&self, group: GroupNumber, has_members: bool) -> Option<GroupDetails> {
+        let replica = self.replicas.get(group)?;
+        Some(GroupDetails { members: has_members.then(|| self.member_links(replica)), ..replica.details() })
     }
 
-    /// Returns the group's members as of the last step. The list is empty until its metadata has been read.
-    pub fn members(&self, group: GroupNumber) -> Vec<MemberLink> {
+    fn member_links(&self, replica: &Replica) -> Vec<MemberLink> {
         let Environment { now, config, facts, .. } = &self.env;
-        let Some(replica) = self.replicas.get(group) else { return Vec::new() };
         let member = |&node| {
             if node == config.node {
                 return MemberLink {
@@ -177,22 +145,12 @@ impl Core {
         replica.voters().iter().map(member).collect()
     }
 
-    /// Returns the group's level as of the last step, once its ballot has been read.
-    pub fn level(&self, group: GroupNumber) -> Option<u32> {
-        Some(self.replicas.get(group)?.level_and_limits()?.0)
-    }
-
-    /// Returns the group's limits as of the last step, once its ballot has been read.
-    pub fn limits(&self, group: GroupNumber) -> Option<Limits> {
-        Some(self.replicas.get(group)?.level_and_limits()?.1.clone())
-    }
-
     /// If an effect at `from` or later stops the node, returns the effects up to that one.
-    fn halt_if_stopped(&mut self, from: usize) -> Option<Effects> {
+    fn halt_if_stopped(&mut self, from: usize) -> Option<Output> {
         let at = self.env.effects[from..].iter().position(|effect| matches!(effect, Effect::StopNode(_)))?;
         self.halted = true;
         self.env.effects.truncate(from + at + 1);
-        Some(Effects { list: std::mem::take(&mut self.env.effects), wake_at: None })
+        Some(self.take_output(None))
     }
 
     fn event(&mut self, event: Event) {

@@ -92,6 +92,7 @@ const TWO: Mix = Mix {
     steers_elections: false,
     fast_timeout: None,
     lead_near_zookeeper: false,
+    uses_released_calls: false,
     uses_time: false,
     entry_bytes_max: None,
     store: None,

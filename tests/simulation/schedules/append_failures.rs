@@ -7,11 +7,10 @@ use super::{stage, Stage};
 use crate::golden::stage::CALM;
 use crate::keeper::SESSION_TIMEOUT;
 use crate::mix::{Micros, MILLI, SECOND};
-use crate::process::number;
 
 impl Stage {
     fn code(&self, node: u64) -> ReasonCode {
-        self.process(node).core.reason_code(number(0)).expect("it has reported a status")
+        self.details(node).reason_code.expect("it has reported a status")
     }
 
     /// Lets time pass, and checks after every event that the nodes report failing appends with this cause.

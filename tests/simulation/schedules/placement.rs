@@ -9,7 +9,6 @@ use super::store::STORED;
 use super::{stage, Stage};
 use crate::golden::stage::CALM;
 use crate::mix::{delay, Forwarding, Micros, Mix, MILLI, SECOND};
-use crate::process::number;
 use crate::store::Outage;
 
 const PLACED: Mix = Mix { lead_near_zookeeper: true, forwarding: Forwarding::MustSucceed, ..CALM };
@@ -42,7 +41,7 @@ impl Stage {
         let began = self.0.now;
         self.play(&format!("until n{node} leads"));
         assert!(self.0.now <= began + within, "n{node} leads only after {} ms", (self.0.now - began) / MILLI);
-        assert_eq!(self.process(node).core.failover_cause(number(0)), Some(FailoverCause::NearZooKeeper));
+        assert_eq!(self.details(node).failover_cause, Some(FailoverCause::NearZooKeeper));
     }
 
     fn must_stay(&mut self, commands: &str) {

@@ -12,7 +12,6 @@ use super::{stage, Stage};
 use crate::genesis;
 use crate::golden::stage::CALM;
 use crate::mix::{delay, Mix, StoreMix, MILLI};
-use crate::process::number;
 use crate::store::{Damage, Outage, URL};
 
 const RELIABLE: StoreMix = StoreMix {
@@ -83,11 +82,11 @@ impl Stage {
     }
 
     pub(super) fn store_status(&self, node: u64) -> StoreStatus {
-        self.process(node).core.store_status(number(0)).expect("the group has a store")
+        self.details(node).store.clone().expect("the group has a store")
     }
 
     pub(super) fn reason_code(&self, node: u64) -> Option<ReasonCode> {
-        self.process(node).core.reason_code(number(0))
+        self.details(node).reason_code
     }
 
     pub(super) fn has_caught_up(&self, node: u64) -> bool {

@@ -6,7 +6,6 @@ use bequest::{ReasonCode, Role};
 use super::store::STORED;
 use super::{stage, Stage};
 use crate::mix::SECOND;
-use crate::process::number;
 use crate::store::Outage;
 
 const UNWRITABLE: [Outage; 4] = [Outage::Unreachable, Outage::ReadOnly, Outage::Full, Outage::Hang];
@@ -26,7 +25,7 @@ pub fn a_leader_that_alone_cannot_write_is_replaced() {
             let (blocked_at, term) = (stage.0.now, stage.term());
             stage.play("until n2 leads");
             assert!(stage.0.now < blocked_at + 10 * SECOND, "I8: {outage:?} blocks writes for too long");
-            assert_eq!(stage.process(2).core.failover_cause(number(0)), Some(FailoverCause::Transfer));
+            assert_eq!(stage.details(2).failover_cause, Some(FailoverCause::Transfer));
             stage.publish(2, 3);
             stage.play("pass 60s");
             assert_eq!((stage.term(), stage.role(1)), (term + 1, Role::Follower));

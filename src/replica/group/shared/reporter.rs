@@ -135,6 +135,7 @@ impl StatusReporter {
         status.reason = reason.into_owned();
         status.stopped = observed.role.error.cloned();
         cx.push(Effect::Status(observed.info.number(), Box::new(status.clone())));
+        cx.add_details(observed.info.number(), !is_unchanged);
         self.code = Some(code);
         self.published_at = cx.now;
         self.counters_changed = false;

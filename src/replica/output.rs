@@ -1,0 +1,56 @@
+//! Everything that the core returns. [`Effect`] and its status are exhaustive, so newer outputs are declared here.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bequest_recovery::record::{Addresses, Limits};
+
+use super::event::{Effect, GroupNumber, NodeId, Now};
+use super::input::StoreCall;
+use super::status::{FailoverCause, ReasonCode, StoreStatus};
+
+/// The result of one step.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Output {
+    /// The effects to carry out, in order.
+    pub effects: Vec<Effect>,
+    /// The requests to snapshot stores. They may be executed in any order.
+    pub store_calls: Vec<StoreCall>,
+    /// The hosted groups that have an [`Effect::Status`] in this step, or were [inspected](super::input::Input::Inspect).
+    pub groups: BTreeMap<GroupNumber, GroupDetails>,
+    /// The latest time for the next step.
+    pub wake_at: Option<Now>,
+    /// The bytes that count against [`Options::log_memory`](super::Options::log_memory).
+    pub log_memory_used: u64,
+}
+
+/// The rest of a group's status, as of the end of the step.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct GroupDetails {
+    /// The reason code of the latest status, if there was one. Every change of the code comes with a status.
+    pub reason_code: Option<ReasonCode>,
+    /// Why this node last became the leader.
+    pub failover_cause: Option<FailoverCause>,
+    /// The group's level and limits, once its ballot has been read.
+    pub level_and_limits: Option<(u32, Limits)>,
+    /// The state of the group's snapshot store, if it has one.
+    pub store: Option<StoreStatus>,
+    /// The members, once the group's metadata has been read. It is `None` with a status in which only counters changed.
+    pub members: Option<Vec<MemberLink>>,
+}
+
+/// A member of a group, as this node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberLink {
+    /// The member.
+    pub node: NodeId,
+    /// Its addresses, unless it has never registered.
+    pub addresses: Option<Addresses>,
+    /// The time since its last message, or `None` without a link. It is zero for this node.
+    pub silent_for: Option<Duration>,
+    /// The committed entries that it has not acknowledged, if this node leads it.
+    pub lag: Option<u64>,
+}
