@@ -7,7 +7,7 @@ use bequest::command::Command;
 use bequest::replica::event::{
     Config, Effect, Event, GroupNumber, Incarnation, LinkEvent, MachineEvent, NodeId, Now, Persist, Token,
 };
-use bequest::replica::Core;
+use bequest::replica::{Core, Options};
 use bequest::{default_limits, GroupStatus, ProposeError, Role};
 use bequest_recovery::entry::Entry;
 use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
@@ -48,13 +48,14 @@ impl Replica {
 }
 
 pub(crate) struct Host {
-    pub(crate) core: Core,
+    core: Core,
     pub(crate) groups: Vec<Replica>,
     /// The groups whose state machine applies nothing.
     pub(crate) hung: BTreeSet<usize>,
     pub(crate) is_paused: bool,
     /// The size of every snapshot, or `None` if they fail.
     pub(crate) state_bytes: Option<usize>,
+    pub(crate) used_bytes: u64,
     pub(crate) peak_bytes: u64,
     pub(crate) refusals: Vec<ProposeError>,
     session: SessionId,
@@ -70,7 +71,8 @@ impl Host {
             Delivery::Changed { path } => Event::Keeper(KeeperEvent::Changed { path }),
         }));
         let mut messages = Vec::new();
-        for effect in self.core.step(now, std::mem::take(&mut self.inbox)).list {
+        let output = self.core.handle(now, self.inbox.drain(..).map(Into::into));
+        for effect in output.effects {
             match effect {
                 Effect::Keeper { id, request, .. } => zoo.submit(self.session, id, request),
                 Effect::Send { message, .. } => messages.push(message),
@@ -85,7 +87,8 @@ impl Host {
                 self.inbox.push(Event::Machine(GroupNumber(at as u32), applied));
             }
         }
-        self.peak_bytes = self.peak_bytes.max(self.core.log_memory_used());
+        self.used_bytes = output.log_memory_used;
+        self.peak_bytes = self.peak_bytes.max(self.used_bytes);
         messages
     }
 
@@ -149,7 +152,7 @@ pub(crate) struct Cores {
 
 impl Cores {
     /// Starts the first node, which leads every group.
-    pub(crate) fn new(groups: usize, configure: impl FnOnce(&mut Core)) -> Self {
+    pub(crate) fn new(groups: usize, configure: impl FnOnce(&mut Options)) -> Self {
         let mut zoo = ZooModel::new(1);
         let session = zoo.connect(0);
         let root = Op::Create { path: "/".to_owned(), data: cluster_record(Uuid([0xc1; 16])), ephemeral: false };
@@ -166,9 +169,10 @@ impl Cores {
     }
 
     /// Starts the next node with an empty disk.
-    pub(crate) fn start_node(&mut self, configure: impl FnOnce(&mut Core)) {
-        let mut core = Core::new(config(self.hosts.len() as u64 + 1));
-        configure(&mut core);
+    pub(crate) fn start_node(&mut self, configure: impl FnOnce(&mut Options)) {
+        let mut options = Options::default();
+        configure(&mut options);
+        let core = Core::with_options(config(self.hosts.len() as u64 + 1), &options);
         let join = |at| Event::Join { group: GroupNumber(at as u32), name: format!("g{at}"), local: None, applied: 0 };
         let connected = Event::Keeper(KeeperEvent::Connected { session: SESSION, timeout_ms: 6000 });
         self.hosts.push(Host {
@@ -177,6 +181,7 @@ impl Cores {
             hung: BTreeSet::new(),
             is_paused: false,
             state_bytes: Some(100),
+            used_bytes: 0,
             peak_bytes: 0,
             refusals: Vec::new(),
             session: self.zoo.connect(0),
@@ -186,7 +191,7 @@ impl Cores {
         });
     }
 
-    pub(crate) fn start_follower(&mut self, configure: impl FnOnce(&mut Core)) {
+    pub(crate) fn start_follower(&mut self, configure: impl FnOnce(&mut Options)) {
         self.start_node(configure);
         self.run_until("the second node follows", |cores| cores.all_are(1, Role::Follower) && cores.all_caught_up());
     }

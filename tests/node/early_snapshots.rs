@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use bequest::replica::Core;
+use bequest::replica::Options;
 use bequest::Mode;
 
 use crate::cores::{Cores, SECOND, STEP};
 
 const FLOOR: usize = 64 << 10;
 
-fn early(core: &mut Core) {
-    core.enable_early_snapshots(FLOOR as u64, SECOND);
+fn early(options: &mut Options) {
+    (options.early_snapshot_floor_bytes, options.early_snapshot_interval) = (FLOOR as u64, Some(SECOND));
 }
 
 /// Writes ten times the floor per second.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bequest::replica::Core;
+use bequest::replica::Options;
 use bequest::{default_limits, ConfigError, Node, OpenError, ProposeError, Role};
 use bequest_harness::Process;
 use tokio::task::JoinSet;
@@ -18,11 +18,11 @@ const COMMAND: usize = 4000;
 /// Each round writes a quarter of the budget.
 const ROUNDS: usize = 16;
 
-fn limited(core: &mut Core) {
-    core.set_log_memory(BUDGET);
+fn limited(options: &mut Options) {
+    options.log_memory = Some(BUDGET);
 }
 
-fn unlimited(_: &mut Core) {}
+fn unlimited(_: &mut Options) {}
 
 fn write_to_all(cores: &mut Cores) {
     for _ in 0..ROUNDS {
@@ -32,7 +32,7 @@ fn write_to_all(cores: &mut Cores) {
 }
 
 /// Runs a scenario that returns a node's peak.
-fn assert_bounded(limit: u64, scenario: impl Fn(fn(&mut Core)) -> u64) {
+fn assert_bounded(limit: u64, scenario: impl Fn(fn(&mut Options)) -> u64) {
     let (with, without) = (scenario(limited), scenario(unlimited));
     assert!(with <= limit && without > 3 * BUDGET, "with={with} without={without}");
 }
@@ -53,10 +53,10 @@ fn caches_are_bounded_and_idle_groups_give_them_back() {
         cores.propose(1, usize::from(cores.now.0 < 5 * SECOND) * 20, COMMAND);
         cores.run(SECOND);
     }
-    let commands = cores.hosts[0].core.log_memory_used() / COMMAND as u64;
+    let commands = cores.hosts[0].used_bytes / COMMAND as u64;
     assert_eq!(commands, 25, "only the busy group has a cache");
     cores.run(21 * SECOND);
-    assert_eq!(cores.hosts[0].core.log_memory_used(), 0);
+    assert_eq!(cores.hosts[0].used_bytes, 0);
 }
 
 #[test]
