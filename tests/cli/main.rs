@@ -15,6 +15,7 @@ mod leader;
 mod logging;
 mod monitoring;
 mod pair;
+mod placement;
 mod recipes;
 mod refusals;
 mod runbook;
