@@ -230,7 +230,7 @@ async fn the_etcd_api_is_measured_on_both_systems_with_one_client() {
         assert!(answered(&json, system) > 0 && json["memory_mib"][at].as_u64() > Some(0), "{output}");
         assert_eq!(json["deliveries"][at][0]["deliveries"], 20 * 5, "{output}");
     }
-    assert_eq!((wrong_answers(&json), json["ratios"].as_array().map(Vec::len)), (Vec::new(), Some(6)), "{output}");
+    assert_eq!((wrong_answers(&json), json["ratios"].as_array().map(Vec::len)), (Vec::new(), Some(8)), "{output}");
 }
 
 #[tokio::test]
