@@ -252,7 +252,8 @@ impl Nemesis {
             Kind::KeeperRotate => silence_all_but(world, target, fault.server()).await,
             Kind::KeeperDelay => {
                 let leader = world.leader().await.unwrap_or(target);
-                let delay = Duration::from_millis(random.random_range(10..=40));
+                // The longer delays exceed the noise of a busy host, which favours the current leader.
+                let delay = Duration::from_millis(random.random_range(10..=150));
                 world.keepers[leader].iter().for_each(|proxy| proxy.delay_replies(delay));
                 world.note(format!("ZooKeeper's replies to node {} are delayed by {delay:?}", leader + 1));
             }
