@@ -17,7 +17,7 @@ const SUPERSEDED: [&str; 15] = [
     "store_status(",
     "hand_over(",
     "peer_counters(",
-    "with_session_timeout(",
+    "::with_session_timeout(",
     "doctor_with_read_limit",
     "bequest::default_limits",
 ];
