@@ -17,7 +17,7 @@ use crate::logging::print;
 use crate::options::{ClientSecurity, Doctor, Inspect};
 
 const HAS_WARNINGS: u8 = 3;
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const SEVERITIES: [Severity; 4] = [Severity::Error, Severity::Warning, Severity::Unchecked, Severity::Ok];
 
 pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
@@ -40,34 +40,59 @@ pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
     })
 }
 
-/// Asks the members of each group with a store whether they can use it. Their user, mounts and credentials may differ.
+/// Asks the members of each group for what only they know: their ZooKeeper latency, and whether they can use the store.
 async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosis) -> Result<()> {
-    let about_stores = diagnosis.findings.iter().filter(|finding| finding.check == "store");
-    let groups: BTreeSet<_> = about_stores.filter_map(|finding| finding.group.clone()).collect();
+    let groups_with = |check| -> BTreeSet<_> {
+        let findings = diagnosis.findings.iter().filter(|finding| finding.check == check);
+        findings.filter_map(|finding| finding.group.clone()).collect()
+    };
+    let (groups, with_store) = (groups_with("members"), groups_with("store"));
     if groups.is_empty() {
         return Ok(());
     }
     let admin = Admin::connect(zk).await?;
     for group in groups {
-        // The check `members` has reported a failure to read them.
+        // The check `members` has reported a failure to read them, and the nodes that are down.
         let members = admin.members(&group).await.unwrap_or_default();
-        let problems =
-            futures::future::join_all(members.iter().map(|node| store_problem(&group, node, security))).await;
-        for (member, problem) in members.iter().zip(problems) {
-            diagnosis.add_store_report(&group, member.node, problem.map_err(|error| format!("{error:#}")));
+        let statuses = futures::future::join_all(members.iter().map(|node| status(&group, node, security))).await;
+        let mut latencies = Vec::new();
+        for (member, status) in members.iter().zip(statuses) {
+            let status = status.map_err(|error| format!("{error:#}"));
+            if with_store.contains(&group) {
+                diagnosis.add_store_report(&group, member.node, status.clone().and_then(store_problem));
+            }
+            if member.is_live && has_client_port(member) {
+                latencies.push((member.node, status.and_then(zookeeper_latency)));
+            }
         }
+        let leader = members.iter().find(|member| member.is_leader).map(|member| member.node);
+        diagnosis.add_node_latencies(&group, leader, &latencies);
     }
     Ok(())
 }
 
-async fn store_problem(group: &str, member: &MemberInfo, security: &ClientSecurity) -> Result<Option<String>> {
+fn has_client_port(member: &MemberInfo) -> bool {
+    member.addresses.as_ref().is_some_and(|addresses| !addresses.client.is_empty())
+}
+
+async fn status(group: &str, member: &MemberInfo, security: &ClientSecurity) -> Result<Value> {
     ensure!(member.is_live, "it is not running");
-    ensure!(member.addresses.as_ref().is_some_and(|addresses| !addresses.client.is_empty()), "it has no client port");
+    ensure!(has_client_port(member), "it has no client port");
     let nodes = Nodes { group, credentials: security.load()? };
     let status = nodes.send(member, Method::GET, "/status", Bytes::new(), STATUS_TIMEOUT).await?;
     let status: Value = serde_json::from_slice(&status)?;
-    ensure!(status["group"] == group && status["store"].is_object(), "its status does not show the store");
-    Ok(status["store"]["problem"].as_str().map(|problem| problem.replace(char::is_control, " ")))
+    ensure!(status["group"] == group && status["node"] == member.node, "its address serves another node");
+    Ok(status)
+}
+
+fn store_problem(status: Value) -> Result<Option<String>, String> {
+    let store = status["store"].as_object().ok_or("its status does not show the store")?;
+    Ok(store.get("problem").and_then(Value::as_str).map(|problem| problem.replace(char::is_control, " ")))
+}
+
+fn zookeeper_latency(status: Value) -> Result<Duration, String> {
+    let micros = status["zookeeper"]["transaction_us"].as_u64();
+    Ok(Duration::from_micros(micros.ok_or("it has not measured it yet, or runs an older release")?))
 }
 
 fn text(Finding { severity, check, server, group, message, remedy, .. }: &Finding) -> String {

@@ -242,6 +242,7 @@ async fn each_server_of_an_ensemble_is_examined_on_its_own() {
     );
 
     let leader = ensemble.leader().await.expect("a leader");
+    Findings::of(zk, 0).await.has("ok", "zookeeper_leader", &[&names[leader]]);
     let (small, down) = ((leader + 1) % 3, (leader + 2) % 3);
     let server = &mut ensemble.servers_mut()[small];
     server.kill().await.expect("a signal");
@@ -258,4 +259,35 @@ async fn each_server_of_an_ensemble_is_examined_on_its_own() {
     ensemble.kill_all().await.expect("signals");
     let output = check(command(zk, "doctor"), 1, "nothing else was checked").await;
     assert!(!output.contains("secret"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bad_timers_and_a_silent_server_are_named() {
+    // Short ticks, with limits that were meant for long ones.
+    let server = ZooKeeperServer::builder().tick_ms(250).setting("syncLimit", "40").setting("initLimit", "39");
+    let server = server.setting("4lw.commands.whitelist", "srvr,conf");
+    let mut ensemble = Ensemble::builder(3).server(server).start().await.expect("an ensemble");
+    let zk = &format!("zk://{}/three", ensemble.addresses());
+    check(command(zk, "init --voters 1,2"), 0, "is created").await;
+    let leader = ensemble.leader().await.expect("a leader");
+    let [leads, silent] = [leader, (leader + 1) % 3].map(|at| ensemble.servers()[at].address().to_string());
+    ensemble.servers_mut()[(leader + 1) % 3].pause().await.expect("a signal");
+    (Findings::of(zk, 1).await)
+        .has("error", "server", &[&silent, "it is silent"])
+        .has("ok", "zookeeper_leader", &[&leads])
+        .has("ok", "rebirth", &[&leads])
+        .has("warning", "timers", &[&leads, "tickTime=250 and syncLimit=40", "over 10000 ms", "examples/zoo.cfg"])
+        .has("warning", "timers", &[&leads, "initLimit=39", "over 9750 ms", "set initLimit=240"])
+        .has("warning", "settings", &[&leads, "5000 ms (its default of 20 ticks)"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_node_reports_its_own_zookeeper_latency() {
+    let mut single = Single::start(&[]).await;
+    single.cluster.nodes[1].start().expect("the node starts");
+    single.cluster.wait_until_settled(PATIENCE).await.expect("two linked nodes");
+    (Findings::of(&single.cluster.nodes[0].zk, 0).await)
+        .has("ok", "node_latency", &["node 1 takes"])
+        .has("ok", "node_latency", &["node 2 takes"])
+        .has("ok", "node_latency", &["s per ZooKeeper transaction; it leads"]);
 }

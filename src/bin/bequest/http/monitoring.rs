@@ -55,6 +55,10 @@ impl Monitoring {
         Some(self.node.get()?.overview().groups.pop()?.status)
     }
 
+    pub(super) fn zookeeper_latency(&self) -> Option<std::time::Duration> {
+        self.node.get()?.overview().zookeeper.write_latency
+    }
+
     pub(super) fn joined(&self) {
         self.joined.set(1);
     }

@@ -26,6 +26,7 @@ pub(super) async fn status(State(service): State<Arc<Service>>) -> Response {
     body["node"] = service.node.into();
     body["group"] = service.name.as_str().into();
     body["log_lines_dropped"] = service.log_lines_dropped.load(Ordering::Relaxed).into();
+    body["zookeeper"] = json!({ "transaction_us": service.monitoring.zookeeper_latency().map(micros) });
     Json(body).into_response()
 }
 

@@ -6,17 +6,20 @@
 mod cluster;
 mod facts;
 mod owner;
+mod placement;
 mod rebirth;
 mod report;
 mod rules;
 mod server;
 mod store;
 
+use std::time::Duration;
+
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, GroupView};
 use bequest_recovery::record::Limits;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::limits::heap::{zookeeper_heap_bytes, zookeeper_share};
 use crate::ops::admin::{Admin, AdminError};
@@ -28,6 +31,8 @@ use server::Reached;
 
 /// How much [`doctor`] reads from a group's snapshot store.
 pub const STORE_READ_BYTES: u64 = 2 << 30;
+/// How long a server may stay silent after another one has committed a transaction.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Checks the ensemble at `zk://[user:password@]host:port,host:port/path`, and that its groups can be recovered.
 ///
@@ -82,9 +87,9 @@ async fn examine(
         // This refuses an address that an earlier release read differently.
         Admin::connect_with(address, credentials.clone()).await?;
         let demands = Box::pin(check_cluster(&parsed, &servers, group, store_read_bytes, &mut findings)).await;
-        for Reached { server, answers, .. } in &servers {
-            findings.extend(rules::server(&server.to_string(), answers, demands));
-        }
+        let named: Vec<_> = servers.iter().map(|reached| (reached.server.to_string(), &reached.answers)).collect();
+        findings.extend(named.iter().flat_map(|(name, answers)| rules::server(name, answers, demands)));
+        findings.push(placement::zookeeper_leader(&named));
         let answers: Vec<_> = servers.iter().map(|server| &server.answers).collect();
         findings.extend(rules::ensemble(&answers, parsed.servers.len(), demands));
     }
@@ -95,14 +100,20 @@ async fn examine(
 
 /// Returns the servers that answer.
 async fn reach(address: &Address, credentials: &Credentials, findings: &mut Vec<Finding>) -> Vec<Reached> {
-    let attempts = address.servers.iter().map(|server| Reached::connect(address, server, credentials));
+    let any_serves = &watch::Sender::new(false);
+    let overdue = || async {
+        drop(any_serves.subscribe().wait_for(|serves| *serves).await);
+        tokio::time::sleep(SILENCE_MAX).await;
+    };
+    let attempts = address.servers.iter().map(|server| async {
+        Reached::connect(address, server, credentials, overdue()).await.inspect(|_| _ = any_serves.send_replace(true))
+    });
     let mut reached = Vec::new();
     for (server, attempt) in address.servers.iter().zip(futures::future::join_all(attempts).await) {
         let check = Check::new("server").server(server);
         match attempt {
             Ok(server) => {
-                findings
-                    .push(check.ok(format!("serves as {}", server.answers.srvr.text("Mode").unwrap_or("a member"))));
+                findings.push(check.ok(format!("serves as {}", server.answers.mode().unwrap_or("a member"))));
                 findings.extend([server.check_latency().await, server.check_request_size().await]);
                 reached.push(server);
             }

@@ -2,6 +2,10 @@
 
 use std::fmt::Display;
 
+/// The remedy for a node that could not be asked.
+pub(super) const ASK_AGAIN: &str =
+    "run this again while the node serves, with a token and TLS options if it needs them";
+
 /// How much a finding matters, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
@@ -72,7 +76,7 @@ impl Diagnosis {
             }
             Err(cause) => check.unchecked(
                 format!("node {node} may have other access to the store than this process: {cause}"),
-                "run this again while the node serves, with a token and TLS options if it needs them",
+                ASK_AGAIN,
             ),
         });
         self.sort();

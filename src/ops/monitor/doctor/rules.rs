@@ -11,6 +11,11 @@ const OLDEST: Version = Version([3, 6, 0]);
 const RECOMMENDED: Version = Version([3, 9, 4]);
 const DEFAULT_SESSION_TIMEOUT_MS: u64 = 6000;
 const FSYNC_MS_MAX: u64 = 1000;
+/// The longest wait for a silent leader without a warning: four times that of `examples/zoo.cfg`.
+const SYNC_LIMIT_MS_MAX: u64 = 2000;
+/// The shortest time without a warning in which a server may have to copy all data.
+const INIT_LIMIT_MS_MIN: u64 = 10_000;
+const INIT_LIMIT_MS_ADVISED: u64 = 60_000;
 
 /// What the cluster's groups ask of the ensemble.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,6 +30,7 @@ pub(super) fn server(name: &str, answers: &Answers, demands: Demands) -> Vec<Fin
     let check = |check| Check::new(check).server(name);
     let mut findings = vec![version(&check("version"), answers), heap(&check("heap"), answers, demands)];
     findings.extend(settings(&check("settings"), answers));
+    findings.extend(timers(&check("timers"), answers));
     findings.extend(counters(&check("counters"), answers));
     findings
 }
@@ -69,7 +75,9 @@ fn settings(check: &Check, Answers { conf, .. }: &Answers) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
     if timeout_max < DEFAULT_SESSION_TIMEOUT_MS {
-        let message = format!("maxSessionTimeout is {timeout_max} ms, so short stalls end the nodes' sessions");
+        let is_default = conf.number("tickTime") == Some(timeout_max / 20);
+        let origin = if is_default { " (its default of 20 ticks)" } else { "" };
+        let message = format!("maxSessionTimeout is {timeout_max} ms{origin}, so short stalls end the nodes' sessions");
         findings.push(check.warning(message, format!("set it to {DEFAULT_SESSION_TIMEOUT_MS} or more")));
     }
     if conf.text("dataLogDir").is_some_and(|directory| conf.text("dataDir") == Some(directory)) {
@@ -78,6 +86,35 @@ fn settings(check: &Check, Answers { conf, .. }: &Answers) -> Vec<Finding> {
     }
     if findings.is_empty() {
         findings.push(check.ok(format!("sessions may last {timeout_max} ms, and the log has its own directory")));
+    }
+    findings
+}
+
+fn timers(check: &Check, answers: &Answers) -> Vec<Finding> {
+    let Some(tick) = answers.conf.number("tickTime").filter(|tick| *tick > 0) else {
+        return vec![not_allowed(check, "tickTime, syncLimit and initLimit", "conf")];
+    };
+    // A standalone server has neither limit.
+    let (Some(sync), Some(init)) = (answers.conf.number("syncLimit"), answers.conf.number("initLimit")) else {
+        return Vec::new();
+    };
+    let (sync_ms, init_ms) = (tick.saturating_mul(sync), tick.saturating_mul(init));
+    let mut findings = Vec::new();
+    if sync_ms > SYNC_LIMIT_MS_MAX {
+        let cost = format!("the loss of ZooKeeper's leader can stop writes for over {sync_ms} ms");
+        let remedy = "use the timers of examples/zoo.cfg (tickTime=100, syncLimit=5, initLimit=600, \
+            maxSessionTimeout=40000); in a rolling restart, lower syncLimit only once every server has the new tick";
+        findings.push(check.warning(format!("with tickTime={tick} and syncLimit={sync}, {cost}"), remedy));
+    }
+    if init_ms < INIT_LIMIT_MS_MIN {
+        let cost = format!("a server that needs over {init_ms} ms to copy the data never joins");
+        let remedy = format!("set initLimit={}", INIT_LIMIT_MS_ADVISED.div_ceil(tick));
+        findings.push(check.warning(format!("with tickTime={tick} and initLimit={init}, {cost}"), remedy));
+    }
+    if findings.is_empty() {
+        findings.push(
+            check.ok(format!("a silent leader is noticed after {sync_ms} ms, and a server has {init_ms} ms to join")),
+        );
     }
     findings
 }
@@ -115,7 +152,7 @@ pub(super) fn ensemble(servers: &[&Answers], listed: usize, demands: Demands) ->
 
 fn membership(servers: &[&Answers], listed: usize) -> Vec<Finding> {
     let (check, mut findings) = (Check::new("ensemble"), Vec::new());
-    let has_mode = |mode| servers.iter().filter(|answers| answers.srvr.text("Mode") == Some(mode)).count();
+    let has_mode = |mode| servers.iter().filter(|answers| answers.mode() == Some(mode)).count();
     if has_mode("leader") > 1 || (has_mode("standalone") > 0 && servers.len() > 1) {
         let message = "the address lists independent servers, or one server twice";
         findings.push(check.error(message, "list each server of one ensemble once, and check their server.N lines"));
@@ -192,11 +229,13 @@ mod tests {
     fn each_bad_setting_is_reported_and_an_invisible_one_is_unchecked() {
         let demands = Demands { heap_bytes: Some(1000 << 20), has_first_release: false };
         let severities = |text| Vec::from_iter(server("s", &answers(text), demands).iter().map(|found| found.severity));
-        assert_eq!(severities(""), [Severity::Unchecked; 4]);
-        let good = "Zookeeper version: 3.9.4\nos.memory.max=966MB\nmaxSessionTimeout=6000\nzk_server_state\tleader";
-        assert_eq!(severities(good), [Severity::Ok; 4]);
+        assert_eq!(severities(""), [Severity::Unchecked; 5]);
+        let good = "Zookeeper version: 3.9.4\nos.memory.max=966MB\nmaxSessionTimeout=6000\nzk_server_state\tleader\n\
+            tickTime=500\nsyncLimit=4\ninitLimit=20";
+        assert_eq!(severities(good), [Severity::Ok; 5]);
         let bad = "Zookeeper version: 3.9.3\nos.memory.max=800MB\nmaxSessionTimeout=4000\ndataDir=/a\ndataLogDir=/a\n\
-            zk_server_state\tleader\nzk_digest_mismatches_count\t1\nzk_max_fsynctime\t1001";
-        assert_eq!(severities(bad), [Severity::Warning; 6]);
+            zk_server_state\tleader\nzk_digest_mismatches_count\t1\nzk_max_fsynctime\t1001\n\
+            tickTime=500\nsyncLimit=5\ninitLimit=19";
+        assert_eq!(severities(bad), [Severity::Warning; 8]);
     }
 }

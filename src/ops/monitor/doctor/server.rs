@@ -1,6 +1,8 @@
 //! Connects to one ZooKeeper server, asks it about itself, and measures its latency and request size limit.
 
+use std::future::Future;
 use std::io::ErrorKind;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use bequest_recovery::address::{Address, Server};
@@ -17,6 +19,7 @@ use crate::ops::connection::Connection;
 use crate::security::Credentials;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const DOWN: [ErrorKind; 3] = [ErrorKind::ConnectionRefused, ErrorKind::HostUnreachable, ErrorKind::NetworkUnreachable];
 const LATENCY_SAMPLES: usize = 11;
 /// The election timeout is at least four write latencies, so from here on it exceeds its default.
 const LATENCY_MAX: Duration = Duration::from_millis(40);
@@ -43,30 +46,48 @@ pub(super) struct Answers {
     pub(super) config: Option<Facts>,
 }
 
+impl Answers {
+    /// The server's role, such as `leader`.
+    pub(super) fn mode(&self) -> Option<&str> {
+        self.srvr.text("Mode").or(self.mntr.text("zk_server_state"))
+    }
+}
+
 impl Reached {
-    /// Returns the cause if the server cannot be used.
-    pub(super) async fn connect(address: &Address, server: &Server, credentials: &Credentials) -> Result<Self, String> {
+    /// Returns the cause if the server cannot be used, or has not responded at all when `overdue` completes.
+    pub(super) async fn connect(
+        address: &Address,
+        server: &Server,
+        credentials: &Credentials,
+        overdue: impl Future<Output = ()>,
+    ) -> Result<Self, String> {
         let address = Address { servers: vec![server.clone()], ..address.clone() };
-        let security = credentials.for_zookeeper(&address);
-        let srvr = match timeout(TIMEOUT, four_letter_word_with(server, "srvr", &security)).await {
-            // A session would retry until the timeout.
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Err(error.to_string()),
-            Ok(Ok(text)) => Facts::parse(&text),
-            _ => Facts::default(),
-        };
-        let connection = Connection::open(&address, credentials);
+        let (security, connection) = (credentials.for_zookeeper(&address), Connection::open(&address, credentials));
         let mut reached = Self { server: server.clone(), connection, answers: Answers::default() };
-        if reached.transact().await.is_none() {
-            return Err(match reached.connection.no_answer() {
-                AdminError::NoAnswer { last, .. } => last,
-                other => other.to_string(),
-            });
-        }
+        reached.first_transaction(&security, overdue).await?;
         let ask = |command| ask(server, command, &security);
-        let (conf, mntr, envi) = tokio::join!(ask("conf"), ask("mntr"), ask("envi"));
+        let (srvr, conf, mntr, envi) = tokio::join!(ask("srvr"), ask("conf"), ask("mntr"), ask("envi"));
         let config = reached.get("/zookeeper/config").await.map(|data| Facts::parse(&String::from_utf8_lossy(&data)));
         reached.answers = Answers { srvr, conf, mntr, envi, config };
         Ok(reached)
+    }
+
+    /// A session retries until the timeout, so a four-letter command runs beside it to detect a dead server sooner.
+    async fn first_transaction(&self, security: &Security, overdue: impl Future<Output = ()>) -> Result<(), String> {
+        let mut transaction = pin!(self.transact());
+        let answered = tokio::select! {
+            answered = &mut transaction => answered,
+            // Even the refusal of a disabled command shows that the server runs.
+            probe = four_letter_word_with(&self.server, "srvr", security) => match probe {
+                Err(error) if DOWN.contains(&error.kind()) => return Err(error.to_string()),
+                _ => transaction.await,
+            },
+            () = overdue => return Err("it is silent, while another server answers".to_owned()),
+        };
+        answered.map(drop).ok_or_else(|| match self.connection.no_answer() {
+            AdminError::NoAnswer { last, .. } => last,
+            other => other.to_string(),
+        })
     }
 
     /// Times a transaction that changes nothing. Like an append, it waits for a quorum's disks, even if it is refused.
