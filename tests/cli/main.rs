@@ -10,6 +10,7 @@ mod etcd;
 mod exchange;
 mod forward;
 mod health;
+mod hosts;
 mod interface;
 mod leader;
 mod logging;
