@@ -12,14 +12,14 @@ use axum::{Json, Router};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tower::ServiceExt;
 
 use super::admission::Place;
-use super::batching::after_ready_tasks;
+use super::batching::Streams;
 use super::overload::Overload;
 use super::preface::Scanned;
 use super::request_body::RequestBody;
@@ -57,9 +57,9 @@ struct Connection {
 }
 
 pub(super) async fn serve(port: Arc<Shared>, router: Router, stream: TcpStream, from: SocketAddr, place: Place) {
-    let (abort, etcd) = (place.abort.clone(), bequest_etcd::Connection::default());
+    let (abort, etcd, streams) = (place.abort.clone(), bequest_etcd::Connection::default(), Streams::default());
     tokio::select! {
-        () = after_ready_tasks(Box::pin(run(port, router, stream, from, place, etcd.clone()))) => {}
+        () = streams.clone().batch(Box::pin(run(port, router, stream, from, place, etcd.clone(), streams))) => {}
         () = abort.notified() => {}
         () = etcd.evicted() => {}
     }
@@ -72,6 +72,7 @@ async fn run(
     from: SocketAddr,
     place: Place,
     etcd: bequest_etcd::Connection,
+    streams: Streams,
 ) {
     let (exemption, unread) = (IdleExemption::default(), Unread::new(port.unread_bytes.clone()));
     let socket = Socket::new(stream, port.idle_max, exemption.clone(), unread.clone());
@@ -83,7 +84,7 @@ async fn run(
         starts_request = stream.starts_request() => if !starts_request { return },
     }
 
-    let mut builder = Builder::new(TokioExecutor::new());
+    let mut builder = Builder::new(streams);
     builder
         .http2()
         .timer(TokioTimer::new())
