@@ -255,6 +255,8 @@ impl Nemesis {
                 // The longer delays exceed the noise of a busy host, which favours the current leader.
                 let delay = Duration::from_millis(random.random_range(10..=150));
                 world.keepers[leader].iter().for_each(|proxy| proxy.delay_replies(delay));
+                // A node remembers a connection's best latency for up to 30 s. An election would close it too.
+                world.keepers[leader].iter().for_each(|proxy| proxy.cut(Close::Fin));
                 world.note(format!("ZooKeeper's replies to node {} are delayed by {delay:?}", leader + 1));
             }
             Kind::MemberLeaderPause => {
