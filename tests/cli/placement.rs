@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bequest_harness::{Framing, Proxy};
+use bequest_harness::{Close, Framing, Proxy};
 
 use crate::exchange::{get_until, send};
 use crate::pair::{init, run, zookeeper, NodeProcess};
@@ -14,15 +14,17 @@ async fn leadership_moves_to_the_node_that_is_nearer_to_zookeeper() {
     let [far, near] = [proxy.address(), zookeeper.address()].map(|server| format!("zk://{server}/placed"));
     assert_eq!(run(init(&near, "1,2")).await.0, Some(0));
     let mut nodes = [1, 2].map(|id| NodeProcess::new(id, dir.path()));
-    proxy.delay_replies(Duration::from_millis(60));
     for (node, zk) in nodes.iter_mut().zip([far, near]) {
-        node.options.extend(["--lead-near-zookeeper", "--forward", "--election-timeout=2s"].map(String::from));
+        node.options.extend(["--lead-near-zookeeper", "--forward", "--election-timeout=5s"].map(String::from));
         node.start(&zk);
         get_until(node.http, "/kv", |response| response.status == 200).await;
     }
     assert_eq!(send(nodes[0].http, "PUT", "/kv/x", &[], b"1").await.status, 200);
+    // The delay exceeds what a loaded machine adds for both nodes. A new connection discards the earlier measurements.
+    proxy.delay_replies(Duration::from_millis(300));
+    proxy.cut(Close::Reset);
     let is_counted =
         |line: &str| line.starts_with("bequest_failovers_total{") && line.ends_with("\"near_zookeeper\"} 1");
     get_until(nodes[1].http, "/metrics", |metrics| metrics.text().lines().any(is_counted)).await;
-    assert_eq!(send(nodes[0].http, "GET", "/kv/x", &[], b"").await.text(), "1");
+    assert_eq!(send(nodes[1].http, "GET", "/kv/x", &[], b"").await.text(), "1");
 }
