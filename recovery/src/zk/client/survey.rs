@@ -21,8 +21,8 @@ const INTERVAL_MAX: Duration = Duration::from_secs(256);
 /// The same while a server does not answer. It may be the fastest one when it returns.
 const INTERVAL_INCOMPLETE_MAX: Duration = Duration::from_secs(16);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(750);
-/// A survey takes the fastest of several samples. It ends early on a slow network, where they differ little.
-const ROUNDS: std::ops::RangeInclusive<u32> = 3..=12;
+/// Samples per server. A survey ends early on a slow network, where they differ little.
+const ROUNDS: std::ops::RangeInclusive<u32> = 5..=12;
 const ROUNDS_TIME: Duration = Duration::from_millis(200);
 /// A move must save a fifth of the time, and at least this much.
 const GAIN_MIN: Duration = Duration::from_micros(100);
@@ -99,58 +99,57 @@ async fn measure(ensemble: Ensemble, current: Target) -> Findings {
     }
     let count = servers.len();
     let opened = join_all(servers.into_iter().map(|server| timeout(ANSWER_TIMEOUT, ensemble.open(server)))).await;
-    let mut sessions: Vec<_> = opened.into_iter().flatten().flatten().map(|opened| (opened, Latency::NONE)).collect();
+    let mut sessions: Vec<_> =
+        opened.into_iter().flatten().flatten().map(|opened| (opened, Samples::default())).collect();
     let began = Instant::now();
     for round in 0..*ROUNDS.end() {
         if round >= *ROUNDS.start() && began.elapsed() > ROUNDS_TIME {
             break;
         }
         // One at a time: concurrent transactions would share a sync of ZooKeeper's log, and end together.
-        for (opened, best) in std::mem::take(&mut sessions) {
-            if let Ok(Some(sample)) = timeout(ANSWER_TIMEOUT, Latency::sample(&opened.client)).await {
-                sessions.push((opened, best.min(sample)));
+        for (opened, mut samples) in std::mem::take(&mut sessions) {
+            if let Ok(Some(sample)) = timeout(ANSWER_TIMEOUT, sample(&opened.client)).await {
+                samples.add(sample);
+                sessions.push((opened, samples));
             }
         }
     }
     let is_complete = sessions.len() == count;
-    let now = sessions.iter().find(|(opened, _)| opened.server == current).map(|(_, latency)| *latency);
-    let fastest = sessions.into_iter().min_by_key(|(_, latency)| latency.total());
-    let faster = fastest.filter(|(_, latency)| now.is_some_and(|now| latency.is_clearly_below(now)));
+    let own = sessions.iter().position(|(opened, _)| opened.server == current).map(|at| sessions.swap_remove(at).1);
+    let fastest = sessions.into_iter().min_by_key(|(_, samples)| samples.median());
+    let faster = fastest.filter(|(_, samples)| own.is_some_and(|own| samples.is_clearly_below(&own)));
     Findings { faster: faster.map(|(opened, _)| opened), is_complete }
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Latency {
-    transaction: Duration,
-    read: Duration,
+/// Times a transaction and a read. A refusal takes as long as a success, so it counts.
+///
+/// Transactions through a local follower take as long as on a remote leader. The read breaks that tie in favour of the
+/// local server, which cannot be lost with another site.
+async fn sample(client: &Client) -> Option<Duration> {
+    let began = Instant::now();
+    if let Err(MultiWriteError::RequestFailed { .. }) = empty_transaction(client).await {
+        return None;
+    }
+    drop(client.check_stat("/").await);
+    Some(began.elapsed())
 }
 
-impl Latency {
-    const NONE: Self = Self { transaction: ANSWER_TIMEOUT, read: ANSWER_TIMEOUT };
+/// One server's samples, in rising order.
+#[derive(Default)]
+struct Samples(Vec<Duration>);
 
-    /// A refusal takes as long as a success, so it counts.
-    async fn sample(client: &Client) -> Option<Self> {
-        let began = Instant::now();
-        if let Err(MultiWriteError::RequestFailed { .. }) = empty_transaction(client).await {
-            return None;
-        }
-        let transaction = began.elapsed();
-        drop(client.check_stat("/").await);
-        Some(Self { transaction, read: began.elapsed() - transaction })
+impl Samples {
+    fn add(&mut self, sample: Duration) {
+        self.0.insert(self.0.partition_point(|other| *other < sample), sample);
     }
 
-    fn min(self, other: Self) -> Self {
-        Self { transaction: self.transaction.min(other.transaction), read: self.read.min(other.read) }
+    fn median(&self) -> Duration {
+        self.0[self.0.len() / 2]
     }
 
-    /// Transactions through a local follower take as long as on a remote leader. The read breaks that tie in favour of
-    /// the local server, which cannot be lost with another site.
-    fn total(self) -> Duration {
-        self.transaction + self.read
-    }
-
-    fn is_clearly_below(self, other: Self) -> bool {
-        self.total() + (other.total() / 5).max(GAIN_MIN) < other.total()
+    /// The median must also beat all of the other's samples, which the noise of a busy ensemble rarely achieves.
+    fn is_clearly_below(&self, other: &Self) -> bool {
+        self.median() < other.0[0] && self.0[0] + (other.0[0] / 5).max(GAIN_MIN) < other.0[0]
     }
 }
 
@@ -158,16 +157,22 @@ impl Latency {
 mod tests {
     use super::*;
 
-    fn latency(transaction: u64, read: u64) -> Latency {
-        Latency { transaction: Duration::from_micros(transaction), read: Duration::from_micros(read) }
+    fn is_faster(one: [u64; 3], other: [u64; 3]) -> bool {
+        let [one, other] = [one, other].map(|micros| {
+            let mut samples = Samples::default();
+            micros.into_iter().for_each(|sample| samples.add(Duration::from_micros(sample)));
+            samples
+        });
+        one.is_clearly_below(&other)
     }
 
     #[test]
-    fn a_local_follower_beats_a_remote_leader_and_noise_moves_nothing() {
-        let (local_follower, remote_leader) = (latency(21_500, 200), latency(20_800, 10_200));
-        assert!(local_follower.is_clearly_below(remote_leader));
-        assert!(remote_leader.is_clearly_below(latency(31_500, 10_200)), "a remote follower");
-        assert!(!latency(18_000, 200).is_clearly_below(local_follower));
-        assert!(!latency(200, 50).is_clearly_below(latency(290, 50)));
+    fn a_round_trip_less_is_worth_a_move_and_noise_is_not() {
+        let (local_follower, remote_leader) = ([22_000, 60_000, 21_700], [31_500, 31_000, 32_000]);
+        assert!(is_faster(local_follower, remote_leader));
+        assert!(is_faster(remote_leader, [41_700; 3]), "a remote follower");
+        assert!(!is_faster([18_200; 3], local_follower), "less than a fifth");
+        assert!(!is_faster([250; 3], [340; 3]), "too little to matter");
+        assert!(!is_faster([30_000, 2_000, 9_000], [8_000, 40_000, 12_000]), "one lucky sample");
     }
 }
