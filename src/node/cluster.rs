@@ -40,7 +40,10 @@ pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> 
                 }
                 (Outcome::Refused(refusal), _) => format!("{refusal:?}"),
                 (Outcome::Unknown(cause), is_large) => {
-                    large_attempts = if is_large { large_attempts + 1 } else { 0 };
+                    // A server rejects a size by closing the connection, and only then does the client name the
+                    // setting. A timeout or a replaced session says nothing about it.
+                    let is_rejected = is_large && cause.contains("jute.maxbuffer");
+                    large_attempts = if is_rejected { large_attempts + 1 } else { 0 };
                     if large_attempts >= LARGE_ATTEMPTS {
                         return Err(OpenError::RequestTooLarge { bytes: REQUEST_BYTES_MAX });
                     }
