@@ -96,9 +96,12 @@ async fn a_restoring_node_reports_its_progress_and_shuts_down_on_a_hung_store() 
         assert!(std::process::Command::new("mkfifo").arg(object).status().expect("mkfifo runs").success());
     }
     node.start().expect("the node starts");
-    let status = status_until(http, |status| status["store"]["restore"].is_object()).await;
+    // The progress and the reason are published one after the other.
+    let status = status_until(http, |status| {
+        status["store"]["restore"].is_object() && status["reason"].as_str().is_some_and(|reason| reason.contains("0%"))
+    })
+    .await;
     assert_eq!((&status["role"], &status["store"]["restore"]["percent"]), (&json!("birth"), &json!(0)), "{status}");
-    assert!(status["reason"].as_str().is_some_and(|reason| reason.contains("0%")), "{status}");
     let total = status["store"]["restore"]["total_bytes"].as_f64();
     let scrape = scrape_until(http, r#"restore_size_bytes{group="kv"}"#, |bytes| Some(bytes) == total).await;
     assert_eq!(value(&scrape, r#"restore_done_bytes{group="kv"}"#), Some(0.0), "{scrape}");
