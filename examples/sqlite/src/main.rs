@@ -1,0 +1,3 @@
+//! A replicated SQLite database over HTTP.
+
+fn main() {}
