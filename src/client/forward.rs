@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::group::Group;
 use crate::command::{Command, Control};
 use crate::driver::event_loop::call::Call;
+use crate::driver::runtime;
 use crate::error::{ProposeError, ReadError};
 use crate::state_machine::applier::Answer;
 
@@ -82,10 +83,10 @@ pub(super) async fn read(
             Some(Err(_)) => return Err(group.unread()),
             None => return Err(ReadError::Busy { reason: "no answer from the state machine before the deadline" }),
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        runtime::sleep(RETRY_INTERVAL).await;
     }
 }
 
 async fn until<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
-    tokio::time::timeout_at(deadline.into(), future).await.ok()
+    runtime::timeout_at(deadline, future).await.ok()
 }

@@ -20,6 +20,7 @@ pub(crate) mod monitor;
 pub(crate) mod net;
 mod queue;
 pub(crate) mod requester;
+pub(crate) mod runtime;
 pub(crate) mod sandbox;
 #[cfg(feature = "object-store")]
 pub(crate) mod store;

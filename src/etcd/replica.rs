@@ -37,10 +37,11 @@ impl Etcd {
     /// Joins a group made with [`group_builder`](super::group_builder). Its store is in the node's data directory.
     ///
     /// The member list reports each node's [`client_address`](crate::NodeBuilder::client_address), and some clients
-    /// connect to it.
+    /// connect to it. The server runs on the caller's Tokio runtime, which needs I/O and timers.
     ///
     /// # Errors
-    /// As for [`Node::join`]. [`JoinError::OtherApi`] if the group was not created for this API.
+    /// As for [`Node::join`]. [`JoinError::OtherApi`] if the group was not created for this API, and
+    /// [`JoinError::Thread`] outside a runtime.
     pub async fn join(node: &Node, name: &str) -> Result<Self, JoinError> {
         Self::join_with(node, name, ServerConfig::default()).await
     }
@@ -50,6 +51,9 @@ impl Etcd {
     /// # Errors
     /// As for [`join`](Self::join).
     pub async fn join_with(node: &Node, name: &str, config: ServerConfig) -> Result<Self, JoinError> {
+        if let Err(error) = tokio::runtime::Handle::try_current() {
+            return Err(JoinError::Thread { message: format!("etcd's server runs on the caller's runtime: {error}") });
+        }
         let (sender, opened) = mpsc::channel();
         let open = move |context: &JoinContext| {
             let machine = EtcdMachine::open(context.dir(), context.initial_state_limit())?;

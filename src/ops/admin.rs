@@ -12,6 +12,7 @@ use super::bootstrap::{BootstrapError, Bootstrapped, NewGroup};
 use super::connection::{Connection, TIMEOUT};
 use super::group_builder::GroupBuilder;
 use super::store_admin;
+use crate::driver::runtime;
 use crate::security::Credentials;
 
 /// A group's identity and current configuration.
@@ -57,7 +58,7 @@ pub struct Admin {
 impl Admin {
     /// Opens a session with the ZooKeeper at `zk://[user:password@]host:port,host:port/path`.
     ///
-    /// The session connects in the background, on the current Tokio runtime. The cluster need not exist yet.
+    /// The session connects in the background. The cluster need not exist yet.
     ///
     /// # Errors
     /// If the address is malformed or ambiguous.
@@ -74,7 +75,7 @@ impl Admin {
         let (legacy, address) = (Address::legacy(address), address.parse()?);
         let connection = Arc::new(Connection::open(&address, &credentials));
         if let Some(legacy) = legacy {
-            let checked = tokio::time::timeout(TIMEOUT, connection.refuse_cluster_at(&legacy)).await;
+            let checked = runtime::timeout(TIMEOUT, connection.refuse_cluster_at(&legacy)).await;
             checked.map_err(|_| connection.no_answer())??;
         }
         Ok(Self { connection, address: Some(address) })
@@ -234,7 +235,7 @@ impl Admin {
         let view = admin::read(&self.connection.operation(), name).await?;
         let Some(url) = view.snapshot_store().filter(|_| view.uuid == uuid) else { return Ok(is_changed) };
         if is_changed {
-            tokio::time::sleep(store_admin::UPLOAD_GRACE).await;
+            runtime::sleep(store_admin::UPLOAD_GRACE).await;
         }
         let remain = |cause| AdminError::ObjectsRemain { name: name.to_owned(), url: url.to_owned(), uuid, cause };
         Box::pin(store_admin::remove_objects(url, self.connection.credentials(), uuid)).await.map_err(remain)?;

@@ -24,6 +24,7 @@ pub use self::error::BootstrapError;
 use super::connection::{Connection, TIMEOUT};
 use super::group_builder::GroupBuilder;
 use super::store_admin;
+use crate::driver::runtime;
 use crate::limits::{default_limits, default_limits_with_store, VOTERS_MAX};
 use crate::node_id::NodeId;
 use crate::security::Credentials;
@@ -56,7 +57,9 @@ pub(crate) async fn warn_if_unprotected(address: Address, credentials: Credentia
     if !security.has_credentials(&address) {
         return;
     }
-    match tokio::time::timeout(ACL_CHECK_LIMIT, Box::pin(acl::find_unprotected_with(&address, &security))).await {
+    match runtime::timeout(ACL_CHECK_LIMIT, runtime::within(Box::pin(acl::find_unprotected_with(&address, &security))))
+        .await
+    {
         Ok(None) => {}
         Ok(Some(path)) => tracing::warn!(
             path,
@@ -70,7 +73,7 @@ pub(crate) async fn warn_if_unprotected(address: Address, credentials: Credentia
 /// Creates the cluster at `address`, unless it exists.
 pub(super) async fn create_cluster(zk: &Connection, address: &Address) -> Result<(), BootstrapError> {
     let cluster = NewCluster { address, zk };
-    tokio::time::timeout(TIMEOUT, Box::pin(cluster.create())).await.map_err(|_| from_admin(zk, zk.no_answer()))??;
+    runtime::timeout(TIMEOUT, Box::pin(cluster.create())).await.map_err(|_| from_admin(zk, zk.no_answer()))??;
     warn_if_unprotected(address.clone(), zk.credentials().clone()).await;
     Ok(())
 }
@@ -151,7 +154,7 @@ impl<'a> NewGroup<'a> {
             }
             self.create_in_cluster(zk).await
         });
-        let done = tokio::time::timeout(TIMEOUT, create).await.map_err(|_| from_admin(zk, zk.no_answer()))??;
+        let done = runtime::timeout(TIMEOUT, create).await.map_err(|_| from_admin(zk, zk.no_answer()))??;
         if let Some(address) = address {
             warn_if_unprotected(address.clone(), zk.credentials().clone()).await;
         }

@@ -1,7 +1,7 @@
 //! A ZooKeeper session outside any node: for administration, diagnosis and leader detection.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{AdminError, Transport};
@@ -10,9 +10,9 @@ use bequest_recovery::keeper::{Keeper, KeeperEvent, Op, Outcome, Reason, Refusal
 use bequest_recovery::path::GROUPS;
 use bequest_recovery::zookeeper::{Config, Options, ZooKeeper};
 use tokio::sync::Notify;
-use tokio::time::{timeout_at, Instant};
 
 use crate::driver::requester::{Requester, Waiting};
+use crate::driver::runtime;
 use crate::driver::sandbox::Sink;
 use crate::driver::sync::lock;
 use crate::security::Credentials;
@@ -73,13 +73,13 @@ impl Connection {
         Self { address: address.to_string(), root: address.chroot.trim_end_matches('/').to_owned(), ..connection }
     }
 
-    /// Opens a session on the current runtime, with the chroot in `config`.
+    /// Opens a session with the chroot in `config`.
     pub(super) fn start(config: Config, credentials: &Credentials) -> Self {
         let (address, mut options) = (config.address.to_string(), Options::default());
         options.security = Some(credentials.for_zookeeper(&config.address));
         let connection = Self::on_keeper(|sink| {
             let (keeper, work) = ZooKeeper::with_options(config, options, sink);
-            tokio::spawn(work);
+            runtime::spawn(work);
             Arc::new(keeper)
         });
         Self { address, credentials: credentials.clone(), ..connection }
@@ -145,7 +145,7 @@ impl Connection {
         if let Outcome::Unknown(cause) = &outcome {
             tracing::debug!(cause, "zookeeper did not answer, trying again");
             lock(&self.state).request_failure = Some(cause.clone());
-            tokio::time::sleep(RETRY_DELAY).await;
+            runtime::sleep(RETRY_DELAY).await;
         }
         outcome
     }
@@ -206,7 +206,8 @@ impl Transport for Operation<'_> {
             }
         }
         let deadline = Instant::now() + *lock(&self.time_left);
-        let outcome = timeout_at(deadline, connection.send(request)).await.map_err(|_| connection.no_answer())?;
+        let outcome =
+            runtime::timeout_at(deadline, connection.send(request)).await.map_err(|_| connection.no_answer())?;
         if matches!(outcome, Outcome::Unknown(_)) {
             *lock(&self.time_left) = deadline.saturating_duration_since(Instant::now());
         }

@@ -49,7 +49,7 @@ pub enum DetectError {
         /// What is wrong with it.
         what: String,
     },
-    /// The Tokio runtime on which the detector was created has shut down.
-    #[error("leader detector stopped: its runtime has shut down")]
+    /// The detector's background task has ended.
+    #[error("leader detector stopped: its task has ended; create another detector")]
     ShutDown,
 }

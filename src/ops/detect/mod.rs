@@ -20,6 +20,7 @@ pub use lookup::DetectedLeader;
 use lookup::Lookup;
 use session::{Failure, Session};
 
+use crate::driver::runtime;
 use crate::security::Credentials;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
@@ -67,9 +68,6 @@ impl LeaderDetector {
     ///
     /// # Errors
     /// [`DetectError::Address`] or [`DetectError::Name`].
-    ///
-    /// # Panics
-    /// If called outside a Tokio runtime. The detector runs on that runtime, which needs I/O and timers.
     pub fn new(address: &str, group: &str) -> Result<Self, DetectError> {
         Self::new_with(address, group, SESSION_TIMEOUT, &Credentials::new())
     }
@@ -78,9 +76,6 @@ impl LeaderDetector {
     ///
     /// # Errors
     /// [`DetectError::Address`], [`DetectError::Name`] or [`DetectError::SessionTimeout`].
-    ///
-    /// # Panics
-    /// If called outside a Tokio runtime.
     pub fn new_with(
         address: &str,
         group: &str,
@@ -96,7 +91,7 @@ impl LeaderDetector {
         }
         let (session, lookup) = (Session::connect(address, timeout, credentials), Lookup::new(group));
         let (publisher, state) = watch::channel(State::Starting);
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             tokio::select! {
                 Err(error) = follow(&session, lookup, &publisher) => drop(publisher.send_replace(State::Failed(error))),
                 () = publisher.closed() => {}
