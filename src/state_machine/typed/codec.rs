@@ -56,7 +56,7 @@ fn encode_within<T: Serialize>(value: &T, depth_max: usize) -> Result<Bytes, Cod
     Ok(bytes.into())
 }
 
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let failed = |cause: String| error::<T>("decode", cause);
     let mut body = match bytes.strip_prefix(MARKER) {
         Some([FORMAT, body @ ..]) => body,
