@@ -18,6 +18,8 @@
 
 #[doc(inline)]
 pub use bequest_recovery::admin::{AdminError, MemberInfo, MoveProgress};
+#[doc(inline)]
+pub use bequest_recovery::replicas::ReplicaReport;
 
 #[doc(hidden)]
 pub use crate::compat::creation::{create_group, create_group_with_api};

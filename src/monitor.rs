@@ -30,6 +30,8 @@ pub use bequest_recovery::admin::{SnapshotInfo, StoredObjects, WalUsage};
 pub use crate::compat::monitoring::doctor_with_read_limit;
 pub use crate::driver::monitor::failovers::{Failover, Takeover};
 pub use crate::driver::net::counters::PeerCounters;
+#[doc(hidden)]
+pub use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY};
 #[doc(inline)]
 pub use crate::replica::status::{
     FailoverCause, RestoreProgress, StoreContents, StoreStatus, SuccessionReport as FailoverReport,

@@ -9,4 +9,5 @@ pub mod pack;
 pub mod path;
 pub mod record;
 pub mod replay;
+pub mod replicas;
 pub mod segment;

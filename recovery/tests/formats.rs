@@ -11,8 +11,10 @@ use bequest_recovery::record::{
     open, seal, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Doubt, Genesis, Limits, Manifest, Pin,
     Pointer, RecordError, Registration, SnapshotName, Testimony, Uuid, WalHeader, FORMAT,
 };
+use bequest_recovery::replicas::{self, ReplicaReport, RECORD_BYTES_MAX};
 use bequest_recovery::segment;
 use bytes::Bytes;
+use rand::{Rng, SeedableRng};
 use twox_hash::XxHash3_128;
 
 const UUID: Uuid = Uuid(*b"0123456789abcdef");
@@ -179,4 +181,57 @@ fn the_rolling_hash_is_xxh3_of_the_fields_whatever_their_length() {
         fields.extend([data, context].into_iter().flat_map(|part| hash(part)));
         assert_eq!(before.next(&entry).0, hash(&fields), "{length} bytes");
     }
+}
+
+#[test]
+fn replica_reports_of_format_1_are_read_and_written_unchanged() {
+    const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/replica-reports-1.bin");
+    let [mut stopped, mut diverged, usual] = [(); 3].map(|()| ReplicaReport::default());
+    (stopped.stopped, stopped.version_max) = (Some("no space left on device".to_owned()), 2);
+    (diverged.diverged_index, diverged.diverged_peer, diverged.version, diverged.version_max) =
+        (Some(41), Some(2), 2, 3);
+    let reports = [("orders", stopped), ("carts", diverged), ("users", usual)].map(|(name, it)| (name.to_owned(), it));
+    let written = replicas::encode(UUID, 7, reports.to_vec());
+    if std::env::var("BEQUEST_GOLDEN").is_ok_and(|value| value == "write") {
+        std::fs::write(FIXTURE, &written).expect("the fixture can be written");
+    }
+    let fixture = Bytes::from(std::fs::read(FIXTURE).expect("the fixture is part of the sources"));
+    assert_eq!(written, fixture, "the format changed");
+    for (group, report) in &reports {
+        assert_eq!(replicas::decode(&fixture, 7, group), Ok(Some(report.clone())));
+        assert_eq!(replicas::decode(&fixture, 8, group), Ok(None), "the report of an earlier incarnation counts");
+    }
+    assert_eq!(replicas::encode(UUID, 7, reports[2..].to_vec()), "", "releases without reports write no data");
+    assert!(matches!(replicas::decode(&fixture.slice(1..), 7, "orders"), Err(RecordError::Crc { .. })));
+}
+
+#[test]
+fn replica_reports_are_bounded_and_never_show_a_stopped_replica_as_running() {
+    let (mut rng, mut unknown) = (rand::rngs::StdRng::seed_from_u64(1), 0);
+    for count in [1, 2, 30, 300, 3000] {
+        let random = |number| {
+            let mut report = ReplicaReport::default();
+            let length = 1 << rng.random_range(0..12);
+            let cause = (0..length).map(|_| ['a', 'é', '🦀', '\n', '\x1b'][rng.random_range(0..5)]).collect();
+            report.stopped = rng.random::<bool>().then_some(cause);
+            (report.diverged_index, report.version_max) = (rng.random_bool(0.1).then_some(u64::MAX), rng.random());
+            (format!("{number:0width$}", width = rng.random_range(1..=64)), report)
+        };
+        let reports: Vec<(String, ReplicaReport)> = (0..count).map(random).collect();
+        let data = replicas::encode(UUID, u64::MAX, reports.clone());
+        assert!(data.len() <= RECORD_BYTES_MAX, "{count} reports take {} bytes", data.len());
+        for (group, mut report) in reports.into_iter().step_by(count / 30 + 1) {
+            let Some(mut found) = replicas::decode(&data, u64::MAX, &group).expect("a valid record") else {
+                assert_eq!(count, 3000, "a report was left out that fits");
+                unknown += 1;
+                continue;
+            };
+            let (cause, shown) = (report.stopped.take(), found.stopped.take());
+            assert_eq!((found, shown.is_some()), (report, cause.is_some()));
+            let (cause, shown) = (cause.unwrap_or_default().replace(['\n', '\x1b'], " "), shown.unwrap_or_default());
+            let is_shortened = shown.strip_suffix("...").is_some_and(|start| cause.starts_with(start));
+            assert!(shown == cause || (is_shortened && shown.len() > 60), "{cause:?} became {shown:?}");
+        }
+    }
+    assert!(unknown > 0);
 }

@@ -14,14 +14,15 @@ const OWN: u64 = 1 << 63;
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     callers: Mutex<HashMap<RequestId, oneshot::Sender<Outcome>>>,
+    requests: AtomicU64,
 }
 
 /// Sends requests and waits for their outcomes.
+#[derive(Clone)]
 pub(crate) struct Requester {
     // Whoever shuts down is the last to hold it, and closes its session.
     keeper: Weak<dyn Keeper>,
     waiting: Arc<Waiting>,
-    next: AtomicU64,
 }
 
 impl Waiting {
@@ -48,13 +49,13 @@ impl Requester {
     /// Requests are answered as unknown once the keeper is gone.
     pub(crate) fn new(keeper: &Arc<dyn Keeper>, waiting: Arc<Waiting>) -> Self {
         let keeper = Arc::downgrade(keeper);
-        Self { keeper, waiting, next: AtomicU64::new(1) }
+        Self { keeper, waiting }
     }
 
     /// Sends one request, once.
     pub(crate) async fn request(&self, request: Request) -> Outcome {
         let gone = || Outcome::Unknown("the zookeeper client was closed".to_owned());
-        let id = RequestId(OWN | self.next.fetch_add(1, Ordering::Relaxed));
+        let id = RequestId(OWN | self.waiting.requests.fetch_add(1, Ordering::Relaxed));
         let (answer, outcome) = oneshot::channel();
         {
             let Some(keeper) = self.keeper.upgrade() else { return gone() };

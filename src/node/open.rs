@@ -131,6 +131,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
         lifeline,
     };
     let mut threads = Threads { pool: Some(pool), ..Threads::default() };
+    handle.spawn(crate::ops::monitor::reports::publish(settings.id, monitor.clone(), requester.clone(), state.clone()));
     if exists {
         if settings.sandbox.is_none() {
             handle.spawn(warn_if_unprotected(address, settings.credentials.clone()));

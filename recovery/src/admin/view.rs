@@ -8,6 +8,7 @@ use crate::format::api::decode_genesis;
 use crate::format::level::{decode_registration, has_store_client, StoredBallot};
 use crate::format::path::{self, valid_group_name, GroupPaths, GROUPS};
 use crate::format::record::{Addresses, Genesis, Limits, RecordError, Uuid};
+use crate::format::replicas::{self, ReplicaReport};
 use crate::genesis::DEFAULT_LIMITS;
 use crate::zk::keeper::{Op, Refusal};
 
@@ -102,6 +103,20 @@ pub struct MemberInfo {
     pub is_live: bool,
     /// Whether it holds the ballot. After a crash, this stays true until another node takes over.
     pub is_leader: bool,
+    /// What it reports about its replica. `None` if it is not live, or its report is incomplete or unreadable.
+    pub replica: Option<ReplicaReport>,
+}
+
+impl MemberInfo {
+    /// Returns why its replica has stopped, although the node runs.
+    pub fn stopped(&self) -> Option<&str> {
+        self.replica.as_ref()?.stopped.as_deref()
+    }
+
+    /// Returns whether it is live and has not reported that its replica has stopped.
+    pub fn is_running(&self) -> bool {
+        self.is_live && self.stopped().is_none()
+    }
 }
 
 pub(super) struct Registered {
@@ -109,6 +124,7 @@ pub(super) struct Registered {
     pub(super) level: u32,
     pub(super) has_store_client: bool,
     addresses: Option<Addresses>,
+    incarnation: u64,
 }
 
 /// Reads a group, which may be a deleted one. The result was current at some moment during the call.
@@ -182,9 +198,12 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
     }
     let mut members = Vec::new();
     for &node in view.members() {
-        let (level, addresses) = registration(zk, node).await?.map(|found| (found.level, found.addresses)).unzip();
-        let (is_live, is_leader) = (get(zk, &path::live(node)).await?.is_some(), view.holder() == Some(node));
-        members.push(MemberInfo { node, addresses: addresses.flatten(), level, is_live, is_leader });
+        let (registered, live) = (registration(zk, node).await?, get(zk, &path::live(node)).await?);
+        let (is_live, is_leader) = (live.is_some(), view.holder() == Some(node));
+        let report = live.zip(registered.as_ref());
+        let replica = report.and_then(|((data, _), found)| replicas::decode(&data, found.incarnation, name).ok()?);
+        let (level, addresses) = registered.map(|found| (found.level, found.addresses)).unzip();
+        members.push(MemberInfo { node, addresses: addresses.flatten(), level, is_live, is_leader, replica });
     }
     Ok(members)
 }
@@ -192,8 +211,8 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
 pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Option<Registered>, AdminError> {
     let Some((bytes, stat)) = get(zk, &path::node(node)).await? else { return Ok(None) };
     let (record, level) = decode_registration(&bytes).map_err(unreadable(path::node(node)))?;
-    let has_store_client = has_store_client(&bytes);
-    Ok(Some(Registered { version: stat.version, level, has_store_client, addresses: record.addresses }))
+    let (has_store_client, incarnation) = (has_store_client(&bytes), record.incarnation);
+    Ok(Some(Registered { version: stat.version, level, has_store_client, addresses: record.addresses, incarnation }))
 }
 
 async fn require_cluster(zk: &impl Transport) -> Result<(), AdminError> {

@@ -67,8 +67,8 @@ pub(crate) struct Nodes<'a> {
 impl Nodes<'_> {
     /// Returns the leader and a follower, both of which are healthy and reachable from here.
     async fn choose<'m>(&self, members: &'m [MemberInfo], to: Option<u64>) -> Result<(&'m MemberInfo, &'m MemberInfo)> {
-        let leader = members.iter().find(|member| member.is_leader && member.is_live);
-        let leader = leader.context("the group has no leader; start its nodes")?;
+        let leader = members.iter().find(|member| member.is_leader && member.is_running());
+        let leader = leader.context("the group has no leader; start its nodes, or see `bequest status`")?;
         self.check(leader).await.with_context(|| format!("the leader, node {}, is not ready", leader.node))?;
         let mut found = Vec::new();
         for follower in members.iter().filter(|member| !member.is_leader && to.is_none_or(|to| to == member.node)) {
@@ -85,6 +85,9 @@ impl Nodes<'_> {
 
     async fn check(&self, member: &MemberInfo) -> Result<()> {
         ensure!(member.is_live, "it is not running");
+        if let Some(cause) = member.stopped() {
+            bail!("it has stopped: {cause}");
+        }
         ensure!(member.level > Some(1), "it runs the first release, which cannot take part");
         self.send(member, Method::GET, "/health", Bytes::new(), HEALTH_TIMEOUT).await.map(drop)
     }

@@ -32,7 +32,7 @@ async fn remove(MemberChange { node, place: Place { cluster, group } }: MemberCh
         format!("node {node} is not a member of group {group}; nothing changed")
     });
     // The change is durable, so a failure of this check must not fail the command.
-    if admin.members(&group).await.is_ok_and(|members| !members.iter().any(|member| member.is_live)) {
+    if admin.members(&group).await.is_ok_and(|members| !members.iter().any(MemberInfo::is_running)) {
         tracing::warn!(group, "no remaining member is running; the group is unavailable until one starts");
     }
     Ok(())
@@ -45,6 +45,7 @@ async fn list(place: Place, format: Format) -> Result<()> {
 }
 
 pub(crate) fn row(member: MemberInfo) -> Row {
+    let replica = member.replica.as_ref();
     let (client, peer) = member.addresses.map(|addresses| (addresses.client, addresses.peer)).unzip();
     Row(vec![
         ("node", member.node.into()),
@@ -53,5 +54,9 @@ pub(crate) fn row(member: MemberInfo) -> Row {
         ("level", member.level.into()),
         ("client", client.into()),
         ("peer", peer.into()),
+        ("version_max", replica.map(|report| report.version_max).filter(|highest| *highest > 1).into()),
+        ("diverged_index", replica.and_then(|report| report.diverged_index).map(|index| index.to_string()).into()),
+        ("diverged_peer", replica.and_then(|report| report.diverged_peer).into()),
+        ("stopped", replica.and_then(|report| report.stopped.as_deref()).into()),
     ])
 }

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use bequest::admin::Admin;
-use bequest::monitor::{inspect, inspect_all, Inspection, SnapshotInfo};
+use bequest::admin::{Admin, MemberInfo};
+use bequest::monitor::{inspect, inspect_all, Inspection, SnapshotInfo, DIVERGED_REMEDY, HELD_BACK_REMEDY};
 use serde_json::{json, Value};
 
 use crate::logging::print;
@@ -12,14 +12,14 @@ use crate::member;
 use crate::options::{Api, Inspect};
 use crate::output::Row;
 
-/// Fails if a group cannot be read, after printing the others.
+/// Prints all groups, and then fails if one cannot be read or has lost its last replica to a stop.
 pub(crate) async fn status(Inspect { cluster, group, format }: Inspect) -> Result<ExitCode> {
     let admin = Admin::connect(&cluster.zk).await?;
     let groups = match group {
         Some(name) => vec![(name.clone(), Ok(inspect(&admin, &name).await?))],
         None => inspect_all(&admin).await?,
     };
-    let code = if groups.iter().all(|(_, found)| found.is_ok()) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    let is_ok = groups.iter().all(|(_, found)| found.as_ref().is_ok_and(|found| !has_stopped(&found.members)));
     let reports = groups.into_iter().map(|(name, found)| match found {
         Ok(found) => Report::new(found),
         Err(error) => Report::of(Row(vec![("name", name.into()), ("error", error.to_string().into())])),
@@ -30,7 +30,34 @@ pub(crate) async fn status(Inspect { cluster, group, format }: Inspect) -> Resul
         let texts: Vec<_> = reports.map(|report| report.text()).collect();
         print(&if texts.is_empty() { "no groups".to_owned() } else { texts.join("\n\n") });
     }
-    Ok(code)
+    Ok(if is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn has_stopped(members: &[MemberInfo]) -> bool {
+    members.iter().any(|member| member.stopped().is_some()) && !members.iter().any(MemberInfo::is_running)
+}
+
+/// Says what is wrong with the replicas. The members' rows have the causes.
+fn problems(found: &Inspection) -> Vec<String> {
+    let members = || found.members.iter();
+    let stopped: Vec<_> = members().filter(|member| member.stopped().is_some()).map(|member| member.node).collect();
+    let mut problems = Vec::new();
+    if !stopped.is_empty() {
+        let effect = match members().filter(|member| member.is_running()).count() {
+            0 => "no replica is running, so no node could take over: ",
+            1 => "no node could take over: ",
+            _ => "",
+        };
+        problems.push(format!("{effect}nodes {stopped:?} have stopped"));
+    }
+    if let Some(index) = members().filter_map(|member| member.replica.as_ref()?.diverged_index).min() {
+        problems.push(format!("replicas have diverged: first index={index}; {DIVERGED_REMEDY}"));
+    }
+    let behind = found.version_held_back_by();
+    if let Some(version) = found.version().filter(|_| !behind.is_empty()) {
+        problems.push(format!("nodes {behind:?} hold the group at version {version}; {HELD_BACK_REMEDY}"));
+    }
+    problems
 }
 
 struct Report {
@@ -38,18 +65,19 @@ struct Report {
     members: Vec<Row>,
     wal: Option<Row>,
     snapshots: Vec<Row>,
+    problems: Vec<String>,
 }
 
 impl Report {
     fn of(group: Row) -> Self {
-        Self { group, members: Vec::new(), wal: None, snapshots: Vec::new() }
+        Self { group, members: Vec::new(), wal: None, snapshots: Vec::new(), problems: Vec::new() }
     }
 
     fn new(found: Inspection) -> Self {
-        let leader = found.leader();
+        let (leader, version, problems) = (found.leader(), found.version(), problems(&found));
         let Inspection { group, term, mut members, wal, snapshots, .. } = found;
         // A dead node keeps the ballot until another takes it.
-        members.iter_mut().for_each(|member| member.is_leader &= member.is_live);
+        members.iter_mut().for_each(|member| member.is_leader &= member.is_running());
         let wal = Row(vec![
             ("last_index", wal.last_index.map(exact).into()),
             ("bytes", wal.bytes.into()),
@@ -67,9 +95,10 @@ impl Report {
             ("uuid", group.uuid.to_string().into()),
             ("snapshot_store", group.snapshot_store.into()),
             ("restoring", group.is_restoring.then_some(true).into()),
+            ("version", version.into()),
         ]);
         let (members, snapshots) = (members.into_iter().map(member::row), snapshots.iter().map(snapshot));
-        Self { group, members: members.collect(), wal: Some(wal), snapshots: snapshots.collect() }
+        Self { group, members: members.collect(), wal: Some(wal), snapshots: snapshots.collect(), problems }
     }
 
     fn json(&self) -> Value {
@@ -78,6 +107,7 @@ impl Report {
             group["members"] = self.members.iter().map(Row::json).collect();
             group["wal"] = wal.json();
             group["snapshots"] = self.snapshots.iter().map(Row::json).collect();
+            group["problems"] = self.problems.clone().into();
         }
         group
     }
@@ -90,6 +120,7 @@ impl Report {
         lines.push(format!("  wal      {}", wal.text()));
         lines.extend(self.snapshots.iter().map(|snapshot| format!("  snapshot {}", snapshot.text())));
         lines.extend(self.snapshots.is_empty().then(|| "  snapshot none".to_owned()));
+        lines.extend(self.problems.iter().map(|problem| format!("  problem  {problem}")));
         lines.join("\n")
     }
 }

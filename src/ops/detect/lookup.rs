@@ -3,6 +3,7 @@
 use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::path::{self, GroupPaths};
 use bequest_recovery::record::{self, Addresses, Ballot, RecordError, Registration};
+use bequest_recovery::replicas;
 
 use super::error::DetectError;
 use super::session::{Failure, Session};
@@ -41,7 +42,7 @@ impl Lookup {
             return Err(DetectError::Deleted { name: self.name.clone() }.into());
         }
         let ballot = stored.record;
-        if !self.advance(&ballot) || ballot.vacant || !holder_is_live(session, &ballot).await? {
+        if !self.advance(&ballot) || ballot.vacant || !holder_is_running(session, &ballot, &self.name).await? {
             return Ok(None);
         }
         let addresses = ballot.addresses.unwrap_or_default();
@@ -75,8 +76,18 @@ fn may_follow(old: &Ballot, new: &Ballot) -> bool {
     new.term > old.term || (new.term == old.term && (new.vacant || new == old))
 }
 
-async fn holder_is_live(session: &Session, ballot: &Ballot) -> Result<bool, Failure> {
-    if !session.exists(&path::live(ballot.node)).await? {
+async fn holder_is_running(session: &Session, ballot: &Ballot, group: &str) -> Result<bool, Failure> {
+    let live = path::live(ballot.node);
+    let reports = loop {
+        match session.get(&live).await? {
+            Some(reports) => break reports,
+            // Only this request watches a znode that is missing.
+            None if !session.exists(&live).await? => return Ok(false),
+            None => {}
+        }
+    };
+    // A replica can stop without vacating the ballot.
+    if matches!(replicas::decode(&reports, ballot.incarnation, group), Ok(Some(report)) if report.stopped.is_some()) {
         return Ok(false);
     }
     // A restarted node registers before it creates `live`, so this second read shows whose znode that was.

@@ -1,8 +1,10 @@
 //! [`Monitor`]: reads a node's statistics without involving its Raft thread.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use bequest_recovery::address::Address;
+use bequest_recovery::replicas::ReplicaReport;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
@@ -10,13 +12,31 @@ use tokio::sync::watch;
 
 use super::metrics::{encode_text, Encoder, GroupCounts};
 use super::overview::{GroupOverview, Overview, ZooKeeperOverview};
+use super::reports;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::Counters;
 use crate::driver::sync::lock;
 
+/// Bounds the memory of a node that joins and leaves groups without end.
+const ABSENT_MAX: usize = 256;
+
 type JoinedGroup = (String, watch::Receiver<Observations>);
+
+#[derive(Debug, Default)]
+struct Groups {
+    joined: Vec<JoinedGroup>,
+    /// The groups that the node has left or failed to join, with the causes, oldest first.
+    absent: VecDeque<(String, String)>,
+}
+
+impl Groups {
+    fn forget(&mut self, name: &str) {
+        self.joined.retain(|(other, _)| other != name);
+        self.absent.retain(|(other, _)| other != name);
+    }
+}
 
 /// A node's metrics and status page. Created by [`Node::monitor`](crate::Node::monitor).
 ///
@@ -29,7 +49,7 @@ pub struct Monitor {
     zookeeper: Arc<ZooKeeperStatistics>,
     peers: Arc<Counters>,
     stores: Arc<StoreStatistics>,
-    groups: Arc<Mutex<Vec<JoinedGroup>>>,
+    groups: Arc<Mutex<Groups>>,
 }
 
 impl Monitor {
@@ -43,8 +63,28 @@ impl Monitor {
         Self { node, address: address.clone(), zookeeper, peers, stores, groups: Arc::default() }
     }
 
+    /// Replaces an earlier replica of the group.
     pub(crate) fn add_group(&self, name: &str, status: watch::Receiver<Observations>) {
-        lock(&self.groups).push((name.to_owned(), status));
+        let mut groups = lock(&self.groups);
+        groups.forget(name);
+        groups.joined.push((name.to_owned(), status));
+    }
+
+    /// Records why the node has no replica of a group. Its reports show that replica as stopped.
+    #[allow(dead_code)]
+    pub(crate) fn remove_group(&self, name: &str, cause: String) {
+        let mut groups = lock(&self.groups);
+        groups.forget(name);
+        if groups.absent.len() == ABSENT_MAX {
+            groups.absent.pop_front();
+        }
+        groups.absent.push_back((name.to_owned(), cause));
+    }
+
+    pub(super) fn reports(&self) -> Vec<(String, ReplicaReport)> {
+        let groups = lock(&self.groups);
+        let joined = groups.joined.iter().map(|(name, seen)| (name.clone(), reports::of(self.node, &seen.borrow())));
+        joined.chain(groups.absent.iter().map(|(name, cause)| (name.clone(), reports::absent(cause)))).collect()
     }
 
     /// Returns all metrics in Prometheus's text format, to be served as
@@ -65,7 +105,7 @@ impl Monitor {
             let seen = status.borrow();
             (GroupOverview::new(self.node, name, &seen), extra(&seen))
         };
-        let (groups, extras) = lock(&self.groups).iter().map(sample).unzip();
+        let (groups, extras) = lock(&self.groups).joined.iter().map(sample).unzip();
         let zookeeper = ZooKeeperOverview::new(&self.address, &self.zookeeper);
         (Overview { node: self.node, zookeeper, peers: self.peers.read(), groups }, extras)
     }

@@ -2,6 +2,7 @@
 
 use bequest_recovery::admin::{self, SnapshotInfo, WalUsage};
 
+use super::advice::holding_back;
 use crate::ops::admin::{Admin, AdminError, GroupInfo, MemberInfo};
 
 /// A group as ZooKeeper shows it. Its parts are read one after another, so they can differ slightly under load.
@@ -21,10 +22,29 @@ pub struct Inspection {
 }
 
 impl Inspection {
-    /// Returns the ballot's holder if it has a ZooKeeper session. After a crash, it has one until that expires.
+    /// Returns the ballot's holder if its replica runs. After a crash, it seems to until its session expires.
     pub fn leader(&self) -> Option<u64> {
-        self.members.iter().find(|member| member.is_leader && member.is_live).map(|member| member.node)
+        self.members.iter().find(|member| member.is_leader && member.is_running()).map(|member| member.node)
     }
+
+    /// Returns the version of the group's state machine, or `None` if no member reports it.
+    pub fn version(&self) -> Option<u32> {
+        version(&self.members)
+    }
+
+    /// Returns the members that keep the version from rising, although another member supports a higher one.
+    pub fn version_held_back_by(&self) -> Vec<u64> {
+        version_held_back_by(&self.members)
+    }
+}
+
+pub(super) fn version(members: &[MemberInfo]) -> Option<u32> {
+    members.iter().filter_map(|member| Some(member.replica.as_ref()?.version)).max()
+}
+
+pub(super) fn version_held_back_by(members: &[MemberInfo]) -> Vec<u64> {
+    let highest = members.iter().map(|member| (member.node, member.replica.as_ref().map(|report| report.version_max)));
+    holding_back(version(members).unwrap_or(1), highest)
 }
 
 /// Describes one group. No node has to be running. The data is not verified;

@@ -1,5 +1,6 @@
 //! Metrics, the status page and diagnostics. [`crate::monitor`] is their public face.
 
+pub(crate) mod advice;
 pub(crate) mod doctor;
 pub(crate) mod drill;
 pub(crate) mod handle;
@@ -7,3 +8,4 @@ pub(crate) mod inspect;
 pub(crate) mod metrics;
 pub(crate) mod overview;
 pub(crate) mod page;
+pub(crate) mod reports;

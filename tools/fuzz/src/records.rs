@@ -10,6 +10,7 @@ use bequest_recovery::record::{
     self, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Doubt, Genesis, Limits, Manifest, Pin, Pointer,
     Record, Registration, Segment, SnapshotName, Testimony, Uuid, WalHeader, FORMAT,
 };
+use bequest_recovery::replicas::{self, ReplicaReport};
 use bequest_recovery::segment::{self, Body};
 use bytes::Bytes;
 
@@ -30,7 +31,7 @@ pub fn records(data: &[u8]) -> bool {
     let sealed = Bytes::from(sealed);
     match kind {
         0 => opens::<Cluster>(&sealed, &body),
-        1 => opens::<Registration>(&sealed, &body) && decode_registration(&sealed).is_ok(),
+        1 => (opens::<Registration>(&sealed, &body) && decode_registration(&sealed).is_ok()) | report_decodes(&sealed),
         2 => opens::<Challenge>(&sealed, &body),
         3 => opens::<Answer>(&sealed, &body),
         4 => opens::<Genesis>(&sealed, &body) && decode_genesis(&sealed).is_ok(),
@@ -42,6 +43,15 @@ pub fn records(data: &[u8]) -> bool {
         10 => opens::<Pin>(&sealed, &body),
         _ => opens::<Cluster>(&body, &sealed),
     }
+}
+
+/// A cause reaches terminals, and any report can be passed on within the limit.
+fn report_decodes(sealed: &Bytes) -> bool {
+    let Ok(Some(report)) = replicas::decode(sealed, 7, "kv") else { return false };
+    assert!(!report.stopped.iter().any(|cause| cause.contains(char::is_control)), "{report:?}");
+    let again = replicas::encode(UUID, 7, vec![("kv".to_owned(), report)]);
+    assert!(again.len() <= replicas::RECORD_BYTES_MAX && matches!(replicas::decode(&again, 7, "kv"), Ok(Some(_))));
+    true
 }
 
 fn opens<R: Record + PartialEq + std::fmt::Debug>(sealed: &Bytes, raw: &Bytes) -> bool {
@@ -178,7 +188,14 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
     let unsealed = records.iter().map(|(kind, bytes)| [&[*kind][..], &bytes[..bytes.len() - 5]].concat());
     let whole = [&[11][..], &cluster_record(UUID)].concat();
     let foreign = b"\x05what somebody else wrote".to_vec();
-    unsealed.chain([whole, foreign]).chain(level_seeds()).collect()
+    unsealed.chain([whole, foreign]).chain(level_seeds()).chain([report_seed()]).collect()
+}
+
+fn report_seed() -> Vec<u8> {
+    let mut report = ReplicaReport::default();
+    (report.stopped, report.diverged_index, report.version_max) = (Some("disk\nfull".to_owned()), Some(9), 2);
+    let sealed = replicas::encode(UUID, 7, vec![("kv".to_owned(), report)]);
+    [&[1], &sealed[..sealed.len() - 5]].concat()
 }
 
 fn level_seeds() -> [Vec<u8>; 2] {

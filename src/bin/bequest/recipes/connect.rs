@@ -48,7 +48,7 @@ async fn look_up(admin: &Admin, group: &str) -> Result<Vec<String>> {
         admin.group(group).await?.api.as_deref() == Some(bequest::etcd::API),
         "group {group} does not serve etcd's API; create one with `bequest init --api etcd --group NAME`"
     );
-    members.sort_by_key(|member| (!member.is_leader, !member.is_live));
+    members.sort_by_key(|member| (!member.is_leader, !member.is_running()));
     let endpoints: Vec<_> = members.into_iter().filter_map(|member| Some(member.addresses?.client)).collect();
     ensure!(!endpoints.is_empty(), "no node of group {group} has started yet; start one with `bequest serve`");
     Ok(endpoints)

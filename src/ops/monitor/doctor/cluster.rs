@@ -1,10 +1,10 @@
-//! Checks the cluster's znodes: its record, members, ACLs, quotas and write access.
+//! Checks the cluster's znodes: its record, ACLs, quotas and write access.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bequest_recovery::address::Address;
-use bequest_recovery::admin::{self, GroupView, MemberInfo};
+use bequest_recovery::admin::{self, GroupView};
 use bequest_recovery::keeper::{Op, Reason, Refusal};
 use bequest_recovery::path::{GroupPaths, NODES};
 use bequest_recovery::record::{self, Cluster};
@@ -41,19 +41,6 @@ pub(super) async fn group_names(servers: &[Reached], root: &str, findings: &mut 
         findings.push(Check::new("cluster").error(message, "list only the servers of one ensemble"));
     }
     names
-}
-
-pub(super) fn members(group: &str, members: &[MemberInfo]) -> Finding {
-    let check = Check::new("members").group(group);
-    let down: Vec<_> = members.iter().filter(|member| !member.is_live).map(|member| member.node).collect();
-    let start = "start them with `bequest serve`, or remove retired ones with `bequest member remove`";
-    match members.iter().find(|member| member.is_leader && member.is_live) {
-        _ if down.len() == members.len() => check.warning(format!("none of the nodes {down:?} is running"), start),
-        None => check.warning("no running node leads", "if this outlasts a failover, check /status on the nodes"),
-        Some(_) if !down.is_empty() => check.warning(format!("nodes {down:?} are not running"), start),
-        Some(_) if members.len() == 1 => check.warning("no other node can take over", "run `bequest member add`"),
-        Some(leader) => check.ok(format!("all {} nodes are running, and node {} leads", members.len(), leader.node)),
-    }
 }
 
 pub(super) async fn acls(address: &Address, security: &Security) -> Finding {

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod facts;
+mod members;
 mod owner;
 mod placement;
 mod rebirth;
@@ -200,9 +201,9 @@ async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Find
     findings.extend(cluster::anchor(server, view).await);
     findings.extend(cluster::quota(server, &view.name).await);
     let members = admin::members(&server.connection.operation(), &view.name).await;
-    findings.push(match &members {
-        Ok(members) => cluster::members(&view.name, members),
-        Err(error) => Check::new("members").group(&view.name).failed(error),
-    });
+    match &members {
+        Ok(members) => findings.extend(members::check(&view.name, members)),
+        Err(error) => findings.push(Check::new("members").group(&view.name).failed(error)),
+    }
     members.is_ok_and(|members| members.iter().any(|member| member.level == Some(1)))
 }

@@ -1,0 +1,113 @@
+//! The data of a node's `live` znode: what an operator must know about its replicas.
+//!
+//! It is advisory, and no decision of the protocol depends on it. It lists only the replicas whose report differs from
+//! the default, so it is usually empty, as it always is for releases that do not write it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::record::{self, Record, RecordError, Uuid, FORMAT};
+
+/// The limit on an encoded record.
+pub const RECORD_BYTES_MAX: usize = 64 << 10;
+const CAUSE_BYTES_MIN: usize = 64;
+const CAUSE_BYTES_MAX: usize = 1024;
+/// Upper bounds on the bytes of a record without reports, and on the tags and lengths around one report.
+const RECORD_OVERHEAD: usize = 64;
+const REPORT_OVERHEAD: usize = 8;
+
+/// What a running node reports about one of its replicas. It can be a second out of date.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[non_exhaustive]
+pub struct ReplicaReport {
+    /// Why the replica has stopped. A long cause is shortened, and control characters are replaced by spaces.
+    #[prost(string, optional, tag = "1")]
+    pub stopped: Option<String>,
+    /// The first index at which it is known to differ from another replica.
+    #[prost(uint64, optional, tag = "2")]
+    pub diverged_index: Option<u64>,
+    /// The node of that other replica.
+    #[prost(uint64, optional, tag = "3")]
+    pub diverged_peer: Option<u64>,
+    /// The group's version, as far as the replica has applied the log.
+    #[prost(uint32, tag = "4", default = "1")]
+    pub version: u32,
+    /// The highest version that its state machine supports.
+    #[prost(uint32, tag = "5", default = "1")]
+    pub version_max: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Reports {
+    #[prost(uint32, tag = "1")]
+    format: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    uuid: Bytes,
+    #[prost(uint64, tag = "3")]
+    incarnation: u64,
+    #[prost(btree_map = "string, message", tag = "4")]
+    by_group: BTreeMap<String, ReplicaReport>,
+    /// Some reports did not fit, so nothing is known about a group that is not listed.
+    #[prost(bool, tag = "5")]
+    is_incomplete: bool,
+}
+
+impl Record for Reports {
+    const KIND: &'static str = "replica reports";
+
+    fn head(&self) -> (u32, &Bytes) {
+        (self.format, &self.uuid)
+    }
+
+    fn beyond(&self) -> Option<&'static str> {
+        None
+    }
+}
+
+/// Encodes the reports of a node's incarnation, by group name. If not all fit, stopped and diverged replicas go first.
+pub fn encode(cluster: Uuid, incarnation: u64, mut reports: Vec<(String, ReplicaReport)>) -> Bytes {
+    reports.retain(|(_, report)| *report != ReplicaReport::default());
+    if reports.is_empty() {
+        return Bytes::new();
+    }
+    reports.sort_by_key(|(_, report)| report.stopped.is_none() && report.diverged_index.is_none());
+    let causes = reports.iter().filter(|(_, report)| report.stopped.is_some()).count();
+    let cause_bytes = (RECORD_BYTES_MAX / 2 / causes.max(1)).clamp(CAUSE_BYTES_MIN, CAUSE_BYTES_MAX);
+    let mut record = Reports { format: FORMAT, uuid: cluster.to_bytes(), incarnation, ..Reports::default() };
+    let mut bytes = RECORD_OVERHEAD;
+    for (group, mut report) in reports {
+        report.stopped.iter_mut().for_each(|cause| shorten(cause, cause_bytes));
+        bytes += REPORT_OVERHEAD + group.len() + report.encoded_len();
+        if bytes > RECORD_BYTES_MAX {
+            record.is_incomplete = true;
+            break;
+        }
+        record.by_group.insert(group, report);
+    }
+    record::seal(&record)
+}
+
+fn shorten(text: &mut String, bytes_max: usize) {
+    if text.len() > bytes_max {
+        let end = (0..=bytes_max - 3).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+        text.replace_range(end.., "...");
+    }
+}
+
+/// Returns the report on `group`, or `None` if it may have been left out or another incarnation wrote the record.
+///
+/// # Errors
+/// As for [`record::open`].
+pub fn decode(data: &Bytes, incarnation: u64, group: &str) -> Result<Option<ReplicaReport>, RecordError> {
+    if data.is_empty() {
+        return Ok(Some(ReplicaReport::default()));
+    }
+    let mut record: Reports = record::open(data, None)?;
+    let report = record.by_group.remove(group).or_else(|| (!record.is_incomplete).then(ReplicaReport::default));
+    Ok(report.filter(|_| record.incarnation == incarnation).map(|report| ReplicaReport {
+        stopped: report.stopped.map(|cause| cause.replace(char::is_control, " ")),
+        ..report
+    }))
+}

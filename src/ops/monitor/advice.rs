@@ -1,0 +1,22 @@
+//! The conclusions and remedies that the status page, the doctor and the programs share.
+
+/// What to do about a stopped replica.
+pub(crate) const STOPPED_REMEDY: &str =
+    "fix the cause, then restart the node or join the group again; if the node is retired, remove the member";
+
+/// What to do about diverged replicas.
+#[doc(hidden)]
+pub const DIVERGED_REMEDY: &str = "make the state machine deterministic, decide which replica is wrong, and rebuild \
+    that one with `bequest rebuild ID` or Client::rebuild";
+
+/// What to do about members that hold the group's version back.
+#[doc(hidden)]
+pub const HELD_BACK_REMEDY: &str = "run the newer state machine on those nodes, or remove them from the group";
+
+/// Returns the members that keep a group at `version` although another member supports more.
+///
+/// `members` has each one's id and highest version. A member whose version is unknown holds the group back too.
+pub(crate) fn holding_back(version: u32, members: impl Iterator<Item = (u64, Option<u32>)>) -> Vec<u64> {
+    let (newer, others): (Vec<_>, Vec<_>) = members.partition(|(_, highest)| *highest > Some(version));
+    others.into_iter().filter(|_| !newer.is_empty()).map(|(node, _)| node).collect()
+}

@@ -1,0 +1,67 @@
+//! Checks a group's members: which of them run, and what they report about their replicas.
+
+use bequest_recovery::admin::MemberInfo;
+
+use super::report::{Check, Finding};
+use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, STOPPED_REMEDY};
+use crate::ops::monitor::inspect::{version, version_held_back_by};
+
+pub(super) fn check(group: &str, members: &[MemberInfo]) -> Vec<Finding> {
+    let check = |name| Check::new(name).group(group);
+    let mut findings = stopped(&check("members"), members);
+    findings.extend(running(&check("members"), members));
+    for member in members.iter().filter(|member| member.is_live) {
+        let Some(report) = &member.replica else {
+            let message = format!("the report of node {} on its replica is incomplete or unreadable", member.node);
+            findings.push(check("members").unchecked(message, "read that node's status"));
+            continue;
+        };
+        if let Some((index, peer)) = report.diverged_index.zip(report.diverged_peer) {
+            let message = format!("node {} has diverged from node {peer}: first index={index}", member.node);
+            findings.push(check("divergence").error(message, DIVERGED_REMEDY));
+        }
+    }
+    findings.extend(group_version(&check("group_version"), members));
+    findings
+}
+
+/// Returns a finding for each stopped replica. They are errors if no replica is left.
+fn stopped(check: &Check, members: &[MemberInfo]) -> Vec<Finding> {
+    let left = members.iter().filter(|member| member.is_running()).count();
+    let finding = |member: &MemberInfo| {
+        let what = format!("node {} has stopped: {}", member.node, member.stopped()?);
+        Some(match left {
+            0 => check.error(format!("no replica is running, so no node could take over: {what}"), STOPPED_REMEDY),
+            1 => check.warning(format!("no node could take over: {what}"), STOPPED_REMEDY),
+            _ => check.warning(what, STOPPED_REMEDY),
+        })
+    };
+    members.iter().filter_map(finding).collect()
+}
+
+/// Returns `None` if the stopped replicas are all that there is to say.
+fn running(check: &Check, members: &[MemberInfo]) -> Option<Finding> {
+    let down: Vec<_> = members.iter().filter(|member| !member.is_live).map(|member| member.node).collect();
+    let start = "start them with `bequest serve`, or remove retired ones with `bequest member remove`";
+    Some(match members.iter().find(|member| member.is_leader && member.is_running()) {
+        _ if down.len() == members.len() => check.warning(format!("none of the nodes {down:?} is running"), start),
+        None if members.iter().any(MemberInfo::is_running) => {
+            check.warning("no running node leads", "if this outlasts a failover, check /status on the nodes")
+        }
+        _ if !down.is_empty() => check.warning(format!("nodes {down:?} are not running"), start),
+        Some(_) if members.len() == 1 => check.warning("no other node can take over", "run `bequest member add`"),
+        Some(leader) if members.iter().all(MemberInfo::is_running) => {
+            check.ok(format!("all {} nodes are running, and node {} leads", members.len(), leader.node))
+        }
+        _ => return None,
+    })
+}
+
+/// Returns `None` for a group whose state machine has only one version.
+fn group_version(check: &Check, members: &[MemberInfo]) -> Option<Finding> {
+    let (version, behind) = (version(members)?, version_held_back_by(members));
+    if behind.is_empty() {
+        return (version > 1).then(|| check.ok(format!("the group is at version {version}")));
+    }
+    Some(check.warning(format!("nodes {behind:?} hold the group at version {version}"), HELD_BACK_REMEDY))
+}
