@@ -10,6 +10,7 @@ use super::group::Group;
 use super::status::{ReplicaRole, Status};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::{Observations, Tenure};
+use crate::driver::runtime;
 use crate::error::{GroupError, Leader};
 use crate::replica::event::NodeId;
 use crate::replica::input::GroupInput;
@@ -272,5 +273,5 @@ impl Leadership {
 }
 
 async fn with_timeout<T>(request: impl Future<Output = Result<T, ElectionError>>) -> Result<T, ElectionError> {
-    tokio::time::timeout(TIMEOUT, request).await.unwrap_or(Err(ElectionError::TimedOut(TIMEOUT)))
+    runtime::timeout(TIMEOUT, request).await.unwrap_or(Err(ElectionError::TimedOut(TIMEOUT)))
 }

@@ -7,6 +7,7 @@ use crate::client::election::ElectionError;
 use crate::client::forward;
 use crate::client::group::Group;
 use crate::command::Command;
+use crate::driver::runtime;
 use crate::error::ProposeError;
 use crate::replica::status::{ReasonCode, Role};
 
@@ -125,6 +126,6 @@ async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u
         if followers.iter().all(|link| link.silent_for.is_none()) || Instant::now() >= deadline {
             return Err(DrillError::NoHealthyFollower { found: found.join(", ") });
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        runtime::sleep(POLL_INTERVAL).await;
     }
 }

@@ -19,9 +19,9 @@ use std::time::Duration;
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, GroupView};
 use bequest_recovery::record::Limits;
-use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
+use crate::driver::runtime;
 use crate::limits::heap::{zookeeper_heap_bytes, zookeeper_share};
 use crate::ops::admin::{Admin, AdminError};
 use crate::security::Credentials;
@@ -60,11 +60,11 @@ pub async fn doctor_with(
     store_read_bytes: u64,
     credentials: &Credentials,
 ) -> Result<Diagnosis, AdminError> {
-    let (address, group, runtime) = (address.to_owned(), group.map(str::to_owned), Handle::current());
+    let (address, group) = (address.to_owned(), group.map(str::to_owned));
     let (credentials, (mut sender, result)) = (credentials.clone(), oneshot::channel());
     // Hashing whole snapshots would hold up the caller's other tasks.
-    tokio::task::spawn_blocking(move || {
-        runtime.block_on(async {
+    runtime::spawn_blocking(move || {
+        runtime::block_on(async {
             tokio::select! {
                 examined = Box::pin(examine(&address, group.as_deref(), store_read_bytes, &credentials)) => drop(sender.send(examined)),
                 () = sender.closed() => {}
