@@ -9,6 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::state_machine::stamp::Stamp;
+
 /// Bytes by which an encoded command may be longer than the data it carries.
 pub const COMMAND_OVERHEAD_BYTES_MAX: usize = 64;
 
@@ -41,6 +43,8 @@ pub enum Control {
     SetStateLimit(u64),
     /// Advances the group time by this much.
     Tick(Duration),
+    /// Raises the version of the state machine to this one, unless it is as high already.
+    RaiseVersion(u32),
 }
 
 /// A piece of an encoded [`Command`] that is too large for one entry.
@@ -111,8 +115,20 @@ pub enum CommandError {
 
 #[derive(Clone, PartialEq, Message)]
 struct Envelope {
-    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     kind: Option<Kind>,
+    /// A command's stamp. Releases without stamps ignore both fields.
+    #[prost(fixed64, optional, tag = "14")]
+    unix_nanos: Option<u64>,
+    #[prost(fixed64, optional, tag = "15")]
+    seed: Option<u64>,
+}
+
+impl Kind {
+    fn into_data(self, stamp: Option<Stamp>) -> Bytes {
+        let (unix_nanos, seed) = stamp.map(|stamp| (stamp.unix_nanos(), stamp.seed)).unzip();
+        Envelope { kind: Some(self), unix_nanos, seed }.encode_to_vec().into()
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -134,6 +150,8 @@ enum Kind {
     Tick(u64),
     #[prost(message, tag = "8")]
     Part(Part),
+    #[prost(uint32, tag = "9")]
+    RaiseVersion(u32),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -162,6 +180,11 @@ impl Command {
 
     /// The bytes for an entry; never empty.
     pub fn encode(self) -> Bytes {
+        self.encode_stamped(None)
+    }
+
+    /// As [`encode`](Self::encode), with a stamp for the state machine.
+    pub fn encode_stamped(self, stamp: Option<Stamp>) -> Bytes {
         let kind = match self {
             Self::Plain(data) => Kind::Plain(data),
             Self::OpenSession => Kind::OpenSession(Empty {}),
@@ -173,7 +196,7 @@ impl Command {
             }),
             Self::Internal => Kind::Internal(Empty {}),
         };
-        Envelope { kind: Some(kind) }.encode_to_vec().into()
+        kind.into_data(stamp)
     }
 
     /// Reads a command from an entry's data; the bytes it carries are shared with `data`, not copied.
@@ -181,9 +204,13 @@ impl Command {
     /// # Errors
     /// As for [`Payload::decode`], and if the data is a [`Control`] or a [`Part`].
     pub fn decode(data: &Bytes) -> Result<Self, CommandError> {
-        match Payload::decode(data)? {
-            Payload::Command(command) => Ok(command),
-            Payload::Control(_) | Payload::Part(_) => Err(CommandError::UnknownKind { bytes: data.len() }),
+        Self::decode_stamped(data).map(|(command, _)| command)
+    }
+
+    pub(crate) fn decode_stamped(data: &Bytes) -> Result<(Self, Option<Stamp>), CommandError> {
+        match Payload::decode_stamped(data)? {
+            (Payload::Command(command), stamp) => Ok((command, stamp)),
+            (Payload::Control(_) | Payload::Part(_), _) => Err(CommandError::UnknownKind { bytes: data.len() }),
         }
     }
 }
@@ -198,8 +225,9 @@ impl Control {
             Self::CloseSession(session) => Kind::CloseSession(session),
             Self::SetStateLimit(bytes) => Kind::SetStateLimit(bytes),
             Self::Tick(elapsed) => Kind::Tick(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX)),
+            Self::RaiseVersion(version) => Kind::RaiseVersion(version),
         };
-        Envelope { kind: Some(kind) }.encode_to_vec().into()
+        kind.into_data(None)
     }
 }
 
@@ -212,7 +240,7 @@ impl Part {
         let count = u32::try_from(command.len().div_ceil(part_bytes)).expect("the size of a command is limited");
         (0..count).zip(command.chunks(part_bytes)).map(move |(number, data)| {
             let part = Self { number, count, data: command.slice_ref(data) };
-            Envelope { kind: Some(Kind::Part(part)) }.encode_to_vec().into()
+            Kind::Part(part).into_data(None)
         })
     }
 }
@@ -223,9 +251,18 @@ impl Payload {
     /// # Errors
     /// If this release does not understand the data. The replica must stop before it applies a later entry.
     pub fn decode(data: &Bytes) -> Result<Self, CommandError> {
+        Self::decode_stamped(data).map(|(payload, _)| payload)
+    }
+
+    /// As [`decode`](Self::decode), and also returns a command's stamp.
+    ///
+    /// # Errors
+    /// As for [`decode`](Self::decode).
+    pub fn decode_stamped(data: &Bytes) -> Result<(Self, Option<Stamp>), CommandError> {
         let bytes = data.len();
         let envelope = Envelope::decode(data.clone()).map_err(|_| CommandError::Malformed { bytes })?;
-        Ok(match envelope.kind.ok_or(CommandError::UnknownKind { bytes })? {
+        let stamp = envelope.unix_nanos.zip(envelope.seed).map(|(nanos, seed)| Stamp::from_unix_nanos(nanos, seed));
+        let payload = match envelope.kind.ok_or(CommandError::UnknownKind { bytes })? {
             Kind::Plain(data) => Self::Command(Command::Plain(data)),
             Kind::OpenSession(Empty {}) => Self::Command(Command::OpenSession),
             Kind::Internal(Empty {}) => Self::Command(Command::Internal),
@@ -239,7 +276,9 @@ impl Payload {
             Kind::Tick(nanos) => Self::Control(Control::Tick(Duration::from_nanos(nanos))),
             Kind::Part(part) if part.number >= part.count => return Err(CommandError::Field { field: "number" }),
             Kind::Part(part) => Self::Part(part),
-        })
+            Kind::RaiseVersion(version) => Self::Control(Control::RaiseVersion(version)),
+        };
+        Ok((payload, stamp))
     }
 }
 
@@ -277,8 +316,20 @@ mod tests {
             let encoded = command.clone().encode();
             assert!(!encoded.is_empty(), "empty data is Raft's own entry");
             assert!(encoded.len() <= data.len() + COMMAND_OVERHEAD_BYTES_MAX);
-            assert_eq!(Command::decode(&encoded), Ok(command));
+            assert_eq!(Command::decode(&encoded), Ok(command.clone()));
+            let stamp = Some(Stamp::from_unix_nanos(u64::MAX, u64::MAX));
+            let stamped = command.clone().encode_stamped(stamp);
+            assert!(stamped.len() + 2 <= data.len() + COMMAND_OVERHEAD_BYTES_MAX, "two lengths can take a byte more");
+            assert_eq!(Command::decode_stamped(&stamped), Ok((command, stamp)));
         }
+    }
+
+    #[test]
+    fn the_encoding_of_stamps_is_stable() {
+        let fixture = Bytes::from_static(b"\x0a\x01a\x71\x00\xca\x9a\x3b\0\0\0\0\x79\x07\0\0\0\0\0\0\0");
+        let stamp = Some(Stamp::new(std::time::UNIX_EPOCH + Duration::from_secs(1), 7));
+        assert_eq!(Command::Plain("a".into()).encode_stamped(stamp), fixture);
+        assert_eq!(Command::decode_stamped(&fixture), Ok((Command::Plain("a".into()), stamp)));
     }
 
     #[test]
@@ -289,6 +340,7 @@ mod tests {
             (Control::SetStateLimit(1 << 20), b"\x30\x80\x80\x40"),
             (Control::Tick(Duration::ZERO), b"\x38\x00"),
             (Control::Tick(Duration::from_millis(500)), b"\x38\x80\xca\xb5\xee\x01"),
+            (Control::RaiseVersion(2), b"\x48\x02"),
         ] {
             let fixture = Bytes::from_static(fixture);
             assert_eq!(control.encode(), fixture);
@@ -309,8 +361,8 @@ mod tests {
 
     #[test]
     fn a_kind_of_a_newer_release_is_an_error_and_never_skipped() {
-        // Field 9, length-delimited, 3 bytes: what a newer release might write.
-        let newer = Bytes::from_static(&[0x4a, 3, 1, 2, 3]);
+        // Field 10, length-delimited, 3 bytes: what a newer release might write.
+        let newer = Bytes::from_static(&[0x52, 3, 1, 2, 3]);
         assert_eq!(Command::decode(&newer), Err(CommandError::UnknownKind { bytes: 5 }));
         let garbage = Bytes::from_static(&[0xff; 11]);
         assert_eq!(Command::decode(&garbage), Err(CommandError::Malformed { bytes: 11 }));

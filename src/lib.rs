@@ -127,11 +127,13 @@ pub use bequest_recovery::record::{Addresses, Uuid};
 /// Storage errors, and the commands and queries of the built-in key-value store.
 #[cfg(feature = "node-lite")]
 pub use bequest_storage as storage;
+pub use bytes::Bytes;
 #[cfg(feature = "node")]
 pub use client::kv_client::{KvClient, KvClientError};
 pub use error::{GroupError, Leader, NodeError, ProposeError, ReadError};
 pub use replica::event::NodeId;
 pub use replica::status::ReasonCode;
+pub use state_machine::stamp::Stamp;
 pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 #[cfg(feature = "node-lite")]
 #[doc(inline)]

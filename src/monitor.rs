@@ -34,5 +34,5 @@ pub use crate::driver::net::counters::PeerCounters;
 pub use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY};
 #[doc(inline)]
 pub use crate::replica::status::{
-    FailoverCause, RestoreProgress, StoreContents, StoreStatus, SuccessionReport as FailoverReport,
+    Divergence, FailoverCause, RestoreProgress, StoreContents, StoreStatus, SuccessionReport as FailoverReport,
 };

@@ -1,7 +1,7 @@
 //! [`Group`]: a replica's channels to the event loop, the checks of every command, and the leader-only path.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
@@ -19,6 +19,8 @@ use crate::error::{GroupError, ProposeError, ReadError};
 use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::event::GroupNumber;
 use crate::state_machine::applier::Answer;
+use crate::state_machine::stamp::Stamp;
+use crate::state_machine::version::FIRST_VERSION;
 
 // Maximum stale reads queued for the state machine.
 const STALE_READS_MAX: usize = 4096;
@@ -60,6 +62,11 @@ impl std::fmt::Debug for Group {
 /// Maps a dropped response channel to `Unknown`: the node stopped, and may or may not have replicated the command.
 fn outcome(answered: Result<ProposeResult, RecvError>) -> Result<Answer, ProposeError> {
     answered.unwrap_or(Err(ProposeError::Unknown)).map(|(_, answer)| answer)
+}
+
+#[expect(clippy::disallowed_methods, reason = "a stamp is data for the state machine, and decides nothing here")]
+fn stamp() -> Stamp {
+    Stamp::new(SystemTime::now(), rand::random())
 }
 
 impl Group {
@@ -128,8 +135,9 @@ impl Group {
             // An invalid request in the log would stop every replica.
             request.check().map_err(|field| ProposeError::BadSessionRequest { field })?;
         }
-        if self.shared.uses_time {
-            // Without ticks, the command's deadlines would never be reached.
+        let declared = self.shared.machine.declared();
+        // Without ticks, the command's deadlines would never be reached. Without a rise, it would run at version 1.
+        if self.shared.uses_time || *declared.versions.start() > FIRST_VERSION {
             self.require_level(Control::LEVEL)?;
         }
         let size = command.carried_bytes();
@@ -139,7 +147,7 @@ impl Group {
                 return Err(ProposeError::ProposalTooLarge { size, limit });
             }
         }
-        Ok(command.encode())
+        Ok(command.encode_stamped(declared.uses_stamps.then(stamp)))
     }
 
     /// A level never decreases, and raising it fences the leader. So a later proposal cannot commit at a lower level.

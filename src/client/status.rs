@@ -4,7 +4,7 @@ use bequest_recovery::record::Limits;
 
 use crate::driver::monitor::health::{Health, Observations};
 use crate::error::{GroupError, Leader};
-use crate::replica::status::{Mode, ReasonCode, Role, StoreStatus, SuccessionReport};
+use crate::replica::status::{Divergence, Mode, ReasonCode, Role, StoreStatus, SuccessionReport};
 
 /// What a replica does in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -20,7 +20,7 @@ pub enum ReplicaRole {
     Leader,
     /// Gives up the leadership.
     Resigning,
-    /// Has stopped until the node is reopened. [`Status::stopped`] has the cause of a failure.
+    /// Has stopped until the group is joined again. [`Status::stopped`] has the cause of a failure.
     Stopped,
 }
 
@@ -76,6 +76,11 @@ pub struct Status {
     pub stopped: Option<GroupError>,
     /// The group's [level](crate::admin), as this node last saw it in ZooKeeper. It never decreases.
     pub level: u32,
+    /// The [version](crate::StateMachine::supported_versions) of the state machine at the applied index. Every member
+    /// supported it when it was reached.
+    pub version: u32,
+    /// The first difference between this replica and a peer, until one of them is [rebuilt](crate::Client::rebuild).
+    pub divergence: Option<Divergence>,
     /// The group's limits, as this node last saw them in ZooKeeper.
     pub limits: Limits,
     /// The last index in the local log.
@@ -112,7 +117,7 @@ impl Status {
     pub(crate) fn new(seen: &Observations) -> Self {
         let health = seen.health();
         let (is_healthy, is_state_nearly_full) = (health.is_healthy(), health.is_state_nearly_full());
-        let Health { status, reason_code, state_bytes, state_bytes_limit, store } = health;
+        let Health { status, reason_code, state_bytes, state_bytes_limit, store, version, divergence } = health;
         Self {
             role: ReplicaRole::of(status.role),
             term: status.term,
@@ -122,6 +127,8 @@ impl Status {
             mode: status.mode,
             stopped: status.stopped,
             level: seen.level,
+            version,
+            divergence,
             limits: seen.limits.clone(),
             last_index: status.last,
             commit_index: status.commit,

@@ -15,6 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::error::{GroupError, NodeError};
 use crate::replica::event::{Event, GroupNumber, NodeId};
+use crate::replica::input::MachineReport;
 
 /// A report to the event loop.
 pub(crate) enum Input {
@@ -28,6 +29,8 @@ pub(crate) enum Input {
     CaughtUp { group: GroupNumber, term: u64, first_index: u64 },
     /// The group time until a state machine's next deadline has changed.
     Deadline(GroupNumber, Option<Duration>),
+    /// A state machine's version or digests.
+    Machine(GroupNumber, MachineReport),
     /// The reply to a request to a snapshot store.
     #[cfg(feature = "object-store")]
     Store { id: u64, reply: bequest_recovery::store::Reply },

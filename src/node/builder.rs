@@ -212,6 +212,15 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets whether replicas compare digests of their answers and states with their peers. Default: `true`.
+    ///
+    /// A difference is reported as a [divergence](crate::Status::divergence), and stops nothing. Turn this off if answers
+    /// differ between nodes by design.
+    pub fn compare_digests(mut self, enabled: bool) -> Self {
+        self.settings.compare_digests = enabled;
+        self
+    }
+
     /// Sets the bytes of recent commands and answers that each group retains for [`Client::changes`](crate::Client::changes).
     ///
     /// The default is 4 MiB for the first 16 groups that the node joins, and nothing for the others. While a stream is

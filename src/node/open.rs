@@ -114,6 +114,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
         config: core_config(settings, peer_address.clone(), nonce, cluster),
         fast_timeout: settings.fast_failover,
         lead_near_zookeeper: settings.lead_near_zookeeper,
+        compare_digests: settings.compare_digests,
         early_snapshots: settings.early_snapshots,
         log_memory: settings.log_memory(),
         inbox: receiver,

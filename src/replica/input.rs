@@ -1,5 +1,6 @@
 //! Everything that can be passed to the core. [`Event`] is exhaustive, so newer inputs are declared here.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bequest_recovery::record::Uuid;
@@ -7,6 +8,7 @@ use bequest_recovery::store;
 use bytes::Bytes;
 
 use super::event::{Event, GroupNumber, NodeId, Token};
+pub use crate::state_machine::digest::Digests;
 
 /// The longest interval between two ticks of the group time while the state machine has a deadline.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(500);
@@ -19,6 +21,8 @@ pub enum Input {
     Event(Event),
     /// A call on one group.
     Group(GroupNumber, GroupInput),
+    /// News from a group's state machine.
+    Machine(GroupNumber, MachineReport),
     /// The reply to a [`StoreCall`].
     Store {
         /// The call's id.
@@ -28,6 +32,18 @@ pub enum Input {
     },
     /// Adds a group's details to this step's [output](super::output::Output::groups), and changes nothing.
     Inspect(GroupNumber),
+}
+
+/// What the core needs to know of a state machine in order to raise versions and compare replicas.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum MachineReport {
+    /// The versions that it supports. It must be in the same step as [`Event::Join`].
+    Supports(RangeInclusive<u32>),
+    /// The group's version at its applied index.
+    Version(u32),
+    /// The digests of entries that it has applied.
+    Digests(Digests),
 }
 
 /// A request to a snapshot store. It must be answered exactly once, by [`Input::Store`].

@@ -9,6 +9,8 @@ use super::event::Incarnation;
 
 /// The feature bit for [`Body::Forward`].
 pub(crate) const FORWARDING: u64 = 1;
+/// The feature bit of a node whose replicas send a [`Body::Report`].
+pub(crate) const REPORTS: u64 = 2;
 
 /// One message on a link.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -19,7 +21,7 @@ pub(crate) struct Envelope {
     /// Incarnation of the receiver, as the sender knows it.
     #[prost(uint64, tag = "2")]
     pub(crate) to: u64,
-    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub(crate) body: Option<Body>,
     /// The sender's optional features, one bit each. The first release sends none and ignores their messages.
     #[prost(uint64, tag = "15")]
@@ -55,6 +57,49 @@ pub(crate) enum Body {
     /// A follower that is nearer to ZooKeeper asks for the leadership. Sent only in answer to a heartbeat with a latency.
     #[prost(message, tag = "11")]
     LeadRequest(LeadRequest),
+    /// The condition of the sender's replica. Older releases ignore it.
+    #[prost(message, tag = "12")]
+    Report(ReplicaReport),
+    /// Digests of the entries that the sender has applied. Sent only to a peer that sends reports.
+    #[prost(message, tag = "13")]
+    Digests(EntryDigests),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct ReplicaReport {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) group: Bytes,
+    /// The sender has no report from the receiver, and so none of its digests.
+    #[prost(bool, tag = "2")]
+    pub(crate) wants_report: bool,
+    /// Why the replica has stopped.
+    #[prost(string, optional, tag = "3")]
+    pub(crate) stopped: Option<String>,
+    /// The highest version that its state machine supports.
+    #[prost(uint32, tag = "4")]
+    pub(crate) version_max: u32,
+    /// The first index at which it has seen the receiver's digest differ.
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) diverged_at: Option<u64>,
+    #[prost(bool, tag = "6")]
+    pub(crate) diverged_in_state: bool,
+    /// The index of the snapshot that its state derives from, or 0.
+    #[prost(uint64, tag = "7")]
+    pub(crate) restored: u64,
+    /// The indexes of the last snapshots that it has taken since.
+    #[prost(uint64, repeated, tag = "8")]
+    pub(crate) taken: Vec<u64>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct EntryDigests {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) group: Bytes,
+    /// The index of the first of the consecutive entries.
+    #[prost(uint64, tag = "2")]
+    pub(crate) first: u64,
+    #[prost(fixed64, repeated, tag = "3")]
+    pub(crate) digests: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -12,6 +12,9 @@ pub struct Options {
     pub fast_timeout: Option<Duration>,
     /// Moves leadership to the node whose ZooKeeper transactions are clearly faster, among those that have this on.
     pub lead_near_zookeeper: bool,
+    /// Makes replicas tell their peers whether they have stopped, and what [their state machines](super::input::MachineReport)
+    /// report.
+    pub replica_reports: bool,
     /// Makes leaders take a snapshot once replaying the WAL's tail would cost more than restoring the newest snapshot.
     ///
     /// This is the shortest time between two such snapshots of a group. It must not be zero.

@@ -7,7 +7,7 @@ use bequest_recovery::record::{Addresses, Limits};
 
 use super::event::{Effect, GroupNumber, NodeId, Now};
 use super::input::StoreCall;
-use super::status::{FailoverCause, ReasonCode, StoreStatus};
+use super::status::{Divergence, FailoverCause, ReasonCode, StoreStatus};
 
 /// The result of one step.
 #[derive(Debug, Default)]
@@ -35,6 +35,10 @@ pub struct GroupDetails {
     pub failover_cause: Option<FailoverCause>,
     /// The group's level and limits, once its ballot has been read.
     pub level_and_limits: Option<(u32, Limits)>,
+    /// The version of the state machine at the applied index.
+    pub version: u32,
+    /// The first difference between this replica and a peer.
+    pub divergence: Option<Divergence>,
     /// The state of the group's snapshot store, if it has one.
     pub store: Option<StoreStatus>,
     /// The members, once the group's metadata has been read. It is `None` with a status in which only counters changed.
@@ -53,4 +57,8 @@ pub struct MemberLink {
     pub silent_for: Option<Duration>,
     /// The committed entries that it has not acknowledged, if this node leads it.
     pub lag: Option<u64>,
+    /// Why it has no working replica, if it is this node or a linked peer.
+    pub stopped: Option<String>,
+    /// The highest version that its state machine supports. It is `None` without a link, and for an older release.
+    pub version_max: Option<u32>,
 }

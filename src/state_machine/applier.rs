@@ -3,6 +3,7 @@
 //! An error or panic in user code becomes an error that names the index. The [`Applier`] then rejects every call,
 //! because skipping an entry would make replicas diverge.
 
+use std::ops::RangeInclusive;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::time::Duration;
 
@@ -13,12 +14,15 @@ use bytes::Bytes;
 
 use super::audit::SessionAudit;
 use super::binding::{self, Binding};
+use super::digest::{Digests, EntryDigest};
 use super::limit::StateLimit;
 use super::preamble::{encode_rows, write_preamble, Header, Preamble};
 use super::run::Run;
 use super::sessions::{Admission, SessionTable};
+use super::stamp::Stamp;
 use super::time::GroupTime;
 use super::traits::{MachineError, Restore, Snapshot, StateMachine};
+use super::version::{self, GroupVersion, FIRST_VERSION};
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::event::{Apply, Token};
@@ -84,6 +88,10 @@ pub struct Applier {
     state_limit: StateLimit,
     time: GroupTime,
     uses_time: bool,
+    uses_stamps: bool,
+    version: GroupVersion,
+    /// The digests that nobody has taken yet, if they are recorded.
+    digests: Option<Digests>,
     run: Run,
     applied: u64,
     failed: Option<GroupError>,
@@ -118,11 +126,29 @@ impl Applier {
         let state_limit = StateLimit::take_from(&mut recovered.rows)?;
         let time = GroupTime::take_from(&mut recovered.rows)?;
         let uses_time = guard("uses_time", || machine.uses_time())?;
+        let uses_stamps = guard("uses_stamps", || machine.uses_stamps())?;
+        let supported = guard("supported_versions", || machine.supported_versions())?;
+        let version = GroupVersion::take_from(&mut recovered.rows, recovered.applied, supported)?;
         let sessions = SessionTable::from_rows(&recovered.rows, recovered.applied).map_err(|error| failure(&error))?;
         let applied = if planted!(AppliedIndexLost) { 0 } else { recovered.applied };
         let audit = bind_to.map_or(Ok(None), |group| binding::verify(stored, group, applied, &sessions))?;
         let (audit, run) = (audit.map(|audit| audit.with_time(time.now().is_some())), Run::default());
-        Ok((Self { machine, sessions, state_limit, time, uses_time, run, applied, failed: None, bind_to }, audit))
+        let (digests, failed) = (None, None);
+        let applier = Self {
+            machine,
+            sessions,
+            state_limit,
+            time,
+            uses_time,
+            uses_stamps,
+            version,
+            digests,
+            run,
+            applied,
+            failed,
+            bind_to,
+        };
+        Ok((applier, audit))
     }
 
     /// Index of the last entry whose effect is in the state.
@@ -138,6 +164,30 @@ impl Applier {
     /// Returns whether the state machine needs group time.
     pub fn uses_time(&self) -> bool {
         self.uses_time
+    }
+
+    pub(crate) fn uses_stamps(&self) -> bool {
+        self.uses_stamps
+    }
+
+    /// Returns the versions that the state machine supports.
+    pub fn supported_versions(&self) -> RangeInclusive<u32> {
+        self.version.supported()
+    }
+
+    /// Returns the group's version at the applied index.
+    pub fn version(&self) -> u32 {
+        self.version.current()
+    }
+
+    /// Records a digest of every further entry, for [`take_digests`](Self::take_digests).
+    pub fn record_digests(&mut self) {
+        self.digests.get_or_insert_default();
+    }
+
+    /// Takes the recorded digests, if there are at least `count`.
+    pub fn take_digests(&mut self, count: usize) -> Option<Digests> {
+        self.digests.as_mut().filter(|recorded| recorded.digests.len() >= count).map(std::mem::take)
     }
 
     /// Returns the group time that remains until the state machine's next deadline.
@@ -209,6 +259,7 @@ impl Applier {
             let expected = self.applied + 1;
             assert_eq!(entry.index, expected, "committed entries are applied in order, each once");
             let answer = self.apply_entry(&entry, observe)?;
+            self.record_digest(entry.index, &answer)?;
             self.applied = entry.index;
             answers.extend(token.map(|token| (token, answer)));
             if enough() {
@@ -222,10 +273,19 @@ impl Applier {
         Ok(answers)
     }
 
+    fn record_digest(&mut self, index: u64, answer: &Answer) -> Result<(), GroupError> {
+        let Some(digests) = &mut self.digests else { return Ok(()) };
+        let state = guard_with(|| format!("state_digest: index={index}"), || self.machine.state_digest(index))?;
+        let answer = if let Answer::Machine(answer) = answer { Some(&answer[..]) } else { None };
+        digests.push(index, EntryDigest::new(answer, state));
+        Ok(())
+    }
+
     fn commit(&mut self) -> Result<(), GroupError> {
         let mut rows = self.sessions.take_changes();
         rows.extend(self.state_limit.take_change());
         rows.extend(self.time.take_change());
+        rows.extend(self.version.take_change());
         let applied = if planted!(CommitInMidRun) { self.applied } else { self.resumable() };
         if let Some(group) = self.bind_to {
             let (key, value) = Binding::new(group, applied, &self.sessions).to_row();
@@ -238,18 +298,18 @@ impl Applier {
         let index = entry.index;
         let unknown = |what| GroupError::UnknownEntry { index, what };
         // Membership changes are the core's own business, and entries without data are Raft's.
-        let payload = match entry.kind == 0 && !entry.data.is_empty() {
-            true => Payload::decode(&entry.data).map_err(|error| unknown(error.to_string()))?,
-            false => Payload::Command(Command::Internal),
+        let (payload, stamp) = match entry.kind == 0 && !entry.data.is_empty() {
+            true => Payload::decode_stamped(&entry.data).map_err(|error| unknown(error.to_string()))?,
+            false => (Payload::Command(Command::Internal), None),
         };
         if !matches!(payload, Payload::Part(_)) && !planted!(UnfinishedRunKept) {
             self.run.discard();
         }
         match payload {
-            Payload::Command(command) => self.apply_command(index, command, observe),
+            Payload::Command(command) => self.apply_command(index, command, stamp, observe),
             Payload::Control(control) => self.apply_control(index, control).map(|()| Answer::Nothing),
             Payload::Part(part) => match self.run.push(part).map_err(unknown)? {
-                Some(command) => self.apply_command(index, command, observe),
+                Some((command, stamp)) => self.apply_command(index, command, stamp, observe),
                 None => Ok(Answer::Nothing),
             },
         }
@@ -259,6 +319,7 @@ impl Applier {
         &mut self,
         index: u64,
         command: Command,
+        stamp: Option<Stamp>,
         observe: &mut Observer<'_>,
     ) -> Result<Answer, GroupError> {
         match command {
@@ -267,8 +328,8 @@ impl Applier {
                 self.sessions.open(index);
                 Ok(Answer::Opened { session: index })
             }
-            Command::Plain(data) => self.apply_data(index, &data, observe).map(Answer::Machine),
-            Command::InSession(request, data) => self.apply_in_session(index, request, &data, observe),
+            Command::Plain(data) => self.apply_data(index, &data, stamp, observe).map(Answer::Machine),
+            Command::InSession(request, data) => self.apply_in_session(index, request, &data, stamp, observe),
         }
     }
 
@@ -280,12 +341,28 @@ impl Applier {
                 self.time.advance(elapsed);
                 return self.update_machine(index);
             }
+            Control::RaiseVersion(version) => return self.raise_version(index, version),
+        }
+        Ok(())
+    }
+
+    fn raise_version(&mut self, index: u64, target: u32) -> Result<(), GroupError> {
+        if target > self.version.current() {
+            self.version.require(target, index)?;
+        }
+        while self.version.current() < target {
+            let version = self.version.current() + 1;
+            let place = || format!("upgrade_to: version={version} index={index}");
+            guard_with(place, || self.machine.upgrade_to(version))?
+                .map_err(|error| GroupError::Failed { message: format!("error in {}: {error}", place()) })?;
+            self.version.set(version);
         }
         Ok(())
     }
 
     /// Gives the state machine the limit and the time that hold at `index`.
     fn update_machine(&mut self, index: u64) -> Result<(), GroupError> {
+        self.version.require(self.version.current(), index)?;
         // Not at recovery: a starting replica may still restore an older snapshot that has no limit.
         if let Some(bytes) = self.state_limit.take_unannounced() {
             guard("set_state_limit", || self.machine.set_state_limit(bytes))?;
@@ -301,17 +378,18 @@ impl Applier {
         index: u64,
         request: SessionRequest,
         data: &Bytes,
+        stamp: Option<Stamp>,
         observe: &mut Observer<'_>,
     ) -> Result<Answer, GroupError> {
         let SessionRequest { session, sequence, lowest_open: _ } = request;
         match self.sessions.admit(index, request, data) {
             Admission::Apply => {
-                let answer = self.apply_data(index, data, observe)?;
+                let answer = self.apply_data(index, data, stamp, observe)?;
                 self.sessions.record(request, data, &answer);
                 Ok(Answer::Machine(answer))
             }
             Admission::Done(_) if planted!(RetriesAreAppliedAgain) => {
-                self.apply_data(index, data, observe).map(Answer::Machine)
+                self.apply_data(index, data, stamp, observe).map(Answer::Machine)
             }
             Admission::Done(answer) => Ok(Answer::Machine(answer)),
             Admission::Reused => Ok(Answer::SequenceReused { session, sequence }),
@@ -320,8 +398,17 @@ impl Applier {
         }
     }
 
-    fn apply_data(&mut self, index: u64, data: &Bytes, observe: &mut Observer<'_>) -> Result<Bytes, GroupError> {
+    fn apply_data(
+        &mut self,
+        index: u64,
+        data: &Bytes,
+        stamp: Option<Stamp>,
+        observe: &mut Observer<'_>,
+    ) -> Result<Bytes, GroupError> {
         self.update_machine(index)?;
+        if self.uses_stamps {
+            guard("set_stamp", || self.machine.set_stamp(stamp.unwrap_or_else(|| Stamp::fallback(index))))?;
+        }
         guard_with(|| format!("apply: index={index}"), || self.machine.try_apply(index, data))?
             .map_err(|error| GroupError::Failed { message: format!("cannot apply index={index}: {error}") })
             .inspect(|answer| observe(index, data, answer))
@@ -353,6 +440,11 @@ impl Applier {
                 (false, message) => ReadError::Query { message },
             }
         })
+    }
+
+    /// Returns the applied index, unless a failure has left a batch uncommitted.
+    pub(crate) fn committed_index(&self) -> Result<u64, ReadError> {
+        self.failed.clone().map_or(Ok(self.applied), |error| Err(ReadError::Stopped(error)))
     }
 
     /// Returns the size that the state machine reports.
@@ -396,6 +488,7 @@ impl Applier {
             applied: if planted!(SnapshotInMidRun) { self.applied } else { self.resumable() },
             state_limit: self.state_limit.get(),
             time_nanos: self.time.nanos().filter(|_| !planted!(SnapshotWithoutTime)),
+            version: if planted!(SnapshotWithoutVersion) { FIRST_VERSION } else { self.version.current() },
         };
         Ok(SnapshotStream { header, rows: encode_rows(&rows), machine })
     }
@@ -408,10 +501,10 @@ impl Applier {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        let Self { machine, sessions, state_limit, time, uses_time: _, run, applied, failed: _, bind_to } = self;
+        let Self { machine, sessions, state_limit, time, version, digests, run, applied, bind_to, .. } = self;
         let machine = guard("restore", || machine.restore())?.map_err(|error| failure(&error))?;
         let (bind_to, preamble) = (*bind_to, Preamble::Header);
-        Ok(Restoring { machine, sessions, state_limit, time, run, applied, bind_to, preamble })
+        Ok(Restoring { machine, sessions, state_limit, time, version, digests, run, applied, bind_to, preamble })
     }
 }
 
@@ -475,6 +568,8 @@ pub struct Restoring<'a> {
     sessions: &'a mut SessionTable,
     state_limit: &'a mut StateLimit,
     time: &'a mut GroupTime,
+    version: &'a mut GroupVersion,
+    digests: &'a mut Option<Digests>,
     run: &'a mut Run,
     applied: &'a mut u64,
     bind_to: Option<Uuid>,
@@ -488,7 +583,12 @@ impl Restoring<'_> {
     /// If it does not fit. The old state stays in force.
     pub fn write(&mut self, chunk: Bytes) -> Result<(), MachineError> {
         if !matches!(self.preamble, Preamble::Done { .. }) {
-            return self.preamble.read(&chunk);
+            self.preamble.read(&chunk)?;
+            let Preamble::Done { header, .. } = &self.preamble else { return Ok(()) };
+            return self
+                .version
+                .require(header.version, header.applied)
+                .map_err(|error| MachineError::new(error.to_string()));
         }
         guard("restore", || self.machine.write(chunk)).map_err(|error| MachineError::new(error.to_string()))?
     }
@@ -498,7 +598,8 @@ impl Restoring<'_> {
     /// # Errors
     /// If the state is incomplete, of another index, or cannot be stored. The old state stays in force.
     pub fn finish(self, applied: u64) -> Result<(), MachineError> {
-        let Preamble::Done { header: Header { applied: found, state_limit, time_nanos }, mut rows } = self.preamble
+        let Preamble::Done { header: Header { applied: found, state_limit, time_nanos, version }, mut rows } =
+            self.preamble
         else {
             return Err(MachineError::new("snapshot ends before its rows do"));
         };
@@ -509,12 +610,15 @@ impl Restoring<'_> {
         let (state_limit, time) = (StateLimit::stored(state_limit), GroupTime::stored(time_nanos));
         rows.extend(state_limit.to_row());
         rows.extend(time.to_row());
+        rows.extend(version::to_row(version));
         rows.extend(self.bind_to.map(|group| Binding::new(group, applied, &table).to_row()));
         let machine = self.machine;
         guard("restore", || machine.finish(applied, &rows)).map_err(|error| MachineError::new(error.to_string()))??;
         *self.sessions = table;
         *self.state_limit = state_limit;
         *self.time = time;
+        self.version.restored(version);
+        self.digests.iter_mut().for_each(|recorded| *recorded = Digests::default());
         if !planted!(RunSurvivesRestore) {
             self.run.discard();
         }

@@ -7,6 +7,7 @@
 pub mod applier;
 pub(crate) mod audit;
 mod binding;
+pub(crate) mod digest;
 #[cfg(feature = "node-lite")]
 pub(crate) mod join_context;
 #[cfg(feature = "node")]
@@ -16,7 +17,9 @@ pub(crate) mod preamble;
 pub(crate) mod replay;
 mod run;
 pub mod sessions;
+pub(crate) mod stamp;
 mod time;
 pub(crate) mod traits;
 #[cfg(feature = "node-lite")]
 pub(crate) mod typed;
+pub(crate) mod version;

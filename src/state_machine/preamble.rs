@@ -2,7 +2,8 @@
 //!
 //! The header is a magic string, a format byte and little-endian `u64`: the applied index and the length of the rows.
 //! Format 2 adds the state limit. Format 3 adds the group time in nanoseconds, and then the state limit if there is one.
-//! The lowest format that fits is written. The limit and the time are set by entries that need level 2.
+//! Format 4 has the state machine's version as a little-endian `u32`, and continues with the format byte of one of the
+//! others. The lowest format that fits is written. The limit, the time and the version are set by entries of level 2.
 //!
 //! Each of these chunks ends with a CRC32C. The snapshot store also verifies a hash of each chunk, but the CRC covers the
 //! path between this process's memory and the store too.
@@ -10,6 +11,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::traits::MachineError;
+use super::version::FIRST_VERSION;
 use crate::state_machine::traits::CHUNK_BYTES_MAX;
 
 const HEADER_MAGIC: &[u8] = b"bequest";
@@ -23,11 +25,16 @@ pub(crate) struct Header {
     pub(crate) applied: u64,
     pub(crate) state_limit: Option<u64>,
     pub(crate) time_nanos: Option<u64>,
+    pub(crate) version: u32,
 }
 
 impl Header {
     fn encode(self, rows_bytes: usize) -> BytesMut {
         let mut bytes = BytesMut::from(HEADER_MAGIC);
+        if self.version > FIRST_VERSION {
+            bytes.put_u8(4);
+            bytes.put_u32_le(self.version);
+        }
         bytes.put_u8(match (self.time_nanos, self.state_limit) {
             (None, None) => 1,
             (None, Some(_)) => 2,
@@ -41,13 +48,17 @@ impl Header {
     /// Also returns the length of the rows.
     fn decode(bytes: &[u8]) -> Result<(Self, u64), MachineError> {
         let mut fields = bytes.strip_prefix(HEADER_MAGIC).unwrap_or_default();
-        let format = fields.try_get_u8().unwrap_or(0);
-        if !matches!((format, fields.len()), (1, 16) | (2, 24) | (3, 24 | 32)) {
+        let (mut format, mut version) = (fields.try_get_u8().unwrap_or(0), FIRST_VERSION);
+        if format == 4 {
+            version = fields.try_get_u32_le().ok().filter(|version| *version > FIRST_VERSION).unwrap_or(0);
+            format = fields.try_get_u8().unwrap_or(0);
+        }
+        if version == 0 || !matches!((format, fields.len()), (1, 16) | (2, 24) | (3, 24 | 32)) {
             return Err(MachineError::new("snapshot header unknown; run a newer release here"));
         }
         let (applied, rows_bytes) = (fields.get_u64_le(), fields.get_u64_le());
         let time_nanos = (format == 3).then(|| fields.get_u64_le());
-        Ok((Self { applied, state_limit: fields.try_get_u64_le().ok(), time_nanos }, rows_bytes))
+        Ok((Self { applied, state_limit: fields.try_get_u64_le().ok(), time_nanos, version }, rows_bytes))
     }
 }
 

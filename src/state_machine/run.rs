@@ -4,6 +4,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::stamp::Stamp;
 use crate::command::{Command, Part, SPLIT_COMMAND_BYTES_MAX};
 
 #[derive(Debug, Default)]
@@ -30,7 +31,10 @@ impl Run {
     ///
     /// # Errors
     /// If no leader can have written this part here. Ignoring it could make replicas diverge.
-    pub(super) fn push(&mut self, Part { number, count, data }: Part) -> Result<Option<Command>, String> {
+    pub(super) fn push(
+        &mut self,
+        Part { number, count, data }: Part,
+    ) -> Result<Option<(Command, Option<Stamp>)>, String> {
         if number == 0 && self.parts.is_empty() {
             self.count = count;
         }
@@ -48,6 +52,6 @@ impl Run {
         let Self { parts, bytes, .. } = std::mem::take(self);
         let mut command = BytesMut::with_capacity(bytes);
         parts.into_iter().for_each(|part| command.extend_from_slice(&part));
-        Command::decode(&command.freeze()).map(Some).map_err(|error| error.to_string())
+        Command::decode_stamped(&command.freeze()).map(Some).map_err(|error| error.to_string())
     }
 }

@@ -1,8 +1,11 @@
 //! The traits that a service implements to be replicated.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
+
+use super::stamp::Stamp;
 
 /// The maximum size of a snapshot chunk, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 512 * 1024;
@@ -49,15 +52,19 @@ pub struct Recovered {
 /// The deterministic state machine that a group replicates.
 ///
 /// Methods are called one at a time and in log order, but not always on the same thread. The same commands must produce
-/// the same state and responses on every node and in every replay.
+/// the same state and responses on every node and in every replay. Replicas compare digests of their responses, and
+/// report a difference as [`Diverged`](crate::ReasonCode::Diverged).
 ///
-/// A *volatile* state machine implements only [`apply`](Self::apply), [`query`](Self::query),
-/// [`snapshot`](Self::snapshot) and [`restore`](Self::restore). It is rebuilt from a snapshot and the log at every
+/// Commands come in batches. Each batch ends with [`commit`](Self::commit), and only then are its callers answered.
+/// [`query`](Self::query), [`snapshot`](Self::snapshot) and [`restore`](Self::restore) are called only between batches.
+///
+/// A *volatile* state machine implements only [`apply`](Self::apply) or [`try_apply`](Self::try_apply), `query`,
+/// `snapshot` and `restore`. It is rebuilt from a snapshot and the log at every
 /// start. A *durable* one also implements [`recover`](Self::recover) and [`commit`](Self::commit), and replays only the
 /// entries that it lacks.
 ///
 /// A durable state machine must also store the library's [rows](RowChange). They hold the client sessions, the state
-/// limit and the group time, and bind the state to its group.
+/// limit, the version and the group time, and bind the state to its group.
 /// A join fails with [`ForeignState`](crate::GroupError::ForeignState) if the state belongs to
 /// another group, and with [`RowsLost`](crate::GroupError::RowsLost) if session rows were discarded.
 pub trait StateMachine: Send + 'static {
@@ -79,11 +86,14 @@ pub trait StateMachine: Send + 'static {
     ///
     /// Must not hang. A leader that applies nothing for thirty seconds transfers leadership if another node is
     /// available, and its pending callers keep waiting.
-    fn apply(&mut self, index: u64, command: &Bytes) -> Bytes;
+    fn apply(&mut self, index: u64, command: &Bytes) -> Bytes {
+        let _ = (index, command);
+        panic!("{} implements neither `apply` nor `try_apply`", std::any::type_name::<Self>())
+    }
 
     /// As [`apply`](Self::apply), for a state machine that can fail locally, for example on a disk read.
     ///
-    /// The library calls only this method. If you override it, `apply` is never called.
+    /// The library calls only this method. Implement either this one or `apply`.
     ///
     /// # Errors
     /// An error stops the group on this node and discards the current batch, whose callers receive `Unknown`. Another
@@ -91,6 +101,53 @@ pub trait StateMachine: Send + 'static {
     /// An error that depends only on the command would stop every replica, so encode that in the response instead.
     fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {
         Ok(self.apply(index, command))
+    }
+
+    /// Returns the versions of the service whose behaviour and state this code implements, within `1..=65535`.
+    ///
+    /// A group begins at the lowest version of its first leader. Its version rises through the log once every member is
+    /// running and supports a higher one, and never falls. Until then, the state machine must behave as before. A replica
+    /// stops at an entry or a snapshot of a version that it does not support. Versions need a group of level 2.
+    ///
+    /// Called once, after [`recover`](Self::recover).
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        1..=1
+    }
+
+    /// Migrates the state from the previous version to `version`, whose behaviour applies from the next command on.
+    ///
+    /// Called once for each version from 2 on, at the same index on every replica and in every replay. It is not repeated
+    /// after a recovery or restore, so record the version in the state. Effects belong to the current batch.
+    ///
+    /// # Errors
+    /// As [`try_apply`](Self::try_apply).
+    fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {
+        let _ = version;
+        Ok(())
+    }
+
+    /// Returns whether commands need a [stamp](Self::set_stamp), which adds 18 bytes to each.
+    ///
+    /// Called once, after [`recover`](Self::recover).
+    fn uses_stamps(&self) -> bool {
+        false
+    }
+
+    /// Gives the next command its wall-clock time and random seed. Use them instead of a clock or a system generator.
+    ///
+    /// Called before each command if [`uses_stamps`](Self::uses_stamps). A command that was proposed by a node without
+    /// stamps gets the Unix epoch, and a seed derived from its index.
+    fn set_stamp(&mut self, stamp: Stamp) {
+        let _ = stamp;
+    }
+
+    /// Returns a hash of the state after the entry at `index`, including the current batch. Replicas compare it.
+    ///
+    /// Called after every entry. Either maintain the hash as the state changes, or compute it only at some indexes, such
+    /// as multiples of 10,000. It must not depend on the release of the service, except through the group's version.
+    fn state_digest(&self, index: u64) -> Option<u64> {
+        let _ = index;
+        None
     }
 
     /// Sets the group's `state_bytes` limit for the commands that follow. Enforcing it is up to the state machine.
@@ -147,7 +204,8 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Runs a read-only query. One that takes over thirty seconds may cost this node its leadership.
+    /// Runs a read-only query. Commands wait meanwhile, and after thirty seconds this node may lose its leadership. Run
+    /// slow reads on your own threads, after [`Client::barrier`](crate::Client::barrier).
     ///
     /// # Errors
     /// If the query is invalid, or the state cannot be read ([`MachineError::unreadable`]).
@@ -184,6 +242,85 @@ pub trait StateMachine: Send + 'static {
     /// Enforcing the limit is up to the state machine.
     fn state_size_bytes(&self) -> Option<u64> {
         None
+    }
+}
+
+/// Lets nodes run different types, such as two releases of a service.
+impl StateMachine for Box<dyn StateMachine> {
+    fn recover(&mut self) -> Result<Recovered, MachineError> {
+        (**self).recover()
+    }
+
+    fn apply(&mut self, index: u64, command: &Bytes) -> Bytes {
+        (**self).apply(index, command)
+    }
+
+    fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {
+        (**self).try_apply(index, command)
+    }
+
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        (**self).supported_versions()
+    }
+
+    fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {
+        (**self).upgrade_to(version)
+    }
+
+    fn uses_stamps(&self) -> bool {
+        (**self).uses_stamps()
+    }
+
+    fn set_stamp(&mut self, stamp: Stamp) {
+        (**self).set_stamp(stamp);
+    }
+
+    fn state_digest(&self, index: u64) -> Option<u64> {
+        (**self).state_digest(index)
+    }
+
+    fn set_state_limit(&mut self, bytes: u64) {
+        (**self).set_state_limit(bytes);
+    }
+
+    fn uses_time(&self) -> bool {
+        (**self).uses_time()
+    }
+
+    fn advance_time(&mut self, index: u64, now: Duration) -> Result<(), MachineError> {
+        (**self).advance_time(index, now)
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        (**self).next_deadline()
+    }
+
+    fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
+        (**self).commit(applied, rows)
+    }
+
+    fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
+        (**self).query(query)
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
+        (**self).snapshot()
+    }
+
+    fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
+        (**self).restore()
+    }
+
+    fn ready_to_lead(&self) -> bool {
+        (**self).ready_to_lead()
+    }
+
+    fn leadership(&mut self, leading: bool) {
+        (**self).leadership(leading);
+    }
+
+    fn state_size_bytes(&self) -> Option<u64> {
+        (**self).state_size_bytes()
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::{oneshot, watch, Semaphore};
 use super::change_log::ChangeLog;
 use super::job::{MachineJob, ReadAnswer};
 use super::pool::{Pool, Work};
-use super::worker::{Next, Shared, Worker};
+use super::worker::{Declared, Next, Shared, Worker, BARRIER};
 use crate::driver::inbox::Inbox;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, ReadError};
@@ -94,6 +94,10 @@ impl Machine {
                 Err(error) => return drop(recovery_sender.send(Err(error))),
             };
             shared.state_replaced(&applier);
+            shared.declared.get_or_init(|| Declared {
+                versions: applier.supported_versions(),
+                uses_stamps: applier.uses_stamps(),
+            });
             let sent = recovery_sender.send(Ok(Recovery {
                 applied: applier.applied(),
                 audit,
@@ -121,6 +125,16 @@ impl Machine {
                 queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(busy()))));
             }
         }
+    }
+
+    /// Returns the query that is answered with the applied index, in eight big-endian bytes, without the state machine.
+    pub(crate) fn barrier_query() -> Bytes {
+        Bytes::from_static(&BARRIER)
+    }
+
+    /// Panics before the recovery has been reported.
+    pub(crate) fn declared(&self) -> &Declared {
+        self.hosted.shared.declared.get().expect("the state machine has recovered")
     }
 
     /// Returns the size of the state after the last batch.

@@ -21,6 +21,8 @@ pub(crate) type StaleAnswer = oneshot::Sender<Result<(u64, Bytes), ReadError>>;
 pub(crate) enum MachineJob {
     /// The core knows the group, so the worker may send it events.
     Joined,
+    /// Makes the worker send the core a digest of each further entry.
+    RecordDigests,
     /// The answers are those of the entries with a token, in their order.
     Apply {
         entries: Vec<Apply>,

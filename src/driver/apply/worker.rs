@@ -4,13 +4,15 @@
 //! written on its own thread, as fast as the core grants credit.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::vec::IntoIter;
 
+use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 use tokio::sync::watch;
 
@@ -20,10 +22,11 @@ use crate::driver::inbox::{Inbox, Input};
 use crate::driver::sync::lock;
 use crate::error::{GroupError, ReadError};
 use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent};
-use crate::replica::input::TICK_INTERVAL;
+use crate::replica::input::{MachineReport, TICK_INTERVAL};
 use crate::state_machine::applier::{Applier, SnapshotStream};
 use crate::state_machine::replay::{self, Interruption, Piece};
 use crate::state_machine::traits::MachineError;
+use crate::state_machine::version::FIRST_VERSION;
 
 // Queued jobs are merged up to this many entries, which bounds the latency of the first.
 pub(super) const BATCH_ENTRIES_MAX: usize = 4096;
@@ -37,6 +40,11 @@ pub(super) const TIMED_ENTRIES: usize = 8;
 pub(super) const JOBS_MAX: usize = 64;
 /// Queries in one job at most.
 pub(crate) const QUERIES_MAX: usize = JOBS_MAX;
+
+/// The digests that go to the core at once. Fewer wait for the next poll, so that a write costs no further input.
+const DIGESTS_MAX: usize = 4096;
+/// The query that the worker answers with the applied index. It is recognized by its address, so no other can collide.
+pub(super) static BARRIER: [u8; 1] = [0];
 
 /// What the scheduler should do after a worker's turn.
 pub(super) enum Next {
@@ -60,6 +68,8 @@ pub(super) struct Worker {
     ready: Option<bool>,
     // The last time to the next deadline that was reported to the core.
     time_to_deadline: Option<Duration>,
+    // The last version that was reported to the core.
+    version: u32,
     shared: Arc<Shared>,
     // Whether the machine was told last that its node leads.
     leads: bool,
@@ -85,6 +95,14 @@ pub(super) struct Shared {
     pub(super) upload: Mutex<Option<Upload>>,
     pub(super) state_bytes: Mutex<Option<u64>>,
     pub(super) changes: watch::Sender<ChangeLog>,
+    pub(super) declared: OnceLock<Declared>,
+}
+
+/// What a state machine has declared after its recovery.
+#[derive(Clone, Debug)]
+pub(crate) struct Declared {
+    pub(crate) versions: RangeInclusive<u32>,
+    pub(crate) uses_stamps: bool,
 }
 
 impl Shared {
@@ -112,6 +130,7 @@ impl Worker {
             joined: false,
             ready: None,
             time_to_deadline: None,
+            version: FIRST_VERSION,
             shared,
             leads: false,
             poll_deferred: false,
@@ -138,6 +157,7 @@ impl Worker {
                 MachineJob::Poll => {
                     poll_pending.store(false, Ordering::Release);
                     self.report_ready(applier);
+                    self.report_digests(applier, 1);
                 }
                 MachineJob::Apply { .. } if self.replaced_index.is_some() => {
                     let message = "entries to apply after an interrupted restore; restart the node".to_owned();
@@ -177,14 +197,21 @@ impl Worker {
                 self.joined = true;
                 self.report_applied(applier);
             }
+            MachineJob::RecordDigests => applier.record_digests(),
             MachineJob::Apply { entries, answers } => self.apply(applier, entries, answers),
             MachineJob::Query(queries, _places) => {
-                // Callers who went away need no answer.
-                queries.into_iter().for_each(|(query, answer)| drop(answer.send(applier.query(&query))));
+                // Lazily, because a caller may give up while an earlier query runs.
+                for (query, answer) in queries.into_iter().filter(|(_, answer)| !answer.is_closed()) {
+                    let is_barrier = std::ptr::eq(&query[..], &BARRIER[..]);
+                    let result =
+                        if is_barrier { applier.committed_index().map(encode_index) } else { applier.query(&query) };
+                    drop(answer.send(result));
+                }
             }
             MachineJob::QueryStale { query, answer, permit } => {
-                let result = applier.query(&query).map(|bytes| (applier.applied(), bytes));
-                drop(answer.send(result));
+                if !answer.is_closed() {
+                    drop(answer.send(applier.query(&query).map(|bytes| (applier.applied(), bytes))));
+                }
                 drop(permit);
             }
             MachineJob::SnapshotTake { upload, credit } => self.take_snapshot(applier, upload, credit),
@@ -253,6 +280,7 @@ impl Worker {
                     }
                 }
                 self.report_applied(applier);
+                self.report_digests(applier, DIGESTS_MAX);
                 true
             }
             Err(error) => {
@@ -364,7 +392,10 @@ impl Worker {
                     *is_disturbed = true;
                     return None;
                 }
-                job @ (MachineJob::RestoreBegin { .. } | MachineJob::Joined | MachineJob::Stop) => {
+                job @ (MachineJob::RestoreBegin { .. }
+                | MachineJob::Joined
+                | MachineJob::RecordDigests
+                | MachineJob::Stop) => {
                     // The core has abandoned this restore.
                     self.next.push_front(job);
                     return None;
@@ -409,9 +440,18 @@ impl Worker {
             }
             Err(error) => self.fail(error),
         }
+        if std::mem::replace(&mut self.version, applier.version()) != self.version {
+            self.inbox.put(Input::Machine(self.group, MachineReport::Version(self.version)));
+        }
         let ready_to_lead = applier.ready_to_lead();
         self.ready = Some(ready_to_lead);
         self.report(MachineEvent::Applied { index: self.replaced_index.unwrap_or(applier.applied()), ready_to_lead });
+    }
+
+    fn report_digests(&self, applier: &mut Applier, count: usize) {
+        if let Some(digests) = applier.take_digests(count) {
+            self.inbox.put(Input::Machine(self.group, MachineReport::Digests(digests)));
+        }
     }
 
     fn report_ready(&mut self, applier: &mut Applier) {
@@ -429,6 +469,10 @@ impl Worker {
     pub(super) fn report(&self, event: MachineEvent) {
         self.inbox.event(Event::Machine(self.group, event));
     }
+}
+
+fn encode_index(index: u64) -> Bytes {
+    Bytes::copy_from_slice(&index.to_be_bytes())
 }
 
 pub(super) fn restoring_now() -> ReadError {

@@ -33,7 +33,7 @@ use crate::driver::sandbox::Sandbox;
 use crate::driver::store::Stores;
 use crate::error::{GroupError, NodeError, ProposeError, ReadError};
 use crate::replica::event::{Config, Effect, Event, GroupNumber, LinkEvent, MachineEvent, NodeId, Now, Persist, Token};
-use crate::replica::input::{GroupInput, Input as CoreInput};
+use crate::replica::input::{GroupInput, Input as CoreInput, MachineReport};
 use crate::replica::output::GroupDetails;
 use crate::replica::status::{GroupStatus, ReasonCode};
 use crate::replica::{Core, Options};
@@ -71,6 +71,7 @@ pub(crate) struct Driver {
     pub(crate) config: Config,
     pub(crate) fast_timeout: Option<Duration>,
     pub(crate) lead_near_zookeeper: bool,
+    pub(crate) compare_digests: bool,
     pub(crate) early_snapshots: bool,
     pub(crate) log_memory: u64,
     pub(crate) inbox: Inputs,
@@ -131,6 +132,7 @@ pub(super) async fn run(driver: Driver) {
         config,
         fast_timeout,
         lead_near_zookeeper,
+        compare_digests,
         early_snapshots,
         log_memory,
         inbox,
@@ -151,6 +153,7 @@ pub(super) async fn run(driver: Driver) {
     let options = Options {
         fast_timeout,
         lead_near_zookeeper,
+        replica_reports: true,
         early_snapshot_interval: early_snapshots.then_some(EARLY_SNAPSHOT_INTERVAL),
         early_snapshot_floor_bytes: EARLY_SNAPSHOT_FLOOR_BYTES,
         log_memory: Some(log_memory),
@@ -164,6 +167,7 @@ pub(super) async fn run(driver: Driver) {
         keeper,
         peers,
         node,
+        compare_digests,
         sandbox,
         disk: &disk,
         #[cfg(feature = "object-store")]
@@ -211,6 +215,7 @@ struct EventLoop<'a> {
     keeper: Arc<dyn Keeper>,
     peers: Peers,
     node: NodeId,
+    compare_digests: bool,
     sandbox: Option<Arc<dyn Sandbox>>,
     disk: &'a Disk,
     #[cfg(feature = "object-store")]
@@ -360,6 +365,7 @@ impl EventLoop<'_> {
             Input::Deadline(group, remaining) => {
                 self.inputs.push(CoreInput::Group(group, GroupInput::Deadline(remaining)));
             }
+            Input::Machine(group, report) => self.inputs.push(CoreInput::Machine(group, report)),
             #[cfg(feature = "object-store")]
             Input::Store { id, reply } => self.inputs.push(CoreInput::Store { id, reply }),
             Input::Fatal(error) => return Some(NodeState::Failed(error)),
@@ -429,6 +435,7 @@ impl EventLoop<'_> {
         // The state machine reports only after `Joined`, so the core learns of the group first.
         self.push(Event::Join { group, name, local, applied });
         self.inputs.push(CoreInput::Group(group, GroupInput::Expect(uuid)));
+        self.inputs.push(CoreInput::Machine(group, MachineReport::Supports(machine.declared().versions.clone())));
         if uses_time {
             self.inputs.push(CoreInput::Group(group, GroupInput::UseTime));
         }
@@ -437,6 +444,9 @@ impl EventLoop<'_> {
             self.inputs.push(CoreInput::Group(group, GroupInput::SetCandidate(false)));
         }
         machine.submit(MachineJob::Joined);
+        if self.compare_digests {
+            machine.submit(MachineJob::RecordDigests);
+        }
         let status = Arc::new(status);
         self.watchdog.add_group(&status);
         let entry = Group { machine, status, failure: None, audit, catch_up: CatchUp::default() };

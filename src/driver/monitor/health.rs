@@ -4,7 +4,7 @@ use bequest_recovery::record::Limits;
 
 use super::statistics::GroupStatistics;
 use crate::replica::event::default_limits;
-use crate::replica::status::{GroupStatus, Mode, ReasonCode, Role, StoreStatus};
+use crate::replica::status::{Divergence, GroupStatus, Mode, ReasonCode, Role, StoreStatus};
 
 /// The share of its limit at which a state counts as nearly full.
 const NEARLY_FULL_PERCENT: u128 = 80;
@@ -23,6 +23,10 @@ pub struct Health {
     pub state_bytes_limit: u64,
     /// The group's snapshot store, if it has one.
     pub store: Option<StoreStatus>,
+    /// The [version](crate::StateMachine::supported_versions) of the state machine at the applied index.
+    pub version: u32,
+    /// The first difference between this replica and a peer.
+    pub divergence: Option<Divergence>,
 }
 
 impl Health {
@@ -128,6 +132,8 @@ mod tests {
                 state_bytes,
                 state_bytes_limit: 1000,
                 store: None,
+                version: 1,
+                divergence: None,
             };
             assert_eq!(Observations { core_stalled, ..Observations::new(reported) }.health().reason_code, expected);
         }

@@ -15,6 +15,7 @@ use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
 use crate::replica::output::GroupDetails;
 use crate::replica::status::{FailoverCause, GroupStatus, Mode, ReasonCode, Role, StoreStatus};
+use crate::state_machine::version::FIRST_VERSION;
 
 /// The sending side of a group's status. Dropping it ends all watches.
 pub(crate) struct Publisher {
@@ -29,8 +30,15 @@ pub(crate) struct Publisher {
 impl Publisher {
     pub(crate) fn new(name: &str, state_bytes_limit: u64) -> Self {
         let status = GroupStatus { role: Role::Birth, mode: Mode::Recovering, ..GroupStatus::unknown() };
-        let reported =
-            Health { status, reason_code: ReasonCode::Starting, state_bytes: None, state_bytes_limit, store: None };
+        let reported = Health {
+            status,
+            reason_code: ReasonCode::Starting,
+            state_bytes: None,
+            state_bytes_limit,
+            store: None,
+            version: FIRST_VERSION,
+            divergence: None,
+        };
         let observations = Observations::new(reported);
         Self {
             name: name.to_owned(),
@@ -81,13 +89,18 @@ impl Publisher {
         self.commit_latency.observe(latency.as_secs_f64());
     }
 
-    /// Publishes the group's level, limits, members and store. Does not wake watches: they are not in [`GroupStatus`].
+    /// Publishes the group's details. Only a new version or divergence wakes watches.
     pub(crate) fn set_details(&self, details: &GroupDetails) {
         if let Some(store) = &details.store {
             let line = lock(&self.restore_log).observe(Instant::now(), store);
             if let Some(line) = line {
                 line.log(&self.name, &store.url);
             }
+        }
+        let known = self.sender.borrow().reported.version;
+        if details.version > known {
+            let (group, version) = (self.name.as_str(), details.version);
+            tracing::info!(group, version, "state machine reached a new version");
         }
         self.sender.send_if_modified(|current| {
             if let Some((level, limits)) = &details.level_and_limits {
@@ -100,7 +113,10 @@ impl Publisher {
             if details.store.is_some() {
                 current.reported.store.clone_from(&details.store);
             }
-            false
+            let Health { version, divergence, .. } = &mut current.reported;
+            let is_changed = (*version, *divergence) != (details.version, details.divergence);
+            (*version, *divergence) = (details.version, details.divergence);
+            is_changed
         });
     }
 
@@ -186,6 +202,8 @@ fn degradation(status: &GroupStatus, code: ReasonCode) -> Option<&str> {
         | ReasonCode::SnapshotFailing
         | ReasonCode::SnapshotCorrupt
         | ReasonCode::AwaitingRepair
+        | ReasonCode::PeerStopped
+        | ReasonCode::Diverged
         | ReasonCode::StoreUnavailable => Some(&status.reason),
         _ => None,
     }

@@ -54,7 +54,12 @@ impl<'a> Conversion<'a> {
         reporter: &mut Reporter,
     ) -> io::Result<Imported> {
         let (state, mut preamble) = (&self.state, Vec::new());
-        let header = Header { applied: self.index, state_limit: None, time_nanos: None };
+        let header = Header {
+            applied: self.index,
+            state_limit: None,
+            time_nanos: None,
+            version: crate::state_machine::version::FIRST_VERSION,
+        };
         let collected = write_preamble(header, &[], &mut |chunk| {
             preamble.push(chunk);
             Ok(())

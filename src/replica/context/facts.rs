@@ -93,6 +93,8 @@ pub(crate) struct Facts {
     pub(crate) shutting_down: bool,
     /// How many groups there are.
     pub(crate) groups: u32,
+    /// Whether replicas report their condition to their peers.
+    pub(crate) sends_reports: bool,
     pub(crate) fast: FastTimers,
     pub(crate) sizes: Sizes,
     pub(crate) store: StoreSettings,

@@ -22,7 +22,7 @@ use bequest_recovery::keeper::{Request, Urgency};
 use bequest_recovery::pack::PACK_BYTES;
 
 use super::event::{Config, Effect, GroupNumber, NodeId, Now};
-use super::message::{Body, Envelope};
+use super::message::{Body, Envelope, REPORTS};
 use super::Options;
 use calls::Calls;
 pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, Owner, Purpose, RegistryCall, RoleCall};
@@ -71,6 +71,7 @@ impl Environment {
             calls.memory.set_budget(bytes);
         }
         facts.sizes = options.entry_bytes_max.map_or(facts.sizes, Sizes::new);
+        facts.sends_reports |= options.replica_reports;
         facts.store.has_client |= options.has_store_client;
         facts.store.pack_bytes = options.pack_bytes.unwrap_or(facts.store.pack_bytes).min(PACK_BYTES);
     }
@@ -112,7 +113,11 @@ impl Context<'_> {
     /// Sends a message to a peer, or drops it if the link is down.
     pub(crate) fn send(&mut self, peer: NodeId, body: Body) {
         if let (Some(own), Some(theirs)) = (self.facts.incarnation(), self.facts.link(peer)) {
-            self.push(Effect::Send { peer, message: Envelope::new(own, theirs, body).encoded() });
+            let mut envelope = Envelope::new(own, theirs, body);
+            if self.facts.sends_reports {
+                envelope.features |= REPORTS;
+            }
+            self.push(Effect::Send { peer, message: envelope.encoded() });
         }
     }
 }

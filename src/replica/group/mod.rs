@@ -28,12 +28,12 @@ use bequest_recovery::store;
 use bytes::Bytes;
 
 use super::context::plan::Plan;
-use super::context::{BallotCall, Context, GroupCall, Purpose, StoreOwner, StorePurpose, Usage};
+use super::context::{BallotCall, Context, Environment, GroupCall, Purpose, StoreOwner, StorePurpose, Usage};
 use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token, ENTRY_MEMORY};
-use super::input::GroupInput;
+use super::input::{GroupInput, MachineReport};
 use super::liveness::{Claim, SuspicionChange, Verdict};
-use super::message::{Beat, ForwardBody, HandOver, RaftBytes, StoreCheck, StoreChecked};
-use super::output::GroupDetails;
+use super::message::{Beat, EntryDigests, ForwardBody, HandOver, RaftBytes, ReplicaReport, StoreCheck, StoreChecked};
+use super::output::{GroupDetails, MemberLink};
 use super::status::{Role, StoreStatus};
 use crate::error::{GroupError, ProposeError};
 pub(crate) use role::HolderNews;
@@ -228,15 +228,35 @@ impl Replica {
                 self.check_leader(cx);
             }
         }
+        if let MachineEvent::SnapshotTaken { applied, .. } = event {
+            self.shared.reports_mut().snapshot_taken(applied);
+        }
         self.run(cx, |role, shared, cx| match event {
             MachineEvent::Failed { message } => Break(Transition::Fail(GroupError::Failed { message })),
             event => role.machine_event(shared, cx, event),
         });
     }
 
+    pub(crate) fn machine_report(&mut self, cx: &Context<'_>, report: MachineReport) {
+        match report {
+            MachineReport::Supports(versions) => self.shared.apply.set_supported_versions(versions),
+            MachineReport::Version(version) => self.shared.apply.set_version(version),
+            MachineReport::Digests(digests) => self.shared.reports_mut().applied(cx, &digests),
+        }
+    }
+
     // Peers.
 
+    pub(crate) fn peer_report(&mut self, peer: NodeId, report: ReplicaReport) {
+        self.shared.reports_mut().received(peer, report);
+    }
+
+    pub(crate) fn peer_digests(&mut self, cx: &Context<'_>, peer: NodeId, digests: &EntryDigests) {
+        self.shared.reports_mut().received_digests(cx, peer, digests);
+    }
+
     pub(crate) fn link_up(&mut self, cx: &mut Context<'_>, peer: NodeId, incarnation: Incarnation) {
+        self.shared.reports.link_up(peer);
         self.role.peer_reset(&mut self.shared, peer);
         if self.shared.log.is_running() || self.role.is_cold(&self.shared) {
             peers::greet(&self.shared, cx, peer);
@@ -291,7 +311,7 @@ impl Replica {
     pub(crate) fn leadership_requested(&mut self, cx: &Context<'_>, peer: NodeId, version: i32) -> bool {
         let starts = self.role.held_ballot().is_some_and(|held| held.version == version)
             && self.role.is_steady()
-            && self.shared.info.linked_peers(cx).any(|linked| linked == peer)
+            && self.shared.standbys(cx).any(|linked| linked == peer)
             && self.lag(peer).is_some_and(|lag| lag < CAUGHT_UP_ENTRIES)
             && self.shared.placement.try_transfer(cx, version);
         if starts {
@@ -471,15 +491,40 @@ impl Replica {
         }
     }
 
-    /// The details without the members, whose links only the node knows.
+    /// The details without the members, which cost several allocations.
     pub(crate) fn details(&self) -> GroupDetails {
-        let Shared { ballot, info, status, .. } = &self.shared;
+        let Shared { apply, ballot, info, reports, status, .. } = &self.shared;
         GroupDetails {
             reason_code: status.code(),
             failover_cause: status.failover_cause(),
             level_and_limits: ballot.get().map(|_| (info.level(), info.limits().clone())),
+            version: apply.version(),
+            divergence: info.is_identified().then(|| reports.divergence(info)).flatten(),
             store: self.store_status(),
             members: None,
+        }
+    }
+
+    pub(crate) fn member_link(&self, env: &Environment, node: NodeId) -> MemberLink {
+        let Shared { apply, reports, .. } = &self.shared;
+        if node == env.config.node {
+            return MemberLink {
+                node,
+                addresses: Some(env.config.addresses.clone()),
+                silent_for: Some(std::time::Duration::ZERO),
+                lag: None,
+                stopped: self.role.error().map(ToString::to_string),
+                version_max: Some(*apply.supported_versions().end()),
+            };
+        }
+        let peer = env.facts.peers.get(&node);
+        MemberLink {
+            node,
+            addresses: peer.and_then(|peer| peer.addresses.clone()),
+            silent_for: peer.filter(|peer| peer.link.is_some()).map(|peer| env.now.since(peer.heard)),
+            lag: self.lag(node),
+            stopped: reports.stopped(&env.facts, node).map(str::to_owned),
+            version_max: reports.version_max(&env.facts, node),
         }
     }
 
@@ -491,7 +536,7 @@ impl Replica {
     }
 
     /// The committed entries that the peer has not acknowledged, if this replica leads and has had an acknowledgement.
-    pub(crate) fn lag(&self, peer: NodeId) -> Option<u64> {
+    fn lag(&self, peer: NodeId) -> Option<u64> {
         let engine = (self.role.kind() == Role::Leader).then(|| self.shared.log.engine())?;
         let matched = engine.matched(peer);
         (matched > 0).then(|| engine.commit().saturating_sub(matched))

@@ -156,6 +156,12 @@ fn receive(
         Some(Body::Fetch(ballot)) => {
             replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_catch_up(cx, peer, ballot.version));
         }
+        Some(Body::Report(report)) => {
+            replicas.with_uuid(env, &report.group.clone(), |replica, _| replica.peer_report(peer, report));
+        }
+        Some(Body::Digests(digests)) => {
+            replicas.with_uuid(env, &digests.group, |replica, cx| replica.peer_digests(cx, peer, &digests));
+        }
         Some(Body::StoreCheck(check)) => {
             replicas.with_uuid(env, &check.group, |replica, cx| replica.store_check(cx, peer, &check));
         }

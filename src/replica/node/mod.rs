@@ -23,7 +23,7 @@ use super::event::{Config, Effect, Event, GroupNumber, MachineEvent, Now};
 use super::group::Replica;
 use super::input::Input;
 use super::liveness::{testimony, SuspicionChange, Verdict};
-use super::output::{GroupDetails, MemberLink, Output};
+use super::output::{GroupDetails, Output};
 use super::Options;
 use challenge::{Challenges, Question};
 use placement::Placement;
@@ -82,6 +82,9 @@ impl Core {
             match input {
                 Input::Event(event) => self.event(event),
                 Input::Group(group, input) => self.replicas.input(&mut self.env, group, input),
+                Input::Machine(group, report) => {
+                    self.replicas.with(&mut self.env, group, |replica, cx| replica.machine_report(cx, report));
+                }
                 Input::Inspect(group) => self.env.context().add_details(group, true),
                 Input::Store { id, reply } => {
                     if let Some(owner) = self.env.calls.store.answered(id) {
@@ -123,26 +126,9 @@ impl Core {
 
     fn details(&self, group: GroupNumber, has_members: bool) -> Option<GroupDetails> {
         let replica = self.replicas.get(group)?;
-        Some(GroupDetails { members: has_members.then(|| self.member_links(replica)), ..replica.details() })
-    }
-
-    fn member_links(&self, replica: &Replica) -> Vec<MemberLink> {
-        let Environment { now, config, facts, .. } = &self.env;
-        let member = |&node| {
-            if node == config.node {
-                return MemberLink {
-                    node,
-                    addresses: Some(config.addresses.clone()),
-                    silent_for: Some(Duration::ZERO),
-                    lag: None,
-                };
-            }
-            let peer = facts.peers.get(&node);
-            let silent_for = peer.filter(|peer| peer.link.is_some()).map(|peer| now.since(peer.heard));
-            let lag = replica.lag(node);
-            MemberLink { node, addresses: peer.and_then(|peer| peer.addresses.clone()), silent_for, lag }
-        };
-        replica.voters().iter().map(member).collect()
+        let members =
+            has_members.then(|| replica.voters().iter().map(|node| replica.member_link(&self.env, *node)).collect());
+        Some(GroupDetails { members, ..replica.details() })
     }
 
     /// If an effect at `from` or later stops the node, returns the effects up to that one.

@@ -1,6 +1,7 @@
 //! What a group's replica says about itself.
 
 mod cause;
+mod divergence;
 mod reason;
 mod store;
 
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use crate::error::{GroupError, Leader};
 pub use cause::FailoverCause;
+pub use divergence::Divergence;
 pub use reason::ReasonCode;
 pub use store::{RestoreProgress, StoreContents, StoreStatus};
 

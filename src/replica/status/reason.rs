@@ -37,6 +37,10 @@ pub enum ReasonCode {
     SnapshotCorrupt,
     /// This replica cannot recover until a leader replaces stored data that is missing or corrupt.
     AwaitingRepair,
+    /// A leader is serving, but a connected peer's replica has stopped or was never joined, so it could not take over.
+    PeerStopped,
+    /// A leader is serving, but this replica and a peer have produced different answers or states.
+    Diverged,
 }
 
 impl ReasonCode {
@@ -58,6 +62,8 @@ impl ReasonCode {
             Self::StoreUnavailable => "store_unavailable",
             Self::SnapshotCorrupt => "snapshot_corrupt",
             Self::AwaitingRepair => "awaiting_repair",
+            Self::PeerStopped => "peer_stopped",
+            Self::Diverged => "diverged",
         }
     }
 
@@ -66,6 +72,8 @@ impl ReasonCode {
         match self {
             Self::Ok
             | Self::PeerUnreachable
+            | Self::PeerStopped
+            | Self::Diverged
             | Self::SnapshotFailing
             | Self::StoreUnavailable
             | Self::SnapshotCorrupt

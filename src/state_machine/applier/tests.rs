@@ -315,7 +315,7 @@ fn an_oversized_or_empty_chunk_of_the_machine_is_refused() {
         }
     }
     for size in [0, CHUNK_BYTES_MAX + 1] {
-        let header = Header { applied: 1, state_limit: None, time_nanos: None };
+        let header = Header { applied: 1, state_limit: None, time_nanos: None, version: 1 };
         let stream = SnapshotStream { header, rows: Bytes::new(), machine: Box::new(Bad(size)) };
         let error = stream.write_to(&mut |_| Ok(())).expect_err("impossible size");
         assert!(error.to_string().contains(&format!("bytes={size}")), "{error}");

@@ -3,6 +3,7 @@
 pub(crate) mod codec;
 mod shape;
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 
 use self::codec::CodecError;
+use super::stamp::Stamp;
 use super::traits::{MachineError, Restore, Snapshot, StateMachine};
 use crate::state_machine::traits::CHUNK_BYTES_MAX;
 
@@ -36,9 +38,10 @@ pub(crate) const TYPE_QUERY: &[u8] = b"\xc1type";
 ///
 /// # Changing the types
 ///
-/// New code must decode old commands and snapshots, so give new fields a `#[serde(default)]`. Upgrade every node before
-/// you use a new field or variant. A replica that cannot decode a command stops until it is upgraded, because skipping
-/// the command would make it diverge. Use `#[serde(deny_unknown_fields)]` to stop at an unknown field too.
+/// New code must decode old commands and snapshots, so give new fields a `#[serde(default)]`. Nodes are upgraded one at a
+/// time, so a change of the state or the behaviour needs a new [version](Self::supported_versions): leave new fields
+/// unused until [`upgrade_to`](Self::upgrade_to) is called. A replica that cannot decode a command stops until it is
+/// upgraded. Unknown fields are ignored, unless you use `#[serde(deny_unknown_fields)]`.
 pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A change to the state.
     type Command: Serialize + DeserializeOwned;
@@ -51,11 +54,38 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
 
     /// Applies a committed command.
     ///
-    /// Must not panic, and must not depend on a clock, on randomness or on the iteration order of a `HashMap`.
+    /// Must not panic, and must not depend on a clock, on randomness or on the iteration order of a `HashMap`. For the
+    /// first two, use a [stamp](Self::set_stamp).
     fn apply(&mut self, command: Self::Command) -> Self::Answer;
 
     /// Runs a read-only query.
     fn query(&self, query: Self::Query) -> Self::QueryAnswer;
+
+    /// Returns the versions that this code implements. See [`StateMachine::supported_versions`].
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        1..=1
+    }
+
+    /// Migrates the state to the next version. See [`StateMachine::upgrade_to`].
+    fn upgrade_to(&mut self, version: u32) {
+        let _ = version;
+    }
+
+    /// Returns whether commands need a stamp. See [`StateMachine::uses_stamps`].
+    fn uses_stamps(&self) -> bool {
+        false
+    }
+
+    /// Gives the next command its time and seed. A `#[serde(skip)]` field can hold them. See [`StateMachine::set_stamp`].
+    fn set_stamp(&mut self, stamp: Stamp) {
+        let _ = stamp;
+    }
+
+    /// Returns a hash of the state for replicas to compare. See [`StateMachine::state_digest`].
+    fn state_digest(&self, index: u64) -> Option<u64> {
+        let _ = index;
+        None
+    }
 
     /// Returns whether the state machine needs group time. See [`StateMachine::uses_time`].
     fn uses_time(&self) -> bool {
@@ -147,6 +177,27 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
             // Sessions store answers, so this text must not vary between replicas.
             Bytes::from_static(b"answer cannot be encoded; see the log")
         }))
+    }
+
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        self.0.supported_versions()
+    }
+
+    fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {
+        self.0.upgrade_to(version);
+        Ok(())
+    }
+
+    fn uses_stamps(&self) -> bool {
+        self.0.uses_stamps()
+    }
+
+    fn set_stamp(&mut self, stamp: Stamp) {
+        self.0.set_stamp(stamp);
+    }
+
+    fn state_digest(&self, index: u64) -> Option<u64> {
+        self.0.state_digest(index)
     }
 
     fn uses_time(&self) -> bool {

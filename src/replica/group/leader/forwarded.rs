@@ -93,7 +93,11 @@ fn may_be_forwarded(data: &Bytes, level: u32) -> bool {
     match Payload::decode(data) {
         Ok(Payload::Command(_)) => true,
         Ok(Payload::Control(Control::CloseSession(_))) => level >= 2,
-        Ok(Payload::Control(Control::SetStateLimit(_) | Control::Tick(_)) | Payload::Part(_)) | Err(_) => false,
+        Ok(
+            Payload::Control(Control::SetStateLimit(_) | Control::Tick(_) | Control::RaiseVersion(_))
+            | Payload::Part(_),
+        )
+        | Err(_) => false,
     }
 }
 

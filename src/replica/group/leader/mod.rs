@@ -17,6 +17,7 @@ mod snapshot;
 mod snapshot_schedule;
 mod store_failover;
 mod transfer;
+mod version;
 
 use std::ops::ControlFlow::Break;
 use std::time::Duration;
@@ -48,6 +49,7 @@ use replication::Replication;
 use snapshot::Snapshotter;
 use store_failover::StoreFailover;
 use transfer::Transfer;
+use version::VersionRaiser;
 
 /// Link heartbeats per tick of raft-rs, whose own heartbeats only repeat what may have been lost.
 const HEARTBEATS_PER_TICK: u32 = 4;
@@ -68,6 +70,7 @@ pub(super) struct Leader {
     proposals: Proposals,
     /// Set if the state machine uses group time and the level allows it.
     clock: Option<Clock>,
+    version: VersionRaiser,
     marks: HighWaterMarks,
     fragments: Fragments,
     appender: Appender,
@@ -89,6 +92,7 @@ impl Leader {
             ticked_at: cx.now,
             proposals: Proposals::new(shared),
             clock: has_clock.then(|| Clock::new(shared.log.last_index())),
+            version: VersionRaiser::default(),
             marks: HighWaterMarks::default(),
             fragments: Fragments::default(),
             appender: Appender::new(shared, cx, failover.ballot(), tail),
@@ -204,7 +208,7 @@ impl Leader {
             && engine.is_quiet()
             && engine.unwritten().is_none()
             && shared.apply.applied() >= engine.handed()
-            && shared.info.linked_peers(cx).all(|peer| engine.is_up_to_date(peer, acknowledged))
+            && shared.standbys(cx).all(|peer| engine.is_up_to_date(peer, acknowledged))
     }
 
     fn reason_to_resign(&self, shared: &Shared, cx: &Context<'_>) -> Option<Condition> {
@@ -263,6 +267,9 @@ impl RoleState for Leader {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if self.first_index == 1 {
+            self.version.start_group(shared);
+        }
         proposals::propose_state_limit(shared, self.failover.ballot());
         peers::greet_all(shared, cx);
         shared.compact(cx);
@@ -461,7 +468,7 @@ impl RoleState for Leader {
     }
 
     fn transfer_to(&mut self, shared: &Shared, cx: &Context<'_>, peer: NodeId) {
-        if shared.info.linked_peers(cx).any(|linked| linked == peer) {
+        if shared.standbys(cx).any(|linked| linked == peer) {
             self.transfer.get_or_insert(Transfer::new(cx, Some(peer)));
         }
     }
@@ -492,6 +499,9 @@ impl RoleState for Leader {
 
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         self.appender.resend(shared, cx);
+        if self.serving && self.transfer.is_none() {
+            self.version.advance(shared, cx);
+        }
         if !shared.batch.is_empty() && self.appender.has_room_for_batch(shared, cx) {
             self.submit_batch(shared, cx);
         } else if self.time_due_at(shared).is_some_and(|due| cx.now >= due) {

@@ -34,7 +34,7 @@ impl Transfer {
         ballot: &VersionedBallot,
     ) -> Result<(), Exit> {
         let engine = shared.log.engine();
-        let targets = shared.info.linked_peers(cx).filter(|peer| self.target.is_none_or(|target| target == *peer));
+        let targets = shared.standbys(cx).filter(|peer| self.target.is_none_or(|target| target == *peer));
         let (peer, sent) = engine.most_caught_up(targets).ok_or(Exit::Resign(Condition::HandedOver))?;
         // The request follows the entries on the same link, so it need not wait for their acknowledgement.
         if sent == engine.last() && self.asked_at.is_none() {

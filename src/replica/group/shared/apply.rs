@@ -1,8 +1,11 @@
 //! How far the state machine has come, and whether the application lets this node lead.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bequest_recovery::entry::Position;
+
+use crate::state_machine::version::FIRST_VERSION;
 
 #[derive(Debug)]
 pub(crate) struct ApplyProgress {
@@ -14,6 +17,10 @@ pub(crate) struct ApplyProgress {
     is_candidate: bool,
     uses_time: bool,
     time_to_deadline: Option<Duration>,
+    supported_versions: RangeInclusive<u32>,
+    version: u32,
+    /// The index of the last restored snapshot, or 0.
+    last_restored: u64,
 }
 
 impl ApplyProgress {
@@ -26,6 +33,9 @@ impl ApplyProgress {
             is_candidate: true,
             uses_time: false,
             time_to_deadline: None,
+            supported_versions: FIRST_VERSION..=FIRST_VERSION,
+            version: FIRST_VERSION,
+            last_restored: 0,
         }
     }
 
@@ -64,6 +74,26 @@ impl ApplyProgress {
         self.time_to_deadline = remaining;
     }
 
+    pub(crate) fn supported_versions(&self) -> &RangeInclusive<u32> {
+        &self.supported_versions
+    }
+
+    pub(crate) fn set_supported_versions(&mut self, versions: RangeInclusive<u32>) {
+        self.supported_versions = versions;
+    }
+
+    pub(crate) fn version(&self) -> u32 {
+        self.version
+    }
+
+    pub(crate) fn set_version(&mut self, version: u32) {
+        self.version = version;
+    }
+
+    pub(super) fn last_restored(&self) -> u64 {
+        self.last_restored
+    }
+
     /// Records a report of the state machine. Returns whether it has just become ready to lead.
     pub(crate) fn update(&mut self, index: u64, ready_to_lead: bool) -> bool {
         self.applied = self.applied.max(index);
@@ -87,5 +117,6 @@ impl ApplyProgress {
     pub(crate) fn restored(&mut self, index: u64) {
         self.baseline = index;
         self.applied = index;
+        self.last_restored = index;
     }
 }

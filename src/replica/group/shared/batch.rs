@@ -39,7 +39,7 @@ pub(crate) enum Caller {
     Forwarded(Tag),
     /// From a later entry: this one is a part of a run, and not its last.
     Part,
-    /// Not at all: this entry is a tick.
+    /// Not at all: this entry is a tick or raises the version.
     Nobody,
 }
 

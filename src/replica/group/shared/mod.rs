@@ -4,6 +4,7 @@ mod append_failures;
 mod apply;
 mod ballot;
 mod batch;
+mod comparison;
 mod condition;
 mod detector;
 mod disk_compaction;
@@ -11,6 +12,7 @@ mod forward;
 mod hints;
 mod info;
 mod local_log;
+mod peer_reports;
 mod placement;
 mod repair_wait;
 mod report;
@@ -25,7 +27,7 @@ use bequest_recovery::{planted, store};
 
 use crate::error::{GroupError, ProposeError};
 use crate::replica::context::{Context, StorePurpose};
-use crate::replica::event::{GroupNumber, LocalGroup};
+use crate::replica::event::{GroupNumber, LocalGroup, NodeId};
 use crate::replica::status::Role;
 use append_failures::AppendFailures;
 use apply::ApplyProgress;
@@ -43,6 +45,7 @@ use hints::RecoveryHints;
 use info::GroupInfo;
 use local_log::LocalLog;
 pub(super) use local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
+use peer_reports::PeerReports;
 use placement::PlacementHistory;
 pub(super) use repair_wait::RepairWait;
 use report::Findings;
@@ -76,6 +79,7 @@ pub(crate) struct Shared {
     pub(super) store_probe: StoreProbe,
     pub(super) store_transfers: StoreTransfers,
     pub(super) placement: PlacementHistory,
+    pub(super) reports: PeerReports,
     pub(super) batch: ProposalBatch,
     pub(super) forwarder: Forwarder,
     pub(super) detector: FailureDetector,
@@ -100,6 +104,7 @@ impl Shared {
             store_probe: StoreProbe::default(),
             store_transfers: StoreTransfers::default(),
             placement: PlacementHistory::default(),
+            reports: PeerReports::default(),
             batch: ProposalBatch::default(),
             forwarder: Forwarder::new(nonce, number),
             detector: FailureDetector::default(),
@@ -303,7 +308,18 @@ impl Shared {
 
     /// The stalled component because of which this node leaves the group to a linked peer, if any (I8).
     pub(super) fn reason_to_yield(&self, cx: &Context<'_>) -> Option<Stall> {
-        self.watchdog.stall(cx).filter(|_| self.info.linked_peers(cx).next().is_some())
+        self.watchdog.stall(cx).filter(|_| self.standbys(cx).next().is_some())
+    }
+
+    /// The linked peers whose replicas are not known to have stopped.
+    pub(super) fn standbys<'a>(&'a self, cx: &'a Context<'_>) -> impl Iterator<Item = NodeId> + 'a {
+        self.info.linked_peers(cx).filter(|peer| self.reports.stopped(cx.facts, *peer).is_none())
+    }
+
+    /// The peers' reports, up to date with the last restore.
+    pub(super) fn reports_mut(&mut self) -> &mut PeerReports {
+        self.reports.set_restored(self.apply.last_restored());
+        &mut self.reports
     }
 
     /// Whether another node holds the ballot, and is not yet known to have committed in its term.
@@ -314,12 +330,15 @@ impl Shared {
     }
 
     pub(super) fn publish_status(&mut self, cx: &mut Context<'_>, role: RoleStatus<'_>) {
+        self.reports.set_restored(self.apply.last_restored());
+        self.reports.send(cx, &self.info, *self.apply.supported_versions().end(), role.error);
         let follows_live_leader =
             || role.kind == Role::Follower && self.ballot.holder().is_some() && self.detector.holder_serves(cx);
         let observed = Observed {
             role: RoleStatus { store_problem: role.store_problem.or(self.store_probe.problem()), ..role },
             info: &self.info,
             ballot: &self.ballot,
+            reports: &self.reports,
             engine: self.log.running(),
             is_served: role.kind == Role::Leader || follows_live_leader(),
             stall: self.watchdog.stall(cx),

@@ -6,9 +6,10 @@ use std::time::Duration;
 use super::ballot::BallotView;
 use super::condition::{Condition, Stall};
 use super::info::GroupInfo;
+use super::peer_reports::{PeerReports, NOT_JOINED};
 use crate::error::{GroupError, Leader, ProposeError};
 use crate::replica::context::Context;
-use crate::replica::event::{Effect, Now};
+use crate::replica::event::{Effect, NodeId, Now};
 use crate::replica::raft::engine::Engine;
 use crate::replica::status::{FailoverCause, GroupStatus, Mode, ReasonCode, Role, SuccessionReport};
 
@@ -39,6 +40,7 @@ pub(super) struct Observed<'a> {
     pub(super) role: RoleStatus<'a>,
     pub(super) info: &'a GroupInfo,
     pub(super) ballot: &'a BallotView,
+    pub(super) reports: &'a PeerReports,
     pub(super) engine: Option<&'a Engine>,
     pub(super) is_served: bool,
     pub(super) stall: Option<Stall>,
@@ -194,6 +196,14 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         let reason = format!("no link to node {}", unlinked.join(", "));
         Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
     };
+    if let Some(reason) = stopped_peers(cx, observed, unlinked.len()) {
+        let reason = if unlinked.is_empty() { reason } else { format!("{reason}; {}", health.reason) };
+        health = Health { mode: Mode::Solo, code: ReasonCode::PeerStopped, reason: reason.into() };
+    }
+    if let Some(divergence) = observed.reports.divergence(observed.info) {
+        health.code = ReasonCode::Diverged;
+        health.reason = format!("{}; {divergence}", health.reason).into();
+    }
     if let Some(stall) = observed.stall {
         health.code = match stall {
             Stall::Disk => ReasonCode::DiskStalled,
@@ -212,6 +222,19 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         health.reason = format!("{}; {problem}", health.reason).into();
     }
     health
+}
+
+/// Describes the linked peers that have no working replica. `unlinked` is the number of peers without a link.
+fn stopped_peers(cx: &Context<'_>, observed: &Observed<'_>, unlinked: usize) -> Option<String> {
+    let Observed { info, reports, .. } = observed;
+    let describe = |peer: NodeId| match reports.stopped(cx.facts, peer)? {
+        NOT_JOINED => Some(format!("node {} {NOT_JOINED}", peer.0)),
+        cause => Some(format!("node {} has stopped: {cause}", peer.0)),
+    };
+    let stopped = Vec::from_iter(info.peers(cx.config.node).filter_map(describe));
+    let is_alone = stopped.len() + unlinked == info.peers(cx.config.node).count();
+    let prefix = if is_alone { "no node could take over: " } else { "" };
+    (!stopped.is_empty()).then(|| format!("{prefix}{}", stopped.join("; ")))
 }
 
 fn names_holder(leader: Option<&Leader>, ballot: &BallotView) -> bool {

@@ -1,0 +1,30 @@
+//! A difference between two replicas.
+
+use crate::node_id::NodeId;
+
+/// The first entry at which this replica and a peer were seen to differ. It does not say which of them is wrong.
+///
+/// Correct the state machine, then [rebuild](crate::Client::rebuild) one replica from the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Divergence {
+    /// The entry's index.
+    pub index: u64,
+    /// The other replica's node.
+    pub peer: NodeId,
+    /// Whether the [state digests](crate::StateMachine::state_digest) differ, rather than the answers.
+    pub of_state: bool,
+}
+
+impl std::fmt::Display for Divergence {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { index, peer, of_state } = self;
+        let what = if *of_state { "state" } else { "answer" };
+        write!(
+            f,
+            "replicas have diverged: the {what} differs from node {}'s at index={index}; make the state machine \
+             deterministic, then rebuild one replica",
+            peer.0
+        )
+    }
+}
