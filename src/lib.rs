@@ -72,6 +72,8 @@ pub mod command;
 mod compat;
 #[cfg(feature = "node-lite")]
 mod driver;
+#[cfg(feature = "node-lite")]
+pub mod durable;
 mod error;
 #[cfg(feature = "etcd")]
 pub mod etcd;

@@ -1,18 +1,49 @@
-//! A [`Client`] for a [`TypedStateMachine`].
+//! A [`Client`] for a [`TypedStateMachine`] or a [`DurableStateMachine`].
 
 use std::any::type_name;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+
 use super::forward::Committed;
 use super::handle::Client;
+use crate::durable::{Durable, DurableStateMachine};
 use crate::error::{ProposeError, ReadError};
-use crate::state_machine::typed::codec::CodecError;
-use crate::state_machine::typed::{Typed, TypedStateMachine, TYPE_QUERY};
+use crate::state_machine::typed::codec::{self, CodecError};
+use crate::state_machine::typed::{TypedStateMachine, TYPE_QUERY};
+
+/// The types that a [`TypedClient`] exchanges with its group. Not exported, so that nothing else implements it.
+pub trait Messages {
+    /// A change to the state.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a command.
+    type Answer: DeserializeOwned;
+    /// A read-only request.
+    type Query: Serialize;
+    /// The result of a query.
+    type QueryAnswer: DeserializeOwned;
+}
+
+impl<M: TypedStateMachine> Messages for M {
+    type Command = M::Command;
+    type Answer = M::Answer;
+    type Query = M::Query;
+    type QueryAnswer = M::QueryAnswer;
+}
+
+impl<M: DurableStateMachine> Messages for Durable<M> {
+    type Command = M::Command;
+    type Answer = M::Answer;
+    type Query = M::Query;
+    type QueryAnswer = M::QueryAnswer;
+}
 
 /// A handle for typed writes and reads on any node, with the guarantees of [`Client`].
 ///
-/// [`Node::join_typed`](crate::Node::join_typed) returns one.
+/// `M` is a [`TypedStateMachine`] or a [`Durable`]. [`Node::join_typed`](crate::Node::join_typed) and
+/// [`durable::join`](crate::durable::join) return one.
 pub struct TypedClient<M> {
     client: Client,
     machine: PhantomData<fn() -> M>,
@@ -47,8 +78,8 @@ pub enum TypedError {
     },
 }
 
-impl<M: TypedStateMachine> TypedClient<M> {
-    /// Wraps the client of a group that was joined with a [`Typed<M>`].
+impl<M: Messages> TypedClient<M> {
+    /// Wraps the client of a group that was joined with a [`Typed<M>`](crate::Typed), or with the [`Durable`] `M`.
     ///
     /// # Errors
     /// `WrongMachine` if the group runs anything else, and `Read` if the local replica cannot be queried.
@@ -82,9 +113,9 @@ impl<M: TypedStateMachine> TypedClient<M> {
     /// # Errors
     /// `Propose`, `Codec` or `AnswerLost`.
     pub async fn propose(&self, command: M::Command) -> Result<Committed<M::Answer>, TypedError> {
-        let command = Typed::<M>::encode_command(&command)?;
+        let command = codec::encode_command(&command)?;
         let Committed { index, answer } = self.client.propose(command).await?;
-        let answer = Typed::<M>::decode_answer(&answer).map_err(|cause| TypedError::AnswerLost { index, cause })?;
+        let answer = codec::decode(&answer).map_err(|cause| TypedError::AnswerLost { index, cause })?;
         Ok(Committed { index, answer })
     }
 
@@ -93,8 +124,8 @@ impl<M: TypedStateMachine> TypedClient<M> {
     /// # Errors
     /// `Read` or `Codec`.
     pub async fn read(&self, query: M::Query) -> Result<M::QueryAnswer, TypedError> {
-        let query = Typed::<M>::encode_query(&query)?;
-        Ok(Typed::<M>::decode_query_answer(&self.client.read(query).await?)?)
+        let query = codec::encode(&query)?;
+        Ok(codec::decode(&self.client.read(query).await?)?)
     }
 
     /// Queries this node's state once it has reached `index`; see [`Client::read_at`].
@@ -102,8 +133,8 @@ impl<M: TypedStateMachine> TypedClient<M> {
     /// # Errors
     /// `Read` or `Codec`.
     pub async fn read_at(&self, index: u64, query: M::Query) -> Result<M::QueryAnswer, TypedError> {
-        let query = Typed::<M>::encode_query(&query)?;
-        Ok(Typed::<M>::decode_query_answer(&self.client.read_at(index, query).await?)?)
+        let query = codec::encode(&query)?;
+        Ok(codec::decode(&self.client.read_at(index, query).await?)?)
     }
 }
 

@@ -9,6 +9,10 @@ pub(crate) mod audit;
 mod binding;
 pub(crate) mod digest;
 #[cfg(feature = "node-lite")]
+pub(crate) mod durable;
+#[cfg(feature = "node-lite")]
+pub(crate) mod files;
+#[cfg(feature = "node-lite")]
 pub(crate) mod join_context;
 #[cfg(feature = "node")]
 pub(crate) mod kv;

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::Serialize;
 
 use super::shape;
+use crate::MachineError;
 
 /// No UTF-8 text and no MessagePack value starts with 0xc1.
 const MARKER: &[u8] = b"\xc1bq";
@@ -35,11 +36,36 @@ fn error<T>(action: &'static str, cause: impl Display) -> CodecError {
     CodecError { action, type_name: type_name::<T>(), cause: cause.to_string() }
 }
 
+pub(crate) fn encode_command<T: Serialize + DeserializeOwned>(command: &T) -> Result<Bytes, CodecError> {
+    // A command that cannot be decoded would stop every replica.
+    let bytes = encode(command)?;
+    decode::<T>(&bytes).map(|_| bytes)
+}
+
+/// Decodes the committed command at `index`, passes it to `apply`, and encodes the answer.
+pub(crate) fn apply<C: DeserializeOwned, A: Serialize>(
+    index: u64,
+    command: &[u8],
+    apply: impl FnOnce(C) -> Result<A, MachineError>,
+) -> Result<Bytes, MachineError> {
+    // Every version of a service rejects unmarked bytes. Marked ones were decoded by their sender, which will apply them.
+    if !is_marked(command) {
+        return Ok(Bytes::from_static(b"not applied: not a typed command"));
+    }
+    let command = decode(command)
+        .map_err(|error| MachineError::new(format!("{error}; run a version of the service that knows this command")))?;
+    Ok(encode(&apply(command)?).unwrap_or_else(|error| {
+        tracing::warn!(index, %error, "command was applied, but its answer cannot be encoded");
+        // Sessions store answers, so this text must not vary between replicas.
+        Bytes::from_static(b"answer cannot be encoded; see the log")
+    }))
+}
+
 pub(super) fn is_marked(bytes: &[u8]) -> bool {
     bytes.starts_with(MARKER)
 }
 
-pub(super) fn encode<T: Serialize>(message: &T) -> Result<Bytes, CodecError> {
+pub(crate) fn encode<T: Serialize>(message: &T) -> Result<Bytes, CodecError> {
     encode_within(message, MESSAGE_DEPTH_MAX)
 }
 

@@ -1,0 +1,190 @@
+//! Adapts a [`DurableStateMachine`] to [`StateMachine`].
+//!
+//! A restore commits the index and the rows to the received copy, and only then installs it. The installation is the one
+//! step that changes the state, so a crash leaves either the old state with its rows or the new state with its rows.
+
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::rows::{self, index_row, Rows};
+use super::DurableStateMachine;
+use crate::state_machine::files::{describe, machine_error, Staging};
+use crate::state_machine::typed::{codec, TYPE_QUERY};
+use crate::{CodecError, MachineError, Recovered, Restore, RowChange, Snapshot, Stamp, StateMachine};
+
+/// Adapts a [`DurableStateMachine`] to [`StateMachine`], for example for the [test kit](crate::testkit).
+///
+/// Its associated functions convert values as those of [`Typed`](crate::Typed) do.
+#[derive(Debug)]
+pub struct Durable<M> {
+    machine: M,
+    dir: PathBuf,
+    staging: Option<Staging>,
+    stamp: Option<Stamp>,
+    /// Whether a commit's rows have been read back. Once is enough to expose a state machine that drops them.
+    has_checked_rows: bool,
+    /// An installation began and did not succeed, so the state may be the old or the new one.
+    is_indeterminate: bool,
+}
+
+impl<M: DurableStateMachine> Durable<M> {
+    /// Wraps an opened state machine. `dir` is the directory for its [`Staging`].
+    pub fn new(machine: M, dir: &Path) -> Self {
+        let dir = dir.to_owned();
+        Self { machine, dir, staging: None, stamp: None, has_checked_rows: false, is_indeterminate: false }
+    }
+
+    /// Encodes a command. Propose it only to a group of `M`: the replicas of another type would stop at it.
+    ///
+    /// # Errors
+    /// If the command would not [survive encoding](crate::TypedStateMachine#encoding).
+    pub fn encode_command(command: &M::Command) -> Result<Bytes, CodecError> {
+        codec::encode_command(command)
+    }
+
+    /// Decodes a command.
+    ///
+    /// # Errors
+    /// If the bytes are not a command of `M`.
+    pub fn decode_command(bytes: &[u8]) -> Result<M::Command, CodecError> {
+        codec::decode(bytes)
+    }
+
+    /// Decodes the answer to a command.
+    ///
+    /// # Errors
+    /// If the bytes are not an answer of `M`.
+    pub fn decode_answer(bytes: &[u8]) -> Result<M::Answer, CodecError> {
+        codec::decode(bytes)
+    }
+
+    /// Encodes a query.
+    ///
+    /// # Errors
+    /// If the query would not [survive encoding](crate::TypedStateMachine#encoding).
+    pub fn encode_query(query: &M::Query) -> Result<Bytes, CodecError> {
+        codec::encode(query)
+    }
+
+    /// Decodes the answer to a query.
+    ///
+    /// # Errors
+    /// If the bytes are not a query answer of `M`.
+    pub fn decode_query_answer(bytes: &[u8]) -> Result<M::QueryAnswer, CodecError> {
+        codec::decode(bytes)
+    }
+
+    fn staging(&mut self) -> Result<Staging, MachineError> {
+        let staging = self.staging.take().map_or_else(|| Staging::open(&self.dir), Ok)?;
+        Ok(self.staging.insert(staging).clone())
+    }
+
+    fn check_usable(&self) -> Result<(), MachineError> {
+        match self.is_indeterminate {
+            true => Err(MachineError::unreadable("a restore failed while it replaced the state; join the group again")),
+            false => Ok(()),
+        }
+    }
+}
+
+impl<M: DurableStateMachine> StateMachine for Durable<M> {
+    fn recover(&mut self) -> Result<Recovered, MachineError> {
+        // Removes what a crash left behind.
+        self.staging()?;
+        rows::recover(&self.machine).map_err(machine_error)
+    }
+
+    fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {
+        self.check_usable()?;
+        let stamp = self.stamp.take().unwrap_or_else(|| Stamp::fallback(index));
+        codec::apply(index, command, |command| self.machine.apply(index, command, stamp).map_err(machine_error))
+    }
+
+    fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
+        self.check_usable()?;
+        let (key, value) = index_row(applied);
+        let changes = [rows, &[(key, Some(value))]].concat();
+        self.machine.commit(&changes).map_err(machine_error)?;
+        if !std::mem::replace(&mut self.has_checked_rows, true) {
+            rows::check_commit(&self.machine, &changes).map_err(machine_error)?;
+        }
+        Ok(())
+    }
+
+    fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
+        if query == TYPE_QUERY {
+            return Ok(std::any::type_name::<Self>().into());
+        }
+        self.check_usable()?;
+        let query = codec::decode(query).map_err(machine_error)?;
+        let answer = self.machine.query(query).map_err(|error| MachineError::unreadable(describe(&*error)))?;
+        codec::encode(&answer).map_err(machine_error)
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
+        self.check_usable()?;
+        self.staging()?.snapshot(|to| self.machine.snapshot(to))
+    }
+
+    fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
+        self.staging()?.restore(move |copy, applied, rows| {
+            let rows: Rows = rows.iter().cloned().chain([index_row(applied)]).collect();
+            rows::replace(&mut self.machine.open_copy(copy.path())?, &rows)?;
+            copy.sync()?;
+            self.is_indeterminate = true;
+            self.machine.restore(copy)?;
+            rows::check_all(&self.machine, &rows, "restore")?;
+            self.is_indeterminate = false;
+            Ok(())
+        })
+    }
+
+    fn uses_stamps(&self) -> bool {
+        true
+    }
+
+    fn set_stamp(&mut self, stamp: Stamp) {
+        self.stamp = Some(stamp);
+    }
+
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        self.machine.supported_versions()
+    }
+
+    fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {
+        self.check_usable()?;
+        self.machine.upgrade_to(version).map_err(machine_error)
+    }
+
+    fn state_digest(&self, index: u64) -> Option<u64> {
+        self.machine.state_digest(index)
+    }
+
+    fn state_size_bytes(&self) -> Option<u64> {
+        self.machine.state_size_bytes()
+    }
+
+    fn set_state_limit(&mut self, bytes: u64) {
+        self.machine.set_state_limit(bytes);
+    }
+
+    fn uses_time(&self) -> bool {
+        self.machine.uses_time()
+    }
+
+    fn advance_time(&mut self, index: u64, now: Duration) -> Result<(), MachineError> {
+        self.check_usable()?;
+        self.machine.advance_time(index, now).map_err(machine_error)
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.machine.next_deadline()
+    }
+
+    fn ready_to_lead(&self) -> bool {
+        !self.is_indeterminate && self.machine.ready_to_lead()
+    }
+}

@@ -1,0 +1,145 @@
+//! Typed state machines with their state on disk. The [`adapter`] makes one a [`StateMachine`](crate::StateMachine).
+
+pub(crate) mod adapter;
+mod rows;
+
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+
+use super::files::{CopyJob, Received, Result};
+#[cfg(doc)]
+use crate::StateMachine;
+use crate::{RowChange, Stamp};
+
+/// A deterministic state machine with typed commands, whose state is a file or a directory.
+///
+/// The state includes the library's *rows*: opaque keys and values that hold the applied index and the client sessions.
+/// After a restart, only the entries that follow the last surviving [`commit`](Self::commit) are replayed.
+///
+/// Methods are called one at a time. A *batch* is any number of calls of [`apply`](Self::apply),
+/// [`upgrade_to`](Self::upgrade_to) and [`advance_time`](Self::advance_time), followed by one `commit`. Callers get their
+/// answers after that commit. Queries, snapshots and restores happen only between batches.
+///
+/// Return an error only for a local failure, such as a full disk. An error that depends on the command would stop every
+/// replica, so put that in the answer. Values have the [encoding](crate::TypedStateMachine#encoding) of a
+/// [`TypedStateMachine`](crate::TypedStateMachine).
+pub trait DurableStateMachine: Sized + Send + 'static {
+    /// A change to the state.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a command. Use a `Result` if commands can be rejected.
+    type Answer: Serialize + DeserializeOwned;
+    /// A read-only request.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type QueryAnswer: Serialize + DeserializeOwned;
+
+    /// Applies the command at `index` as part of the current batch. Take the time and random numbers from `stamp`.
+    ///
+    /// # Errors
+    /// The group stops on this node, and the batch is never committed. See [`StateMachine::try_apply`].
+    fn apply(&mut self, index: u64, command: Self::Command, stamp: Stamp) -> Result<Self::Answer>;
+
+    /// Ends a batch, which may be empty. Must store its effects and the changes in `rows` atomically.
+    ///
+    /// They need not be on disk on return, provided that a crash loses only the most recent whole batches.
+    ///
+    /// # Errors
+    /// The group stops on this node.
+    fn commit(&mut self, rows: &[RowChange]) -> Result<()>;
+
+    /// Returns all rows that [`commit`](Self::commit) has stored and not deleted, in any order.
+    ///
+    /// # Errors
+    /// The join, commit or restore that needs them fails.
+    fn rows(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
+
+    /// Runs a read-only query. Commands wait meanwhile, so run long reads on your own threads after a barrier.
+    ///
+    /// # Errors
+    /// The caller receives [`ReadError::Unreadable`](crate::ReadError::Unreadable).
+    fn query(&self, query: Self::Query) -> Result<Self::QueryAnswer>;
+
+    /// Takes a cheap view of the state, such as a read transaction or a checkpoint, and returns a job that copies it.
+    ///
+    /// The job runs on another thread while commands are applied. It must leave a closed copy at `to`, as described by
+    /// [`Staging::snapshot`](crate::durable::Staging::snapshot).
+    ///
+    /// # Errors
+    /// The snapshot is tried again later.
+    fn snapshot(&mut self, to: PathBuf) -> Result<CopyJob>;
+
+    /// Opens a copy that [`snapshot`](Self::snapshot) made, as a separate instance that shares nothing with this one.
+    ///
+    /// The library commits the right rows to it and drops it, which must close its files.
+    ///
+    /// # Errors
+    /// The restore fails, and the old state remains.
+    fn open_copy(&self, path: &Path) -> Result<Self>;
+
+    /// Atomically replaces the whole state, including the rows, with `copy`.
+    ///
+    /// Either [move](Received::move_to) it into place and reopen every connection, or import it from its
+    /// [path](Received::path) in one transaction. The copy already has its rows, so a crash leaves a consistent state.
+    ///
+    /// # Errors
+    /// The state is not used again until a restore succeeds or the group is joined again.
+    fn restore(&mut self, copy: Received) -> Result<()>;
+
+    /// Returns the versions that this code can run. See [`StateMachine::supported_versions`].
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        1..=1
+    }
+
+    /// Switches to `version` as part of the current batch, and records that. See [`StateMachine::upgrade_to`].
+    ///
+    /// # Errors
+    /// As [`apply`](Self::apply).
+    fn upgrade_to(&mut self, version: u32) -> Result<()> {
+        let _ = version;
+        Ok(())
+    }
+
+    /// Returns a digest of the state without its rows, including the current batch. See [`StateMachine::state_digest`].
+    fn state_digest(&self, index: u64) -> Option<u64> {
+        let _ = index;
+        None
+    }
+
+    /// Returns the size of the state in bytes, if known. See [`StateMachine::state_size_bytes`].
+    fn state_size_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Sets the group's state limit for the commands that follow. See [`StateMachine::set_state_limit`].
+    fn set_state_limit(&mut self, bytes: u64) {
+        let _ = bytes;
+    }
+
+    /// Returns whether the state machine needs group time. See [`StateMachine::uses_time`].
+    fn uses_time(&self) -> bool {
+        false
+    }
+
+    /// Sets the group time and handles every deadline at or before it. See [`StateMachine::advance_time`].
+    ///
+    /// # Errors
+    /// As [`apply`](Self::apply).
+    fn advance_time(&mut self, index: u64, now: Duration) -> Result<()> {
+        let _ = (index, now);
+        Ok(())
+    }
+
+    /// Returns the earliest deadline, in group time. See [`StateMachine::next_deadline`].
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns whether this node may become leader. See [`StateMachine::ready_to_lead`].
+    fn ready_to_lead(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,232 @@
+//! Snapshots of a file or a directory, streamed through temporary files.
+//!
+//! Such a snapshot is one byte stream, which [`pack`] cuts into chunks and [`unpack`] reads however it was cut:
+//!
+//! ```text
+//! stream = "bqfiles" format:u8 entry... end
+//! entry  = kind:u8 name_bytes:u16 data_bytes:u64 name data       kind 1 is a file, and 2 a directory without data
+//! end    = 0:u8 0:u16 crc:u64                                    the CRC32C of everything before `end`
+//! ```
+//!
+//! Integers are little-endian. The first entry is the root, whose name is empty. Other names are UTF-8 paths below it,
+//! each after its directory. There are no links, so no name can lead out of the root.
+
+mod pack;
+mod unpack;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use rustix::fs::{renameat_with, RenameFlags, CWD};
+use tempfile::TempDir;
+
+use self::unpack::Unpacker;
+use super::traits::{MachineError, Restore, Snapshot};
+
+const MAGIC: &[u8] = b"bqfiles";
+const FORMAT: u8 = 1;
+const END: u8 = 0;
+const FILE: u8 = 1;
+const DIRECTORY: u8 = 2;
+const ENTRY_HEADER_BYTES: usize = 1 + 2 + 8;
+
+const STAGING_NAME: &str = "bequest-tmp";
+const COPY_NAME: &str = "state";
+
+/// A local failure of a state machine or its storage.
+pub type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The result of an operation on a state machine's storage.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Copies a view of the state to disk, on the snapshot's thread. It is dropped unused if the snapshot is cancelled.
+pub type CopyJob = Box<dyn FnOnce() -> Result<()> + Send>;
+
+/// A directory for temporary copies of a state, which turns them into snapshots and back.
+///
+/// Call its methods from [`StateMachine::snapshot`](crate::StateMachine::snapshot) and
+/// [`StateMachine::restore`](crate::StateMachine::restore). Both hold about one chunk in memory, and need disk space for
+/// one copy. The copy is deleted when they end, fail or are cancelled.
+#[derive(Clone, Debug)]
+pub struct Staging {
+    dir: PathBuf,
+}
+
+impl Staging {
+    /// Creates `dir/bequest-tmp`, and deletes what a crash has left there.
+    ///
+    /// `dir` must belong to one state machine. It must be on the state's file system, but not inside the state.
+    ///
+    /// # Errors
+    /// If the directory cannot be emptied or created.
+    pub fn open(dir: &Path) -> Result<Self, MachineError> {
+        let dir = dir.join(STAGING_NAME);
+        match fs::remove_dir_all(&dir) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => fs::create_dir_all(&dir),
+        }
+        .map_err(|error| machine_error(failed("clear", &dir)(error)))?;
+        Ok(Self { dir })
+    }
+
+    /// Takes a snapshot of a file or directory.
+    ///
+    /// `view` is called at once with a path that does not exist, and must be fast. When its job returns, that path must
+    /// hold a closed copy of the state, made of regular files and directories with UTF-8 names. Hard links to immutable
+    /// files will do. Permissions and times are not kept.
+    ///
+    /// Files are cut at multiples of 256 KiB and small ones share chunks, so data that stays in place gives the same
+    /// chunks again. Without a snapshot store, the limit on chunks allows 1.4 GiB in any files, or 2.8 GiB in large ones.
+    ///
+    /// # Errors
+    /// If `view` fails, or no temporary directory can be created.
+    pub fn snapshot(&self, view: impl FnOnce(PathBuf) -> Result<CopyJob>) -> Result<Box<dyn Snapshot>, MachineError> {
+        let dir = self.temporary("snapshot-")?;
+        let job = view(dir.path().join(COPY_NAME)).map_err(machine_error)?;
+        Ok(Box::new(FileSnapshot { job, dir }))
+    }
+
+    /// Starts receiving a snapshot that [`snapshot`](Self::snapshot) took.
+    ///
+    /// `install` is called once the copy is complete, verified and synced. It has the arguments and the duties of
+    /// [`Restore::finish`]: write the index and the rows into the copy, then [move it](Received::move_to) into place.
+    ///
+    /// # Errors
+    /// If no temporary directory can be created.
+    pub fn restore<'a>(
+        &self,
+        install: impl FnOnce(Received, u64, &[(Bytes, Bytes)]) -> Result<()> + 'a,
+    ) -> Result<Box<dyn Restore + 'a>, MachineError> {
+        let dir = self.temporary("restore-")?;
+        let path = dir.path().join(COPY_NAME);
+        Ok(Box::new(FileRestore { unpacker: Unpacker::new(path.clone()), copy: Received { path, _dir: dir }, install }))
+    }
+
+    fn temporary(&self, prefix: &str) -> Result<TempDir, MachineError> {
+        TempDir::with_prefix_in(prefix, &self.dir).map_err(|error| machine_error(failed("write to", &self.dir)(error)))
+    }
+}
+
+/// A received copy of a state: the file or directory of which a snapshot was taken. Dropping it deletes it.
+#[derive(Debug)]
+pub struct Received {
+    path: PathBuf,
+    _dir: TempDir,
+}
+
+impl Received {
+    /// Returns where the copy is.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Syncs the copy, atomically and durably puts it in the place of `target`, and deletes what was there.
+    ///
+    /// Close an engine that uses `target` first, so that it leaves no journal of the old state beside the new one.
+    ///
+    /// # Errors
+    /// If `target` is on another file system, or on one that cannot exchange directories, such as NFS.
+    pub fn move_to(self, target: &Path) -> Result<()> {
+        self.sync()?;
+        let target = &std::path::absolute(target)?;
+        // A plain rename cannot replace a directory that has entries.
+        match target.is_dir() {
+            true => renameat_with(CWD, &self.path, CWD, target, RenameFlags::EXCHANGE).map_err(io::Error::from),
+            false => fs::rename(&self.path, target),
+        }
+        .map_err(failed("move a received snapshot to", target))?;
+        target.parent().map_or(Ok(()), sync)
+    }
+
+    pub(crate) fn sync(&self) -> Result<()> {
+        walk(&self.path, "", &mut |path, _, _| sync(path))
+    }
+}
+
+struct FileSnapshot {
+    /// Declared first, so that it closes its files before they are deleted.
+    job: CopyJob,
+    dir: TempDir,
+}
+
+impl Snapshot for FileSnapshot {
+    fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
+        let Self { job, dir } = *self;
+        job().and_then(|()| check_alone(dir.path())).map_err(machine_error)?;
+        pack::pack(&dir.path().join(COPY_NAME), chunk).map_err(machine_error)
+    }
+}
+
+/// A journal beside the copy would hold data that the snapshot lacks.
+fn check_alone(dir: &Path) -> Result<()> {
+    for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
+        let entry = entry?;
+        if entry.file_name() != COPY_NAME && entry.metadata()?.len() > 0 {
+            let name = entry.file_name();
+            return Err(
+                format!("snapshot left {name:?} beside its copy; close the copy, or make it a directory").into()
+            );
+        }
+    }
+    Ok(())
+}
+
+struct FileRestore<F> {
+    unpacker: Unpacker,
+    copy: Received,
+    install: F,
+}
+
+impl<F: FnOnce(Received, u64, &[(Bytes, Bytes)]) -> Result<()>> Restore for FileRestore<F> {
+    fn write(&mut self, chunk: Bytes) -> Result<(), MachineError> {
+        self.unpacker.write(&chunk).map_err(machine_error)
+    }
+
+    fn finish(self: Box<Self>, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
+        let Self { unpacker, copy, install } = *self;
+        unpacker.finish().and_then(|()| copy.sync()).and_then(|()| install(copy, applied, rows)).map_err(machine_error)
+    }
+}
+
+/// Visits `path` and everything below it in the order of their names, with the name in the snapshot and the kind.
+fn walk(path: &Path, name: &str, visit: &mut dyn FnMut(&Path, &str, u8) -> Result<()>) -> Result<()> {
+    let kind = fs::symlink_metadata(path).map_err(failed("read", path))?.file_type();
+    if kind.is_file() {
+        return visit(path, name, FILE);
+    }
+    if !kind.is_dir() {
+        return Err(format!("snapshot has a symbolic link or special file: path={path:?}; copy its contents").into());
+    }
+    visit(path, name, DIRECTORY)?;
+    let children = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+    let mut children: Vec<_> = children.map_err(failed("list", path))?;
+    children.sort_unstable();
+    for child in children {
+        let path = path.join(&child);
+        let child =
+            child.to_str().ok_or_else(|| format!("snapshot has a name that is not UTF-8: {path:?}; rename it"))?;
+        walk(&path, &if name.is_empty() { child.to_owned() } else { format!("{name}/{child}") }, visit)?;
+    }
+    Ok(())
+}
+
+fn sync(path: &Path) -> Result<()> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(failed("sync", path))
+}
+
+fn failed<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + 'a {
+    move |error| format!("cannot {action} {path:?}: {error}").into()
+}
+
+/// Returns the message of `error`, followed by those of its sources that it does not include.
+pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    let sources = std::iter::successors(error.source(), |error| error.source()).map(ToString::to_string);
+    sources
+        .fold(error.to_string(), |text, source| if text.contains(&source) { text } else { format!("{text}: {source}") })
+}
+
+pub(crate) fn machine_error(error: impl Into<Error>) -> MachineError {
+    error.into().downcast().map_or_else(|other| MachineError::new(describe(&*other)), |error| *error)
+}
