@@ -19,6 +19,9 @@ mod etcd_store;
 #[path = "../tools/fuzz/src/facts.rs"]
 mod facts;
 #[cfg(feature = "programs")]
+#[path = "../tools/fuzz/src/file_snapshots.rs"]
+mod file_snapshots;
+#[cfg(feature = "programs")]
 #[path = "../tools/fuzz/src/http.rs"]
 mod http;
 #[cfg(feature = "programs")]
@@ -144,6 +147,12 @@ fn a_changed_etcd_snapshot_with_a_valid_checksum_is_refused_or_gives_a_sound_sto
 #[test]
 fn typed_commands_survive_a_snapshot() {
     replay("typed", typed::typed, &typed::typed_seeds());
+}
+
+#[cfg(feature = "programs")]
+#[test]
+fn file_snapshots_are_restored_whole_or_leave_nothing() {
+    replay("file_snapshots", file_snapshots::file_snapshots, &file_snapshots::file_snapshot_seeds());
 }
 
 #[test]

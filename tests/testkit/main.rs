@@ -3,6 +3,8 @@
 mod backup;
 mod cluster;
 mod conformance;
+mod durable;
+mod files;
 mod large;
 mod leases;
 mod set;

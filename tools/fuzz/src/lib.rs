@@ -13,6 +13,8 @@ pub mod etcd_saved;
 #[cfg(feature = "node")]
 pub mod etcd_store;
 #[cfg(feature = "node")]
+pub mod file_snapshots;
+#[cfg(feature = "node")]
 pub mod http;
 #[cfg(feature = "node")]
 pub mod kv;
