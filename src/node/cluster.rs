@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::error::{JoinError, OpenError};
 use crate::driver::requester::Requester;
+use crate::driver::runtime;
 use crate::error::{GroupError, NodeError};
 use crate::state_machine::traits::CHUNK_BYTES_MAX;
 
@@ -62,7 +63,7 @@ pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> 
             logged = Some(Instant::now());
             tracing::warn!(%address, cause, "waiting for zookeeper");
         }
-        tokio::time::sleep(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
 }
 
@@ -93,7 +94,7 @@ impl Transport for Requester {
         let outcome = Requester::request(self, request).await;
         if let Outcome::Unknown(cause) = &outcome {
             tracing::debug!(cause, "waiting for zookeeper");
-            tokio::time::sleep(PAUSE).await;
+            runtime::sleep(PAUSE).await;
         }
         Ok(outcome)
     }
@@ -148,7 +149,7 @@ pub(super) async fn read_genesis(requester: &Requester, name: &str) -> Result<Me
             Outcome::Ok(_) => {}
             Outcome::Unknown(cause) => tracing::debug!(cause, "waiting for zookeeper"),
         }
-        tokio::time::sleep(PAUSE).await;
+        runtime::sleep(PAUSE).await;
     }
 }
 
@@ -167,6 +168,6 @@ pub(crate) async fn wait_for_group(requester: &Requester, name: &str) {
         if matches!(found, Outcome::Ok(Reply::Stat(Some(_)))) {
             return;
         }
-        tokio::time::sleep(PAUSE / 10).await;
+        runtime::sleep(PAUSE / 10).await;
     }
 }

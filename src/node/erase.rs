@@ -9,6 +9,7 @@ use bequest_recovery::record::Uuid;
 use bequest_storage::{GroupUuid, Store};
 
 use crate::driver::requester::Requester;
+use crate::driver::runtime;
 use crate::error::NodeError;
 
 /// Returns the stored groups that have a tombstone. Gives up if ZooKeeper does not answer; a join checks again.
@@ -31,7 +32,7 @@ pub(super) async fn find_deleted(requester: &Requester, stored: HashMap<String, 
 /// Erases a group's log and key-value state. No replica of it may be running.
 pub(super) async fn erase(store: &Store, name: &str, uuid: Uuid) -> Result<(), NodeError> {
     let store = store.clone();
-    let erased = tokio::task::spawn_blocking(move || store.forget(uuid.0)).await;
+    let erased = runtime::spawn_blocking(move || store.forget(uuid.0)).await;
     let erased = erased.map_err(|error| NodeError::Internal { message: error.to_string() })?;
     erased.map_err(|error| NodeError::Disk { message: error.to_string() })?;
     tracing::info!(group = name, %uuid, "erased the local data of a deleted group");

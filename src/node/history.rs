@@ -20,6 +20,7 @@ use futures::StreamExt;
 
 use super::error::JoinError;
 use crate::driver::requester::Requester;
+use crate::driver::runtime;
 use crate::error::GroupError;
 use crate::ops::store_access::StoreAccess;
 use crate::replica::event::LocalGroup;
@@ -37,7 +38,7 @@ pub(super) async fn audit_local_log(audit: &SessionAudit, store: &Store, log: &L
     let mut next = audit.indexes().start.max(log.entries.base().index + 1);
     let end = audit.indexes().end.min(log.entries.last().index + 1);
     let (audit, store, group) = (audit.clone(), store.clone(), log.uuid.0);
-    let scan = tokio::task::spawn_blocking(move || {
+    let scan = runtime::spawn_blocking(move || {
         while next < end {
             let page = store.entries(group, next, end, PAGE_BYTES);
             for entry in page.map_err(|error| GroupError::Failed { message: error.to_string() })? {
@@ -168,7 +169,7 @@ impl Snapshots<'_> {
         loop {
             match self.requester.request(Request::Get { path: path.clone(), watch: false }).await {
                 Outcome::Ok(Reply::Data(Some((data, _)))) => return Some(data),
-                Outcome::Unknown(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Outcome::Unknown(_) => runtime::sleep(RETRY_INTERVAL).await,
                 Outcome::Ok(_) | Outcome::Refused(_) => return None,
             }
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::{watch, Mutex, OwnedSemaphorePermit, Semaphore};
 
 use crate::driver::monitor::health::Observations;
+use crate::driver::runtime;
 use crate::replica::event::LocalGroup;
 use crate::replica::status::GroupStatus;
 
@@ -56,15 +57,10 @@ impl Loaded {
     /// Frees the room when the group has applied what was loaded. That may be after the join has returned.
     pub(super) fn release_when_applied(self, mut status: watch::Receiver<Observations>) {
         let Self { permit, commit } = self;
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             let is_done = |GroupStatus { applied, stopped, .. }| applied >= commit || stopped.is_some();
             let applied = async { drop(status.wait_for(|seen| is_done(seen.health().status)).await) };
-            // The timer does not depend on the caller's runtime having one.
-            let timeout = async_io::Timer::after(HOLD_MAX);
-            tokio::select! {
-                () = applied => {}
-                _ = timeout => {}
-            }
+            drop(runtime::timeout(HOLD_MAX, applied).await);
             drop(permit);
         });
     }

@@ -8,6 +8,7 @@ use bequest_storage::{GroupMeta, GroupUuid, Opened, StorageError, Store};
 use super::error::{JoinError, OpenError};
 use super::settings::Settings;
 use crate::driver::disk::local_group;
+use crate::driver::runtime;
 use crate::error::GroupError;
 use crate::replica::event::LocalGroup;
 
@@ -15,7 +16,7 @@ use crate::replica::event::LocalGroup;
 /// Returns the groups that have a log.
 pub(super) async fn open_store(settings: &Settings) -> Result<(Store, HashMap<String, GroupUuid>), OpenError> {
     let (dir, options) = (settings.data_dir.clone(), settings.storage.clone());
-    let opened = tokio::task::spawn_blocking(move || -> Result<_, StorageError> {
+    let opened = runtime::spawn_blocking(move || -> Result<_, StorageError> {
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -57,7 +58,7 @@ pub(super) async fn load_group(
     applied: u64,
 ) -> Result<Option<Box<LocalGroup>>, JoinError> {
     let store = store.clone();
-    let loaded = tokio::task::spawn_blocking(move || {
+    let loaded = runtime::spawn_blocking(move || {
         let loaded = store.load(group, applied.saturating_add(1));
         if let Err(error @ StorageError::Damaged { .. }) = &loaded {
             // It was whole when the store was opened. The next open moves it aside.

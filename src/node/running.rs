@@ -21,6 +21,7 @@ use crate::client::group::{Group, Shared};
 use crate::client::quota::Quota;
 use crate::client::typed_client::TypedClient;
 use crate::driver::monitor::health::Observations;
+use crate::driver::runtime;
 use crate::ops::monitor::handle::Monitor;
 use crate::state_machine::join_context::JoinContext;
 #[cfg(feature = "node")]
@@ -178,7 +179,7 @@ impl Node {
         let (uuid, genesis) = self.genesis(name, Some(api)).await?;
         let (store, api) = (self.store.clone(), api.to_owned());
         let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = runtime::spawn_blocking(move || {
             let dir = store.machine_dir(uuid.0, &api).map_err(|error| error.to_string())?;
             let machine = open(&JoinContext { uuid, initial_limits, dir }).map_err(|error| error.to_string())?;
             // If the caller is cancelled, the name is released only after the state machine is dropped.
@@ -351,7 +352,7 @@ impl Node {
         let reserved = self.reserve(name)?;
         let (uuid, genesis) = self.genesis(name, None).await?;
         let store = self.store.clone();
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = runtime::spawn_blocking(move || {
             // If the caller is cancelled, the name is released only after the state machine is dropped.
             KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, reserved, genesis))
         });
@@ -446,14 +447,14 @@ impl Node {
             self.calls.send(Call::ShutDown);
             let mut state = self.state.clone();
             let ended = async { drop(state.wait_for(NodeState::has_ended).await) };
-            if tokio::time::timeout(SHUT_DOWN_LIMIT, ended).await.is_err() {
+            if runtime::timeout(SHUT_DOWN_LIMIT, ended).await.is_err() {
                 tracing::warn!(limit = ?SHUT_DOWN_LIMIT, "graceful shutdown timed out, stopping immediately");
                 self.calls.send(Call::Abort);
             }
         }
         let threads = self.take_threads();
         let left = SHUT_DOWN_LIMIT.saturating_sub(began.elapsed()).max(DROP_LIMIT);
-        if tokio::task::spawn_blocking(move || threads.join(left)).await.unwrap_or(false) {
+        if runtime::spawn_blocking(move || threads.join(left)).await.unwrap_or(false) {
             self.erase_hosted().await;
         } else {
             tracing::warn!("timed out waiting for a state machine or the disk to stop");
