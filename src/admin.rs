@@ -23,6 +23,7 @@ pub use bequest_recovery::replicas::ReplicaReport;
 
 #[doc(hidden)]
 pub use crate::compat::creation::{create_group, create_group_with_api};
+pub use crate::error::RebuildError;
 pub use crate::ops::admin::{Admin, GroupInfo};
 pub use crate::ops::bootstrap::{BootstrapError, Bootstrapped};
 pub use crate::ops::group_builder::GroupBuilder;

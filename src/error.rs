@@ -148,7 +148,7 @@ fn rollback_remedy(found: &str) -> &'static str {
 
 /// An error that stops one group on this node.
 ///
-/// No data is lost. The group stays stopped until the cause is fixed and the node is reopened.
+/// No data is lost. The replica stays stopped. Once the cause is fixed, join the group again, which needs no new node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
@@ -177,15 +177,15 @@ pub enum GroupError {
         voters: Vec<u64>,
     },
     /// This node has been removed from the group. Its local data is kept.
-    #[error("removed from the group: node={node} members={members:?}; retire this node, or run `bequest member add {node}` and restart it")]
+    #[error("removed from the group: node={node} members={members:?}; retire this node, or run `bequest member add {node}` and restart it or join again")]
     Removed {
         /// This node.
         node: u64,
         /// The group's members.
         members: Vec<u64>,
     },
-    /// The group has been deleted. The node erases its copy when it is next shut down or opened.
-    #[error("group was deleted: name={name} uuid={uuid}; to reuse the name, run `bequest init` and restart this node")]
+    /// The group has been deleted. The node erases its copy when it is next shut down or opened, or joins the name again.
+    #[error("group was deleted: name={name} uuid={uuid}; to reuse the name, run `bequest init` and restart this node or join again")]
     Deleted {
         /// The group's name.
         name: String,
@@ -221,7 +221,7 @@ pub enum GroupError {
     },
     /// An object in the snapshot store is missing or corrupt, no other snapshot avoids it, and no member has the
     /// state to replace it. It is never skipped.
-    #[error("unreadable in the snapshot store: object={object} {what}; no node has the state to replace it, so put the object back and restart this node, or restore a backup")]
+    #[error("unreadable in the snapshot store: object={object} {what}; no node has the state to replace it, so put the object back and restart this node or join again, or restore a backup")]
     #[non_exhaustive]
     ObjectUnreadable {
         /// The object's URL.
@@ -282,6 +282,34 @@ pub enum GroupError {
         /// The index that the state machine recovered.
         applied: u64,
     },
+    /// This node has left the group. It is still a member, and its local data is kept.
+    #[error("left the group; join it again to run this replica")]
+    Left,
+}
+
+/// An error from a rebuild of a replica. Unless the replica has stopped, it keeps its old state.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RebuildError {
+    /// No other member is running and linked to this node. Nothing was done.
+    #[error("no other working member to rebuild from; start one, wait until it is healthy, and try again")]
+    NoPeer,
+    /// The replica is not a settled leader or follower. Nothing was done.
+    #[error("the replica is starting, leaving, changing its role or already rebuilding; try again later")]
+    Busy,
+    /// The rebuild gave up, because the other member or its snapshot became unavailable.
+    #[error("rebuild interrupted: {cause}; the old state is kept, so fix that and try again")]
+    #[non_exhaustive]
+    Interrupted {
+        /// What happened.
+        cause: String,
+    },
+    /// The replica has stopped.
+    #[error("group stopped: {0}")]
+    Stopped(GroupError),
+    /// The node is shutting down.
+    #[error("node is shutting down")]
+    ShuttingDown,
 }
 
 /// An error that stops a whole node.

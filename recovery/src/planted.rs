@@ -145,6 +145,10 @@ mod chosen {
         LoadCountsAsDistance: "a busy leader forgets its fastest transaction",
         FirstStoreAnswerSuffices: "a leader transfers its leadership to a follower that is first to see an outage end",
         SmallProbeProvesRoom: "a follower tests a full store with a small object only",
+        RejoinKeepsItsTags: "a replica that joins again tags its forwarded calls as its predecessor did",
+        AnySnapshotIsFresh: "a rebuild accepts the leader's answer to an earlier request",
+        RebuildKeepsTheState: "a rebuild takes the shortest route through the store, which keeps the state",
+        RebuildSurvivesItsSeal: "a rebuild goes on although its node takes over",
     }
 
     thread_local! {

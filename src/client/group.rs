@@ -15,9 +15,10 @@ use crate::driver::apply::{Machine, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
-use crate::error::{GroupError, ProposeError, ReadError};
+use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::event::GroupNumber;
+use crate::replica::status::Role;
 use crate::state_machine::applier::Answer;
 use crate::state_machine::stamp::Stamp;
 use crate::state_machine::version::FIRST_VERSION;
@@ -30,7 +31,8 @@ const STALE_READS_MAX: usize = 4096;
 /// [`propose`](Self::propose) and [`read`](Self::read) are the leader-only path. They fail at once on a follower or when
 /// a queue is full, which suits a service that redirects its own clients.
 ///
-/// Clones refer to the same replica. It runs until its node stops, even if every handle is dropped.
+/// Clones refer to the same replica. It runs until it is [left](crate::Node::leave) or stops, even if every handle is
+/// dropped. A later join starts another replica, with handles of its own.
 #[derive(Clone)]
 pub struct Group {
     pub(crate) shared: Arc<Shared>,
@@ -40,7 +42,7 @@ pub(crate) struct Shared {
     pub(crate) name: String,
     pub(crate) uuid: Uuid,
     pub(crate) number: GroupNumber,
-    pub(crate) calls: Calls,
+    pub(crate) calls: ReplicaCalls,
     pub(crate) gate: Arc<Gate>,
     pub(crate) client_writes: Quota,
     pub(crate) client_reads: Quota,
@@ -51,6 +53,23 @@ pub(crate) struct Shared {
     pub(crate) command_bytes_max: usize,
     pub(crate) stale_reads: Arc<Semaphore>,
     pub(crate) status: watch::Receiver<Observations>,
+}
+
+/// One replica's way to the event loop.
+pub(crate) struct ReplicaCalls {
+    calls: Calls,
+    status: watch::Receiver<Observations>,
+}
+
+impl ReplicaCalls {
+    pub(crate) fn new(calls: Calls, status: watch::Receiver<Observations>) -> Self {
+        Self { calls, status }
+    }
+
+    /// Queues a call. Drops it and returns `false` if the event loop has exited or has forgotten the replica.
+    pub(crate) fn send(&self, call: Call) -> bool {
+        self.status.has_changed().is_ok() && self.calls.send(call)
+    }
 }
 
 impl std::fmt::Debug for Group {
@@ -81,6 +100,32 @@ impl Group {
     /// The group's name.
     pub fn name(&self) -> &str {
         &self.shared.name
+    }
+
+    /// Waits until this replica has stopped, and returns the cause. That is `None` if its node was shut down.
+    ///
+    /// Other groups of the node keep running, unless the cause is [`GroupError::Node`]. The state machine may not have
+    /// been dropped yet; [`Node::leave`](crate::Node::leave) waits for that. Cancel safe.
+    pub async fn ended(&self) -> Option<GroupError> {
+        drop(self.shared.status.clone().wait_for(|seen| seen.role() == Role::Stopped).await);
+        self.stopped()
+    }
+
+    pub(super) async fn rebuild(&self) -> Result<u64, RebuildError> {
+        let stopped = || self.stopped().map_or(RebuildError::ShuttingDown, RebuildError::Stopped);
+        let (answer, answered) = oneshot::channel();
+        // A failed send drops `answer`.
+        self.shared.calls.send(Call::Rebuild { group: self.shared.number, answer });
+        let index = match answered.await {
+            Ok(Err(RebuildError::Stopped(_))) | Err(_) => return Err(stopped()),
+            Ok(result) => result?,
+        };
+        let mut status = self.shared.status.clone();
+        let role = status.wait_for(|seen| seen.role() != Role::Birth).await.map_or(Role::Stopped, |seen| seen.role());
+        if role == Role::Stopped {
+            return Err(stopped());
+        }
+        Ok(index)
     }
 
     pub(super) fn command_bytes_max(&self) -> usize {

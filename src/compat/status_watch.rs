@@ -25,7 +25,7 @@ impl StatusWatch {
 
     /// Waits for a status that satisfies `wanted`. Returns `None` once the node has stopped.
     ///
-    /// [`Role::Stopped`](crate::Role::Stopped) is final until the node is reopened, so `wanted` should accept it too.
+    /// [`Role::Stopped`](crate::Role::Stopped) is final for this handle, so `wanted` should accept it too.
     pub async fn wait_for(&mut self, mut wanted: impl FnMut(&GroupStatus) -> bool) -> Option<GroupStatus> {
         // `wanted` may block, so it must not run under the lock that the Raft thread takes to publish.
         let mut status = self.get();

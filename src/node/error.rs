@@ -42,7 +42,7 @@ pub enum OpenError {
     AmbiguousAddress(BootstrapError),
 }
 
-/// An error from [`Node::join`](crate::Node::join).
+/// An error from [`Node::join`](crate::Node::join) or [`Node::leave`](crate::Node::leave).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
@@ -55,9 +55,16 @@ pub enum JoinError {
     /// The node was shut down.
     #[error("node is shut down")]
     ShutDown,
-    /// The group was already joined on this node. Use that handle, or reopen the node if that join failed.
-    #[error("group was joined before: name={name}")]
+    /// The group is running on this node, or another call is joining or leaving it.
+    #[error("group was joined before: name={name}; use that handle, or leave the group first")]
     AlreadyJoined {
+        /// The name.
+        name: String,
+    },
+    /// This node has never started a replica of the group that it is to leave.
+    #[error("group was never joined: name={name}; check the name")]
+    #[non_exhaustive]
+    NotJoined {
         /// The name.
         name: String,
     },

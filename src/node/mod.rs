@@ -8,6 +8,7 @@ mod history;
 mod join_budget;
 mod local_store;
 mod open;
+mod replicas;
 pub(crate) mod running;
 pub(crate) mod settings;
 mod threads;

@@ -1,6 +1,6 @@
-//! [`Node`]: joins groups, and shuts down.
+//! [`Node`]: joins and leaves groups, and shuts down.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,14 @@ use tokio::sync::watch;
 
 use super::cluster::Metadata;
 use super::error::{JoinError, OpenError};
-use super::join_budget::JoinBudget;
+use super::join_budget::{JoinBudget, Loaded};
 use super::open::{open, Components};
+use super::replicas::{Replicas, Reserved};
 use super::settings::Settings;
 use super::threads::Threads;
 use super::{cluster, erase, history, local_store};
 use crate::client::gate::Gate;
-use crate::client::group::{Group, Shared};
+use crate::client::group::{Group, ReplicaCalls, Shared};
 use crate::client::quota::Quota;
 use crate::client::typed_client::TypedClient;
 use crate::driver::monitor::health::Observations;
@@ -62,34 +63,24 @@ pub struct Node {
     monitor: Monitor,
     pub(crate) requester: Requester,
     state: watch::Receiver<NodeState>,
-    groups: Arc<Mutex<Groups>>,
+    replicas: Arc<Replicas>,
+    groups: Mutex<Groups>,
     store: bequest_storage::Store,
 }
 
-#[derive(Default)]
 struct Groups {
-    joined: HashSet<String>,
-    numbers: u32,
-    // Groups that have a local log and are not joined yet.
+    // Groups that have a local log, or have had a replica that may have created one.
     local: HashMap<String, GroupUuid>,
-    // The statuses of the replicas that were started.
-    hosted: Vec<watch::Receiver<Observations>>,
     threads: Threads,
 }
 
-/// Reserves a group name during a join. Dropping it releases the name unless it was taken.
-struct Reserved {
-    groups: Arc<Mutex<Groups>>,
-    name: String,
-    taken: bool,
-}
-
-impl Drop for Reserved {
-    fn drop(&mut self) {
-        if !self.taken {
-            lock(&self.groups).joined.remove(&self.name);
-        }
-    }
+/// A replica that is ready for the event loop.
+struct Prepared {
+    number: GroupNumber,
+    machine: Machine,
+    recovery: Recovery,
+    local: Option<Box<LocalGroup>>,
+    loaded: Option<Loaded>,
 }
 
 impl std::fmt::Debug for Node {
@@ -117,7 +108,8 @@ impl Node {
             monitor,
             requester,
             state: state.clone(),
-            groups: Arc::new(Mutex::new(Groups { local, threads, ..Groups::default() })),
+            replicas: Arc::default(),
+            groups: Mutex::new(Groups { local, threads }),
             store,
         };
         if running {
@@ -148,15 +140,15 @@ impl Node {
     /// Write and read through the returned group's [`client`](Group::client).
     ///
     /// Returns once the replica is a follower or the leader. Waits for ZooKeeper without a timeout. If the future is
-    /// dropped, the join may still complete, and only reopening the node yields a handle to the group.
+    /// dropped, the replica may still start, and runs without a handle until the next join or [`leave`](Self::leave).
     ///
-    /// Never creates a group. If the group does not exist or this node is not a member, the join fails and may be
-    /// retried later.
+    /// Never creates a group. A join that fails may be retried. A group that was left or has [ended](Group::ended) can
+    /// be joined again: the call waits until the previous state machine is dropped, and continues from the local log.
     ///
     /// # Errors
     /// See [`JoinError`].
     pub async fn join(&self, name: &str, machine: impl StateMachine) -> Result<Group, JoinError> {
-        let reserved = self.reserve(name)?;
+        let reserved = self.reserve(name).await?;
         let metadata = self.genesis(name, None).await?;
         let bind_to = Some(metadata.0);
         self.host(reserved, metadata, Box::new(machine), bind_to, LARGE_PROPOSAL_BYTES_MAX).await
@@ -175,7 +167,7 @@ impl Node {
         api: &str,
         open: impl FnOnce(&JoinContext) -> Result<M, MachineError> + Send + 'static,
     ) -> Result<Group, JoinError> {
-        let reserved = self.reserve(name)?;
+        let reserved = self.reserve(name).await?;
         let (uuid, genesis) = self.genesis(name, Some(api)).await?;
         let (store, api) = (self.store.clone(), api.to_owned());
         let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
@@ -186,7 +178,8 @@ impl Node {
             Ok((machine, reserved))
         });
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
-        let (machine, reserved) = opened.map_err(|message| GroupError::Failed { message })?;
+        let opened = opened.map_err(|message| GroupError::Failed { message });
+        let (machine, reserved) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
         self.host(reserved, (uuid, genesis), Box::new(machine), Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
     }
 
@@ -197,7 +190,7 @@ impl Node {
     /// # Errors
     /// As for [`join`](Self::join): if the group does not exist, this node is not a member, or it has joined already.
     pub async fn group_api(&self, name: &str) -> Result<Option<String>, JoinError> {
-        let _reserved = self.reserve(name)?;
+        let _reserved = self.reserve(name).await?;
         Ok(self.metadata(name).await?.api)
     }
 
@@ -245,9 +238,7 @@ impl Node {
 
     /// Erases the groups that were deleted while they were hosted. The node's threads must have exited.
     async fn erase_hosted(&self) {
-        let hosted = std::mem::take(&mut self.groups().hosted);
-        for status in hosted {
-            let Some(GroupError::Deleted { name, uuid }) = status.borrow().health().status.stopped else { continue };
+        for (name, uuid) in self.replicas.deleted() {
             if let Err(error) = self.erase(&name, uuid).await {
                 tracing::warn!(group = name, %error, "cannot erase a deleted group; the next start tries again");
             }
@@ -263,36 +254,14 @@ impl Node {
         command_bytes_max: usize,
     ) -> Result<Group, JoinError> {
         let name = reserved.name.clone();
-        let (number, stored, pool) = self.begin_join(reserved)?;
-        // Report a foreign data directory before a foreign state, because it is the more general mistake.
-        if let Some(local) = stored.map(Uuid).filter(|local| *local != uuid) {
-            return Err(GroupError::OtherGroup { name, local, found: uuid }.into());
-        }
-        let started = Machine::start(&pool, number, &name, machine, bind_to, self.inbox.clone());
-        drop(pool);
-        let Started { machine, ended, recovered } =
-            started.map_err(|error| JoinError::Thread { message: error.to_string() })?;
-        self.groups().threads.machines.push(ended);
-        machine.retain_changes(self.settings.change_history_of(number));
-        let Recovery { applied, audit, uses_time } = match recovered.await {
-            Ok(recovered) => recovered?,
-            Err(_) => {
-                let message = "the thread that recovers the state machine ended".to_owned();
-                return Err(JoinError::Thread { message });
-            }
-        };
-        let (local, loaded) = match stored {
-            Some(uuid) => self.join_budget.load(local_store::load_group(&self.store, uuid, applied)).await?,
-            None => (None, None),
-        };
-        // An audit can wait for the snapshot store, and must not hold up other joins.
-        let loaded = loaded.filter(|_| audit.is_none());
-        if let Some(audit) = &audit {
-            self.audit(audit, &name, uuid, local.as_deref()).await?;
-        }
+        let prepared = self.prepare(&reserved, uuid, machine, bind_to).await;
+        let Prepared { number, machine, recovery, local, loaded } =
+            prepared.inspect_err(|error| self.monitor.remove_group(&name, error.to_string()))?;
+        let Recovery { applied, audit, uses_time } = recovery;
         let publisher = Publisher::new(&name, genesis.limits.unwrap_or_else(default_limits).state_bytes);
         let status = publisher.subscribe();
-        self.groups().hosted.push(status.clone());
+        reserved.replica_started(status.clone());
+        self.groups().local.insert(name.clone(), uuid.0);
         if let Some(loaded) = loaded {
             loaded.release_when_applied(status.clone());
         }
@@ -321,11 +290,12 @@ impl Node {
             Some(GroupError::Node(error)) => return Err(JoinError::Node(error)),
             Some(error) => return Err(JoinError::Group(error)),
         }
+        reserved.joined();
         Ok(Group::new(Shared {
             name,
             uuid,
             number,
-            calls: self.calls.clone(),
+            calls: ReplicaCalls::new(self.calls.clone(), status.clone()),
             gate: self.gate.clone(),
             // These equal the core's limits, so the core has room for every admitted call.
             client_writes: Quota::new(self.settings.proposals_in_flight, self.settings.proposal_bytes_in_flight),
@@ -339,6 +309,41 @@ impl Node {
         }))
     }
 
+    /// Recovers the state machine, and loads the local log.
+    async fn prepare(
+        &self,
+        reserved: &Reserved,
+        uuid: Uuid,
+        machine: Box<dyn StateMachine>,
+        bind_to: Option<Uuid>,
+    ) -> Result<Prepared, JoinError> {
+        let name = &reserved.name;
+        let (pool, stored) = (self.start_threads()?, self.groups().local.get(name).copied());
+        // Report a foreign data directory before a foreign state, because it is the more general mistake.
+        if let Some(local) = stored.map(Uuid).filter(|local| *local != uuid) {
+            return Err(GroupError::OtherGroup { name: name.clone(), local, found: uuid }.into());
+        }
+        let (number, ordinal) = reserved.begin();
+        let started = Machine::start(&pool, number, name, machine, bind_to, self.inbox.clone());
+        drop(pool);
+        let Started { machine, ended, recovered } =
+            started.map_err(|error| JoinError::Thread { message: error.to_string() })?;
+        reserved.machine_started(ended);
+        machine.retain_changes(self.settings.change_history_of(GroupNumber(ordinal)));
+        let message = "the thread that recovers the state machine ended";
+        let recovery = recovered.await.map_err(|_| JoinError::Thread { message: message.to_owned() })??;
+        let (local, loaded) = match stored {
+            Some(uuid) => self.join_budget.load(local_store::load_group(&self.store, uuid, recovery.applied)).await?,
+            None => (None, None),
+        };
+        // An audit can wait for the snapshot store, and must not hold up other joins.
+        let loaded = loaded.filter(|_| recovery.audit.is_none());
+        if let Some(audit) = &recovery.audit {
+            self.audit(audit, name, uuid, local.as_deref()).await?;
+        }
+        Ok(Prepared { number, machine, recovery, local, loaded })
+    }
+
     /// Joins a group that runs the built-in key-value store: put, delete, compare-and-set, get and scan.
     ///
     /// [`KvClient`](crate::KvClient) has a method for each of them. For a plain [`Client`](crate::Client), the
@@ -349,7 +354,7 @@ impl Node {
     #[cfg(feature = "node")]
     pub async fn join_key_value(&self, name: &str) -> Result<Group, JoinError> {
         // Reserve first: only one state machine may have the state open.
-        let reserved = self.reserve(name)?;
+        let reserved = self.reserve(name).await?;
         let (uuid, genesis) = self.genesis(name, None).await?;
         let store = self.store.clone();
         let opened = runtime::spawn_blocking(move || {
@@ -357,7 +362,8 @@ impl Node {
             KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, reserved, genesis))
         });
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
-        let (machine, reserved, genesis) = opened?;
+        let (machine, reserved, genesis) =
+            opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
         // The store keys each state by its group's UUID and always keeps rows, so it needs no binding.
         self.host(reserved, (uuid, genesis), Box::new(machine), None, crate::limits::PROPOSAL_BYTES_MAX).await
     }
@@ -384,27 +390,47 @@ impl Node {
         }
     }
 
-    fn reserve(&self, name: &str) -> Result<Reserved, JoinError> {
+    /// Reserves a name for a join, and stops what an earlier join has left behind.
+    async fn reserve(&self, name: &str) -> Result<Reserved, JoinError> {
         if !valid_group_name(name) {
             return Err(JoinError::Name { name: name.to_owned() });
         }
-        match self.groups().joined.insert(name.to_owned()) {
-            true => Ok(Reserved { groups: self.groups.clone(), name: name.to_owned(), taken: false }),
-            false => Err(JoinError::AlreadyJoined { name: name.to_owned() }),
-        }
+        let reserved = self.replicas.try_reserve(name).filter(|reserved| !reserved.is_in_use());
+        let reserved = reserved.ok_or_else(|| JoinError::AlreadyJoined { name: name.to_owned() })?;
+        reserved.stop(&self.calls).await;
+        Ok(reserved)
     }
 
-    /// Takes the name permanently, because a replica may exist from here on.
-    fn begin_join(&self, mut reserved: Reserved) -> Result<(GroupNumber, Option<GroupUuid>, Arc<Machines>), JoinError> {
-        reserved.taken = true;
+    /// Starts the event loop if it has been waiting for the cluster. Returns the state machines' pool.
+    fn start_threads(&self) -> Result<Arc<Machines>, JoinError> {
         let mut groups = self.groups();
         let Some(pool) = groups.threads.pool.clone() else { return Err(JoinError::ShutDown) };
         if let Some((raft_thread, driver)) = groups.threads.waiting.take() {
             let begun = raft_thread.begin(driver).map_err(|error| JoinError::Thread { message: error.to_string() })?;
             groups.threads.raft = Some(begun);
         }
-        groups.numbers += 1;
-        Ok((GroupNumber(groups.numbers), groups.local.remove(&reserved.name), pool))
+        Ok(pool)
+    }
+
+    /// Stops this node's replica of a group. The node stays a member, keeps its data, and may join the group again.
+    ///
+    /// The replica rejects new writes, completes those in flight and transfers its leadership. After five seconds it
+    /// stops as in a crash. Its handles and its peers then report [`GroupError::Left`], unless it had already stopped.
+    ///
+    /// Returns once the state machine has been dropped, so it waits for a call into it that hangs. It also waits for a
+    /// join of the group that is in progress. If the future is dropped, the replica may still stop.
+    ///
+    /// # Errors
+    /// `NotJoined` if this node has never started a replica of the group. Leaving twice is no error.
+    pub async fn leave(&self, name: &str) -> Result<(), JoinError> {
+        let reserved = self.replicas.reserve(name).await;
+        if !reserved.stop(&self.calls).await {
+            return Err(JoinError::NotJoined { name: name.to_owned() });
+        }
+        if let Some(cause) = reserved.cause() {
+            self.monitor.remove_group(name, cause.to_string());
+        }
+        Ok(())
     }
 
     /// Waits until the node has stopped, and returns the cause as a join error.
@@ -417,7 +443,7 @@ impl Node {
         self.monitor.clone()
     }
 
-    /// Waits until the node has stopped.
+    /// Waits until the node has stopped. [`Group::ended`] waits for one group.
     ///
     /// After a failure, the data directory is released once the node is dropped and its last write has returned.
     ///
@@ -466,7 +492,7 @@ impl Node {
     }
 
     fn take_threads(&self) -> Threads {
-        std::mem::take(&mut self.groups().threads)
+        Threads { machines: self.replicas.take_machines(), ..std::mem::take(&mut self.groups().threads) }
     }
 
     fn groups(&self) -> MutexGuard<'_, Groups> {

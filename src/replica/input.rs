@@ -104,4 +104,13 @@ pub enum GroupInput {
     ///
     /// A changed value must precede the [`Applied`](super::event::MachineEvent::Applied) event of its batch.
     Deadline(Option<Duration>),
+    /// Stops the replica, after it has transferred its leadership and completed the writes in flight.
+    ///
+    /// An [`Event::Join`] of the same name then replaces it. That join needs a new group number, and a local log with
+    /// every write of this replica.
+    Leave,
+    /// Like [`Self::Leave`], but waits for nothing.
+    Abort,
+    /// Replaces the state with a snapshot that another node takes now. [`Output`](super::output::Output) has the answer.
+    Rebuild(Token),
 }

@@ -151,7 +151,7 @@ pub(crate) struct StoreChecked {
 pub(crate) struct Forward {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) group: Bytes,
-    #[prost(oneof = "ForwardBody", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "ForwardBody", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub(crate) body: Option<ForwardBody>,
 }
 
@@ -167,6 +167,25 @@ pub(crate) enum ForwardBody {
     ReadReply(ReadIndex),
     #[prost(message, tag = "6")]
     Fragment(Fragment),
+    /// Asks the leader for a snapshot to rebuild from. The value is a nonce. Older releases ignore it.
+    #[prost(fixed64, tag = "7")]
+    SnapshotRequest(u64),
+    #[prost(message, tag = "8")]
+    SnapshotReply(FreshSnapshot),
+}
+
+/// The state of the snapshot that a peer has asked for.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct FreshSnapshot {
+    /// That of the request.
+    #[prost(fixed64, tag = "1")]
+    pub(crate) nonce: u64,
+    /// Its index, once it is published.
+    #[prost(uint64, optional, tag = "2")]
+    pub(crate) index: Option<u64>,
+    /// Why it does not advance.
+    #[prost(string, optional, tag = "3")]
+    pub(crate) problem: Option<String>,
 }
 
 /// Proposals that are valid in one term only, numbered consecutively from `first`.

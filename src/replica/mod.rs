@@ -75,6 +75,11 @@
 //! reads the report (`group/leader/repair.rs`), or finds the defect itself (`group/leader/offload/verifier.rs`), and
 //! takes a new snapshot.
 //!
+//! # Leaving and rebuilding
+//!
+//! `group/operations.rs` stops one replica, which the next join replaces. It also starts a rebuild, whose steps are in
+//! `group/shared/rebuild.rs`.
+//!
 //! # Modules
 //!
 //! Each module imports only those below it in this table.

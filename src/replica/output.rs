@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bequest_recovery::record::{Addresses, Limits};
 
-use super::event::{Effect, GroupNumber, NodeId, Now};
+use super::event::{Effect, GroupNumber, NodeId, Now, Token};
 use super::input::StoreCall;
 use super::status::{Divergence, FailoverCause, ReasonCode, StoreStatus};
+pub use crate::error::RebuildError;
 
 /// The result of one step.
 #[derive(Debug, Default)]
@@ -19,6 +20,8 @@ pub struct Output {
     pub store_calls: Vec<StoreCall>,
     /// The hosted groups that have an [`Effect::Status`] in this step, or were [inspected](super::input::Input::Inspect).
     pub groups: BTreeMap<GroupNumber, GroupDetails>,
+    /// The [rebuilds](super::input::GroupInput::Rebuild) that have ended, with the index of the restored snapshot.
+    pub rebuilds: Vec<(Token, Result<u64, RebuildError>)>,
     /// The latest time for the next step.
     pub wake_at: Option<Now>,
     /// The bytes that count against [`Options::log_memory`](super::Options::log_memory).

@@ -14,6 +14,7 @@ use bequest_recovery::record::Uuid;
 use bequest_storage::{
     Base, GroupMeta, HardState, Identity, Known, LocalLog, LogBatch, LogEntry, LogSlot, StorageError, Store,
 };
+use tokio::sync::oneshot;
 
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::monitor::log_relay;
@@ -44,6 +45,8 @@ pub enum DiskSync {
 pub(crate) enum DiskJob {
     /// This group is in the store already, under this uuid.
     Attach(GroupNumber, Uuid),
+    /// This group writes no more. The answer follows its last write.
+    Detach(GroupNumber, oneshot::Sender<()>),
     /// The directory belongs to this cluster.
     Identity(Uuid),
     Persist(GroupNumber, Box<Persist>),
@@ -132,6 +135,10 @@ impl Writer {
             match job {
                 DiskJob::Attach(group, uuid) => {
                     self.groups.insert(group, uuid.0);
+                }
+                DiskJob::Detach(group, answer) => {
+                    self.groups.remove(&group);
+                    let _ = answer.send(());
                 }
                 DiskJob::Identity(cluster) => {
                     self.store.set_identity(Identity { cluster: cluster.0, node: self.node })?;

@@ -8,6 +8,7 @@ use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
 use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer};
 use crate::driver::monitor::publisher::Publisher;
+use crate::error::RebuildError;
 use crate::replica::event::{GroupNumber, LocalGroup};
 use crate::replica::input::GroupInput;
 use crate::replica::MemberLink;
@@ -53,7 +54,16 @@ pub(crate) enum Call {
         group: GroupNumber,
         answer: MembersAnswer,
     },
+    Rebuild {
+        group: GroupNumber,
+        answer: RebuildAnswer,
+    },
     Join(Box<Join>),
+    /// Forgets a stopped replica. Answered once the local log has all its writes.
+    Release {
+        group: GroupNumber,
+        answer: oneshot::Sender<()>,
+    },
     HandOver {
         group: GroupNumber,
     },
@@ -62,6 +72,7 @@ pub(crate) enum Call {
     Abort,
 }
 
+pub(crate) type RebuildAnswer = oneshot::Sender<Result<u64, RebuildError>>;
 pub(crate) type MembersAnswer = oneshot::Sender<Vec<MemberLink>>;
 
 /// Admission permits that a call holds until the core has processed it.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tokio::sync::{watch, OwnedSemaphorePermit};
 
 use super::alarm::Alarm;
-use super::call::{Call, Join, MembersAnswer, Permits};
+use super::call::{Call, Join, MembersAnswer, Permits, RebuildAnswer};
 use super::catch_up::CatchUp;
 use super::inputs::{Inputs, Received};
 use crate::driver::apply::{Machine, MachineJob, ProposeAnswer, ReadAnswer, QUERIES_MAX};
@@ -187,6 +187,7 @@ pub(super) async fn run(driver: Driver) {
         query_group: GroupNumber(0),
         groups: HashMap::new(),
         waiters: HashMap::default(),
+        rebuilds: HashMap::new(),
         tokens: 0,
         wake_at: None,
     };
@@ -239,6 +240,7 @@ struct EventLoop<'a> {
     query_group: GroupNumber,
     groups: HashMap<GroupNumber, Group>,
     waiters: HashMap<Token, Waiter, ahash::RandomState>,
+    rebuilds: HashMap<Token, RebuildAnswer>,
     tokens: u64,
     wake_at: Option<Now>,
 }
@@ -309,6 +311,9 @@ impl EventLoop<'_> {
         let end = self.execute(output.effects, &output.groups);
         #[cfg(feature = "object-store")]
         output.store_calls.into_iter().for_each(|call| self.stores.submit(call));
+        for (token, result) in output.rebuilds {
+            self.rebuilds.remove(&token).map(|answer| answer.send(result));
+        }
         for (group, answer) in self.member_requests.drain(..) {
             let members = output.groups.get(&group).and_then(|details| details.members.clone());
             drop(answer.send(members.unwrap_or_default()));
@@ -404,7 +409,16 @@ impl EventLoop<'_> {
                 self.inputs.push(CoreInput::Inspect(group));
                 self.member_requests.push((group, answer));
             }
+            Call::Rebuild { group, answer } => {
+                self.tokens += 1;
+                self.rebuilds.insert(Token(self.tokens), answer);
+                self.inputs.push(CoreInput::Group(group, GroupInput::Rebuild(Token(self.tokens))));
+            }
             Call::Join(join) => self.join(*join),
+            Call::Release { group, answer } => {
+                self.groups.remove(&group);
+                self.writes.push(DiskJob::Detach(group, answer));
+            }
             Call::HandOver { group } => self.push(Event::HandOver { group }),
             Call::ShutDown => self.push(Event::ShutDown),
             Call::Abort => return Some(NodeState::ShutDown),

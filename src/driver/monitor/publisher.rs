@@ -127,7 +127,10 @@ impl Publisher {
 
     /// Publishes that the group has stopped on this node.
     pub(crate) fn group_stopped(&self, error: &GroupError) {
-        tracing::error!(group = self.name, %error, "group stopped");
+        match error {
+            GroupError::Left => tracing::info!(group = self.name, "left the group"),
+            _ => tracing::error!(group = self.name, %error, "group stopped"),
+        }
         self.stop(|status| {
             status.reason = error.to_string();
             status.stopped = Some(error.clone());

@@ -105,6 +105,14 @@ impl Memory {
         self.overdraft.take_if(|holder| *holder == group && !usage.is_reading);
     }
 
+    /// Closes the account of a replica that no longer exists.
+    pub(crate) fn forget(&mut self, group: GroupNumber, now: Now) {
+        self.record(group, now, Usage::default());
+        self.accounts.remove(&group);
+        self.caches.retain(|(cached, _)| *cached != group);
+        self.paused.retain(|paused| *paused != group);
+    }
+
     /// Returns the next group that must drop its cache, and then be recorded again.
     pub(crate) fn next_eviction(&mut self, now: Now) -> Option<GroupNumber> {
         let is_short = self.total > self.budget? / 4;

@@ -21,9 +21,10 @@ use std::time::Duration;
 use bequest_recovery::keeper::{Request, Urgency};
 use bequest_recovery::pack::PACK_BYTES;
 
-use super::event::{Config, Effect, GroupNumber, NodeId, Now};
+use super::event::{Config, Effect, GroupNumber, NodeId, Now, Token};
 use super::message::{Body, Envelope, REPORTS};
 use super::Options;
+use crate::error::RebuildError;
 use calls::Calls;
 pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, Owner, Purpose, RegistryCall, RoleCall};
 pub(crate) use early_turns::EarlyRule;
@@ -48,14 +49,16 @@ pub(crate) struct Environment {
     pub(crate) effects: Vec<Effect>,
     /// The groups whose details the step returns, and whether those include the members.
     pub(crate) detailed: BTreeMap<GroupNumber, bool>,
+    /// The rebuilds that have ended in the current step.
+    pub(crate) rebuilds: Vec<(Token, Result<u64, RebuildError>)>,
     random: Random,
 }
 
 impl Environment {
     pub(crate) fn new(config: Config) -> Self {
         let random = Random::new(config.seed);
-        let (now, facts, calls, effects, detailed) = Default::default();
-        Self { now, config, facts, calls, effects, detailed, random }
+        let (now, facts, calls, effects, detailed, rebuilds) = Default::default();
+        Self { now, config, facts, calls, effects, detailed, rebuilds, random }
     }
 
     /// Applies the options that are on, and leaves the others as they are.
@@ -77,8 +80,8 @@ impl Environment {
     }
 
     pub(crate) fn context(&mut self) -> Context<'_> {
-        let Self { now, config, facts, calls, effects, detailed, random } = self;
-        Context { now: *now, config, random, facts, calls, effects, detailed }
+        let Self { now, config, facts, calls, effects, detailed, rebuilds, random } = self;
+        Context { now: *now, config, random, facts, calls, effects, detailed, rebuilds }
     }
 }
 
@@ -92,6 +95,7 @@ pub(crate) struct Context<'a> {
     pub(crate) calls: &'a mut Calls,
     effects: &'a mut Vec<Effect>,
     detailed: &'a mut BTreeMap<GroupNumber, bool>,
+    rebuilds: &'a mut Vec<(Token, Result<u64, RebuildError>)>,
 }
 
 impl Context<'_> {
@@ -102,6 +106,10 @@ impl Context<'_> {
     /// Adds the group's details to the step's output. The members cost several allocations, so they are optional.
     pub(crate) fn add_details(&mut self, group: GroupNumber, has_members: bool) {
         *self.detailed.entry(group).or_default() |= has_members;
+    }
+
+    pub(crate) fn rebuild_ended(&mut self, token: Token, result: Result<u64, RebuildError>) {
+        self.rebuilds.push((token, result));
     }
 
     /// Sends a request to ZooKeeper. Its outcome is routed to `owner`.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::role::RoleState;
+use super::role::{RoleState, Step, STAY};
 use super::shared::{Shared, Tag};
-use crate::error::{ProposeError, ReadError};
+use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, NodeId, Token};
 use crate::replica::message::{ForwardBody, ReadIndex};
@@ -22,10 +22,15 @@ pub(super) fn check_proposal(
     if let Some(error) = role.error() {
         return Err(ProposeError::Stopped(error.clone()));
     }
+    closing(shared, cx).map_or(Ok(()), Err)
+}
+
+/// The error for new writes while the node shuts down or the replica leaves.
+fn closing(shared: &Shared, cx: &Context<'_>) -> Option<ProposeError> {
     if cx.facts.shutting_down {
-        return Err(ProposeError::ShuttingDown);
+        return Some(ProposeError::ShuttingDown);
     }
-    Ok(())
+    shared.is_leaving.then_some(ProposeError::Stopped(GroupError::Left))
 }
 
 pub(super) fn submit(
@@ -69,7 +74,7 @@ pub(super) fn message(
     cx: &mut Context<'_>,
     peer: NodeId,
     body: ForwardBody,
-) {
+) -> Step {
     let is_member = shared.info.voters().contains(&peer);
     match body {
         ForwardBody::Refused(refused) => shared.forwarder.writes.refused(cx, &refused),
@@ -78,19 +83,23 @@ pub(super) fn message(
         }
         // Only a member receives the entries that answer these.
         ForwardBody::Attempts(_) | ForwardBody::Fragment(_) | ForwardBody::ReadRequest(_) if !is_member => {}
+        ForwardBody::SnapshotRequest(_) | ForwardBody::SnapshotReply(_) if !is_member => {}
+        ForwardBody::SnapshotRequest(nonce) => role.snapshot_request(shared, cx, peer, nonce),
+        ForwardBody::SnapshotReply(reply) => role.snapshot_reply(shared, cx, peer, reply)?,
         ForwardBody::Attempts(attempts) => role.peer_attempts(shared, cx, peer, attempts),
         ForwardBody::Fragment(fragment) => role.peer_fragment(shared, cx, peer, fragment),
         ForwardBody::ReadRequest(ReadIndex { origin, number, .. }) => {
             role.read_index_request(shared, cx, peer, Tag { origin, number });
         }
     }
+    STAY
 }
 
 /// Ends the calls that cannot go on, and has the role pass the others to the leader.
 pub(super) fn dispatch(role: &mut dyn RoleState, shared: &mut Shared, cx: &mut Context<'_>) {
     shared.forwarder.expire(cx, |cx| shared.ballot.other_leader(cx));
-    if cx.facts.shutting_down {
-        shared.forwarder.writes.reject_unsent(cx, &ProposeError::ShuttingDown);
+    if let Some(error) = closing(shared, cx) {
+        shared.forwarder.writes.reject_unsent(cx, &error);
     }
     role.forward(shared, cx);
 }

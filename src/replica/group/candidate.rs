@@ -96,7 +96,7 @@ impl Candidate {
         shared.observe_ballot(cx, self.failover.ballot().clone());
         // An even newer ballot may have been seen while the outcome was unknown.
         self.ballot_changed(shared, cx)?;
-        if cx.facts.shutting_down {
+        if cx.facts.shutting_down || shared.is_leaving {
             self.hand_over(cx)?;
         }
         STAY

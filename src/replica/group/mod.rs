@@ -11,7 +11,9 @@ mod catch_up;
 mod failover;
 mod follower;
 mod leader;
+mod operations;
 mod peers;
+mod rebuilding;
 mod resigning;
 mod role;
 mod shared;
@@ -121,11 +123,17 @@ impl Replica {
             GroupInput::Expect(uuid) => shared.info.expect_uuid(uuid),
             GroupInput::UseTime => shared.apply.use_time(),
             GroupInput::Deadline(remaining) => shared.apply.set_time_to_deadline(remaining),
+            GroupInput::Leave => {
+                shared.is_leaving = true;
+                self.hand_over(cx);
+            }
+            GroupInput::Abort => operations::abort(role, shared, cx),
+            GroupInput::Rebuild(token) => self.run(cx, |role, shared, cx| operations::rebuild(role, shared, cx, token)),
         }
     }
 
     pub(crate) fn forward_message(&mut self, cx: &mut Context<'_>, peer: NodeId, body: ForwardBody) {
-        calls::message(&mut *self.role, &mut self.shared, cx, peer, body);
+        self.run(cx, |role, shared, cx| calls::message(role, shared, cx, peer, body));
     }
 
     // ZooKeeper and the snapshot store.
@@ -410,6 +418,7 @@ impl Replica {
         }
         self.run(cx, RoleState::process_ready);
         self.run(cx, RoleState::flush);
+        self.run(cx, |role, shared, _| operations::finish_leaving(role, shared));
         // The probe needs no timer of its own, because every poll of the ballot ends here.
         if self.role.error().is_none() {
             self.shared.probe_store(cx);
@@ -547,7 +556,11 @@ impl Replica {
     }
 
     pub(crate) fn may_hold_ballot(&self) -> bool {
-        matches!(self.role.kind(), Role::Successor | Role::Leader | Role::Resigning)
+        self.role.may_hold_ballot()
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.role.error().is_some()
     }
 
     /// Whether [`Self::finish_step`] would only update counters, whose publication is already scheduled.

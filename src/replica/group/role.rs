@@ -14,7 +14,7 @@ use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
 use crate::replica::event::{MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
-use crate::replica::message::{Attempts, Fragment, RaftBytes};
+use crate::replica::message::{Attempts, Fragment, FreshSnapshot, RaftBytes};
 use crate::replica::status::{Role, StoreStatus};
 
 /// A handler's result: stay in the role, or leave it. With `?`, no code of a role runs after it has decided to leave.
@@ -56,7 +56,7 @@ pub(super) enum Transition {
     Deposed,
     /// Like `Deposed`, but first complete a restore that cannot be cancelled, or is too long to repeat.
     FinishRestore(Box<CatchUp>),
-    /// Follow. This node does not hold the ballot.
+    /// Follow, or ask for the snapshot of a rebuild. This node does not hold the ballot.
     Follow,
     /// Vacate the ballot, then follow.
     Resign(Condition),
@@ -115,6 +115,11 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     /// The ballot, if this replica has won it and is not vacating it.
     fn held_ballot(&self) -> Option<&VersionedBallot> {
         None
+    }
+
+    /// Whether the replica holds the ballot, or is taking or vacating it.
+    fn may_hold_ballot(&self) -> bool {
+        matches!(self.kind(), Role::Successor | Role::Leader | Role::Resigning)
     }
 
     /// What to tell peers about the held ballot. `None` invites them to take over.
@@ -261,6 +266,13 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     fn peer_fragment(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, fragment: Fragment) {}
 
     fn read_index_request(&mut self, shared: &Shared, cx: &Context<'_>, from: NodeId, request: Tag) {}
+
+    /// A peer asks for a snapshot to rebuild its state from.
+    fn snapshot_request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {}
+
+    fn snapshot_reply(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, reply: FreshSnapshot) -> Step {
+        STAY
+    }
 
     /// A follower has answered whether it can write to the snapshot store.
     fn store_checked(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, is_writable: bool) {}

@@ -1,8 +1,8 @@
-//! A stopped replica rejects every call until the node is restarted (I6).
+//! A stopped replica rejects every call (I6), until the next join replaces it.
 
 use super::role::{RoleState, Step, STAY};
 use super::shared::{RoleStatus, Shared};
-use crate::error::{GroupError, ProposeError, ReadError};
+use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, Token};
 use crate::replica::status::Role;
@@ -35,6 +35,10 @@ impl RoleState for Stopped {
         shared.forwarder.writes.abandon_attempts(cx);
         shared.forwarder.writes.reject_unsent(cx, &ProposeError::Stopped(self.error.clone()));
         shared.forwarder.reads.reject_all(cx, &ReadError::Stopped(self.error.clone()));
+        shared.rebuild.end(cx, Err(RebuildError::Stopped(self.error.clone())));
+        if shared.info.is_identified() {
+            shared.detector.end_challenges(&shared.info);
+        }
         shared.publish_status(cx, self.status(cx));
         cx.push(Effect::StopGroup(shared.info.number(), self.error.clone()));
     }

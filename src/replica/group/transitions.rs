@@ -13,15 +13,19 @@
 //! ```
 //!
 //! In a cold start, `Starting` can seal directly. A role that holds no ballot stops without resigning. If stored
-//! data is unreadable, `Starting` and `Candidate` go to `AwaitingRepair`, which returns to `Starting` or stops.
+//! data is unreadable, `Starting` and `Candidate` go to `AwaitingRepair`, which returns to `Starting` or stops. During
+//! a rebuild, `Rebuilding` takes the place of `Follower`, and leads to `Starting`.
 
 use std::ops::ControlFlow::Break;
 use std::ops::{Deref, DerefMut};
+
+use bequest_recovery::planted;
 
 use super::awaiting_repair::AwaitingRepair;
 use super::candidate::Candidate;
 use super::follower::Follower;
 use super::leader::Leader;
+use super::rebuilding::Rebuilding;
 use super::resigning::Resigning;
 use super::role::{or_fail, RoleState, Step, Transition, STAY};
 use super::shared::{Condition, Shared};
@@ -59,6 +63,10 @@ impl CurrentRole {
                 self.check_leader(shared, cx)?;
             }
             Transition::Seal(cause) => {
+                // I8: the old state is better than no leader. Its own snapshots must not complete the rebuild.
+                if !planted!(RebuildSurvivesItsSeal) {
+                    shared.rebuild.interrupt(cx, "no other member leads, so this node takes over");
+                }
                 or_fail(shared.drain_before_pass(cx))?;
                 self.leave(shared, cx);
                 self.enter(Candidate::new(shared, cx, cause), shared, cx);
@@ -82,7 +90,10 @@ impl CurrentRole {
             Transition::AwaitRepair(error) if self.held_ballot().is_some() => {
                 self.resign(shared, cx, Condition::Failed(error.clone()), Some(Transition::AwaitRepair(error)));
             }
-            Transition::AwaitRepair(error) => self.enter(AwaitingRepair::new(error), shared, cx),
+            Transition::AwaitRepair(error) => {
+                shared.rebuild.interrupt(cx, &error.to_string());
+                self.enter(AwaitingRepair::new(error), shared, cx);
+            }
             Transition::Fail(error) if self.absorb_failure(&error) => {}
             Transition::Fail(error) if self.held_ballot().is_some() => {
                 self.resign(shared, cx, Condition::Failed(error.clone()), Some(Transition::Stop(error)));
@@ -98,10 +109,12 @@ impl CurrentRole {
     fn follow(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         self.leave(shared, cx);
         shared.reject_batch(cx);
-        if shared.log.is_running() {
-            self.enter(Follower::new(None), shared, cx);
-        } else {
+        if !shared.log.is_running() {
             self.enter(Starting::catching_up(), shared, cx);
+        } else if shared.rebuild.is_running() {
+            self.enter(Rebuilding::new(cx), shared, cx);
+        } else {
+            self.enter(Follower::new(None), shared, cx);
         }
     }
 

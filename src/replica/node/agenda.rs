@@ -35,6 +35,26 @@ impl Agenda {
         if before == Some(plan) {
             return;
         }
+        self.unindex(group, before);
+        match plan {
+            Plan::Tick { at, idle } => {
+                self.timed.insert((at, group));
+                self.idle.extend(idle.map(|idle| (idle, group)));
+            }
+            Plan::Rest { from: _, alone, wakes } => {
+                self.resting.insert(group);
+                self.alone.extend(alone.map(|at| (at, group)));
+                self.waking += usize::from(wakes);
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, group: GroupNumber) {
+        let before = self.plans.remove(&group);
+        self.unindex(group, before);
+    }
+
+    fn unindex(&mut self, group: GroupNumber, before: Option<Plan>) {
         match before {
             None => {}
             Some(Plan::Tick { at, idle }) => {
@@ -49,17 +69,6 @@ impl Agenda {
                     self.alone.remove(&(at, group));
                 }
                 self.waking -= usize::from(wakes);
-            }
-        }
-        match plan {
-            Plan::Tick { at, idle } => {
-                self.timed.insert((at, group));
-                self.idle.extend(idle.map(|idle| (idle, group)));
-            }
-            Plan::Rest { from: _, alone, wakes } => {
-                self.resting.insert(group);
-                self.alone.extend(alone.map(|at| (at, group)));
-                self.waking += usize::from(wakes);
             }
         }
     }

@@ -119,9 +119,10 @@ impl Core {
         while let Some((group, has_members)) = self.env.detailed.pop_first() {
             groups.extend(self.details(group, has_members).map(|details| (group, details)));
         }
-        let Environment { effects, calls, .. } = &mut self.env;
+        let Environment { effects, calls, rebuilds, .. } = &mut self.env;
         let (store_calls, log_memory_used) = (calls.store.take_unsent(), calls.memory.total());
-        Output { effects: std::mem::take(effects), store_calls, groups, wake_at, log_memory_used }
+        let (effects, rebuilds) = (std::mem::take(effects), std::mem::take(rebuilds));
+        Output { effects, store_calls, groups, rebuilds, wake_at, log_memory_used }
     }
 
     fn details(&self, group: GroupNumber, has_members: bool) -> Option<GroupDetails> {
@@ -150,8 +151,10 @@ impl Core {
                 self.registry_news(news);
             }
             Event::Join { group, name, local, applied } => {
-                replicas.insert(Replica::new(env.config.nonce, group, name, local.map(|local| *local), applied));
-                env.facts.groups += 1;
+                // The replica that this one replaces may have challenges to end.
+                self.update_challenges();
+                let replica = Replica::new(self.env.config.nonce, group, name, local.map(|local| *local), applied);
+                self.replicas.insert(&mut self.env, replica);
             }
             Event::Persisted { group, number } => {
                 env.facts.written = env.now;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::agenda::Agenda;
 use super::roster::Roster;
-use crate::error::{ProposeError, ReadError};
+use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::replica::context::plan::Plan;
 use crate::replica::context::{Context, Environment};
 use crate::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
@@ -30,13 +30,28 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    pub(super) fn insert(&mut self, replica: Replica) {
+    /// Adds a replica, in the place of a stopped one of the same name if there is one.
+    pub(super) fn insert(&mut self, env: &mut Environment, replica: Replica) {
         let group = replica.number();
+        match self.roster.named(replica.name()).filter(|old| self.all[old].is_stopped()) {
+            Some(old) => self.remove(env, old),
+            None => env.facts.groups += 1,
+        }
         self.roster.insert(&replica);
         self.agenda.set(group, Plan::Tick { at: Now::default(), idle: None });
         let before = self.all.insert(group, replica);
         assert!(before.is_none(), "group number used twice: {group:?}");
         self.touched.insert(group);
+    }
+
+    /// Whatever still arrives for its number is dropped.
+    fn remove(&mut self, env: &mut Environment, group: GroupNumber) {
+        self.all.remove(&group);
+        self.roster.remove(group);
+        self.agenda.remove(group);
+        self.touched.remove(&group);
+        self.notified.remove(&group);
+        env.calls.memory.forget(group, env.now);
     }
 
     pub(super) fn get(&self, group: GroupNumber) -> Option<&Replica> {
@@ -130,7 +145,10 @@ impl Replicas {
             // These reject a call on a group that is not hosted.
             GroupInput::Submit { token, data, .. } => self.propose(env, group, token, data),
             GroupInput::Query { token, .. } => self.read(env, group, token),
+            GroupInput::Rebuild(token) => env.rebuilds.push((token, Err(RebuildError::Stopped(GroupError::Left)))),
             GroupInput::SetCandidate(_)
+            | GroupInput::Leave
+            | GroupInput::Abort
             | GroupInput::TransferTo(_)
             | GroupInput::Expect(_)
             | GroupInput::UseTime

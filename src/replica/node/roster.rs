@@ -23,6 +23,11 @@ impl Roster {
         self.names.insert(replica.name().to_owned(), replica.number());
     }
 
+    /// Removes a stopped replica, whose name the next one takes.
+    pub(super) fn remove(&mut self, group: GroupNumber) {
+        self.uuids.retain(|_, number| *number != group);
+    }
+
     /// Must be called whenever the replica may have changed.
     pub(super) fn update(&mut self, replica: &mut Replica) {
         let group = replica.number();
@@ -44,6 +49,10 @@ impl Roster {
     /// Returns the group that a znode belongs to.
     pub(super) fn at_path(&self, path: &str) -> Option<GroupNumber> {
         let name = path.strip_prefix(GROUPS)?.strip_prefix('/')?.split('/').next()?;
+        self.named(name)
+    }
+
+    pub(super) fn named(&self, name: &str) -> Option<GroupNumber> {
         self.names.get(name).copied()
     }
 

@@ -90,15 +90,27 @@ impl CatchUp {
         cx: &mut Context<'_>,
         tail: Box<Tail>,
     ) -> Result<Option<Box<Tail>>, GroupError> {
+        let catalog = self.read.take_catalog();
+        if shared.rebuild.floor().is_some_and(|floor| !has_fresh_snapshot(shared, &tail, catalog.as_ref(), floor)) {
+            self.give_up_rebuild(shared, cx, "the leader's snapshot is unreadable");
+            return Ok(None);
+        }
         if tail.snapshot.is_none() {
             return Ok(Some(tail));
         }
         shared.info.ignore_pending_calls();
-        if let Some(catalog) = self.read.take_catalog() {
+        if let Some(catalog) = catalog {
             return self.restore_from_store(shared, cx, tail, &catalog);
         }
         self.restore = Some(Transfer::ZooKeeper(Restore::start(shared, cx, tail)));
         Ok(None)
+    }
+
+    /// Catches up from the old state instead.
+    fn give_up_rebuild(&mut self, shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
+        shared.rebuild.interrupt(cx, cause);
+        self.cancel_restore(shared, cx);
+        self.read.retry_later(cx);
     }
 
     fn restore_from_store(
@@ -205,6 +217,15 @@ impl CatchUp {
                 self.read.release();
             }
         }
+        if shared.rebuild.is_running() {
+            match self.store_status().problem.filter(|_| self.is_cancellable()) {
+                None => shared.rebuild.progressed(cx),
+                Some(problem) if shared.rebuild.is_overdue(cx) => {
+                    self.give_up_rebuild(shared, cx, &format!("the snapshot store is unavailable: {problem}"));
+                }
+                Some(_) => {}
+            }
+        }
         match &mut self.restore {
             Some(restore) => restore.tick(shared, cx),
             None if self.read.retry_at().is_some_and(|at| cx.now >= at) => self.read.start_pass(shared, cx, None),
@@ -303,5 +324,13 @@ impl CatchUp {
 
     pub(super) fn idle_timeout(&self, cx: &Context<'_>) -> Option<Duration> {
         self.is_restoring().then_some(cx.config.election_timeout)
+    }
+}
+
+/// Whether the pass leads to a snapshot at `floor` or later. It falls back to an older one if that is unreadable.
+fn has_fresh_snapshot(shared: &Shared, tail: &Tail, catalog: Option<&Catalog>, floor: u64) -> bool {
+    match catalog {
+        Some(catalog) => Route::for_rebuild(shared, catalog).is_some(),
+        None => tail.snapshot.is_some() && tail.base.index >= floor,
     }
 }

@@ -291,7 +291,8 @@ fn plan(shared: &Shared, authority: Authority) -> Pass {
         version,
         sealed,
         committed: shared.log.verified(),
-        restore: shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from()),
+        restore: shared.rebuild.floor().is_some()
+            || shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from()),
         previous: false,
         certain: false,
     }

@@ -14,8 +14,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::failover::Failover;
 use super::peers;
 use super::role::{RoleState, Step, Timers, Transition, STAY};
-use super::shared::{Condition, Decision, Shared, BACKLOG_BYTES_MAX};
-use crate::replica::context::plan::Again;
+use super::shared::{Shared, BACKLOG_BYTES_MAX};
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::event::{NodeId, Now, ENTRY_MEMORY};
 use crate::replica::message::RaftBytes;
@@ -49,11 +48,7 @@ impl RoleState for Follower {
     }
 
     fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
-        let retry_at = self.tail.retry_at();
-        match shared.detector.next_check(cx, shared.ballot.current()) {
-            Again::At(check) => Timers::at(Some(retry_at.map_or(check, |at| at.min(check)))),
-            Again::Idle(timeout) => Timers { at: retry_at, idle: Some(timeout) },
-        }
+        Failover::timers(shared, cx, self.tail.retry_at())
     }
 
     fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -101,15 +96,7 @@ impl RoleState for Follower {
     }
 
     fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        match Failover::detect(shared, cx) {
-            Decision::Wait => STAY,
-            Decision::Challenge(holder) => {
-                shared.detector.challenge(cx, &shared.info, holder, shared.ballot.current());
-                STAY
-            }
-            Decision::Seal(cause) => Break(Transition::Seal(cause)),
-            Decision::Vacate => Break(Transition::Resign(Condition::LateSeal)),
-        }
+        Failover::watch(shared, cx)
     }
 
     /// If the leader is alive but unreachable, tailing the WAL starts now rather than at the next timer.

@@ -14,6 +14,7 @@ mod reads;
 mod repair;
 mod replication;
 mod snapshot;
+mod snapshot_requests;
 mod snapshot_schedule;
 mod store_failover;
 mod transfer;
@@ -428,6 +429,12 @@ impl RoleState for Leader {
         // The origin repeats a request that finds no room.
         if self.reads.push(cx, &self.appender, Reader::Origin(from, request), index).is_ok() && from != cx.config.node {
             self.replication.expedite(index);
+        }
+    }
+
+    fn snapshot_request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
+        if self.transfer.is_none() {
+            self.snapshotter.request(shared, cx, peer, nonce);
         }
     }
 

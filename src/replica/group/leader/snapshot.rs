@@ -16,9 +16,10 @@ use super::exit::Exit;
 use super::offload::Offloader;
 use super::proposals::propose_no_op;
 use super::repair::ZnodeRepair;
+use super::snapshot_requests::SnapshotRequests;
 use super::snapshot_schedule::Schedule;
 use crate::replica::context::{Context, RoleCall, StorePurpose};
-use crate::replica::event::{Effect, MachineEvent, Now};
+use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::group::shared::{Report, Shared, VersionedBallot};
 use crate::replica::status::{StoreContents, StoreStatus};
 
@@ -33,6 +34,7 @@ pub(super) struct Snapshotter {
     schedule: Schedule,
     offloader: Option<Box<Offloader>>,
     znode_repair: ZnodeRepair,
+    requests: SnapshotRequests,
     elected_at: Now,
 }
 
@@ -42,7 +44,8 @@ impl Snapshotter {
         let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
         let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(cx.now, ballot)));
         let schedule = Schedule::new(bytes_since_snapshot(shared));
-        Self { archive, schedule, offloader, znode_repair: ZnodeRepair::default(), elected_at: cx.now }
+        let (znode_repair, requests) = Default::default();
+        Self { archive, schedule, offloader, znode_repair, requests, elected_at: cx.now }
     }
 
     pub(super) fn wal_segments(&self) -> u64 {
@@ -73,6 +76,17 @@ impl Snapshotter {
         }
     }
 
+    /// Takes a peer's request for a snapshot to rebuild from.
+    pub(super) fn request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
+        let problem = self.store_problem().or(self.problem(cx)).map(str::to_owned);
+        self.requests.received(shared, cx, (peer, nonce), self.state_index(shared), problem);
+    }
+
+    /// The index of the newest published state. With a store, the manifest may be further, by its log.
+    fn state_index(&self, shared: &Shared) -> u64 {
+        self.archive.catalog().map_or(shared.snapshots.newest().index, |catalog| catalog.snapshot().end.index)
+    }
+
     /// If this node cannot write to the store: the size of the largest object that waits for it.
     pub(super) fn unwritable_bytes(&self, shared: &Shared, now: Now) -> Option<u64> {
         self.offloader.as_ref()?.unwritable_bytes(shared, now, self.schedule.wal_is_full(shared, &self.archive))
@@ -93,7 +107,10 @@ impl Snapshotter {
 
     pub(super) fn is_idle(&self, cx: &Context<'_>) -> bool {
         let offloader_is_idle = self.offloader.as_ref().is_none_or(|offloader| offloader.is_idle(cx.now));
-        self.may_start(cx) && offloader_is_idle && self.znode_repair.cause().is_none()
+        self.may_start(cx)
+            && offloader_is_idle
+            && self.znode_repair.cause().is_none()
+            && self.requests.floor().is_none()
     }
 
     fn may_start(&self, cx: &Context<'_>) -> bool {
@@ -124,10 +141,14 @@ impl Snapshotter {
     /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
         let (group, is_full) = (shared.info.number(), self.schedule.wal_is_full(shared, &self.archive));
-        let mut is_wanted = self.znode_repair.cause().is_some();
+        let is_requested = self.requests.floor().is_some_and(|floor| index >= floor);
+        let mut is_wanted = self.znode_repair.cause().is_some() || (is_requested && self.offloader.is_none());
         let mut floor = shared.snapshots.newest().index;
         if let Some(offloader) = &mut self.offloader {
             offloader.review(shared, cx, &self.archive);
+            if is_requested {
+                offloader.require_snapshot();
+            }
             (is_wanted, floor) = (is_wanted || offloader.wants_publication(cx.now), offloader.floor(shared));
         }
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
@@ -270,6 +291,7 @@ impl Snapshotter {
                     self.schedule.published(bytes_since_snapshot(shared));
                     self.offloader.iter_mut().for_each(|offloader| offloader.published());
                     self.znode_repair.published();
+                    self.requests.published(shared, cx, self.state_index(shared));
                     shared.store_transfers.clear();
                     shared.compact(cx);
                 }

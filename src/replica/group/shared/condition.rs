@@ -70,6 +70,8 @@ pub(crate) enum Condition {
     StoreUnavailable(String),
     #[error("waiting for a leader to replace unreadable data: {0}; if no node has the state, put the data back or restore a backup")]
     AwaitingRepair(String),
+    #[error("rebuilding the state from a snapshot of the leader")]
+    Rebuilding,
     #[error(transparent)]
     TakingOver(Cause),
     #[error("seal refused by zookeeper: path={path} reason={reason:?}")]

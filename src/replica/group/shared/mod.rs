@@ -14,6 +14,7 @@ mod info;
 mod local_log;
 mod peer_reports;
 mod placement;
+mod rebuild;
 mod repair_wait;
 mod report;
 mod reporter;
@@ -47,6 +48,7 @@ use local_log::LocalLog;
 pub(super) use local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
 use peer_reports::PeerReports;
 use placement::PlacementHistory;
+use rebuild::Rebuild;
 pub(super) use repair_wait::RepairWait;
 use report::Findings;
 pub(crate) use report::Report;
@@ -76,6 +78,9 @@ pub(crate) struct Shared {
     pub(super) snapshots: SnapshotState,
     pub(super) findings: Findings,
     pub(super) repair_wait: Option<RepairWait>,
+    pub(super) rebuild: Rebuild,
+    /// The replica accepts no more writes, and stops as soon as it can.
+    pub(super) is_leaving: bool,
     pub(super) store_probe: StoreProbe,
     pub(super) store_transfers: StoreTransfers,
     pub(super) placement: PlacementHistory,
@@ -101,6 +106,8 @@ impl Shared {
             snapshots: SnapshotState::default(),
             findings: Findings::default(),
             repair_wait: None,
+            rebuild: Rebuild::default(),
+            is_leaving: false,
             store_probe: StoreProbe::default(),
             store_transfers: StoreTransfers::default(),
             placement: PlacementHistory::default(),
@@ -284,7 +291,7 @@ impl Shared {
 
     /// Only members seal. The seal compares the version of the ballot that the members were read from.
     pub(super) fn may_lead(&self, cx: &Context<'_>) -> bool {
-        self.info.is_member(cx) && self.apply.ready_to_lead() && !cx.facts.shutting_down
+        self.info.is_member(cx) && self.apply.ready_to_lead() && !cx.facts.shutting_down && !self.is_leaving
     }
 
     /// Whether this replica could take over at once and serve.

@@ -139,6 +139,7 @@ impl StoreRestore {
             (MachineEvent::Restored { restore }, Stage::Installing { id, end }) if restore == id => {
                 shared.apply.restored(end.index);
                 shared.apply.replayed_to(end);
+                shared.rebuild.restored(cx, end.index);
                 self.stage = Stage::Replaying { position: end, is_verified: true };
             }
             (

@@ -25,6 +25,9 @@ pub(crate) struct Route {
 impl Route {
     /// Returns the shortest route without an object that is known to be unreadable, or else such an object.
     pub(crate) fn choose(shared: &Shared, catalog: &Catalog, tail: &Tail) -> Result<Self, BadObject> {
+        if let Some(route) = Self::for_rebuild(shared, catalog).filter(|_| !planted!(RebuildKeepsTheState)) {
+            return Ok(route);
+        }
         let from_state = state_position(shared, tail).and_then(|position| {
             Some(Self { origin: Origin::State(position), logs: catalog.logs_after(position.index)?.to_vec() })
         });
@@ -45,6 +48,14 @@ impl Route {
             };
         }
         Err(first_defect.expect("a catalog has a snapshot"))
+    }
+
+    /// The route from the snapshot that a rebuild has asked for, unless it is known to be unreadable.
+    pub(crate) fn for_rebuild(shared: &Shared, catalog: &Catalog) -> Option<Self> {
+        let (floor, snapshot) = (shared.rebuild.floor()?, catalog.snapshot());
+        let route = Self { origin: Origin::Snapshot(*snapshot), logs: catalog.route(snapshot).to_vec() };
+        let is_readable = route.extents().all(|extent| shared.snapshots.bad_object(extent).is_none());
+        (snapshot.end.index >= floor && is_readable).then_some(route)
     }
 
     /// Whether the state already is where the route ends, or further.

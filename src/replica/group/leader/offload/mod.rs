@@ -63,7 +63,7 @@ pub(super) struct Offloader {
 /// What the newest manifests ask for, whatever the size of the WAL.
 #[derive(Clone, Copy, Debug, Default)]
 struct Needs {
-    /// There is no catalog yet, or it names an unreadable object.
+    /// There is no catalog yet, it names an unreadable object, or a peer has asked for a snapshot.
     snapshot: bool,
     /// The previous snapshot still occupies ZooKeeper, or names an unreadable object.
     publication: bool,
@@ -100,6 +100,11 @@ impl Offloader {
             None if self.snapshot_failures > PROMPT_RETRIES => false,
             None => (self.needs.snapshot || self.needs.publication) && self.may_retry_snapshot(now),
         }
+    }
+
+    /// Makes a snapshot due until the next publication, however little log there is.
+    pub(super) fn require_snapshot(&mut self) {
+        self.needs.snapshot = true;
     }
 
     /// Starts the uploads for a manifest at `index` or later. Returns whether they will lead to one.

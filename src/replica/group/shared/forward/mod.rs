@@ -9,6 +9,8 @@ mod writes;
 
 use std::time::Duration;
 
+use bequest_recovery::planted;
+
 use crate::error::{Leader, ProposeError, ReadError};
 use crate::replica::context::Context;
 use crate::replica::event::{GroupNumber, Now};
@@ -27,7 +29,7 @@ pub(crate) struct Forwarder {
 impl Forwarder {
     /// `nonce` is the process's. With the group's number, it identifies this replica among all that ever existed.
     pub(super) fn new(nonce: u64, group: GroupNumber) -> Self {
-        let origin = nonce ^ (u64::from(group.0) << 32);
+        let origin = if planted!(RejoinKeepsItsTags) { nonce } else { nonce ^ (u64::from(group.0) << 32) };
         Self { writes: ForwardedWrites::new(origin), reads: ForwardedReads::new(origin), next_deadline: None }
     }
 

@@ -1,0 +1,176 @@
+//! The replicas that a node has started, by group name. Only one call at a time may start or stop that of a name.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bequest_recovery::record::Uuid;
+use crossbeam_channel::RecvTimeoutError;
+use tokio::sync::{oneshot, watch, Notify};
+
+use crate::driver::apply::Ended;
+use crate::driver::event_loop::call::Call;
+use crate::driver::event_loop::inputs::Calls;
+use crate::driver::monitor::health::Observations;
+use crate::driver::runtime;
+use crate::driver::sync::lock;
+use crate::error::GroupError;
+use crate::replica::event::GroupNumber;
+use crate::replica::input::GroupInput;
+use crate::replica::status::Role;
+
+/// Time allowed for a leadership transfer. After it the replica stops as in a crash.
+const LEAVE_LIMIT: Duration = Duration::from_secs(5);
+/// How long one blocking task waits for a state machine. One that hangs must not block the runtime's shutdown.
+const MACHINE_WAIT: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct Replicas {
+    state: Mutex<State>,
+    unreserved: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    reserved: HashSet<String>,
+    latest: HashMap<String, Replica>,
+    last_number: u32,
+}
+
+/// The latest replica of a name, as far as its join has come.
+#[derive(Clone)]
+struct Replica {
+    number: GroupNumber,
+    /// The position of the name among those that were joined, from 1.
+    ordinal: u32,
+    machine: Option<Ended>,
+    /// Set once the event loop has been given the replica.
+    status: Option<watch::Receiver<Observations>>,
+    /// Its join has returned a handle, and it has not been asked to leave.
+    is_joined: bool,
+}
+
+/// The exclusive right to start or stop the replica of a name.
+pub(super) struct Reserved {
+    replicas: Arc<Replicas>,
+    pub(super) name: String,
+}
+
+impl Replicas {
+    /// Returns `None` if another call has the name.
+    pub(super) fn try_reserve(self: &Arc<Self>, name: &str) -> Option<Reserved> {
+        let is_free = lock(&self.state).reserved.insert(name.to_owned());
+        is_free.then(|| Reserved { replicas: self.clone(), name: name.to_owned() })
+    }
+
+    pub(super) async fn reserve(self: &Arc<Self>, name: &str) -> Reserved {
+        loop {
+            let unreserved = self.unreserved.notified();
+            if let Some(reserved) = self.try_reserve(name) {
+                return reserved;
+            }
+            unreserved.await;
+        }
+    }
+
+    /// Takes the channels that close when the state machines have been dropped.
+    pub(super) fn take_machines(&self) -> Vec<Ended> {
+        lock(&self.state).latest.values_mut().filter_map(|replica| replica.machine.take()).collect()
+    }
+
+    /// The groups that were deleted while they had a replica here.
+    pub(super) fn deleted(&self) -> Vec<(String, Uuid)> {
+        let deleted = |replica: &Replica| match replica.cause()? {
+            GroupError::Deleted { name, uuid } => Some((name, uuid)),
+            _ => None,
+        };
+        lock(&self.state).latest.values().filter_map(deleted).collect()
+    }
+}
+
+impl Replica {
+    fn cause(&self) -> Option<GroupError> {
+        self.status.as_ref()?.borrow().health().status.stopped
+    }
+}
+
+impl Reserved {
+    /// Whether the name has a replica that runs, and that a caller has a handle to.
+    pub(super) fn is_in_use(&self) -> bool {
+        let runs = |status: &watch::Receiver<Observations>| status.borrow().role() != Role::Stopped;
+        self.update(|replica| replica.is_joined && replica.status.as_ref().is_some_and(runs)).unwrap_or(false)
+    }
+
+    /// Why the replica has stopped, if it has.
+    pub(super) fn cause(&self) -> Option<GroupError> {
+        self.update(|replica| replica.cause())?
+    }
+
+    /// Replaces the name's [stopped](Self::stop) replica, if any. Returns the new one's number and its ordinal.
+    ///
+    /// Numbers are never reused, so nothing that is still on its way to the old replica can reach the new one.
+    pub(super) fn begin(&self) -> (GroupNumber, u32) {
+        let mut state = lock(&self.replicas.state);
+        state.last_number += 1;
+        let number = GroupNumber(state.last_number);
+        let ordinal = state.latest.get(&self.name).map_or(state.latest.len() as u32 + 1, |old| old.ordinal);
+        let replica = Replica { number, ordinal, machine: None, status: None, is_joined: false };
+        state.latest.insert(self.name.clone(), replica);
+        (number, ordinal)
+    }
+
+    pub(super) fn machine_started(&self, ended: Ended) {
+        self.update(|replica| replica.machine = Some(ended));
+    }
+
+    pub(super) fn replica_started(&self, status: watch::Receiver<Observations>) {
+        self.update(|replica| replica.status = Some(status));
+    }
+
+    pub(super) fn joined(&self) {
+        self.update(|replica| replica.is_joined = true);
+    }
+
+    /// Stops the name's replica, and returns whether there is one. If this is cancelled, the next call completes it.
+    ///
+    /// On return, the state machine has been dropped and the local log has every write of the replica. The leader
+    /// relies on that: the node's incarnation is unchanged, so what the old replica acknowledged still counts (I4).
+    pub(super) async fn stop(&self, calls: &Calls) -> bool {
+        let leaving = self.update(|replica| {
+            replica.is_joined = false;
+            replica.clone()
+        });
+        let Some(Replica { number: group, machine, status, .. }) = leaving else { return false };
+        // If the event loop has ended, the sends fail and the channels are closed.
+        if let Some(mut status) = status {
+            let is_stopped = |seen: &Observations| seen.role() == Role::Stopped;
+            calls.send(Call::Control { group, input: GroupInput::Leave });
+            if runtime::timeout(LEAVE_LIMIT, status.wait_for(is_stopped)).await.is_err() {
+                tracing::warn!(group = self.name, limit = ?LEAVE_LIMIT, "graceful leave timed out, stopping immediately");
+                calls.send(Call::Control { group, input: GroupInput::Abort });
+                drop(status.wait_for(is_stopped).await);
+            }
+            let (answer, written) = oneshot::channel();
+            calls.send(Call::Release { group, answer });
+            drop(written.await);
+        }
+        while let Some(ended) = machine.clone() {
+            let waited = runtime::spawn_blocking(move || ended.recv_timeout(MACHINE_WAIT)).await;
+            if !matches!(waited, Ok(Err(RecvTimeoutError::Timeout))) {
+                break;
+            }
+        }
+        true
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut Replica) -> T) -> Option<T> {
+        lock(&self.replicas.state).latest.get_mut(&self.name).map(change)
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        lock(&self.replicas.state).reserved.remove(&self.name);
+        self.replicas.unreserved.notify_waiters();
+    }
+}

@@ -1,0 +1,71 @@
+//! What an operator can ask of one replica: to leave its group, or to rebuild its state.
+//!
+//! A replica that has left is stopped. The next join replaces it with a new one under a new group number, so late
+//! replies and forwarding tags of the old one match nothing. To its peers and to ZooKeeper, that is a node that was
+//! silent for a while: the local log still has everything that the old replica acknowledged.
+
+use std::ops::ControlFlow::Break;
+
+use super::role::{RoleState, Step, Transition, STAY};
+use super::shared::Shared;
+use super::transitions::CurrentRole;
+use crate::error::{GroupError, RebuildError};
+use crate::replica::context::Context;
+use crate::replica::event::{NodeId, Token};
+use crate::replica::status::Role;
+
+/// Stops a replica that is leaving, once it holds no ballot and knows the outcome of its forwarded writes.
+pub(super) fn finish_leaving(role: &dyn RoleState, shared: &Shared) -> Step {
+    let is_drained = !role.may_hold_ballot() && !shared.forwarder.writes.has_open_attempts();
+    if shared.is_leaving && is_drained {
+        return Break(Transition::Fail(GroupError::Left));
+    }
+    STAY
+}
+
+/// Stops a replica without waiting for anything. Its ballot may stay behind, as after a crash.
+pub(super) fn abort(role: &mut CurrentRole, shared: &mut Shared, cx: &mut Context<'_>) {
+    // A leader answers its callers, and sends one attempt to vacate the ballot.
+    role.advance(shared, cx, Break(Transition::Fail(GroupError::Left)));
+    if role.error().is_none() {
+        role.advance(shared, cx, Break(Transition::Stop(GroupError::Left)));
+    }
+}
+
+/// Starts a rebuild, or refuses it without any change.
+pub(super) fn rebuild(role: &mut dyn RoleState, shared: &mut Shared, cx: &mut Context<'_>, token: Token) -> Step {
+    let source = match source(role, shared, cx) {
+        Ok(source) => source,
+        Err(error) => {
+            cx.rebuild_ended(token, Err(error));
+            return STAY;
+        }
+    };
+    shared.rebuild.begin(cx, token);
+    if role.leads() {
+        role.transfer_to(shared, cx, source);
+        return STAY;
+    }
+    Break(Transition::Follow)
+}
+
+/// The peer that leads, or that is to take over.
+fn source(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Result<NodeId, RebuildError> {
+    if let Some(error) = role.error() {
+        return Err(RebuildError::Stopped(error.clone()));
+    }
+    if cx.facts.shutting_down {
+        return Err(RebuildError::ShuttingDown);
+    }
+    if shared.rebuild.is_running() || shared.is_leaving || !role.is_steady() {
+        return Err(RebuildError::Busy);
+    }
+    let mut peers = shared.standbys(cx);
+    let engine = shared.log.engine();
+    let source = match role.kind() {
+        Role::Leader => engine.most_caught_up(peers).filter(|(_, sent)| *sent > 0).map(|(peer, _)| peer),
+        Role::Follower => shared.ballot.other_leader(cx).and_then(|leader| peers.find(|peer| *peer == leader.node)),
+        _ => return Err(RebuildError::Busy),
+    };
+    source.ok_or(RebuildError::NoPeer)
+}

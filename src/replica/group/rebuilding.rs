@@ -1,0 +1,97 @@
+//! A replica whose state is suspect waits for a fresh snapshot from the leader. `shared/rebuild.rs` has all steps.
+//!
+//! It takes no entries meanwhile. The snapshot is therefore ahead of its state, whose index never goes back (I5). It
+//! still watches the leader, and takes over with its old state if that fails.
+
+use std::ops::ControlFlow::Break;
+use std::time::Duration;
+
+use bequest_recovery::planted;
+
+use super::failover::Failover;
+use super::role::{RoleState, Step, Timers, Transition, STAY};
+use super::shared::{Condition, Shared};
+use crate::replica::context::Context;
+use crate::replica::event::{NodeId, Now};
+use crate::replica::message::{ForwardBody, FreshSnapshot};
+use crate::replica::status::Role;
+
+/// The request is repeated, because a message may be lost and a new leader does not know of it.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(super) struct Rebuilding {
+    /// Tells the answers to this request from those to an earlier one.
+    nonce: u64,
+    request_at: Now,
+    /// Why the leader's snapshot does not advance.
+    problem: Option<String>,
+}
+
+impl Rebuilding {
+    pub(super) fn new(cx: &mut Context<'_>) -> Self {
+        Self { nonce: cx.random.next(), request_at: cx.now, problem: None }
+    }
+
+    fn request(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        self.request_at = cx.now + REQUEST_INTERVAL;
+        if let Some(leader) = shared.ballot.other_leader(cx) {
+            shared.info.forward(cx, leader.node, ForwardBody::SnapshotRequest(self.nonce));
+        }
+    }
+}
+
+impl RoleState for Rebuilding {
+    fn kind(&self) -> Role {
+        Role::Birth
+    }
+
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        shared.status.set_condition(Condition::Rebuilding);
+        shared.rebuild.progressed(cx);
+        self.request(shared, cx);
+    }
+
+    fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
+        Failover::timers(shared, cx, Some(self.request_at))
+    }
+
+    fn is_blocked(&self, _: &Shared, _: &Context<'_>) -> bool {
+        false
+    }
+
+    fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.check_leader(shared, cx)?;
+        if shared.rebuild.is_overdue(cx) {
+            let silent = "the leader does not answer the request for a snapshot, or runs an older release";
+            shared.rebuild.interrupt(cx, self.problem.as_deref().unwrap_or(silent));
+            shared.status.clear_condition();
+            return Break(Transition::Follow);
+        }
+        if cx.now >= self.request_at {
+            self.request(shared, cx);
+        }
+        STAY
+    }
+
+    fn ballot_changed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        self.check_leader(shared, cx)
+    }
+
+    fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        Failover::watch(shared, cx)
+    }
+
+    fn snapshot_reply(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, reply: FreshSnapshot) -> Step {
+        if reply.nonce != self.nonce && !planted!(AnySnapshotIsFresh) {
+            return STAY;
+        }
+        self.problem = reply.problem.map(|problem| format!("node {} cannot publish a snapshot: {problem}", peer.0));
+        if self.problem.is_none() {
+            shared.rebuild.progressed(cx);
+        }
+        let Some(index) = reply.index else { return STAY };
+        shared.rebuild.published(index);
+        Break(Transition::CatchUp)
+    }
+}
