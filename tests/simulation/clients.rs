@@ -411,6 +411,8 @@ impl World {
                     self.counts.add("lease expired", expired as u64);
                 }
                 Output::Deadline(remaining) => self.tell_group(pid, group, GroupInput::Deadline(remaining)),
+                Output::Report(report) => self.report_machine(pid, group, report),
+                Output::Upgraded { version, index } => self.version_reached(pid, group, version, index),
                 Output::Took(_) => {}
                 Output::Write(state) => {
                     if let Some(disk) = self.disk(pid) {

@@ -43,6 +43,9 @@ impl World {
             _ => "healed later",
         });
         self.must_converge();
+        if self.mix.has_releases {
+            self.must_upgrade();
+        }
         if self.mix.site_distance > 0 {
             self.must_settle();
         }

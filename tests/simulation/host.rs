@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bequest::apply::{Answer, Applier};
 use bequest::replica::event::{Apply, MachineEvent, Token};
-use bequest::replica::input::TICK_INTERVAL;
+use bequest::replica::input::{MachineReport, TICK_INTERVAL};
 use bytes::Bytes;
 
 use crate::ledger::Accounts;
 use crate::machine::{self, Lists, State, Took, Window};
+use crate::service::VERSION_MAX;
 use crate::timeline::Advance;
 
 /// Work for the machine.
@@ -35,6 +36,8 @@ pub enum Output {
     Took(Took),
     Advance(Advance),
     Deadline(Option<Duration>),
+    Report(MachineReport),
+    Upgraded { version: u32, index: u64 },
     Write(State),
     Restored,
 }
@@ -56,19 +59,24 @@ pub struct Host {
     restore: Option<(u64, Vec<Bytes>)>,
     /// As last reported to the core.
     time_to_deadline: Option<Duration>,
+    version: u32,
 }
 
 impl Host {
-    /// Opens the machine on what the disk has.
-    pub fn new(durable: bool, uses_time: bool, disk: &State) -> Self {
-        let (machine, window) = Lists::new(durable, uses_time, disk);
-        let applier = Applier::recover(Box::new(machine)).expect("the machine's own state is whole");
-        Self { applier, window, jobs: VecDeque::new(), upload: None, restore: None, time_to_deadline: None }
+    /// Opens the machine on what the disk has. That of a `release` supports versions up to it, and records digests.
+    pub fn new(durable: bool, uses_time: bool, release: Option<u32>, disk: &State) -> Self {
+        let (machine, window) = Lists::new(durable, uses_time, release.unwrap_or(VERSION_MAX), disk);
+        let mut applier = Applier::recover(Box::new(machine)).expect("the machine's own state is whole");
+        if release.is_some() {
+            applier.record_digests();
+        }
+        let version = applier.version();
+        Self { applier, window, jobs: VecDeque::new(), upload: None, restore: None, time_to_deadline: None, version }
     }
 
     /// A volatile machine that has restored this snapshot.
     pub fn restored(uses_time: bool, chunks: Vec<Bytes>, applied: u64) -> Self {
-        let mut host = Self { restore: Some((0, chunks)), ..Self::new(false, uses_time, &State::default()) };
+        let mut host = Self { restore: Some((0, chunks)), ..Self::new(false, uses_time, None, &State::default()) };
         host.finish(0, applied);
         host
     }
@@ -81,6 +89,23 @@ impl Host {
     /// The index that a snapshot would have now.
     pub fn snapshot_index(&mut self) -> u64 {
         self.applier.snapshot().expect("the machine gives a view").applied()
+    }
+
+    pub fn version(&self) -> u32 {
+        self.applier.version()
+    }
+
+    pub fn version_max(&self) -> u32 {
+        *self.applier.supported_versions().end()
+    }
+
+    /// What the core is told at the join.
+    pub fn versions(&self) -> [MachineReport; 2] {
+        [MachineReport::Supports(self.applier.supported_versions()), MachineReport::Version(self.version)]
+    }
+
+    pub fn spoil_next_answer(&mut self) {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).spoils_answer = true;
     }
 
     pub fn has_deadline(&self) -> bool {
@@ -158,7 +183,12 @@ impl Host {
             _ => unreachable!("only these were added"),
         });
         all.extend(window.committed.take().map(Output::Write));
+        all.extend(window.upgrades.drain(..).map(|(version, index)| Output::Upgraded { version, index }));
         all.append(&mut output);
+        if std::mem::replace(&mut self.version, self.applier.version()) != self.version {
+            all.push(Output::Report(MachineReport::Version(self.version)));
+        }
+        all.extend(self.applier.take_digests(1).map(|digests| Output::Report(MachineReport::Digests(digests))));
         all
     }
 

@@ -1,6 +1,7 @@
 //! The state machine under test: lists of values by key, so that twice, lost and out of order all show, and accounts.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ pub const KEYS: u64 = 7;
 const EVERYTHING: u64 = u64::MAX;
 // Where a key is expected in a snapshot: the leases.
 const LEASES: u64 = u64::MAX - 1;
+// Where a key is expected in a snapshot: the number of upgrades.
+const UPGRADES: u64 = u64::MAX - 2;
 
 /// Expiries in group time, by the value that granted them.
 type Leases = BTreeMap<u64, Duration>;
@@ -28,6 +31,7 @@ pub struct State {
     pub lists: BTreeMap<u64, Vec<u64>>,
     pub accounts: Accounts,
     pub leases: Leases,
+    pub upgrades: u64,
     pub rows: BTreeMap<Bytes, Bytes>,
 }
 
@@ -45,6 +49,10 @@ pub struct Window {
     /// Effects since they were taken last.
     pub took: Vec<Took>,
     pub advances: Vec<Advance>,
+    /// Versions reached, with their indexes.
+    pub upgrades: Vec<(u32, u64)>,
+    /// Makes the next answer differ from the other replicas'.
+    pub spoils_answer: bool,
     /// The durable state to be written, if a batch ended since it was taken last.
     pub committed: Option<State>,
     /// Whether the machine says that it is ready to lead.
@@ -57,6 +65,9 @@ pub struct Lists {
     state: State,
     durable: bool,
     uses_time: bool,
+    version_max: u32,
+    /// The last index that the library has applied.
+    index: std::cell::Cell<u64>,
     /// Not stored, because the library repeats it before each command.
     now: Duration,
     window: Arc<Mutex<Window>>,
@@ -109,10 +120,14 @@ pub fn listed(answer: &[u8]) -> Vec<u64> {
 
 impl Lists {
     /// A machine on what the disk holds; a volatile one begins with nothing.
-    pub fn new(durable: bool, uses_time: bool, disk: &State) -> (Self, Arc<Mutex<Window>>) {
+    pub fn new(durable: bool, uses_time: bool, version_max: u32, disk: &State) -> (Self, Arc<Mutex<Window>>) {
         let window = Arc::new(Mutex::new(Window { ready: true, ..Window::default() }));
         let state = if durable { disk.clone() } else { State::default() };
-        (Self { state, durable, uses_time, now: Duration::ZERO, window: Arc::clone(&window) }, window)
+        let index = state.applied.into();
+        (
+            Self { state, durable, uses_time, version_max, index, now: Duration::ZERO, window: Arc::clone(&window) },
+            window,
+        )
     }
 
     fn window(&self) -> std::sync::MutexGuard<'_, Window> {
@@ -139,7 +154,25 @@ impl StateMachine for Lists {
             None => self.state.lists.entry(key).or_default().push(value),
         }
         self.window().took.push(Took { index, key, value });
-        Bytes::copy_from_slice(&index.to_le_bytes())
+        let is_spoiled = std::mem::take(&mut self.window().spoils_answer);
+        bytes_of(&[index, 0][..1 + usize::from(is_spoiled)])
+    }
+
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        1..=self.version_max
+    }
+
+    fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {
+        self.state.upgrades += 1;
+        assert_eq!(u64::from(version), self.state.upgrades + 1, "I4: an upgrade is repeated or skipped");
+        self.window().upgrades.push((version, self.index.get() + 1));
+        Ok(())
+    }
+
+    fn state_digest(&self, index: u64) -> Option<u64> {
+        self.index.set(index);
+        let State { lists, leases, upgrades, .. } = &self.state;
+        Some(lists.values().filter_map(|list| list.last()).sum::<u64>() ^ (leases.len() as u64) << 32 ^ upgrades << 56)
     }
 
     fn uses_time(&self) -> bool {
@@ -191,7 +224,12 @@ impl StateMachine for Lists {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
-        Ok(Box::new(View(self.state.lists.clone(), self.state.accounts, self.state.leases.clone())))
+        Ok(Box::new(View(
+            self.state.lists.clone(),
+            self.state.accounts,
+            self.state.leases.clone(),
+            self.state.upgrades,
+        )))
     }
 
     fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
@@ -200,6 +238,7 @@ impl StateMachine for Lists {
             lists: BTreeMap::new(),
             accounts: Accounts::default(),
             leases: Leases::new(),
+            upgrades: 0,
         }))
     }
 
@@ -212,7 +251,7 @@ fn bytes_of(numbers: &[u64]) -> Bytes {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>().into()
 }
 
-struct View(BTreeMap<u64, Vec<u64>>, Accounts, Leases);
+struct View(BTreeMap<u64, Vec<u64>>, Accounts, Leases, u64);
 
 // Values of one list in one chunk: small enough for many chunks, and an unchanged part of a list is an unchanged chunk.
 const CHUNK_VALUES: usize = 16;
@@ -229,6 +268,9 @@ impl Snapshot for View {
             let leases = self.2.iter().flat_map(|(value, expiry)| [*value, expiry.as_nanos() as u64]);
             chunk(bytes_of(&Vec::from_iter([LEASES, 0].into_iter().chain(leases))))?;
         }
+        if self.3 > 0 {
+            chunk(bytes_of(&[UPGRADES, self.3]))?;
+        }
         if self.1.untouched() {
             return Ok(());
         }
@@ -241,6 +283,7 @@ struct Incoming<'a> {
     lists: BTreeMap<u64, Vec<u64>>,
     accounts: Accounts,
     leases: Leases,
+    upgrades: u64,
 }
 
 impl Restore for Incoming<'_> {
@@ -248,6 +291,10 @@ impl Restore for Incoming<'_> {
         let (Some(key), Some(from)) = (number(&chunk, 0), number(&chunk, 8)) else {
             return Err(MachineError::new("chunk cut short"));
         };
+        if key == UPGRADES {
+            self.upgrades = from;
+            return Ok(());
+        }
         if key == LEASES {
             self.leases = listed(&chunk[16..]).chunks(2).map(|pair| (pair[0], Duration::from_nanos(pair[1]))).collect();
             return Ok(());
@@ -269,7 +316,15 @@ impl Restore for Incoming<'_> {
     fn finish(self: Box<Self>, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
         let machine = self.machine;
         let rows = rows.iter().cloned().collect();
-        machine.state = State { applied, lists: self.lists, accounts: self.accounts, leases: self.leases, rows };
+        machine.state = State {
+            applied,
+            lists: self.lists,
+            accounts: self.accounts,
+            leases: self.leases,
+            upgrades: self.upgrades,
+            rows,
+        };
+        machine.index.set(applied);
         if machine.durable {
             let state = machine.state.clone();
             machine.window().committed = Some(state);

@@ -46,6 +46,7 @@ mod process;
 mod replayed;
 mod scenarios;
 mod schedules;
+mod service;
 mod sessions;
 mod shrink;
 mod shrunk;

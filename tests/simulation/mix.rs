@@ -170,6 +170,8 @@ pub struct Mix {
     pub uses_released_calls: bool,
     /// Whether every command grants a lease in group time. The mix must not make clocks run fast then.
     pub uses_time: bool,
+    /// Whether nodes restart with newer releases of the service, and replicas exchange reports and digests.
+    pub has_releases: bool,
     /// If set, a third of the commands exceed this size and are logged in parts.
     pub entry_bytes_max: Option<usize>,
     /// Groups are created with this store, unless there are administrators, who move group 0 to it.

@@ -31,6 +31,8 @@ pub struct Network {
     pub dark: BTreeMap<Place, Micros>,
     /// Nodes that advertise no optional feature, like release 0.1.0.
     pub without_features: BTreeSet<u64>,
+    /// Every message is lost, while the links stay up.
+    pub loses_everything: bool,
 }
 
 /// One process' side of its links.
@@ -216,7 +218,7 @@ impl World {
             self.struck(blow, pid);
         }
         let Some(end) = self.processes.get_mut(&pid).and_then(|process| process.ends.up.get_mut(&peer)) else { return };
-        if dropped {
+        if dropped || self.network.loses_everything {
             self.counts.one("message dropped");
             return;
         }

@@ -117,8 +117,10 @@ impl World {
         let mut roll = self.roll(Part::Births(place));
         let config = self.config(&mut roll, place, disk.written.identity);
         let nonce = config.nonce;
-        let hosts =
-            (0..self.groups.len()).map(|group| Host::new(self.durable, self.mix.uses_time, &disk.group(group).machine));
+        let host = |group| {
+            Host::new(self.durable, self.mix.uses_time, self.installed_release(place.node), &disk.group(group).machine)
+        };
+        let hosts = (0..self.groups.len()).map(host);
         let replicas: Vec<Replica> = hosts.map(Replica::new).collect();
         let window = [4, 16, 128][roll.random_range(0..3)];
         let create = if self.mix.uses_released_calls { compat::create } else { Core::with_options };
@@ -172,6 +174,7 @@ impl World {
         options.lead_near_zookeeper = self.mix.lead_near_zookeeper && !self.network.without_features.contains(&node);
         options.early_snapshot_interval = self.mix.early_snapshots.map(Duration::from_micros);
         options.early_snapshot_floor_bytes = 16 << 10;
+        options.replica_reports = self.mix.has_releases;
         options.log_memory = self.mix.log_memory;
         options.has_store_client = self.mix.store.is_some();
         options.entry_bytes_max = self.mix.entry_bytes_max;
@@ -226,6 +229,7 @@ impl World {
             pid,
             Event::Join { group: number(group), name: genesis::name(group), local: local.map(Box::new), applied },
         );
+        self.report_versions(pid, group);
         if self.mix.uses_time {
             self.tell_group(pid, group, GroupInput::UseTime);
         }
@@ -281,8 +285,9 @@ impl World {
         let Output { effects, store_calls, groups, wake_at, .. } = if self.mix.uses_released_calls {
             compat::handle(&mut process.core, now, inputs, self.groups.len())
         } else {
-            // A store's state changes without a status.
-            let inspected = (0..self.groups.len()).filter(|_| self.mix.store.is_some()).map(number);
+            // A store's state and the version change without a status.
+            let inspected =
+                (0..self.groups.len()).filter(|_| self.mix.store.is_some() || self.mix.has_releases).map(number);
             process.core.handle(now, inputs.into_iter().chain(inspected.map(Input::Inspect)))
         };
         for (group, details) in groups {
@@ -488,6 +493,7 @@ impl World {
     }
 
     fn status(&mut self, pid: Pid, group: usize, status: Box<GroupStatus>) {
+        self.check_no_divergence(pid, group);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let replica = &mut process.replicas[group];
         // Such a replica waits for a repair instead of stopping, which would hide a false finding.

@@ -16,6 +16,7 @@ mod placement;
 mod reads;
 mod repair;
 mod seals;
+mod service;
 mod sessions;
 mod store;
 mod store_failover;
@@ -107,6 +108,12 @@ schedules! {
     membership::a_removed_node_does_not_win_with_a_delayed_seal,
     membership::a_delayed_vacate_does_not_change_a_group_that_reuses_the_name,
     membership::an_older_release_cannot_erase_the_configuration,
+    service::the_version_waits_for_every_member,
+    service::the_report_of_a_dead_process_raises_no_version,
+    service::a_stop_is_reported_although_messages_are_lost,
+    service::a_slow_replica_finds_the_first_divergence,
+    service::only_another_replicas_snapshot_ends_a_divergence,
+    service::a_replay_that_agrees_ends_a_divergence,
     time::a_tick_shares_its_segment_and_an_idle_group_writes_nothing,
     time::a_lease_expires_though_no_term_lasts_long,
     time::an_outage_does_not_expire_a_lease,

@@ -335,7 +335,7 @@ impl Tale {
                 )),
                 Output::Answer(token, answer) => words.push(format!("answer {}: {answer:?}", self.token(*token))),
                 Output::Event(_) | Output::Query(_) | Output::Write(_) | Output::Restored => {}
-                Output::Advance(_) | Output::Deadline(_) => {}
+                Output::Advance(_) | Output::Deadline(_) | Output::Report(_) | Output::Upgraded { .. } => {}
             }
         }
         if !words.is_empty() {

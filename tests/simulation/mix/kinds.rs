@@ -94,6 +94,7 @@ const TWO: Mix = Mix {
     lead_near_zookeeper: false,
     uses_released_calls: false,
     uses_time: false,
+    has_releases: false,
     entry_bytes_max: None,
     store: None,
     think: delay(0, 50 * MILLI),
@@ -351,7 +352,7 @@ const FORWARDING: Mix = Mix { name: "forwarding", share: 1, forwarding: Forwardi
 /// Group time is only as good as the leaders' clocks, so none of them runs fast.
 const TIME: Mix = Mix { name: "time", uses_time: true, weights: Weights { leap: 0, drift: 0, ..ROUGH }, ..FORWARDING };
 
-/// The runs with forwarding, fast timers, steered elections, administrators, group time and large commands.
+/// The runs with forwarding, fast timers, steered elections, administrators, group time, releases and large commands.
 pub const EXTENSIONS: &[Mix] = &[
     Mix { share: 2, ..FORWARDING },
     // A busy leader refuses attempts, and the links lose, repeat and reorder them.
@@ -398,6 +399,7 @@ pub const EXTENSIONS: &[Mix] = &[
     Mix { name: "membership", share: 3, nodes: 4, administration: Administration::Membership, ..FORWARDING },
     Mix { name: "deletion", nodes: 3, administration: Administration::Deletion, ..FORWARDING },
     TIME,
+    Mix { name: "releases", has_releases: true, nodes: 3, entry_bytes_max: Some(160), stale: 300, ..TIME },
     // Each part has its own segment, so that crashes, commits and snapshots fall between the parts of a run.
     Mix {
         name: "large",
@@ -475,7 +477,7 @@ pub const STORES: &[Mix] = &[
         segment_bytes: 128,
         ..TIME
     },
-    Mix { name: "store-groups", groups: 3, clients: 2, ..STORE },
+    Mix { name: "store-groups", groups: 3, clients: 2, has_releases: true, ..STORE },
     Mix {
         name: "store-budgets",
         groups: 2,
