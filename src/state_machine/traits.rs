@@ -97,7 +97,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// An error stops the group on this node and discards the current batch, whose callers receive `Unknown`. Another
-    /// node takes over. The command is never skipped: other replicas apply it, and so does this one when it is reopened.
+    /// node takes over. The command is never skipped: other replicas apply it, and so does this one when it joins again.
     /// An error that depends only on the command would stop every replica, so encode that in the response instead.
     fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {
         Ok(self.apply(index, command))

@@ -160,7 +160,8 @@ impl Worker {
                     self.report_digests(applier, 1);
                 }
                 MachineJob::Apply { .. } if self.replaced_index.is_some() => {
-                    let message = "entries to apply after an interrupted restore; restart the node".to_owned();
+                    let message =
+                        "entries to apply after an interrupted restore; restart the node or join again".to_owned();
                     self.fail(GroupError::Failed { message });
                 }
                 job @ (MachineJob::Query(..) | MachineJob::QueryStale { .. } | MachineJob::SnapshotTake { .. })
