@@ -131,8 +131,8 @@ impl Received {
     pub fn move_to(self, target: &Path) -> Result<()> {
         self.sync()?;
         let target = &std::path::absolute(target)?;
-        // A plain rename cannot replace a directory that has entries.
-        match target.is_dir() {
+        // A plain rename can only replace a file with a file.
+        match target.exists() && (target.is_dir() || self.path.is_dir()) {
             true => renameat_with(CWD, &self.path, CWD, target, RenameFlags::EXCHANGE).map_err(io::Error::from),
             false => fs::rename(&self.path, target),
         }
