@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use tokio::sync::oneshot;
 
 use super::changes::Changes;
@@ -12,7 +12,7 @@ use super::group::Group;
 use super::session::Session;
 use super::status::Status;
 use crate::command::{Command, SessionRequest};
-use crate::driver::apply::MachineJob;
+use crate::driver::apply::{Machine, MachineJob};
 use crate::error::{ProposeError, ReadError};
 
 /// Longer timeouts are cut to this, so that a deadline cannot overflow.
@@ -129,6 +129,21 @@ impl Client {
         forward::read(&self.group, self.timeout, None, query.into())
             .await
             .inspect_err(|error| self.group.read_failed(error))
+    }
+
+    /// Waits until this node's state reflects every command acknowledged before this call. Returns its applied index.
+    ///
+    /// Those commands have then been applied and [committed](crate::StateMachine::commit) on this node, whether it leads
+    /// or follows. So a read of the service's own engine that starts afterwards is linearizable, provided that it sees
+    /// only committed batches. Such a read can run on any thread and for any time without delaying writes, unlike a
+    /// [query](Self::read). It may also see commands after the returned index.
+    ///
+    /// The state machine is not called, and nothing is written to the log. Cancel safe.
+    ///
+    /// # Errors
+    /// As for [`read`](Self::read).
+    pub async fn barrier(&self) -> Result<u64, ReadError> {
+        Ok(self.read(Machine::barrier_query()).await?.get_u64())
     }
 
     /// Runs a query once this node has applied `index`. The result may also reflect later commands.
