@@ -13,7 +13,7 @@ use super::session::Session;
 use super::status::Status;
 use crate::command::{Command, SessionRequest};
 use crate::driver::apply::{Machine, MachineJob};
-use crate::error::{ProposeError, ReadError};
+use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 
 /// Longer timeouts are cut to this, so that a deadline cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -194,10 +194,10 @@ impl Client {
         Status::new(&self.group.shared.status.borrow())
     }
 
-    /// Waits, without a timeout, for a status that satisfies `wanted`. Returns `None` once the node has stopped.
+    /// Waits, without a timeout, for a status that satisfies `wanted`. Returns `None` once it cannot change any more.
     ///
     /// `wanted` sees the current status and then the latest after each change, so it may miss a brief one. The role
-    /// [`Stopped`](crate::ReplicaRole::Stopped) is final until the node is reopened, so accept that too. Cancel safe.
+    /// [`Stopped`](crate::ReplicaRole::Stopped) is final for this handle, so accept that too. Cancel safe.
     pub async fn wait_for_status(&self, mut wanted: impl FnMut(&Status) -> bool) -> Option<Status> {
         let mut seen = self.group.shared.status.clone();
         loop {
@@ -208,6 +208,25 @@ impl Client {
             }
             seen.changed().await.ok()?;
         }
+    }
+
+    /// Waits until this node's replica has stopped, and returns the cause. See [`Group::ended`].
+    pub async fn ended(&self) -> Option<GroupError> {
+        self.group.ended().await
+    }
+
+    /// Replaces this node's state with a snapshot that another member takes now. This repairs a replica that has diverged.
+    ///
+    /// A leader first transfers its leadership. Calls on this node wait until the state is restored, and writes that it
+    /// has in flight end as `Unknown`. Returns the snapshot's index once the replica follows again.
+    ///
+    /// The client's timeout does not apply, because a large snapshot takes long. Dropping the future cancels nothing.
+    ///
+    /// # Errors
+    /// See [`RebuildError`]. The rebuild gives up if this node has to take over, or after 10 s without a working leader
+    /// or snapshot store.
+    pub async fn rebuild(&self) -> Result<u64, RebuildError> {
+        self.group.rebuild().await
     }
 
     /// The size of the largest command that the group accepts now, in bytes.
