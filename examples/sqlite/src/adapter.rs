@@ -1,0 +1,73 @@
+//! The adapter between SQLite and the library. A batch of commands is one SQLite transaction.
+
+use std::path::{Path, PathBuf};
+
+use bequest::durable::{self, CopyJob, DurableStateMachine, Received};
+use bequest::{RowChange, Stamp};
+use rusqlite::backup::{Backup, Progress};
+use rusqlite::{Connection, MAIN_DB};
+
+use crate::{digest, readers, Database, Outcome, Statement};
+
+impl DurableStateMachine for Database {
+    type Command = Vec<Statement>;
+    type Answer = Result<Vec<Outcome>, String>;
+    type Query = Statement;
+    type QueryAnswer = Result<Outcome, String>;
+
+    fn apply(&mut self, _index: u64, transaction: Vec<Statement>, stamp: Stamp) -> durable::Result<Self::Answer> {
+        self.execute(transaction, stamp)
+    }
+    fn commit(&mut self, rows: &[RowChange]) -> durable::Result<()> {
+        let db = self.end_batch()?;
+        for (key, value) in rows {
+            match value {
+                Some(value) => db.prepare_cached("REPLACE INTO _bequest_rows VALUES (?, ?)")?.execute([&**key, value]),
+                None => db.prepare_cached("DELETE FROM _bequest_rows WHERE key = ?")?.execute([&**key]),
+            }?;
+        }
+        Ok(db.execute_batch("COMMIT")?)
+    }
+    fn rows(&self) -> durable::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let mut select = self.connection.prepare("SELECT key, value FROM _bequest_rows")?;
+        let rows = select.query_map([], |row| row.try_into())?;
+        Ok(rows.collect::<Result<_, _>>()?)
+    }
+    fn query(&self, query: Statement) -> durable::Result<Self::QueryAnswer> {
+        Ok(readers::query_once(&self.path, &query)?)
+    }
+    fn snapshot(&mut self, to: PathBuf) -> durable::Result<CopyJob> {
+        // The read pins the current state, while later commits go to SQLite's own WAL.
+        let view = Connection::open(&self.path)?;
+        view.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema")?;
+        Ok(Box::new(move || {
+            let mut copy = Connection::open(to)?;
+            copy.execute_batch("PRAGMA synchronous = OFF")?;
+            let backup = Backup::new(&view, &mut copy)?;
+            Ok(backup.run_to_completion(i32::MAX, Default::default(), None)?)
+        }))
+    }
+    fn open_copy(&self, path: &Path) -> durable::Result<Self> {
+        Ok(Self::open(path, self.settings)?)
+    }
+    fn restore(&mut self, copy: Received) -> durable::Result<()> {
+        // This is one SQLite transaction, so open readers see either the old database or the new one.
+        self.connection.restore(MAIN_DB, copy.path(), None::<fn(Progress)>)?;
+        Ok(self.load_version()?)
+    }
+    fn supported_versions(&self) -> std::ops::RangeInclusive<u32> {
+        1..=self.settings.version_max
+    }
+    fn upgrade_to(&mut self, version: u32) -> durable::Result<()> {
+        Ok(self.set_version(version)?)
+    }
+    fn state_digest(&self, index: u64) -> Option<u64> {
+        digest::sample(&self.connection, index)
+    }
+    fn state_size_bytes(&self) -> Option<u64> {
+        self.bytes().ok()
+    }
+    fn set_state_limit(&mut self, bytes: u64) {
+        self.settings.state_bytes_max = bytes;
+    }
+}

@@ -1,0 +1,97 @@
+//! The routes and the life of the program, with real processes.
+
+use std::path::{Path, PathBuf};
+
+use bequest_harness::StoreKind;
+use serde_json::{json, Value};
+
+use crate::deployment::{until, Deployment};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
+    let mut deployment = Deployment::start(StoreKind::File, 1, 2).await;
+    deployment.api.execute(0, "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v)").await.unwrap();
+    each_node_reads_what_the_other_wrote(&deployment).await;
+    bad_requests_stop_nothing(&deployment).await;
+    a_rebuild_repairs_a_divergence(&deployment).await;
+
+    // The group is at version 2, so a node that is capped at version 1 exits.
+    deployment.process(0).terminate().unwrap();
+    assert!(deployment.exit(0).await);
+    deployment.spawn(0, 1);
+    assert!(!deployment.exit(0).await);
+    let last_line = |deployment: &Deployment, node| deployment.process(node).log_tail().replace('\n', " ");
+    assert!(last_line(&deployment, 0).rsplit("Error: ").next().unwrap().contains("version"));
+
+    // So does a node whose replica stops, here because its file has lost the library's table.
+    deployment.api.execute(1, "SELECT 1").await.unwrap();
+    edit_file(&deployment, 1, "DROP TABLE _bequest_rows");
+    assert_ne!(deployment.api.call(1, "/execute", json!([{ "sql": "SELECT 1" }])).await.0, 400);
+    assert!(!deployment.exit(1).await);
+    assert!(last_line(&deployment, 1).contains("Error: the replica has stopped"));
+}
+
+async fn each_node_reads_what_the_other_wrote(deployment: &Deployment) {
+    for round in 0..20 {
+        let write = format!("REPLACE INTO t VALUES (1, random()) RETURNING v -- {round}");
+        let written = deployment.api.execute(round % 2, &write).await.unwrap();
+        assert_eq!(deployment.api.query(1 - round % 2, "SELECT v FROM t WHERE id = ?", json!([1])).await, written);
+    }
+}
+
+async fn bad_requests_stop_nothing(deployment: &Deployment) {
+    let nested = (0..100).fold(json!(1), |inner, _| json!([inner]));
+    for (path, body, status, expected) in [
+        ("/execute", json!([{ "sql": "DELETE FROM t" }, { "sql": "SELECT FROM" }]), 400, "statement 2: near"),
+        ("/execute", json!({ "sql": "SELECT 1" }), 400, "expected a sequence"),
+        ("/execute", json!([{ "sql": "SELECT ?", "param": [1] }]), 400, "unknown field"),
+        ("/execute", json!([{ "sql": "SELECT ?", "params": [nested] }]), 400, ""),
+        ("/execute", json!([{ "sql": "SELECT ?", "params": ["x".repeat(1 << 20)] }]), 413, "too large"),
+        ("/query", json!({ "sql": "DELETE FROM t" }), 400, "cannot write"),
+    ] {
+        let reply = deployment.api.settled(1, path, body).await;
+        assert!(reply.0 == status && reply.1["error"].as_str().unwrap().contains(expected), "{expected}: {reply:?}");
+    }
+    for node in 0..2 {
+        assert_eq!(deployment.api.query(node, "SELECT count(*) FROM t", json!([])).await, json!([[1]]));
+    }
+}
+
+async fn a_rebuild_repairs_a_divergence(deployment: &Deployment) {
+    let (api, follower) = (&deployment.api, 1 - deployment.leader().await);
+    let select = "SELECT v FROM t";
+    let right = api.query(follower, select, json!([])).await;
+    edit_file(deployment, follower, "UPDATE t SET v = 'edited'");
+    assert_eq!(api.query(follower, select, json!([])).await, json!([["edited"]]));
+    until("a divergence", || async {
+        api.execute(follower, select).await.unwrap();
+        let health = api.health(follower).await;
+        health["diverged_at"].as_u64().ok_or(health)
+    })
+    .await;
+
+    assert_eq!(api.settled(follower, "/rebuild", Value::Null).await.0, 200);
+    // This reader's connection was opened before the restore.
+    assert_eq!(api.query(follower, select, json!([])).await, right);
+    for node in 0..2 {
+        until("the end of the divergence", || async {
+            assert_eq!(api.execute(node, select).await.unwrap(), right);
+            let health = api.health(node).await;
+            (health.get("diverged_at") == Some(&Value::Null)).then_some(()).ok_or(health)
+        })
+        .await;
+    }
+}
+
+/// Changes a node's database without its knowledge.
+fn edit_file(deployment: &Deployment, node: usize, sql: &str) {
+    let path = find_database(&deployment.data_dir(node)).unwrap();
+    rusqlite::Connection::open(path).unwrap().execute_batch(sql).unwrap();
+}
+
+fn find_database(path: &Path) -> Option<PathBuf> {
+    if path.ends_with("database.sqlite") {
+        return Some(path.into());
+    }
+    path.read_dir().ok()?.flatten().find_map(|entry| find_database(&entry.path()))
+}
