@@ -14,7 +14,7 @@ pub(crate) enum Bug {
 
 #[derive(Default)]
 pub(crate) struct Disk {
-    sum: u64,
+    pub(crate) sum: u64,
     applied: u64,
     pub(crate) rows: BTreeMap<Bytes, Bytes>,
     pub(crate) restores: u64,

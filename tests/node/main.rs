@@ -17,6 +17,7 @@ mod log_memory;
 mod membership;
 mod pair;
 mod refusals;
+mod rejoin;
 mod store_admin;
 mod store_status;
 mod surface;
