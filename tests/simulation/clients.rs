@@ -401,7 +401,12 @@ impl World {
     pub fn machine_output(&mut self, pid: Pid, group: usize, output: Vec<Output>) {
         for output in output {
             match output {
-                Output::Event(event) => self.tell(pid, Event::Machine(number(group), event)),
+                Output::Event(event) => {
+                    if let MachineEvent::SnapshotTaken { applied, .. } = event {
+                        self.replica_mut(pid, group).lifecycle.taken.push(applied);
+                    }
+                    self.tell(pid, Event::Machine(number(group), event));
+                }
                 Output::Took(took) if self.took_in_ours(pid, group, &took) => {
                     self.groups[group].history.took(pid, took);
                     self.groups[group].timeline.took(took.index, took.value);

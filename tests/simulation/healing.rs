@@ -42,6 +42,7 @@ impl World {
             5_000_001..=30_000_000 => "healed within 30 s",
             _ => "healed later",
         });
+        self.must_end_leaves_and_rebuilds();
         self.must_converge();
         if self.mix.has_releases {
             self.must_upgrade();

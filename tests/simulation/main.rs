@@ -35,6 +35,7 @@ mod history;
 mod host;
 mod keeper;
 mod ledger;
+mod lifecycle;
 mod machine;
 mod mix;
 mod network;

@@ -164,6 +164,8 @@ pub struct Mix {
     pub administration: Administration,
     /// Whether nodes withdraw their candidacy and transfer the leadership to chosen nodes.
     pub steers_elections: bool,
+    /// Whether replicas leave, join again and rebuild their state while their processes run.
+    pub disturbs_replicas: bool,
     pub fast_timeout: Option<Micros>,
     pub lead_near_zookeeper: bool,
     /// Whether the cores are driven through the superseded setters and getters.

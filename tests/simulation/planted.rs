@@ -125,6 +125,10 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         FirstStoreAnswerSuffices => By::Schedule("the_end_of_an_outage_moves_no_leadership"),
         LiveOutlivesOtherSessions => By::Schedule("a_live_znode_that_an_abandoned_session_takes_is_created_again"),
         LoadCountsAsDistance => By::Schedule("load_on_the_leader_moves_no_leadership"),
+        RejoinKeepsItsTags => By::Schedule("a_rejoined_replica_is_not_answered_for_its_predecessor"),
+        AnySnapshotIsFresh => By::Schedule("an_old_answer_completes_no_rebuild"),
+        RebuildKeepsTheState => By::Schedule("a_rebuild_ends_a_divergence"),
+        RebuildSurvivesItsSeal => By::Schedule("a_rebuild_makes_way_whenever_the_leader_dies"),
         _ => By::Lives(50),
     }
 }

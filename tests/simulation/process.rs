@@ -21,19 +21,23 @@ use crate::forwarding::CallChecker;
 use crate::genesis;
 use crate::host::{Host, Job};
 use crate::keeper::Client;
+use crate::lifecycle::{renumber, Lifecycle};
 use crate::mix::{Micros, MILLI, SECOND};
 use crate::network::Ends;
 use crate::pairs::strike::Verdict;
 use crate::steps::Asked;
 use crate::world::{Group, Happening, Pid, Place, World};
 
-/// A group's number in every process.
+/// The step by which a group's number rises when its replica is replaced.
+pub const GROUPS_MAX: u32 = 1 << 16;
+
+/// A group's first number in every process. An input with it goes to the group's current replica.
 pub fn number(group: usize) -> GroupNumber {
     GroupNumber(1 + group as u32)
 }
 
-fn group_of(number: GroupNumber) -> usize {
-    number.0 as usize - 1
+pub fn group_of(number: GroupNumber) -> usize {
+    (number.0 % GROUPS_MAX) as usize - 1
 }
 
 /// One process.
@@ -66,7 +70,9 @@ pub struct Process {
 /// What a process has of one group.
 #[derive(Debug)]
 pub struct Replica {
+    pub number: GroupNumber,
     pub joined: bool,
+    pub lifecycle: Lifecycle,
     pub host: Host,
     pub machine_busy: bool,
     /// Work for the group's disk thread.
@@ -78,8 +84,10 @@ pub struct Replica {
 }
 
 impl Replica {
-    fn new(host: Host) -> Self {
+    pub fn new(number: GroupNumber, host: Host) -> Self {
         Self {
+            number,
+            lifecycle: Lifecycle::default(),
             joined: false,
             host,
             machine_busy: false,
@@ -120,8 +128,8 @@ impl World {
         let host = |group| {
             Host::new(self.durable, self.mix.uses_time, self.installed_release(place.node), &disk.group(group).machine)
         };
-        let hosts = (0..self.groups.len()).map(host);
-        let replicas: Vec<Replica> = hosts.map(Replica::new).collect();
+        let replicas: Vec<Replica> =
+            (0..self.groups.len()).map(|group| Replica::new(number(group), host(group))).collect();
         let window = [4, 16, 128][roll.random_range(0..3)];
         let create = if self.mix.uses_released_calls { compat::create } else { Core::with_options };
         let core = create(config, &self.options(place.node));
@@ -240,8 +248,9 @@ impl World {
         self.enqueue(pid, event.into());
     }
 
-    pub fn enqueue(&mut self, pid: Pid, input: Input) {
+    pub fn enqueue(&mut self, pid: Pid, mut input: Input) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
+        renumber(&mut input, &process.replicas);
         if let Input::Event(Event::Keeper(KeeperEvent::Outcome { id, .. })) = &input {
             process.asked.answered(*id);
         }
@@ -282,13 +291,12 @@ impl World {
         }
         let process = self.processes.get_mut(&pid).expect("still there");
         process.calls.before_step(now, &inputs);
-        let Output { effects, store_calls, groups, wake_at, .. } = if self.mix.uses_released_calls {
+        let Output { effects, store_calls, groups, rebuilds, wake_at, .. } = if self.mix.uses_released_calls {
             compat::handle(&mut process.core, now, inputs, self.groups.len())
         } else {
             // A store's state and the version change without a status.
-            let inspected =
-                (0..self.groups.len()).filter(|_| self.mix.store.is_some() || self.mix.has_releases).map(number);
-            process.core.handle(now, inputs.into_iter().chain(inspected.map(Input::Inspect)))
+            let inspected = process.replicas.iter().filter(|_| self.mix.store.is_some() || self.mix.has_releases);
+            process.core.handle(now, inputs.into_iter().chain(inspected.map(|replica| Input::Inspect(replica.number))))
         };
         for (group, details) in groups {
             process.replicas[group_of(group)].details = details;
@@ -326,6 +334,7 @@ impl World {
             }
             self.carry_out(pid, effect);
         }
+        rebuilds.into_iter().for_each(|(token, result)| self.rebuild_ended(pid, token, result));
         self.send_store_calls(pid, store_calls, killed.then_some(&mut roll));
         if killed_at.is_some() {
             self.die(pid, Death::Process);
@@ -376,6 +385,7 @@ impl World {
             Effect::RefuseProposal(token, error) => self.proposal_refused(pid, token, &error),
             Effect::RefuseRead(token, error) => self.read_refused(pid, token, &error),
             Effect::Status(group, status) => self.status(pid, group_of(group), status),
+            Effect::StopGroup(group, bequest::GroupError::Left) => self.left(pid, group_of(group)),
             Effect::StopGroup(_, error) => {
                 assert!(self.hostile, "{pid:?} stops the group for no fault that justifies it: {error}");
                 self.stops.push((pid, error));

@@ -9,6 +9,7 @@ mod append_failures;
 mod elections;
 mod forwarding;
 mod large;
+mod lifecycle;
 mod lives;
 mod membership;
 mod passes;
@@ -84,6 +85,13 @@ schedules! {
     forwarding::a_follower_read_waits_for_its_index,
     forwarding::a_leader_without_forwarding_is_named_to_the_caller,
     forwarding::an_unreachable_leader_is_named_to_the_caller,
+    lifecycle::a_leaving_replica_completes_its_writes_and_hands_over,
+    lifecycle::a_rejoined_replica_is_not_answered_for_its_predecessor,
+    lifecycle::a_rejoined_replica_vacates_its_predecessors_ballot,
+    lifecycle::a_rebuild_ends_a_divergence,
+    lifecycle::an_old_answer_completes_no_rebuild,
+    lifecycle::a_rebuild_makes_way_whenever_the_leader_dies,
+    lifecycle::a_rebuild_gives_up_without_a_peer_or_a_store,
     elections::a_transfer_reaches_the_chosen_node_without_failing_a_call,
     elections::a_group_without_candidates_waits_for_one,
     elections::fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link,

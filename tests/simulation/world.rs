@@ -85,6 +85,8 @@ pub enum Happening {
     MachineJob(Pid, usize),
     /// The group is joined.
     Join(Pid, usize),
+    /// A group that was left is joined again.
+    Rejoin(Pid, usize),
     /// A client of ZooKeeper tries to get a connection.
     Reconnect(Pid, u64),
     /// ZooKeeper serves the oldest request of a connection.
@@ -330,6 +332,7 @@ impl World {
             Happening::DiskSync(place) => self.disk_sync(place),
             Happening::MachineJob(pid, group) => self.machine_job(pid, group),
             Happening::Join(pid, group) => self.join(pid, group),
+            Happening::Rejoin(pid, group) => self.rejoin(pid, group),
             Happening::Reconnect(pid, serial) => self.reconnect(pid, serial),
             Happening::Serve(pid, connection) => self.serve(pid, connection),
             Happening::Arrive(pid, connection, delivery) => self.arrive(pid, connection, delivery),

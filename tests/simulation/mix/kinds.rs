@@ -90,6 +90,7 @@ const TWO: Mix = Mix {
     forwarding: Forwarding::Off,
     administration: Administration::Off,
     steers_elections: false,
+    disturbs_replicas: false,
     fast_timeout: None,
     lead_near_zookeeper: false,
     uses_released_calls: false,
@@ -396,6 +397,15 @@ pub const EXTENSIONS: &[Mix] = &[
         calm: delay(5 * MILLI, 300 * MILLI),
         ..FORWARDING
     },
+    Mix {
+        name: "rejoin",
+        groups: 2,
+        clients: 2,
+        disturbs_replicas: true,
+        has_releases: true,
+        stale: 300,
+        ..FORWARDING
+    },
     Mix { name: "membership", share: 3, nodes: 4, administration: Administration::Membership, ..FORWARDING },
     Mix { name: "deletion", nodes: 3, administration: Administration::Deletion, ..FORWARDING },
     TIME,
@@ -477,6 +487,7 @@ pub const STORES: &[Mix] = &[
         segment_bytes: 128,
         ..TIME
     },
+    Mix { name: "store-rejoin", nodes: 3, disturbs_replicas: true, has_releases: true, ..STORE },
     Mix { name: "store-groups", groups: 3, clients: 2, has_releases: true, ..STORE },
     Mix {
         name: "store-budgets",

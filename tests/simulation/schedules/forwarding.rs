@@ -16,7 +16,7 @@ const START: &str = "start n1; until n1 leads; start n2; until n2 follows; submi
 
 impl Stage {
     /// Plays `commands`, and returns the messages to `node` instead of delivering them.
-    fn intercept(&mut self, node: u64, commands: &str) -> Vec<Bytes> {
+    pub(super) fn intercept(&mut self, node: u64, commands: &str) -> Vec<Bytes> {
         self.play(&format!("hold n{node} messages; {commands}; pass 1ms"));
         let held = self.0.held.remove(&(self.pid(node), Part::Messages)).expect("messages are held");
         let bytes = |happening| if let Happening::Message { bytes, .. } = happening { Some(bytes) } else { None };
@@ -24,7 +24,7 @@ impl Stage {
     }
 
     /// Delivers messages from the other node, each in a step of its own.
-    fn deliver(&mut self, node: u64, messages: &[Bytes]) {
+    pub(super) fn deliver(&mut self, node: u64, messages: &[Bytes]) {
         for bytes in messages {
             self.0.stale_message(NodeId(node), NodeId(3 - node), bytes.clone());
             self.play("pass 1ms");

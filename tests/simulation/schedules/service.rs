@@ -23,14 +23,14 @@ impl Stage {
     }
 
     /// Makes one write, which the node's machine answers wrongly. Returns its index.
-    fn diverge(&mut self, node: u64) -> u64 {
+    pub(super) fn diverge(&mut self, node: u64) -> u64 {
         let pid = self.pid(node);
         self.0.processes.get_mut(&pid).expect("it runs").replicas[0].host.spoil_next_answer();
         self.play("propose n1; until answered");
         self.0.groups[0].mirror.end().index
     }
 
-    fn diverged_at(&self) -> [Option<u64>; 2] {
+    pub(super) fn diverged_at(&self) -> [Option<u64>; 2] {
         [1, 2].map(|node| self.details(node).divergence.map(|divergence| divergence.index))
     }
 
