@@ -50,6 +50,41 @@ groups:
           summary: "{{ $labels.instance }} has no link to node {{ $labels.peer }}."
           description: Start that node, or check its peer port and certificate.
 
+      - alert: BequestReplicaStopped
+        expr: bequest_role{role="stopped"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replica of group {{ $labels.group }} on {{ $labels.instance }} has stopped."
+          description: Run `bequest doctor` for the cause. Fix it, then restart the node or join the group again.
+
+      - alert: BequestNoStandby
+        expr: bequest_peer_stopped == 1 and ignoring (peer) bequest_standbys == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node could take over group {{ $labels.group }}: the replica on node {{ $labels.peer }} has stopped."
+          description: Run `bequest doctor` for the cause. Fix it, then restart that node or join the group again.
+
+      - alert: BequestReplicasDiverged
+        expr: bequest_diverged == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.group }} has diverged between {{ $labels.instance }} and another node."
+          description: >-
+            Run `bequest doctor` for the first index. Decide which replica is wrong, and rebuild that one with
+            `bequest rebuild ID` or Client::rebuild.
+
+      - alert: BequestVersionHeldBack
+        expr: |
+          max by (job, group, member) (bequest_member_version_max)
+          < on (job, group) group_left max by (job, group) (bequest_member_version_max)
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.member }} holds group {{ $labels.group }} at version {{ $value }}."
+          description: Run the newer state machine on that node, or remove it from the group.
+
       - alert: BequestFollowerLagging
         expr: bequest_follower_lag_entries > 50000
         for: 5m

@@ -190,6 +190,7 @@ fn replica_reports_of_format_1_are_read_and_written_unchanged() {
     (stopped.stopped, stopped.version_max) = (Some("no space left on device".to_owned()), 2);
     (diverged.diverged_index, diverged.diverged_peer, diverged.version, diverged.version_max) =
         (Some(41), Some(2), 2, 3);
+    diverged.stopped_peers = vec![3];
     let reports = [("orders", stopped), ("carts", diverged), ("users", usual)].map(|(name, it)| (name.to_owned(), it));
     let written = replicas::encode(UUID, 7, reports.to_vec());
     if std::env::var("BEQUEST_GOLDEN").is_ok_and(|value| value == "write") {

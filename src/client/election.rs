@@ -62,6 +62,17 @@ pub enum ElectionError {
     /// The node was shut down.
     #[error("node is shut down")]
     ShutDown,
+    /// The transfer target runs, but its replica has stopped. Nothing was done.
+    #[error(
+        "transfer target has stopped: node={node} cause={cause:?}; fix that and restart it, or choose another member"
+    )]
+    #[non_exhaustive]
+    TargetStopped {
+        /// The target.
+        node: u64,
+        /// Why its replica has stopped.
+        cause: String,
+    },
 }
 
 /// A member of a group, as this node sees it.
@@ -72,10 +83,15 @@ pub struct Member {
     pub node: NodeId,
     /// Its last known addresses, or `None` if it has never started.
     pub addresses: Option<Addresses>,
-    /// Whether it is connected to this node, and was heard within a second (or two election timeouts, if longer).
+    /// Whether its replica has not stopped, and its node is connected to this one and was heard within a second (or two
+    /// election timeouts, if longer).
     pub is_alive: bool,
     /// Whether it is the [leader](Election::leader).
     pub is_leader: bool,
+    /// Why its replica has stopped, although the node runs. It cannot take over.
+    pub stopped: Option<String>,
+    /// The highest [version](crate::StateMachine::supported_versions) that it supports, if this node knows it.
+    pub version_max: Option<u32>,
 }
 
 /// This node's part in the election of a group's leader. Created by [`Client::election`](crate::Client::election).
@@ -149,9 +165,9 @@ impl Election {
         links.sort_by_key(|link| link.node);
         let leader = self.leader().map(|leader| leader.node);
         let silence_max = SILENCE_MIN.max(self.group.shared.election_timeout * 2);
-        let member = |MemberLink { node, addresses, silent_for, .. }| {
-            let is_alive = silent_for.is_some_and(|silence| silence < silence_max);
-            Member { node, addresses, is_alive, is_leader: leader == Some(node) }
+        let member = |MemberLink { node, addresses, silent_for, stopped, version_max, .. }| {
+            let is_alive = stopped.is_none() && silent_for.is_some_and(|silence| silence < silence_max);
+            Member { node, addresses, is_alive, is_leader: leader == Some(node), stopped, version_max }
         };
         Ok(links.into_iter().map(member).collect())
     }
@@ -174,6 +190,8 @@ impl Election {
             return Ok(());
         } else if before.role != ReplicaRole::Leader {
             return Err(ElectionError::NotLeader { leader: before.serving_leader().cloned() });
+        } else if let Some(cause) = target.stopped.clone() {
+            return Err(ElectionError::TargetStopped { node, cause });
         } else if !target.is_alive {
             return Err(ElectionError::Unreachable { node });
         }

@@ -120,9 +120,10 @@ fn of_read(error: ReadError) -> BackendError {
 fn of_election(error: ElectionError) -> BackendError {
     match error {
         ElectionError::NotLeader { .. } => BackendError::NoLeader,
-        ElectionError::NotAMember { .. } | ElectionError::Unreachable { .. } | ElectionError::NotElected { .. } => {
-            BackendError::BadTransferee
-        }
+        ElectionError::NotAMember { .. }
+        | ElectionError::Unreachable { .. }
+        | ElectionError::NotElected { .. }
+        | ElectionError::TargetStopped { .. } => BackendError::BadTransferee,
         ElectionError::TimedOut(_) => BackendError::Unknown,
         _ => BackendError::Stopped,
     }

@@ -42,7 +42,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 128 * STREAM_WINDOW_BYTES;
 /// Outside etcd's API, only requests without an effect have larger responses, which can therefore still be refused.
 const SMALL_RESPONSE_BYTES_MAX: usize = 4 << 10;
 /// Like the health checks, these are served on a port that is full.
-const OPERATOR_PATHS: [&str; 5] = ["/metrics", "/status", "/ui", "/version", "/leader/transfer"];
+const OPERATOR_PATHS: [&str; 6] = ["/metrics", "/status", "/ui", "/version", "/leader/transfer", "/rebuild"];
 /// The only error after which etcd's Go client repeats a write, on its next node.
 const RETRY_ELSEWHERE: &str = "there is no connection available";
 
@@ -119,8 +119,9 @@ impl Connection {
         request.extensions_mut().insert(self.etcd.clone());
         let (api, is_http2) = (Api::of(&request), request.version() == Version::HTTP_2);
         let checked = self.check(&request, api);
-        // The gateway's watches and locks may be silent for any length of time, and HTTP/1.1 has no pings.
-        let exemption = (api == Api::Gateway && !is_http2).then(|| self.exemption.clone().hold());
+        // The gateway's watches and locks, and a rebuild, may be silent for any length of time. HTTP/1.1 has no pings.
+        let may_be_silent = api == Api::Gateway || request.uri().path() == "/rebuild";
+        let exemption = (may_be_silent && !is_http2).then(|| self.exemption.clone().hold());
         // The APIs limit only the requests of admitted connections.
         let charge = (!self.place.is_admitted()).then(|| self.unread.charge(STREAM_BYTES));
         let mut response = match checked {

@@ -308,7 +308,7 @@ async fn the_authority_of_etcds_go_client_350_is_accepted() {
 }
 
 #[tokio::test]
-async fn only_gateway_calls_outlast_the_idle_timeout() {
+async fn only_gateway_calls_and_rebuilds_outlast_the_idle_timeout() {
     const IDLE_MAX: Duration = Duration::from_millis(500);
     // Sends its head and its only chunk after a long silence each.
     let quiet = || async {
@@ -323,6 +323,7 @@ async fn only_gateway_calls_outlast_the_idle_timeout() {
     let port = Port { server, address: listener.local_addr().expect("bound") };
     // The requests are sent first, so that a slow host cannot time a connection out before them.
     let gateway = port.send("POST /v3/watch HTTP/1.1\r\n\r\n").await;
+    let rebuild = port.send("POST /rebuild HTTP/1.1\r\n\r\n").await;
     let (other, silent) = (port.send("POST /kv/a HTTP/1.1\r\n\r\n").await, port.send("").await);
     let mut dripping = port.send("GET /").await;
     tokio::spawn(port.server.serve(listener, Router::new().fallback(quiet)));
@@ -332,7 +333,7 @@ async fn only_gateway_calls_outlast_the_idle_timeout() {
         }
     })
     .await;
-    for (mut stream, has_event) in [(gateway, true), (other, false), (silent, false)] {
+    for (mut stream, has_event) in [(gateway, true), (rebuild, true), (other, false), (silent, false)] {
         // Reading to the end also shows that the connection times out after the call.
         let mut response = String::new();
         soon(stream.read_to_string(&mut response)).await.expect("it is closed");

@@ -1,4 +1,4 @@
-//! Metrics, the status page, `bequest status`, `bequest doctor` and `bequest drill`.
+//! Metrics, the status page, `bequest status`, `bequest doctor`, `bequest drill` and `bequest rebuild`.
 
 mod browser;
 pub(crate) mod doctor;
@@ -6,6 +6,7 @@ mod drill;
 mod etcd;
 mod metrics;
 mod page;
+mod replicas;
 mod status;
 mod store;
 

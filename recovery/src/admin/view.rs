@@ -205,7 +205,18 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
         let (level, addresses) = registered.map(|found| (found.level, found.addresses)).unzip();
         members.push(MemberInfo { node, addresses: addresses.flatten(), level, is_live, is_leader, replica });
     }
+    add_stops_seen_by_peers(&mut members);
     Ok(members)
+}
+
+/// A node that has never tried to join the group says nothing about it. Only its peers notice.
+fn add_stops_seen_by_peers(members: &mut [MemberInfo]) {
+    let running = members.iter().filter(|member| member.is_running()).filter_map(|member| member.replica.as_ref());
+    let stopped: Vec<u64> = running.flat_map(|report| report.stopped_peers.clone()).collect();
+    for member in members.iter_mut().filter(|member| member.is_running() && stopped.contains(&member.node)) {
+        let cause = "its peers see no working replica; it may not have joined the group";
+        member.replica.get_or_insert_default().stopped = Some(cause.to_owned());
+    }
 }
 
 pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Option<Registered>, AdminError> {

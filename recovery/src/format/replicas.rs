@@ -37,6 +37,9 @@ pub struct ReplicaReport {
     /// The highest version that its state machine supports.
     #[prost(uint32, tag = "5", default = "1")]
     pub version_max: u32,
+    /// The peers that it is connected to, and that have no working replica.
+    #[prost(uint64, repeated, tag = "6")]
+    pub stopped_peers: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use hyper::Method;
 use serde_json::{json, Value};
 
-use crate::drill::Nodes;
+use crate::drill::{has_client_port, Nodes};
 use crate::logging::print;
 use crate::options::{ClientSecurity, Doctor, Inspect};
 
@@ -69,10 +69,6 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
         diagnosis.add_node_latencies(&group, leader, &latencies);
     }
     Ok(())
-}
-
-fn has_client_port(member: &MemberInfo) -> bool {
-    member.addresses.as_ref().is_some_and(|addresses| !addresses.client.is_empty())
 }
 
 async fn status(group: &str, member: &MemberInfo, security: &ClientSecurity) -> Result<Value> {

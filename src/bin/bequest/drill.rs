@@ -58,6 +58,10 @@ pub(crate) async fn drill(Drill { place, to, format, security }: Drill) -> Resul
     Ok(())
 }
 
+pub(crate) fn has_client_port(member: &MemberInfo) -> bool {
+    member.addresses.as_ref().is_some_and(|addresses| !addresses.client.is_empty())
+}
+
 /// The client ports of a group's nodes.
 pub(crate) struct Nodes<'a> {
     pub(crate) group: &'a str,

@@ -12,6 +12,7 @@
 //! | `GET /leader` | like `/health`, but 200 only on the leader |
 //! | `GET /metrics`, `GET /ui` | Prometheus metrics, and a status page |
 //! | `POST /leader/transfer` | transfers leadership if that is safe, and reports the downtime |
+//! | `POST /rebuild` | replaces this replica's state with a snapshot of another's |
 //!
 //! The `/kv` routes return an `ETag`, and evaluate `If-Match` and `If-None-Match`.
 //!
@@ -20,12 +21,14 @@
 //! A write is answered with 200 and `{"index":N}` when it is durable in ZooKeeper and applied. What else it may be
 //! answered with is told in `refusal`.
 
+mod action;
 mod collectors;
 mod etcd;
 mod keys;
 mod monitoring;
 mod preconditions;
 mod probes;
+mod rebuild;
 mod refusal;
 mod status;
 mod store;
@@ -175,6 +178,7 @@ fn operator_routes() -> Router<Arc<Service>> {
         // HAProxy checks with OPTIONS unless configured otherwise.
         .route("/leader", get(status::leader).options(status::leader))
         .route("/leader/transfer", post(transfer::transfer))
+        .route("/rebuild", post(rebuild::rebuild))
         .route("/metrics", get(monitoring::metrics))
         .route("/ui", get(monitoring::ui))
 }

@@ -17,6 +17,7 @@ mod member;
 mod options;
 mod output;
 mod process;
+mod rebuild;
 mod recipes;
 mod secure;
 mod security;
@@ -84,6 +85,7 @@ fn run(options: Options, log: &Log) -> Result<ExitCode> {
         Command::Status(options) => return runtime.block_on(status::status(options)),
         Command::Doctor(options) => return runtime.block_on(doctor::doctor(options)),
         Command::Drill(options) => runtime.block_on(drill::drill(options)),
+        Command::Rebuild(options) => runtime.block_on(rebuild::rebuild(options)),
         Command::Member(command) => runtime.block_on(member::member(command)),
         Command::Group(command) => runtime.block_on(group::group(command)),
         Command::Secure(options) => runtime.block_on(secure::secure(options)),

@@ -20,7 +20,7 @@ use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub(crate) use admin::{Api, Delete, Format, Group, Init, Leader, Level, LimitOptions, Member, MemberChange, Store};
 pub(crate) use backup::{Backup, Restore};
-pub(crate) use monitor::{Doctor, Drill, Inspect};
+pub(crate) use monitor::{Doctor, Drill, Inspect, Rebuild};
 pub(crate) use place::{Cluster, Place};
 pub(crate) use security::ClientSecurity;
 pub(crate) use security::Secure;
@@ -73,6 +73,9 @@ pub(crate) enum Command {
     Doctor(Doctor),
     /// Transfer leadership to a healthy follower and back, and print the downtime.
     Drill(Drill),
+    /// Discard a running node's state, and replace it with a new snapshot of another node's. Use it after replicas have
+    /// diverged.
+    Rebuild(Rebuild),
     /// Add, remove or list the group's nodes. A change causes one failover.
     #[command(subcommand)]
     Member(Member),

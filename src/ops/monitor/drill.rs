@@ -44,7 +44,7 @@ pub enum DrillError {
     /// A write failed before the transfer. Nothing was done.
     #[error("the group does not accept writes: {0}")]
     NotWritable(ProposeError),
-    /// No follower, or not the requested one, is connected and up to date. Nothing was done.
+    /// No follower, or not the requested one, is running, connected and up to date. Nothing was done.
     #[error("no healthy follower: {found}; start another member, and wait until it has caught up")]
     NoHealthyFollower {
         /// Why each follower does not qualify.
@@ -112,6 +112,10 @@ async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u
         followers.retain(|link| link.node.0 != own && wanted.is_none_or(|wanted| wanted == link.node.0));
         let mut found = Vec::new();
         for link in &followers {
+            if let Some(cause) = &link.stopped {
+                found.push(format!("node {} has stopped: {cause}", link.node.0));
+                continue;
+            }
             found.push(match (link.silent_for, link.lag) {
                 (Some(_), Some(lag)) if commit.saturating_sub(lag) >= index => return Ok(link.node.0),
                 (Some(_), _) => format!("node {} does not acknowledge new entries", link.node.0),
@@ -123,7 +127,9 @@ async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u
                 wanted.map_or("the group has one member".to_owned(), |node| format!("node {node} is no follower")),
             );
         }
-        if followers.iter().all(|link| link.silent_for.is_none()) || Instant::now() >= deadline {
+        if followers.iter().all(|link| link.silent_for.is_none() || link.stopped.is_some())
+            || Instant::now() >= deadline
+        {
             return Err(DrillError::NoHealthyFollower { found: found.join(", ") });
         }
         runtime::sleep(POLL_INTERVAL).await;

@@ -68,11 +68,19 @@ impl GroupCounts {
 type Labels = Vec<(&'static str, String)>;
 type Gauge = (&'static str, &'static str, fn(&GroupOverview) -> Option<u64>);
 
-const GROUP_GAUGES: [Gauge; 21] = [
+const GROUP_GAUGES: [Gauge; 25] = [
     ("healthy", "Whether the replica is a working leader or follower.", |g| Some(g.status.is_healthy().into())),
     ("leader", "Whether the replica is a working leader.", |g| Some(g.status.is_serving_leader().into())),
     ("term", "The replica's Raft term.", |g| Some(g.status.term)),
     ("members", "The number of nodes in the group.", |g| Some(g.members.len() as u64).filter(|count| *count > 0)),
+    ("standbys", "Connected members that could take over from this leader.", |g| Some(g.standbys()? as u64)),
+    ("group_version", "The version of the group's state machine.", |g| Some(g.status.version.into())),
+    ("diverged", "Whether the replica is known to differ from another.", |g| {
+        Some(g.status.divergence.is_some().into())
+    }),
+    ("divergence_index", "The first index at which the replicas are known to differ.", |g| {
+        Some(g.status.divergence.as_ref()?.index)
+    }),
     ("last_index", "The last index in the local log.", |g| Some(g.status.last_index)),
     ("commit_index", "The last index known to be committed.", |g| Some(g.status.commit_index)),
     ("applied_index", "The last index applied to the state machine.", |g| Some(g.status.applied_index)),
@@ -158,14 +166,20 @@ impl Encoder<'_> {
         self.family("role", "1 for the replica's current role, and 0 for the others.", roles)?;
         let reasons = groups.iter().map(|g| (labels(g, [("code", g.status.reason_code.as_str())]), flag(true)));
         self.family("reason", "The replica's current reason code.", reasons)?;
+        let members = || groups.iter().flat_map(|g| g.members.iter().map(move |member| (g, member)));
+        let versions = members().filter_map(|(g, member)| {
+            Some((labels(g, [("member", &member.node.to_string())]), gauge(member.version_max?.into())))
+        });
+        self.family("member_version_max", "The highest version that the member's state machine supports.", versions)?;
         let peers = || {
-            let peers = groups.iter().flat_map(|g| g.members.iter().map(move |member| (g, member)));
-            peers
+            members()
                 .filter(|(_, peer)| !peer.is_local)
                 .map(|(g, peer)| (labels(g, [("peer", &peer.node.to_string())]), peer))
         };
         let connected = peers().map(|(labels, peer)| (labels, flag(peer.silent_for.is_some())));
         self.family("peer_connected", "Whether this node has a link to the peer.", connected)?;
+        let stopped = peers().map(|(labels, peer)| (labels, flag(peer.stopped.is_some())));
+        self.family("peer_stopped", "Whether the peer runs, but its replica has stopped.", stopped)?;
         let lags = peers().filter_map(|(labels, peer)| Some((labels, gauge(peer.lag?))));
         self.family("follower_lag_entries", "Committed entries that the follower has not acknowledged.", lags)
     }

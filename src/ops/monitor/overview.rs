@@ -6,6 +6,7 @@ use std::time::Duration;
 use bequest_recovery::address::Address;
 use bequest_recovery::record::{Addresses, Limits};
 
+use super::advice::holding_back;
 use crate::client::status::{ReplicaRole, Status};
 use crate::driver::monitor::failovers::Failover;
 use crate::driver::monitor::health::{Health, Observations};
@@ -86,6 +87,8 @@ impl GroupOverview {
             is_local: link.node.0 == node,
             addresses: link.addresses.clone(),
             silent_for: link.silent_for,
+            stopped: link.stopped.clone(),
+            version_max: link.version_max,
             // The sample may be from before this node stepped down.
             lag: link.lag.filter(|_| status.role == ReplicaRole::Leader),
         };
@@ -106,6 +109,21 @@ impl GroupOverview {
     pub fn wal_segments(&self) -> Option<u64> {
         (self.status.role == ReplicaRole::Leader).then_some(self.status.wal_segments)
     }
+
+    /// Returns the number of other members that are connected and have not stopped, if this node leads.
+    ///
+    /// With none, no node could take over. A leader does not know which of them are candidates.
+    pub fn standbys(&self) -> Option<usize> {
+        let is_standby =
+            |member: &&MemberOverview| !member.is_local && member.silent_for.is_some() && member.stopped.is_none();
+        let is_known = self.status.role == ReplicaRole::Leader && !self.members.is_empty();
+        is_known.then(|| self.members.iter().filter(is_standby).count())
+    }
+
+    /// Returns the members that keep the group's version from rising, although another member supports a higher one.
+    pub fn version_held_back_by(&self) -> Vec<u64> {
+        holding_back(self.status.version, self.members.iter().map(|member| (member.node, member.version_max)))
+    }
 }
 
 /// A member of a group, as this node sees it.
@@ -122,4 +140,8 @@ pub struct MemberOverview {
     pub silent_for: Option<Duration>,
     /// The number of committed entries that it has not acknowledged. Only the leader knows it.
     pub lag: Option<u64>,
+    /// Why its replica has stopped, although the node runs.
+    pub stopped: Option<String>,
+    /// The highest version that its state machine supports, if this node knows it.
+    pub version_max: Option<u32>,
 }

@@ -20,9 +20,15 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// unknown can still change it.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) fn of(_node: u64, seen: &Observations) -> ReplicaReport {
+pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
     let (health, mut report) = (seen.health(), ReplicaReport::default());
     report.stopped = health.status.stopped.as_ref().map(ToString::to_string);
+    (report.diverged_index, report.diverged_peer) = health.divergence.map(|found| (found.index, found.peer.0)).unzip();
+    let peers = seen.statistics.members.iter().filter(|member| member.node.0 != node);
+    report.stopped_peers = peers.filter(|peer| peer.stopped.is_some()).map(|peer| peer.node.0).collect();
+    let own = seen.statistics.members.iter().find(|member| member.node.0 == node);
+    (report.version, report.version_max) =
+        (health.version, own.and_then(|own| own.version_max).unwrap_or(health.version));
     report
 }
 

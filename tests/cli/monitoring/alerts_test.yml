@@ -20,6 +20,12 @@ tests:
       - {series: 'bequest_store_available{job="bequest",instance="a",group="kv"}', values: 1x20}
       - {series: 'bequest_store_requests_total{instance="a",operation="get",outcome="corrupt"}', values: 0x20}
       - {series: 'bequest_store_requests_total{instance="a",operation="get",outcome="ok"}', values: 0+9x20}
+      - {series: 'bequest_role{job="bequest",instance="a",group="kv",role="stopped"}', values: 0x20}
+      - {series: 'bequest_peer_stopped{job="bequest",instance="a",group="kv",peer="2"}', values: 0x20}
+      - {series: 'bequest_standbys{job="bequest",instance="a",group="kv"}', values: 1x20}
+      - {series: 'bequest_diverged{job="bequest",instance="a",group="kv"}', values: 0x20}
+      - {series: 'bequest_member_version_max{job="bequest",instance="a",group="kv",member="1"}', values: 2x20}
+      - {series: 'bequest_member_version_max{job="bequest",instance="a",group="kv",member="2"}', values: 2x20}
     promql_expr_test:
       - {expr: ALERTS, eval_time: 20m, exp_samples: []}
 
@@ -74,3 +80,23 @@ tests:
           - {labels: '{alertname="BequestWritesFailing"}', value: 1}
           - {labels: '{alertname="BequestCertificateExpiring"}', value: 1}
           - {labels: '{alertname="BequestReloadFailing"}', value: 1}
+
+  - name: replicas
+    interval: 1m
+    input_series:
+      - {series: 'bequest_role{job="bequest",instance="b",group="pair",role="stopped"}', values: 1x370}
+      - {series: 'bequest_peer_stopped{job="bequest",instance="a",group="pair",peer="2"}', values: 1x370}
+      - {series: 'bequest_standbys{job="bequest",instance="a",group="pair"}', values: 0x370}
+      - {series: 'bequest_peer_stopped{job="bequest",instance="a",group="three",peer="2"}', values: 1x370}
+      - {series: 'bequest_standbys{job="bequest",instance="a",group="three"}', values: 1x370}
+      - {series: 'bequest_diverged{job="bequest",instance="a",group="three"}', values: 1x370}
+      - {series: 'bequest_member_version_max{job="bequest",instance="a",group="three",member="1"}', values: 2x370}
+      - {series: 'bequest_member_version_max{job="bequest",instance="a",group="three",member="3"}', values: 1x370}
+    promql_expr_test:
+      - expr: count by (alertname, group, peer, member) (ALERTS{alertstate="firing"})
+        eval_time: 370m
+        exp_samples:
+          - {labels: '{alertname="BequestReplicaStopped",group="pair"}', value: 1}
+          - {labels: '{alertname="BequestNoStandby",group="pair",peer="2"}', value: 1}
+          - {labels: '{alertname="BequestReplicasDiverged",group="three"}', value: 1}
+          - {labels: '{alertname="BequestVersionHeldBack",group="three",member="3"}', value: 1}

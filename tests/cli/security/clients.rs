@@ -46,7 +46,7 @@ async fn requests_without_the_right_credentials_are_refused_with_the_cause_and_c
         (Some(&expired), &[&as_writer], &["CertificateExpired"], "expired"),
     ];
     for (own, headers, expected, cause) in refused {
-        for line in ["PUT /kv/new", "DELETE /kv/key", "POST /leader/transfer"] {
+        for line in ["PUT /kv/new", "DELETE /kv/key", "POST /leader/transfer", "POST /rebuild"] {
             assert_has(&ask(&world, leader, own, line, headers).await, expected);
         }
         logged(leader, &format!("cause={cause}"), 1).await;

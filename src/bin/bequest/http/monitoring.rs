@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use axum::extract::State;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{Html, IntoResponse, Response};
-use bequest::monitor::{encode_text, Monitor, Page, METRICS_CONTENT_TYPE};
+use bequest::monitor::{encode_text, GroupOverview, Monitor, Page, METRICS_CONTENT_TYPE};
 use bequest::Status;
 use prometheus_client::collector::Collector;
 use prometheus_client::metrics::counter::Counter;
@@ -52,7 +52,11 @@ impl Monitoring {
 
     /// The status of the node's group, which is known before the join completes.
     pub(super) fn status(&self) -> Option<Status> {
-        Some(self.node.get()?.overview().groups.pop()?.status)
+        Some(self.group()?.status)
+    }
+
+    pub(super) fn group(&self) -> Option<GroupOverview> {
+        self.node.get()?.overview().groups.pop()
     }
 
     pub(super) fn zookeeper_latency(&self) -> Option<std::time::Duration> {

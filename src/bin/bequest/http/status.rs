@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
-use bequest::monitor::{FailoverReport, StoreStatus};
+use bequest::monitor::{FailoverReport, GroupOverview, StoreStatus, DIVERGED_REMEDY, HELD_BACK_REMEDY};
 use bequest::replica::status::Mode;
 use bequest::{Group, ReadError, ReasonCode, ReplicaRole, Status};
 use bequest_storage::KvQuery;
@@ -23,6 +23,9 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// `GET /status`
 pub(super) async fn status(State(service): State<Arc<Service>>) -> Response {
     let mut body = service.group.get().map_or_else(|| starting(&service), |group| details(&group.client().status()));
+    if let Some(group) = service.group.get().and(service.monitoring.group()) {
+        add_members(&mut body, &group);
+    }
     body["node"] = service.node.into();
     body["group"] = service.name.as_str().into();
     body["log_lines_dropped"] = service.log_lines_dropped.load(Ordering::Relaxed).into();
@@ -139,7 +142,30 @@ fn details(status: &Status) -> Value {
         "successions": status.failovers,
         "succession": report(&status.last_failover),
         "stopped": status.stopped.as_ref().map(ToString::to_string),
+        "version": status.version,
+        "divergence": status.divergence.map(|found| json!({
+            "index": found.index.to_string(),
+            "peer": found.peer.0,
+            "of_state": found.of_state,
+            "remedy": DIVERGED_REMEDY,
+        })),
     })
+}
+
+fn add_members(body: &mut Value, group: &GroupOverview) {
+    let members = group.members.iter().map(|member| {
+        json!({
+            "node": member.node,
+            "connected": member.silent_for.is_some(),
+            "stopped": member.stopped,
+            "version_max": member.version_max,
+        })
+    });
+    let behind = group.version_held_back_by();
+    body["members"] = members.collect();
+    body["standbys"] = group.standbys().into();
+    body["version_held_back"] =
+        (!behind.is_empty()).then(|| json!({ "by": behind, "remedy": HELD_BACK_REMEDY })).into();
 }
 
 fn store(store: &StoreStatus) -> Value {

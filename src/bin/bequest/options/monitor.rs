@@ -1,8 +1,8 @@
-//! Options of `status`, `doctor` and `drill`.
+//! Options of `status`, `doctor`, `drill` and `rebuild`.
 
 use clap::Args;
 
-use super::admin::Format;
+use super::admin::{Format, MemberChange};
 use super::place::{Cluster, Place};
 use super::{values, ClientSecurity};
 
@@ -41,6 +41,14 @@ pub(crate) struct Drill {
     pub(crate) to: Option<u64>,
     #[command(flatten)]
     pub(crate) format: Format,
+    #[command(flatten)]
+    pub(crate) security: ClientSecurity,
+}
+
+#[derive(Args)]
+pub(crate) struct Rebuild {
+    #[command(flatten)]
+    pub(crate) member: MemberChange,
     #[command(flatten)]
     pub(crate) security: ClientSecurity,
 }

@@ -4,6 +4,7 @@ use std::fmt::{Result, Write};
 
 use super::text::{age, count, latency, size, Escaped};
 use crate::driver::monitor::failovers::{Failover, Takeover};
+use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, STOPPED_REMEDY};
 use crate::ops::monitor::overview::{GroupOverview, MemberOverview};
 use crate::replica::status::{ReasonCode, StoreStatus};
 
@@ -16,9 +17,12 @@ pub(super) fn group(html: &mut String, group: &GroupOverview) -> Result {
     };
     write!(html, "<section class=group><header><h2>Group {}</h2>", Escaped(&group.name))?;
     write!(html, "<span class='badge {tone}'>{}</span>", status.reason_code)?;
-    write!(html, "<span class=muted>{}</span></header><dl>", Escaped(&status.reason))?;
+    write!(html, "<span class=muted>{}</span></header>", Escaped(&status.reason))?;
+    problems(html, group)?;
+    html.push_str("<dl>");
     let leader = serving_leader(group).map_or("none".to_owned(), |node| format!("node {node}"));
     write!(html, "<div><dt>Leader<dd class=leader>{leader}</div><div><dt>Term<dd>{}</div>", status.term)?;
+    write!(html, "<div><dt>Version<dd>{}</div>", status.version)?;
     write!(html, "<div><dt>Committed index<dd>{}</div>", count(status.commit_index))?;
     write!(html, "<div><dt>Applied index<dd>{}</div><div><dt>Snapshot index<dd>", count(status.applied_index))?;
     match status.snapshot_index {
@@ -37,6 +41,26 @@ pub(super) fn group(html: &mut String, group: &GroupOverview) -> Result {
     html.push_str("</table></div><h3>Recent failovers</h3>");
     failovers(html, &group.failovers)?;
     html.write_str("</section>")
+}
+
+/// The reason names only the most severe condition, and no remedy.
+fn problems(html: &mut String, group: &GroupOverview) -> Result {
+    let mut problem = |tone: &str, what: String, remedy: &str| {
+        write!(html, "<p class='problem {tone}'>{}<br><small>Remedy: {}</small></p>", Escaped(&what), Escaped(remedy))
+    };
+    let effect = if group.standbys() == Some(0) { "No node could take over. " } else { "" };
+    for (node, cause) in group.members.iter().filter_map(|member| Some((member.node, member.stopped.as_ref()?))) {
+        problem("bad", format!("{effect}Node {node} has stopped: {cause}"), STOPPED_REMEDY)?;
+    }
+    if let Some(found) = &group.status.divergence {
+        let what = format!("This replica has diverged from node {}, first at index {}.", found.peer.0, found.index);
+        problem("bad", what, DIVERGED_REMEDY)?;
+    }
+    let (behind, version) = (group.version_held_back_by(), group.status.version);
+    if !behind.is_empty() {
+        problem("warn", format!("Nodes {behind:?} hold the group at version {version}."), HELD_BACK_REMEDY)?;
+    }
+    Ok(())
 }
 
 fn serving_leader(group: &GroupOverview) -> Option<u64> {
@@ -75,6 +99,7 @@ fn store(html: &mut String, store: &StoreStatus) -> Result {
 
 fn member(html: &mut String, group: &GroupOverview, member: &MemberOverview) -> Result {
     let role = match (serving_leader(group) == Some(member.node), member.is_local) {
+        _ if member.stopped.is_some() => "<span class='badge bad'>stopped</span>",
         (true, _) => "<span class='badge accent'>leader</span>",
         (false, true) => group.status.role.as_str(),
         (false, false) if member.silent_for.is_some() && serving_leader(group).is_some() => "follower",

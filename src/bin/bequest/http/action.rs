@@ -1,0 +1,78 @@
+//! What the routes of operators' actions share: they refuse browsers, and requests that were meant for another group.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{header, HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::Json;
+use bequest::Group;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::refusal::Refusal;
+use super::Service;
+
+const BODY_BYTES_MAX: usize = 1024;
+/// The connection's idle timeout does not apply to a rebuild.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The body of an action's request.
+pub(super) trait Action: DeserializeOwned {
+    /// Its JSON form, for errors.
+    const FORM: &'static str;
+
+    /// Guards against an address that now belongs to another group's node.
+    fn group(&self) -> &str;
+}
+
+/// Returns the group and the request, or the response that refuses it.
+pub(super) async fn accept<'a, A: Action>(
+    service: &'a Service,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<(&'a Group, A), Response> {
+    if let Some((status, reason)) = refuse_browsers(headers) {
+        return Err(failure(status, "forbidden", reason));
+    }
+    let parsed = tokio::time::timeout(BODY_TIMEOUT, parse(service, body)).await;
+    let parsed = parsed.map_err(|_| Refusal::TooSlow { limit: BODY_TIMEOUT }.into_response())?;
+    let action = parsed.map_err(|reason| Refusal::BadRequest { reason }.into_response())?;
+    // Not `Service::group`, which refuses a group with etcd's API.
+    Ok((service.group.get().ok_or_else(|| Refusal::Starting.into_response())?, action))
+}
+
+pub(super) fn failure(status: StatusCode, code: &str, reason: impl ToString) -> Response {
+    (status, Json(json!({ "error": code, "reason": reason.to_string() }))).into_response()
+}
+
+/// A page on another site could otherwise use the network position or the client certificate of an operator's browser.
+///
+/// Browsers send `Origin` with every POST, also after DNS rebinding. One that does not still cannot send JSON to another
+/// origin without a preflight request, which this server never grants.
+fn refuse_browsers(headers: &HeaderMap) -> Option<(StatusCode, &'static str)> {
+    if headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site") {
+        return Some((
+            StatusCode::FORBIDDEN,
+            "browsers may not use this route; use `bequest drill` or `bequest rebuild`",
+        ));
+    }
+    let media_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+    let is_json = media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("application/json"));
+    (!is_json).then_some((StatusCode::UNSUPPORTED_MEDIA_TYPE, "send the header Content-Type: application/json"))
+}
+
+async fn parse<A: Action>(service: &Service, body: Body) -> Result<A, String> {
+    let expected =
+        |error: &dyn std::fmt::Display| format!("expected {} in at most {BODY_BYTES_MAX} bytes: {error}", A::FORM);
+    let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| expected(&error))?;
+    let action: A = serde_json::from_slice(&body).map_err(|error| expected(&error))?;
+    if action.group() != service.name {
+        return Err(format!(
+            "this node serves another group: requested={:?} served={:?}",
+            action.group(),
+            service.name
+        ));
+    }
+    Ok(action)
+}
