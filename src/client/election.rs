@@ -141,7 +141,7 @@ impl Election {
         with_timeout(self.send(GroupInput::SetCandidate(true))).await
     }
 
-    /// Withdraws this node's candidacy until it enters again or is reopened. Returns once it does not lead.
+    /// Withdraws this node's candidacy until it enters or joins again. Returns once it does not lead.
     ///
     /// The node remains a replica, and its [`Client`](crate::Client) keeps working. A group without a candidate has no
     /// leader and accepts no writes.

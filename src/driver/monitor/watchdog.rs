@@ -46,7 +46,9 @@ impl Watchdog {
     }
 
     pub(crate) fn add_group(&self, group: &Arc<Publisher>) {
-        lock(&self.shared.groups).push(Arc::downgrade(group));
+        let mut groups = lock(&self.shared.groups);
+        groups.retain(|group| group.strong_count() > 0);
+        groups.push(Arc::downgrade(group));
     }
 
     /// Records a turn of the event loop.

@@ -71,7 +71,6 @@ impl Monitor {
     }
 
     /// Records why the node has no replica of a group. Its reports show that replica as stopped.
-    #[allow(dead_code)]
     pub(crate) fn remove_group(&self, name: &str, cause: String) {
         let mut groups = lock(&self.groups);
         groups.forget(name);
