@@ -10,6 +10,8 @@ use prost::Message;
 
 use super::record::{self, Record, RecordError, Uuid, FORMAT};
 
+/// The name under which a report applies to every group that is not listed.
+pub const OTHER_GROUPS: &str = "";
 /// The limit on an encoded record.
 pub const RECORD_BYTES_MAX: usize = 64 << 10;
 const CAUSE_BYTES_MIN: usize = 64;
@@ -108,7 +110,8 @@ pub fn decode(data: &Bytes, incarnation: u64, group: &str) -> Result<Option<Repl
         return Ok(Some(ReplicaReport::default()));
     }
     let mut record: Reports = record::open(data, None)?;
-    let report = record.by_group.remove(group).or_else(|| (!record.is_incomplete).then(ReplicaReport::default));
+    let listed = record.by_group.remove(group).or_else(|| record.by_group.remove(OTHER_GROUPS));
+    let report = listed.or_else(|| (!record.is_incomplete).then(ReplicaReport::default));
     Ok(report.filter(|_| record.incarnation == incarnation).map(|report| ReplicaReport {
         stopped: report.stopped.map(|cause| cause.replace(char::is_control, " ")),
         ..report

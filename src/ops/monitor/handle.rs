@@ -80,6 +80,10 @@ impl Monitor {
         groups.absent.push_back((name.to_owned(), cause));
     }
 
+    pub(super) fn has_no_replica(&self) -> bool {
+        lock(&self.groups).joined.is_empty()
+    }
+
     pub(super) fn reports(&self) -> Vec<(String, ReplicaReport)> {
         let groups = lock(&self.groups);
         let joined = groups.joined.iter().map(|(name, seen)| (name.clone(), reports::of(self.node, &seen.borrow())));

@@ -19,6 +19,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often unchanged reports are compared with the znode. A new session empties it, and a write whose outcome was
 /// unknown can still change it.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
+/// The time that a node has for its first join before it reports that it has no replica.
+const JOIN_TIME: Duration = Duration::from_secs(3);
 
 pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
     let (health, mut report) = (seen.health(), ReplicaReport::default());
@@ -40,6 +42,7 @@ pub(super) fn absent(cause: &str) -> ReplicaReport {
 
 /// Runs until the node ends.
 pub(crate) async fn publish(node: u64, monitor: Monitor, requester: Requester, state: watch::Receiver<NodeState>) {
+    let opened_at = Instant::now();
     // What the znode last held. The time is `None` until there is something to report.
     let (mut stored, mut verified_at) = (Bytes::new(), None::<Instant>);
     loop {
@@ -49,7 +52,12 @@ pub(crate) async fn publish(node: u64, monitor: Monitor, requester: Requester, s
             NodeState::Registered(identity) => identity,
             NodeState::ShutDown | NodeState::Failed(_) => return,
         };
-        let data = replicas::encode(identity.cluster, identity.incarnation.0, monitor.reports());
+        let mut reports = monitor.reports();
+        // Such a node has no links, so no peer could report it.
+        if opened_at.elapsed() >= JOIN_TIME && monitor.has_no_replica() {
+            reports.push((replicas::OTHER_GROUPS.to_owned(), absent("the node has not joined any group")));
+        }
+        let data = replicas::encode(identity.cluster, identity.incarnation.0, reports);
         if data != stored || verified_at.is_some_and(|at| at.elapsed() >= VERIFY_INTERVAL) {
             verified_at = Some(Instant::now());
             if store(&requester, path::live(node), &data).await {

@@ -88,7 +88,6 @@ async fn stopped_replicas_of_an_embedded_service_are_reported_until_they_join_ag
     let leader = join(&one, &machines[0]).await;
     let (client, election) = (leader.client().with_timeout(PATIENCE), leader.client().election());
     election.leadership().await.expect("the only replica leads");
-    output_until(zk, "status", |output| output.contains("may not have joined")).await;
     join(&two, &machines[1]).await;
     output_until(zk, "status", |output| !output.contains("stopped")).await;
 
@@ -131,6 +130,26 @@ async fn stopped_replicas_of_an_embedded_service_are_reported_until_they_join_ag
     output_until(zk, "member list", |output| output.contains("left")).await;
     join(&two, &newer).await;
     output_until(zk, "status", |output| output.contains(" version=2") && !output.contains("problem")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_node_that_has_not_joined_the_group_is_no_standby() {
+    let (server, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
+    let zk = &format!("zk://{}/embedded", server.address());
+    let admin = Admin::connect(zk).await.expect("a valid address");
+    for name in ["kv", "other"] {
+        admin.create(GroupBuilder::new(name, &[1, 2])).await.expect("a new group");
+    }
+    let nodes = [open(1, zk, dir.path()).await, open(2, zk, dir.path()).await];
+    join(&nodes[0], &Fragile::default()).await;
+    let is_shown = |output: &str, cause| output.contains(cause) && output.contains("take over: nodes [2]");
+    output_until(zk, "status --group kv", |output| is_shown(output, "has not joined any group")).await;
+    for node in &nodes {
+        node.join("other", Fragile::default()).await.expect("the node joins");
+    }
+    output_until(zk, "status --group kv", |output| is_shown(output, "may not have joined the group")).await;
+    join(&nodes[1], &Fragile::default()).await;
+    output_until(zk, "status", |output| output.contains("member") && !output.contains("stopped")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
