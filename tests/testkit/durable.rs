@@ -249,6 +249,24 @@ async fn notes_stamps_versions_and_sessions_survive_kills_and_wipes() -> TestRes
     Ok(())
 }
 
+#[cfg(feature = "object-store")]
+#[tokio::test]
+async fn the_state_returns_from_a_snapshot_store_after_all_disks_are_wiped() -> TestResult {
+    let store = tempfile::tempdir()?;
+    let mut cluster = builder().start().await?;
+    cluster.admin().move_to_store(cluster.group_name(), &format!("file://{}", store.path().display())).await?;
+    fill(&client(&cluster, 1).await, 0).await;
+    let notes = client(&cluster, 1).await.read(()).await?;
+    let leader = cluster.client(cluster.leader().await?)?;
+    eventually("a stored snapshot", || async { leader.status().store.is_some_and(|store| store.contents.is_some()) })
+        .await;
+    cluster.wipe(1).await?;
+    cluster.wipe(2).await?;
+    cluster.restart(2).await?;
+    assert_eq!(client(&cluster, 2).await.read(()).await?, notes);
+    Ok(())
+}
+
 #[tokio::test]
 async fn a_restored_backup_binds_the_state_to_the_new_group() -> TestResult {
     let (mut cluster, dir) = (builder().start().await?, tempfile::tempdir()?);
