@@ -3,8 +3,7 @@
 //! Run `embed zk://127.0.0.1:2181/demo` once to create the group. Then each run with two more arguments, an address for
 //! the peer port like `127.0.0.1:7001` and a directory, adds 5.
 use bequest::admin::GroupBuilder;
-use bequest::{Admin, MachineError, Node, Restore, Snapshot, StateMachine};
-use bytes::Bytes;
+use bequest::{Admin, Bytes, MachineError, Node, Restore, Snapshot, StateMachine};
 
 /// Commands are numbers to add; every response is the sum.
 #[derive(Clone, Default)]

@@ -48,9 +48,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::builder(id.parse()?).zookeeper(zk).listen(peer).data_dir(dir).open().await?;
     let objects = node.join_typed("objects", Objects::default()).await?;
     println!("listening on {}", listener.local_addr()?);
-    let routes = Router::new().route("/{name}", get(read).post(append)).with_state(objects);
+    let routes = Router::new().route("/{name}", get(read).post(append)).with_state(objects.clone());
     tokio::select! {
         served = axum::serve(listener, routes) => Ok(served?),
-        ended = node.ended() => Ok(ended?),
+        Some(cause) = objects.client().ended() => Err(cause.into()),
     }
 }

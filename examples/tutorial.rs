@@ -56,10 +56,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = node.open().await?;
     let seats = node.join_typed("seats", Seats::default()).await?;
 
-    let routes = Router::new().route("/{seat}", get(look_up).put(reserve)).with_state(seats);
+    let routes = Router::new().route("/{seat}", get(look_up).put(reserve)).with_state(seats.clone());
     let listener = tokio::net::TcpListener::bind(http).await?;
     tokio::select! {
         served = axum::serve(listener, routes) => Ok(served?),
-        ended = node.ended() => Ok(ended?),
+        Some(cause) = seats.client().ended() => Err(cause.into()),
     }
 }

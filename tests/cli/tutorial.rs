@@ -1,6 +1,5 @@
 //! Runs the commands of `docs/tutorial.md` in one shell, and compares what they print with the page.
 
-mod durable;
 mod embedding;
 
 use std::fmt::Write;

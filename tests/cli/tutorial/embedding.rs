@@ -1,6 +1,7 @@
 //! Runs the code of `docs/guides/embedding.md`. `tests/readme.rs` checks that the page shows excerpts of it.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bequest::admin::GroupBuilder;
@@ -12,7 +13,6 @@ use bequest::{Admin, KvClient, Node, ProposeError, Typed, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
-use super::durable::Tally;
 use crate::exchange::get_until;
 use crate::pair::zookeeper;
 
@@ -71,6 +71,38 @@ impl TypedStateMachine for Leases {
     }
 }
 
+/// Version 2 charges a fee.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Account {
+    balance: i64,
+    #[serde(default)]
+    fee: i64,
+}
+
+impl TypedStateMachine for Account {
+    type Command = i64;
+    type Answer = i64;
+    type Query = ();
+    type QueryAnswer = i64;
+
+    fn query(&self, (): ()) -> i64 {
+        self.balance
+    }
+
+    fn apply(&mut self, amount: i64) -> i64 {
+        self.balance = self.balance.saturating_add(amount).saturating_sub(self.fee);
+        self.balance
+    }
+
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        1..=2
+    }
+
+    fn upgrade_to(&mut self, _version: u32) {
+        self.fee = 1;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_runs_every_kind_of_group() -> TestResult {
     let (server, scratch) = (zookeeper().await, tempfile::tempdir()?);
@@ -112,6 +144,12 @@ async fn one_node_runs_every_kind_of_group() -> TestResult {
     let address = detector.next().await?.map(|leader| leader.addresses.client);
     assert_eq!(address, Some(client_address.to_string()));
 
+    let left = counter;
+    node.leave("counter").await?;
+    let counter = node.join_typed("counter", Counter(0)).await?;
+    assert!(left.client().ended().await.is_some());
+    assert_eq!(counter.read(()).await?, 15);
+
     BackupJob::new("counter", file).run(&admin).await?;
     RestoreJob::new(file, 1).name("counter-copy").run(&admin).await?;
     assert_eq!(node.join_typed("counter-copy", Counter(0)).await?.read(()).await?, 15);
@@ -121,10 +159,6 @@ async fn one_node_runs_every_kind_of_group() -> TestResult {
     settings.put("color", "blue").await?;
     settings.compare_and_set("color", Some("blue".into()), Some("green".into())).await?;
     assert_eq!(settings.get("color").await?, Some("green".into()));
-
-    admin.create(GroupBuilder::new("visits", &[1, 2]).api("tally")).await?;
-    let visits = node.join_api("visits", "tally", |context| Tally::open(context.dir())).await?.client();
-    assert_eq!(visits.propose("a visit").await?.answer, "1");
 
     admin.create(etcd::group_builder("coordination", &[1, 2])).await?;
     let etcd = Etcd::join(&node, "coordination").await?;
@@ -150,10 +184,11 @@ async fn the_test_kit_checks_and_runs_a_state_machine() -> TestResult {
 }
 
 #[test]
-fn the_leases_and_the_durable_state_machine_conform() -> TestResult {
+fn the_leases_and_the_account_conform() -> TestResult {
     let lease = |name: &str| Typed::<Leases>::encode_command(&(name.to_owned(), Duration::from_secs(60)));
     let query = Typed::<Leases>::encode_query(&"a".to_owned())?;
     check_state_machine(|_| Typed::new(Leases::default()), &[lease("a")?, lease("b")?], &[query])?;
-    assert!(check_state_machine(|dir| Tally::open(dir).expect("a readable file"), &["a", "b"], &[""])?.is_durable);
+    let commands = [Typed::<Account>::encode_command(&5)?, Typed::<Account>::encode_command(&7)?];
+    check_state_machine(|_| Typed::new(Account::default()), &commands, &[Typed::<Account>::encode_query(&())?])?;
     Ok(())
 }
