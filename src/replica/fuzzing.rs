@@ -190,8 +190,8 @@ fn message(source: &mut Source<'_>, engine: &Engine, holder: Holder, peer: NodeI
 mod tests {
     use super::super::event::Incarnation;
     use super::super::message::{
-        Attempts, Beat, Forward, ForwardBody, Fragment, GroupLast, GroupVersion, HandOver, Hello, LeadRequest,
-        RaftBytes, ReadIndex, Refused, StoreCheck, StoreChecked, WalEnd,
+        Attempts, Beat, EntryDigests, Forward, ForwardBody, Fragment, GroupLast, GroupVersion, HandOver, Hello,
+        LeadRequest, RaftBytes, ReadIndex, Refused, ReplicaReport, StoreCheck, StoreChecked, WalEnd,
     };
     use super::*;
     use crate::command::Command;
@@ -248,6 +248,17 @@ mod tests {
             Body::Beat(Beat { best_latency_micros: Some(22_000), ..Beat::default() }),
             Body::LeadRequest(LeadRequest { ballots: vec![version], median_latency_micros: 11_000 }),
             Body::HandOver(HandOver { group: group.clone(), version: 4, is_for_latency: true }),
+            Body::Report(ReplicaReport {
+                group: group.clone(),
+                wants_report: true,
+                stopped: Some("disk full".to_owned()),
+                version_max: 2,
+                diverged_at: Some(7),
+                diverged_in_state: true,
+                restored: 5,
+                taken: vec![9, 8],
+            }),
+            Body::Digests(EntryDigests { group: group.clone(), first: u64::MAX, digests: vec![0, 1 << 32 | 2] }),
         ];
         let seeds = bodies.map(|body| Envelope::new(Incarnation(3), Incarnation(4), body).encoded().to_vec());
         replay("envelopes", envelopes, &seeds);

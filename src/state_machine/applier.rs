@@ -132,7 +132,8 @@ impl Applier {
         let sessions = SessionTable::from_rows(&recovered.rows, recovered.applied).map_err(|error| failure(&error))?;
         let applied = if planted!(AppliedIndexLost) { 0 } else { recovered.applied };
         let audit = bind_to.map_or(Ok(None), |group| binding::verify(stored, group, applied, &sessions))?;
-        let (audit, run) = (audit.map(|audit| audit.with_time(time.now().is_some())), Run::default());
+        let (audit, run) =
+            (audit.map(|audit| audit.with_rows(time.now().is_some(), version.current())), Run::default());
         let (digests, failed) = (None, None);
         let applier = Self {
             machine,

@@ -1,7 +1,7 @@
 //! Checks the sessions of a durable state that has no current [binding](super::binding) against the group's history.
 //!
 //! Such a state predates bindings, or its state machine discards the library's rows. Discarding them is harmless until a
-//! client session or group time is used, so the state is rejected only on evidence: an applied entry changed a session, and the
+//! client session, group time or a version is used, so the state is rejected only on evidence: an applied entry changed a session, and the
 //! recovered table does not reflect it.
 
 use std::collections::BTreeSet;
@@ -10,6 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::sessions::SessionTable;
+use super::version::FIRST_VERSION;
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::GroupError;
 
@@ -21,16 +22,24 @@ pub(crate) struct SessionAudit {
     applied: u64,
     /// Whether the group time was recovered. If not, no tick can have been applied.
     has_time: bool,
+    /// The recovered version. No applied entry can have raised it further.
+    version: u32,
 }
 
 impl SessionAudit {
     pub(super) fn new(table: &SessionTable, applied: u64) -> Self {
         let sessions = table.uses().map(|(session, _)| session).collect();
-        Self { sessions, last_used: table.uses().map(|(_, used)| used).max().unwrap_or(0), applied, has_time: false }
+        Self {
+            sessions,
+            last_used: table.uses().map(|(_, used)| used).max().unwrap_or(0),
+            applied,
+            has_time: false,
+            version: FIRST_VERSION,
+        }
     }
 
-    pub(super) fn with_time(self, has_time: bool) -> Self {
-        Self { has_time, ..self }
+    pub(super) fn with_rows(self, has_time: bool, version: u32) -> Self {
+        Self { has_time, version, ..self }
     }
 
     /// The indexes that the claim covers.
@@ -46,6 +55,7 @@ impl SessionAudit {
         match Payload::decode(data) {
             Ok(Payload::Command(Command::OpenSession)) => self.check_change(index),
             Ok(Payload::Control(Control::Tick(_))) if !self.has_time => self.check_change(index),
+            Ok(Payload::Control(Control::RaiseVersion(version))) if version > self.version => self.check_change(index),
             // A request of an unknown session changes nothing.
             Ok(
                 Payload::Command(Command::InSession(SessionRequest { session, .. }, _))

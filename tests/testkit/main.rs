@@ -7,6 +7,7 @@ mod durable;
 mod files;
 mod large;
 mod leases;
+mod reports;
 mod set;
 
 use std::future::Future;

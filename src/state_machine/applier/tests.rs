@@ -1,5 +1,6 @@
 mod runs;
 mod time;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
