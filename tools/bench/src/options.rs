@@ -110,8 +110,9 @@ impl Measure {
 
     /// Who takes part.
     pub(crate) fn contenders(&self, kind: Kind) -> Vec<Contender> {
+        let is_default = |contender: &Contender| self.only.is_empty() && *contender != Contender::BequestNoDigests;
         let all = Contender::of(kind).iter().copied();
-        all.filter(|contender| self.only.is_empty() || self.only.contains(contender)).collect()
+        all.filter(|contender| is_default(contender) || self.only.contains(contender)).collect()
     }
 
     /// Numbers of ZooKeeper servers.
@@ -142,7 +143,7 @@ impl Measure {
     pub(crate) fn connections(&self, contender: Contender) -> Vec<usize> {
         let usual: &[usize] = match contender {
             // One session is part of what it is.
-            Contender::Bequest | Contender::BequestSynced | Contender::BequestFollower | Contender::Threads => {
+            Contender::Bequest | Contender::BequestSynced | Contender::BequestNoDigests | Contender::BequestFollower | Contender::Threads => {
                 return vec![1]
             }
             _ if self.common.quick => &[1],
@@ -164,6 +165,9 @@ pub(crate) struct Place {
     /// Whether its log is synced before anything is acknowledged.
     #[arg(long)]
     pub(crate) synced: bool,
+    /// Whether it compares no digests with its peer.
+    #[arg(long)]
+    pub(crate) no_digests: bool,
     /// Whether it uses the fast failover timers.
     #[arg(long)]
     pub(crate) fast_failover: bool,

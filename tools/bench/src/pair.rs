@@ -13,6 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::load::Measured;
 use crate::node::{arguments, Order, Report, GROUP};
 use crate::options::Place;
+use crate::plan::Contender;
 
 /// 4,096 entries of 64 KiB are in flight at once, and more than these must fit.
 pub(crate) const WAL_BYTES: u64 = 768 << 20;
@@ -27,13 +28,14 @@ pub(crate) struct Pair {
 
 impl Pair {
     /// Creates a group of two at `keeper`, starts both nodes and waits until they are linked.
-    pub(crate) async fn start(keeper: String, synced: bool, tls: Option<&Path>, dir: &Path, seed: u64) -> Result<Self> {
+    pub(crate) async fn start(keeper: String, contender: Contender, tls: Option<&Path>, dir: &Path, seed: u64) -> Result<Self> {
         let limits = Limits { wal_bytes: WAL_BYTES, ..default_limits() };
         crate::node::create(&keeper, GROUP, limits).await?;
         let place = |name: &str| Place {
             keeper: keeper.clone(),
             disk: dir.join(name),
-            synced,
+            synced: contender == Contender::BequestSynced,
+            no_digests: contender == Contender::BequestNoDigests,
             fast_failover: false,
             tls: tls.map(Path::to_owned),
             control: None,

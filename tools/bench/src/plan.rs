@@ -39,6 +39,8 @@ pub(crate) enum Contender {
     Bequest,
     /// The same with the local log synced before anything is acknowledged.
     BequestSynced,
+    /// The same as bequest without comparing digests. Measured only if --only names it.
+    BequestNoDigests,
     /// The same two nodes as bequest, through the follower's client handle.
     BequestFollower,
     /// One transaction for each write or read, by the client library that bequest uses.
@@ -60,6 +62,7 @@ impl Contender {
             Kind::Append => &[
                 Self::Bequest,
                 Self::BequestSynced,
+                Self::BequestNoDigests,
                 Self::BequestFollower,
                 Self::ZooKeeper,
                 Self::Threads,
@@ -75,6 +78,7 @@ impl Contender {
         match self {
             Self::Bequest => "bequest",
             Self::BequestSynced => "bequest-synced",
+            Self::BequestNoDigests => "bequest-no-digests",
             Self::BequestFollower => "bequest-follower",
             Self::ZooKeeper => "zookeeper",
             Self::Threads => "threads",

@@ -335,6 +335,7 @@ pub(crate) async fn measure(
         keeper: zk.clone(),
         disk: dir.join(disk),
         synced: false,
+        no_digests: false,
         fast_failover,
         tls: None,
         control: None,

@@ -89,9 +89,9 @@ impl World {
             world.versions.zookeeper = Some(server.info().await?.version);
             world.bare = Some(Bare::prepare(server.address().to_string(), values).await?);
             for contender in contenders.iter().copied() {
-                let (contender, synced) = match contender {
-                    Contender::Bequest | Contender::BequestFollower => (Contender::Bequest, false),
-                    Contender::BequestSynced => (contender, true),
+                let contender = match contender {
+                    Contender::Bequest | Contender::BequestFollower => Contender::Bequest,
+                    Contender::BequestSynced | Contender::BequestNoDigests => contender,
                     _ => continue,
                 };
                 if world.pairs.contains_key(&contender) {
@@ -100,7 +100,7 @@ impl World {
                 let dir = dir.join(contender.name());
                 std::fs::create_dir_all(&dir).context("cannot make a folder for the nodes")?;
                 let zk = format!("zk://{}/{}", keeper.addresses(), contender.name());
-                let pair = Pair::start(zk, synced, certificates.as_deref(), &dir, seed).await;
+                let pair = Pair::start(zk, contender, certificates.as_deref(), &dir, seed).await;
                 world.pairs.insert(contender, pair.with_context(|| format!("{} does not start", contender.name()))?);
             }
             world.keeper = Some(keeper);
@@ -142,7 +142,7 @@ impl World {
         let Entry { case, contender, connections, .. } = *entry;
         let absent = "this contender was not started";
         match contender {
-            Contender::Bequest | Contender::BequestSynced => {
+            Contender::Bequest | Contender::BequestSynced | Contender::BequestNoDigests => {
                 let pair = self.pairs.get_mut(&contender).context(absent)?;
                 pair.leader.order(Order::Measure(case, timing)).await
             }
