@@ -36,8 +36,9 @@
 //! # Monitoring
 //!
 //! A node stops on a fatal error, such as a disk failure. Await [`Node::ended`] alongside your service, then drop the node
-//! and reopen it. Use [`Client::status`] for health checks, and [`monitor`] for metrics and diagnostics. Logs are
-//! `tracing` events: install a global subscriber before opening a node.
+//! and reopen it. [`Client::ended`] waits for one group, which can then be joined again. Use [`Client::status`] for health
+//! checks, and [`monitor`] for metrics and diagnostics. Logs are `tracing` events: install a global subscriber before
+//! opening a node.
 //!
 //! # Limits
 //!

@@ -28,6 +28,9 @@ use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::event::{Apply, Token};
 use crate::state_machine::traits::CHUNK_BYTES_MAX;
 
+const POISON_REMEDY: &str =
+    "if every replica stops here, run a corrected build, or see \"poison command\" in the runbook";
+
 /// The result of a committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
@@ -410,8 +413,11 @@ impl Applier {
         if self.uses_stamps {
             guard("set_stamp", || self.machine.set_stamp(stamp.unwrap_or_else(|| Stamp::fallback(index))))?;
         }
-        guard_with(|| format!("apply: index={index}"), || self.machine.try_apply(index, data))?
-            .map_err(|error| GroupError::Failed { message: format!("cannot apply index={index}: {error}") })
+        let applied = guard_with(|| format!("apply: index={index}"), || self.machine.try_apply(index, data));
+        applied
+            .map_err(|panic| panic.to_string())
+            .and_then(|answer| answer.map_err(|error| format!("cannot apply index={index}: {error}")))
+            .map_err(|cause| GroupError::Failed { message: format!("{cause}; {POISON_REMEDY}") })
             .inspect(|answer| observe(index, data, answer))
     }
 

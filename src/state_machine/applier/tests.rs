@@ -344,7 +344,10 @@ fn the_group_row_is_not_part_of_a_snapshot() {
 fn an_apply_error_discards_the_batch_and_stops_the_replica() {
     let (mut applier, durable) = fresh();
     let error = applier.apply(vec![plain(1, b"a"), plain(2, b"bad sector")]).expect_err("fails");
-    assert_eq!(error.to_string(), "cannot apply index=2: state machine failed: disk read failed");
+    assert_eq!(
+        error.to_string(),
+        format!("cannot apply index=2: state machine failed: disk read failed; {POISON_REMEDY}")
+    );
     assert_eq!(applier.query(b"count"), Err(ReadError::Stopped(error)));
     assert_eq!(recover(&durable).applied(), 0);
 }

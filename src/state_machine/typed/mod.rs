@@ -121,8 +121,7 @@ impl<M: TypedStateMachine> Typed<M> {
     /// # Errors
     /// If the command would not [survive encoding](TypedStateMachine#encoding).
     pub fn encode_command(command: &M::Command) -> Result<Bytes, CodecError> {
-        let bytes = codec::encode(command)?;
-        Self::decode_command(&bytes).map(|_| bytes)
+        codec::encode_command(command)
     }
 
     /// Decodes a command.
@@ -165,18 +164,7 @@ impl<M: TypedStateMachine> StateMachine for Typed<M> {
     }
 
     fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {
-        // Every version of `M` rejects unmarked bytes. Marked ones were decoded by their sender, which will apply them.
-        if !codec::is_marked(command) {
-            return Ok(Bytes::from_static(b"not applied: not a typed command"));
-        }
-        let command = Self::decode_command(command).map_err(|error| {
-            MachineError::new(format!("{error}; run a version of the service that knows this command"))
-        })?;
-        Ok(codec::encode(&self.0.apply(command)).unwrap_or_else(|error| {
-            tracing::warn!(index, %error, "command was applied, but its answer cannot be encoded");
-            // Sessions store answers, so this text must not vary between replicas.
-            Bytes::from_static(b"answer cannot be encoded; see the log")
-        }))
+        codec::apply(index, command, |command| Ok(self.0.apply(command)))
     }
 
     fn supported_versions(&self) -> RangeInclusive<u32> {

@@ -56,7 +56,8 @@ pub(crate) async fn open(id: u64, place: &Place) -> Result<(Node, Group)> {
     let port = free_port([127, 0, 0, 1].into())?;
     let synced = if place.synced { DiskSync::BeforeAcknowledging } else { DiskSync::Background };
     let builder = Node::builder(id).zookeeper(&place.keeper).listen(format!("127.0.0.1:{port}")).data_dir(&place.disk);
-    let builder = builder.compare_digests(!place.no_digests).disk_sync(synced).proposal_bytes_in_flight(PROPOSAL_BYTES_IN_FLIGHT);
+    let builder =
+        builder.compare_digests(!place.no_digests).disk_sync(synced).proposal_bytes_in_flight(PROPOSAL_BYTES_IN_FLIGHT);
     let builder = if place.fast_failover { builder.fast_failover(FAST_FAILOVER) } else { builder };
     let builder = match &place.tls {
         Some(dir) => crate::tls::node(builder, id, dir)?,

@@ -143,9 +143,11 @@ impl Measure {
     pub(crate) fn connections(&self, contender: Contender) -> Vec<usize> {
         let usual: &[usize] = match contender {
             // One session is part of what it is.
-            Contender::Bequest | Contender::BequestSynced | Contender::BequestNoDigests | Contender::BequestFollower | Contender::Threads => {
-                return vec![1]
-            }
+            Contender::Bequest
+            | Contender::BequestSynced
+            | Contender::BequestNoDigests
+            | Contender::BequestFollower
+            | Contender::Threads => return vec![1],
             _ if self.common.quick => &[1],
             Contender::Etcd | Contender::ZooKeeper | Contender::Segments => &[1, 4, 16],
         };

@@ -28,7 +28,13 @@ pub(crate) struct Pair {
 
 impl Pair {
     /// Creates a group of two at `keeper`, starts both nodes and waits until they are linked.
-    pub(crate) async fn start(keeper: String, contender: Contender, tls: Option<&Path>, dir: &Path, seed: u64) -> Result<Self> {
+    pub(crate) async fn start(
+        keeper: String,
+        contender: Contender,
+        tls: Option<&Path>,
+        dir: &Path,
+        seed: u64,
+    ) -> Result<Self> {
         let limits = Limits { wal_bytes: WAL_BYTES, ..default_limits() };
         crate::node::create(&keeper, GROUP, limits).await?;
         let place = |name: &str| Place {

@@ -293,7 +293,9 @@ pub(crate) fn title(entry: &Entry) -> String {
 /// A contender and its connections.
 pub(crate) fn who(contender: Contender, connections: usize) -> String {
     match contender {
-        Contender::Bequest | Contender::BequestSynced | Contender::BequestNoDigests | Contender::BequestFollower => contender.name().to_owned(),
+        Contender::Bequest | Contender::BequestSynced | Contender::BequestNoDigests | Contender::BequestFollower => {
+            contender.name().to_owned()
+        }
         _ => format!("{} ({connections} conn.)", contender.name()),
     }
 }
