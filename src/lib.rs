@@ -44,7 +44,7 @@
 //!
 //! A group has 1 to 7 nodes, a command has at most [`Client::proposal_bytes_max`] bytes, and the state must fit in
 //! ZooKeeper's heap (see [`limits`]) unless the group has a [snapshot store](admin::GroupBuilder::snapshot_store). Async
-//! calls need a Tokio runtime with timers. The node runs on its own threads.
+//! calls work on any executor. The node runs on its own threads.
 //!
 //! # Features
 //!

@@ -169,16 +169,16 @@ async fn a_new_field_counts_from_the_same_index_and_an_old_release_is_refused() 
         (1, 1..) | (2, 2) => release::<1, 2>(),
         _ => release::<1, 1>(),
     };
-    let limits = Limits { wal_bytes: 64 << 10, wal_segments: 32, ..bequest::default_limits() };
+    let limits = Limits { wal_bytes: 64 << 10, wal_segments: 100, ..bequest::default_limits() };
     let mut cluster = Cluster::builder(open).limits(limits).start().await?;
     for node in [1, 2] {
         stage.store(node, Ordering::SeqCst);
         cluster.restart(node.into()).await?;
         let client = cluster.client(node.into())?;
         status_when(&client, "the version is reached", |status| status.version == node).await;
-        draw(&client, 60).await?;
+        draw(&client, 150).await?;
     }
-    assert_eq!(state(&cluster.client(1)?).await?.1, Some(60));
+    assert_eq!(state(&cluster.client(1)?).await?.1, Some(150));
     assert_eq!(state(&cluster.client(1)?).await?, state(&cluster.client(2)?).await?);
 
     stage.store(3, Ordering::SeqCst);
@@ -190,7 +190,7 @@ async fn a_new_field_counts_from_the_same_index_and_an_old_release_is_refused() 
 
     stage.store(2, Ordering::SeqCst);
     cluster.restart(2).await?;
-    assert_eq!(state(&cluster.client(2)?).await?.1, Some(60));
+    assert_eq!(state(&cluster.client(2)?).await?.1, Some(150));
     Ok(())
 }
 
