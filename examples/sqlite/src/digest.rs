@@ -9,7 +9,7 @@ const SAMPLE_BYTES: usize = 16 << 10;
 
 /// At every 256th index, hashes the definition and the last rows of one table. The tables take turns.
 pub(crate) fn sample(connection: &Connection, index: u64) -> Option<u64> {
-    (index % ENTRIES_PER_DIGEST == 0).then(|| hash_table(connection, index / ENTRIES_PER_DIGEST).ok())?
+    index.is_multiple_of(ENTRIES_PER_DIGEST).then(|| hash_table(connection, index / ENTRIES_PER_DIGEST).ok())?
 }
 
 fn hash_table(connection: &Connection, turn: u64) -> rusqlite::Result<u64> {

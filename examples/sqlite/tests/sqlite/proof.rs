@@ -53,17 +53,21 @@ async fn prove(plan: Plan) {
 
     let (bytes, mut outages) = (plan.mib * MIB, Vec::new());
     for kill in 1..=plan.kills {
+        load.slow_after.store(bytes / 2 * (kill + 1) / plan.kills, Relaxed);
         load.reach(bytes / 2 * kill / plan.kills).await;
         outages.push(kill_leader(&mut deployment).await);
     }
     outages.sort();
     let (median, longest) = (outages[outages.len() / 2], outages[outages.len() - 1]);
     report(format!("{} leader kills; the next write took {median:.0?} (median), {longest:.0?} (most)", plan.kills));
+    load.slow_after.store(bytes, Relaxed);
     upgrade(&mut deployment, &load).await;
     report(format!("upgraded to version 2 at {} MiB", load.bytes() / MIB));
 
-    // What exceeds the WAL limit is only in the store.
-    load.reach(bytes + 2 * u64::from(plan.wal_mib) * MIB).await;
+    // ZooKeeper can hold the newest writes, so this puts at least `bytes` in the store.
+    let total = bytes + 2 * u64::from(plan.wal_mib) * MIB;
+    load.slow_after.store(total, Relaxed);
+    load.reach(total).await;
     report(format!("wrote {} MiB", load.bytes() / MIB));
     deployment.leader().await;
     for node in 0..2 {
@@ -74,6 +78,7 @@ async fn prove(plan: Plan) {
     while let Some(writer) = writers.join_next().await {
         writer.unwrap();
     }
+    assert_eq!(load.rejection.lock().unwrap().clone(), None);
     for node in 0..2 {
         deployment.exit(node).await;
         std::fs::remove_dir_all(deployment.data_dir(node)).unwrap();
@@ -123,13 +128,15 @@ async fn upgrade(deployment: &mut Deployment, load: &Load) {
         deployment.inspect(node).await;
         deployment.process(node).terminate().unwrap();
         assert!(deployment.exit(node).await, "a graceful shutdown succeeds");
+        // The other node serves alone.
         load.reach(0).await;
         deployment.spawn(node, 2);
         deployment.leader().await;
     }
     for node in 0..2 {
         until("version 2", || async {
-            Some(api.health(node).await).filter(|health| health["version"] != 2).map_or(Ok(()), Err)
+            let health = api.health(node).await;
+            (health["version"] == 2).then_some(()).ok_or(health)
         })
         .await;
         api.execute(node, "SELECT uuid()").await.unwrap();
@@ -140,6 +147,8 @@ async fn upgrade(deployment: &mut Deployment, load: &Load) {
 struct Load {
     text: String,
     next: AtomicU64,
+    /// Beyond this many bytes the writers slow down, so that a slow step does not make the database much larger.
+    slow_after: AtomicU64,
     acknowledged: Mutex<Vec<u64>>,
     refused: Mutex<Vec<u64>>,
     rejection: Mutex<Option<Value>>,
@@ -152,6 +161,7 @@ impl Load {
         Self {
             text: words.map(|word| format!("{word:032x}")).collect(),
             next: AtomicU64::new(0),
+            slow_after: AtomicU64::new(0),
             acknowledged: Mutex::default(),
             refused: Mutex::default(),
             rejection: Mutex::default(),
@@ -180,17 +190,24 @@ impl Load {
 
     async fn write(self: Arc<Self>, api: Api, node: usize) {
         while !self.stopped.load(Relaxed) {
+            if self.bytes() > self.slow_after.load(Relaxed) {
+                tokio::time::sleep(Duration::from_millis(250)).await;
+            }
             let number = self.next.fetch_add(1, Relaxed);
             let inserts = ids(number).map(|id| {
                 let body = &self.text[(id % OFFSETS) as usize..][..ROW_BYTES as usize];
                 let sql = "INSERT INTO t (id, noise, body) VALUES (?, random(), ?) RETURNING noise, at";
                 json!({ "sql": sql, "params": [id, body] })
             });
-            match api.call(node, "/execute", inserts.collect()).await {
-                (200, _) => self.acknowledged.lock().unwrap().push(number),
-                (503, _) => self.refused.lock().unwrap().push(number),
-                (0 | 504, _) => tokio::time::sleep(Duration::from_millis(20)).await,
-                other => *self.rejection.lock().unwrap() = Some(json!(other)),
+            let (status, body) = api.call(node, "/execute", inserts.collect()).await;
+            match status {
+                200 => self.acknowledged.lock().unwrap().push(number),
+                503 => self.refused.lock().unwrap().push(number),
+                0 | 504 => {}
+                _ => *self.rejection.lock().unwrap() = Some(body),
+            }
+            if status != 200 {
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
     }

@@ -20,15 +20,15 @@ async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
     assert!(deployment.exit(0).await);
     deployment.spawn(0, 1);
     assert!(!deployment.exit(0).await);
-    let last_line = |deployment: &Deployment, node| deployment.process(node).log_tail().replace('\n', " ");
-    assert!(last_line(&deployment, 0).rsplit("Error: ").next().unwrap().contains("version"));
+    let log = |deployment: &Deployment, node| deployment.process(node).log_tail();
+    assert!(log(&deployment, 0).rsplit("Error: ").next().unwrap().contains("version"));
 
     // So does a node whose replica stops, here because its file has lost the library's table.
     deployment.api.execute(1, "SELECT 1").await.unwrap();
     edit_file(&deployment, 1, "DROP TABLE _bequest_rows");
     assert_ne!(deployment.api.call(1, "/execute", json!([{ "sql": "SELECT 1" }])).await.0, 400);
     assert!(!deployment.exit(1).await);
-    assert!(last_line(&deployment, 1).contains("Error: the replica has stopped"));
+    assert!(log(&deployment, 1).contains("Error: the replica has stopped"));
 }
 
 async fn each_node_reads_what_the_other_wrote(deployment: &Deployment) {
