@@ -1,11 +1,13 @@
 //! The routes and the life of the program, with real processes.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bequest_harness::StoreKind;
 use serde_json::{json, Value};
+use tokio::task::JoinSet;
 
-use crate::deployment::{until, Deployment};
+use crate::deployment::{until, Api, Deployment};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
@@ -13,6 +15,7 @@ async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
     deployment.api.execute(0, "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v)").await.unwrap();
     each_node_reads_what_the_other_wrote(&deployment).await;
     bad_requests_stop_nothing(&deployment).await;
+    endless_queries_block_no_write_and_end_with_their_callers(&deployment).await;
     a_rebuild_repairs_a_divergence(&deployment).await;
 
     // The group is at version 2, so a node that is capped at version 1 exits.
@@ -20,15 +23,14 @@ async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
     assert!(deployment.exit(0).await);
     deployment.spawn(0, 1);
     assert!(!deployment.exit(0).await);
-    let log = |deployment: &Deployment, node| deployment.process(node).log_tail();
-    assert!(log(&deployment, 0).rsplit("Error: ").next().unwrap().contains("version"));
+    assert!(exit_message(&deployment, 0).contains("version"));
 
     // So does a node whose replica stops, here because its file has lost the library's table.
     deployment.api.execute(1, "SELECT 1").await.unwrap();
     edit_file(&deployment, 1, "DROP TABLE _bequest_rows");
     assert_ne!(deployment.api.call(1, "/execute", json!([{ "sql": "SELECT 1" }])).await.0, 400);
     assert!(!deployment.exit(1).await);
-    assert!(log(&deployment, 1).contains("Error: the replica has stopped"));
+    assert!(exit_message(&deployment, 1).contains("no such table: _bequest_rows"));
 }
 
 async fn each_node_reads_what_the_other_wrote(deployment: &Deployment) {
@@ -57,6 +59,21 @@ async fn bad_requests_stop_nothing(deployment: &Deployment) {
     }
 }
 
+async fn endless_queries_block_no_write_and_end_with_their_callers(deployment: &Deployment) {
+    let (started, api) = (Instant::now(), &deployment.api);
+    let sql = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i FROM n) SELECT count(*) FROM t, n";
+    let call = |api: Api| async move { api.settled(0, "/query", json!({ "sql": sql })).await };
+    // One for each of the node's reader threads.
+    let mut queries = JoinSet::from_iter((0..8).map(|_| call(api.clone())));
+    for _ in 0..5 {
+        api.execute(0, "UPDATE t SET v = random()").await.unwrap();
+    }
+    assert!(queries.try_join_next().is_none());
+    queries.shutdown().await;
+    api.query(0, "SELECT 1", json!([])).await;
+    assert!(started.elapsed() < Duration::from_secs(30), "only the query timeout freed a reader");
+}
+
 async fn a_rebuild_repairs_a_divergence(deployment: &Deployment) {
     let (api, follower) = (&deployment.api, 1 - deployment.leader().await);
     let select = "SELECT v FROM t";
@@ -81,6 +98,11 @@ async fn a_rebuild_repairs_a_divergence(deployment: &Deployment) {
         })
         .await;
     }
+}
+
+fn exit_message(deployment: &Deployment, node: usize) -> String {
+    let log = deployment.process(node).log_tail();
+    log.lines().rfind(|line| line.starts_with("error: ")).unwrap_or_else(|| panic!("no error in {log}")).into()
 }
 
 /// Changes a node's database without its knowledge.
