@@ -2,12 +2,15 @@
 
 mod frame;
 mod layout;
+mod log;
 mod metadata;
 mod reader;
 mod restore;
+mod tail;
 mod upload;
 mod writer;
 
+pub use log::{format_indexes, IndexError, LogReader};
 pub use metadata::{Metadata, Survivor};
 pub use reader::{verify, FileError, FileReader, FileSummary, Item, Prefix};
 pub use restore::{Plan, Random, RestoreError, Restored};

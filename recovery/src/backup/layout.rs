@@ -7,55 +7,61 @@ use std::io::{Read, Seek};
 
 use bytes::Bytes;
 
+use super::log::LogReader;
 use super::reader::{FileError, FileReader, FileSummary, Item};
+use super::tail::Tail;
 use crate::format::replay::{ReplayChunk, ReplayHeader};
 
-/// Yields the [streamed layout](crate::format::replay), with one frame in memory.
+/// Yields the [streamed layout](crate::format::replay) of one tail and its snapshot, with one frame in memory.
 pub(super) struct Layout<'a, R> {
-    file: FileReader<R>,
     expected: &'a FileSummary,
+    tail: &'a Tail,
     resume_at: u64,
-    stage: Stage,
+    stage: Stage<R>,
 }
 
-enum Stage {
-    Header,
-    Snapshot,
-    Entries,
+enum Stage<R> {
+    Header(FileReader<R>),
+    Snapshot(FileReader<R>),
+    Entries(Box<LogReader<R>>),
     Done,
 }
 
 impl<'a, R: Read + Seek> Layout<'a, R> {
-    pub(super) fn new(input: R, expected: &'a FileSummary, resume_at: u64) -> Result<Self, FileError> {
-        Ok(Self { file: FileReader::new(input)?, expected, resume_at, stage: Stage::Header })
+    /// `tail` is one of the file's, and may have been given an earlier end.
+    pub(super) fn new(input: R, expected: &'a FileSummary, tail: &'a Tail, resume_at: u64) -> Result<Self, FileError> {
+        Ok(Self { expected, tail, resume_at, stage: Stage::Header(FileReader::new(input)?) })
     }
 
     /// Returns the next chunk. None may be published before this has returned `None`.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, FileError> {
-        let (&FileSummary { base: after, last, chunks, .. }, resume_at) = (self.expected, self.resume_at);
+        let (&Tail { after, last, ref snapshot_frames, .. }, resume_at) = (self.tail, self.resume_at);
         loop {
-            let item = match self.stage {
-                Stage::Header => {
-                    self.stage = Stage::Snapshot;
-                    return Ok(Some(ReplayHeader { after, last, resume_at, chunks }.seal()));
+            let (stage, chunk) = match std::mem::replace(&mut self.stage, Stage::Done) {
+                Stage::Header(file) => {
+                    let header = ReplayHeader { after, last, resume_at, chunks: snapshot_frames.len() as u64 };
+                    (Stage::Snapshot(file), Some(header.seal()))
                 }
-                Stage::Snapshot | Stage::Entries => self.file.read()?,
+                Stage::Snapshot(mut file) => match (snapshot_frames.contains(&file.frames_read()), file.read()?) {
+                    (true, Item::Chunk(chunk)) => (Stage::Snapshot(file), Some(chunk)),
+                    (_, Item::Chunk(_) | Item::Entries(_)) => (Stage::Snapshot(file), None),
+                    (_, Item::End(found)) if *found == *self.expected => {
+                        (Stage::Entries(Box::new(LogReader::reusing(file, self.expected, &(after + 1..=last)))), None)
+                    }
+                    (_, Item::End(_)) => return Err(file.changed()),
+                },
+                // The dropped entries are read too, because only the end of the pass verifies the others.
+                Stage::Entries(mut log) => {
+                    let Some(mut entries) = log.read()? else { return Ok(None) };
+                    entries.retain(|entry| entry.index <= last);
+                    let after = entries.first().map(|first| first.index - 1);
+                    (Stage::Entries(log), after.map(|after| ReplayChunk { after, entries, resume_at }.seal()))
+                }
                 Stage::Done => return Ok(None),
             };
-            match (&self.stage, item) {
-                (Stage::Snapshot, Item::Entries(_)) => {}
-                (Stage::Snapshot, Item::Chunk(chunk)) => return Ok(Some(chunk)),
-                (Stage::Snapshot, Item::End(found)) if *found == *self.expected => {
-                    self.file.rewind()?;
-                    self.stage = if last > after { Stage::Entries } else { Stage::Done };
-                }
-                (Stage::Entries, Item::Entries(entries)) => {
-                    if self.file.entries_read() == self.expected.entries {
-                        self.stage = Stage::Done;
-                    }
-                    return Ok(Some(ReplayChunk { after: entries[0].index - 1, entries, resume_at }.seal()));
-                }
-                _ => return Err(self.file.corrupt("the file changed during the restore")),
+            self.stage = stage;
+            if chunk.is_some() {
+                return Ok(chunk);
             }
         }
     }

@@ -1,12 +1,14 @@
 //! Reads and verifies a backup file.
 
 use std::io::{self, ErrorKind, Read, Seek};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::frame::{self, Entries};
 use super::metadata::Metadata;
+use super::tail::{Nesting, Tail};
 use crate::format::entry::Entry;
 use crate::format::record::COUNT_MAX;
 use crate::format::replay::last_index;
@@ -63,6 +65,22 @@ pub struct FileSummary {
     pub bytes: u64,
     /// The checksum of the file.
     pub digest: [u8; 32],
+    /// Oldest first. The last one is the file's own.
+    pub(super) tails: Vec<Tail>,
+}
+
+impl FileSummary {
+    /// Returns the indexes that a restore can end at, with one range for each epoch. The first index of a range is that
+    /// of a snapshot, or 0, and the others are those of entries.
+    pub fn restorable(&self) -> Vec<RangeInclusive<u64>> {
+        self.tails.iter().map(|tail| tail.after..=tail.last).collect()
+    }
+
+    /// Returns the indexes of the entries after `index`, with one range for each epoch that has some.
+    pub fn entries_after(&self, index: u64) -> Vec<RangeInclusive<u64>> {
+        let tails = self.tails.iter().filter(|tail| tail.after.max(index) < tail.last);
+        tails.map(|tail| tail.after.max(index) + 1..=tail.last).collect()
+    }
 }
 
 /// The start of a file.
@@ -94,6 +112,7 @@ pub struct FileReader<R> {
     frames: usize,
     chunks: u64,
     entries: Prefix,
+    nesting: Nesting,
 }
 
 /// Reads a whole backup.
@@ -115,8 +134,8 @@ impl<R: Read> FileReader<R> {
     /// # Errors
     /// See [`FileError`].
     pub fn new(input: R) -> Result<Self, FileError> {
-        let (hasher, entries) = (blake3::Hasher::new(), Prefix::default());
-        let mut reader = Self { input, hasher, base: 0, last: 0, frames: 0, chunks: 0, entries };
+        let (hasher, entries, nesting) = (blake3::Hasher::new(), Prefix::default(), Nesting::default());
+        let mut reader = Self { input, hasher, base: 0, last: 0, frames: 0, chunks: 0, entries, nesting };
         reader.read_header().map(|()| reader)
     }
 
@@ -127,13 +146,18 @@ impl<R: Read> FileReader<R> {
     {
         self.input.rewind()?;
         self.hasher.reset();
-        (self.frames, self.chunks, self.entries) = (0, 0, Prefix::default());
+        (self.frames, self.chunks, self.entries, self.nesting) = (0, 0, Prefix::default(), Nesting::default());
         self.read_header()
     }
 
     /// The file up to the last entry that has been read.
     pub(super) fn entries_read(&self) -> Prefix {
         self.entries
+    }
+
+    /// The number of frames with entries or chunks that have been read.
+    pub(super) fn frames_read(&self) -> usize {
+        self.frames
     }
 
     fn read_header(&mut self) -> Result<(), FileError> {
@@ -167,6 +191,7 @@ impl<R: Read> FileReader<R> {
                 Item::Entries(entries)
             }
             (frame::CHUNK, payload) if self.base > 0 && !payload.is_empty() => {
+                self.nesting.push(self.base, self.frames, &payload).ok_or(self.corrupt("malformed replay chunk"))?;
                 self.chunks += 1;
                 Item::Chunk(payload)
             }
@@ -185,13 +210,13 @@ impl<R: Read> FileReader<R> {
         if self.input.by_ref().take(1).read_to_end(&mut Vec::new())? > 0 {
             return Err(self.corrupt("data after the end"));
         }
-        if self.base > 0 && self.chunks == 0 {
-            return Err(self.corrupt("snapshot missing"));
-        }
+        let Self { base, last, frames, chunks, entries, .. } = *self;
+        let split = frames - chunks as usize;
+        let own = Tail { after: base, last, resume_at: None, entry_frames: 0..split, snapshot_frames: split..frames };
+        let tails = std::mem::take(&mut self.nesting).finish(own).ok_or(self.corrupt("snapshot missing"))?;
         let metadata =
             Metadata::decode(metadata).ok().filter(Metadata::is_valid).ok_or(self.corrupt("bad metadata"))?;
-        let Self { base, last, frames, chunks, entries, .. } = *self;
-        Ok(FileSummary { metadata, base, last, frames, chunks, entries, bytes: self.hasher.count(), digest })
+        Ok(FileSummary { metadata, base, last, frames, chunks, entries, bytes: self.hasher.count(), digest, tails })
     }
 
     fn frame(&mut self) -> Result<(u8, Bytes), FileError> {
@@ -217,6 +242,11 @@ impl<R: Read> FileReader<R> {
         })?;
         self.hasher.update(bytes);
         Ok(())
+    }
+
+    /// Describes a file that differs from an earlier pass.
+    pub(super) fn changed(&self) -> FileError {
+        self.corrupt("the file changed while it was read")
     }
 
     pub(super) fn corrupt(&self, what: &'static str) -> FileError {

@@ -4,8 +4,8 @@
 //! 2. *Upload* the file as one snapshot: as chunks that are fenced by that ballot, or as objects in a snapshot store.
 //! 3. *Publish* in one transaction: the manifest, the pointer, a WAL with one no-op, and a vacant ballot.
 //!
-//! The ballot holds a hash of the file, the epoch, the members and the store. A repeated or concurrent restore with the
-//! same hash writes the same snapshot, so it simply joins in. Any other one is refused.
+//! The ballot holds a hash of the file, the epoch, the members, the store and the last index. A repeated or concurrent
+//! restore with the same hash writes the same snapshot, so it simply joins in. Any other one is refused.
 //!
 //! Each run names its objects with a random nonce, and publishes only those. Their term is below every leader's, so the
 //! first leader collects the objects of all other runs, which can no longer publish.
@@ -15,7 +15,9 @@ use std::io::{Read, Seek};
 use bytes::Bytes;
 
 use super::layout::Layout;
+use super::log::IndexError;
 use super::reader::{FileError, FileSummary};
+use super::tail::Tail;
 use super::upload::{self, Destination, Stop};
 use crate::admin::transport::{refused_path, transact};
 use crate::admin::{self, AdminError, GroupView, Transport};
@@ -79,10 +81,10 @@ pub enum RestoreError {
         /// The name.
         name: String,
     },
-    /// A restore with another file, epoch, members or store has claimed the name. Nothing was changed.
+    /// A restore with another file, epoch, members, store or last index has claimed the name. Nothing was changed.
     #[error(
-        "another restore is unfinished: name={name}; repeat it with its file, epoch, members and store, or discard \
-         it with `bequest group delete`"
+        "another restore is unfinished: name={name}; repeat it with its file, epoch, members, store and last index, \
+         or discard it with `bequest group delete`"
     )]
     OtherRestore {
         /// The name.
@@ -132,12 +134,13 @@ pub struct Random {
 #[derive(Clone, Debug)]
 pub struct Plan {
     file: FileSummary,
+    /// The newest tail that is kept, up to the last entry that is kept.
+    tail: Tail,
     name: String,
     members: Vec<u64>,
     epoch: u64,
     store: Option<String>,
     pack_bytes: u64,
-    id: Bytes,
 }
 
 impl Plan {
@@ -166,17 +169,38 @@ impl Plan {
             return Err(RestoreError::TooLarge { bytes: file.bytes, parts: file.frames });
         }
         check_epoch(epoch, file.last.max(file.metadata.last_term))?;
-        let (mut id, store) = (blake3::Hasher::new(), store.map(Location::to_string));
-        id.update(&file.digest);
-        for number in [epoch].iter().chain(&members) {
+        let (tail, store) =
+            (file.tails.last().expect("a file has its own tail").clone(), store.map(Location::to_string));
+        Ok(Self { file, tail, name: name.to_owned(), members, epoch, store, pack_bytes: PACK_BYTES })
+    }
+
+    /// Drops the entries after `index`. The epoch is still checked against the whole file.
+    ///
+    /// # Errors
+    /// If the index is not [restorable](FileSummary::restorable).
+    pub fn up_to(self, index: u64) -> Result<Self, IndexError> {
+        match self.file.tails.iter().find(|tail| (tail.after..=tail.last).contains(&index)) {
+            Some(tail) => Ok(Self { tail: Tail { last: index, ..tail.clone() }, ..self }),
+            None => Err(IndexError::new(index, self.file.restorable(), &self.file)),
+        }
+    }
+
+    /// Identifies everything that determines the snapshot and the configuration.
+    fn id(&self) -> Bytes {
+        let mut id = blake3::Hasher::new();
+        // A restore of the whole file has the same id in every release.
+        if self.tail.last < self.file.last {
+            id.update(b"up to").update(&self.tail.last.to_le_bytes());
+        }
+        id.update(&self.file.digest);
+        for number in [self.epoch].iter().chain(&self.members) {
             id.update(&number.to_le_bytes());
         }
-        if let Some(url) = &store {
+        if let Some(url) = &self.store {
             // No member has the id 0.
             id.update(&0u64.to_le_bytes()).update(url.as_bytes());
         }
-        let id = Bytes::copy_from_slice(&id.finalize().as_bytes()[..16]);
-        Ok(Self { file, name: name.to_owned(), members, epoch, store, pack_bytes: PACK_BYTES, id })
+        Bytes::copy_from_slice(&id.finalize().as_bytes()[..16])
     }
 
     /// Makes packs small, for tests.
@@ -187,7 +211,7 @@ impl Plan {
 
     /// The number of bytes that a run reads from the file.
     pub fn input_bytes(&self) -> u64 {
-        self.file.bytes + self.file.entries.bytes
+        self.file.bytes + if self.tail.resume_at.is_some() { self.file.bytes } else { self.file.entries.bytes }
     }
 
     /// Runs the restore in an existing cluster. `input` is the file again.
@@ -238,7 +262,7 @@ impl Plan {
             // The replay needs the source's limit, so a lower one takes effect as an entry of the first leader.
             logs_state_limit: metadata.logs_state_limit || limits != metadata.limits,
             snapshot_store: self.store.clone().unwrap_or_default(),
-            restore_id: self.id.clone(),
+            restore_id: self.id(),
             is_restoring: true,
             ..Configuration::new(&self.members, limits)
         }
@@ -266,7 +290,7 @@ impl Plan {
                     // The term is kept so that its epoch stays known if this restore is discarded.
                     admin::replace_deleted(zk, &view, uuid, genesis.clone(), config.clone(), view.ballot.term).await?;
                 }
-                Some(found) if found.restore_id == self.id => return Ok(view),
+                Some(found) if found.restore_id == config.restore_id => return Ok(view),
                 Some(found) if found.is_restoring => return Err(RestoreError::OtherRestore { name: name() }),
                 _ => return Err(RestoreError::Exists { name: name() }),
             }
@@ -290,7 +314,7 @@ impl Plan {
         nonce: u64,
     ) -> Result<Bytes, Stop> {
         let (end, voters) = (self.base(view), self.members.clone());
-        let layout = Layout::new(input, &self.file, end.index).map_err(Stop::File)?;
+        let layout = Layout::new(input, &self.file, &self.tail, end.index).map_err(Stop::File)?;
         if let Some(url) = &self.store {
             let upload = UploadId { term: end.term, nonce, number: 0 };
             let (to, empty) = (

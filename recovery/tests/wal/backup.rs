@@ -1,5 +1,7 @@
 //! The backup file, and restores under crashes, lost replies and races.
 
+mod log;
+
 use std::cell::{Cell, RefCell};
 use std::io::{self, Cursor, Read, Seek, SeekFrom};
 
@@ -165,12 +167,19 @@ struct Target {
     /// Where restores put the snapshot.
     store: Option<Location>,
     objects: Objects,
+    /// The last index that restores keep.
+    index: Option<u64>,
 }
 
 impl Target {
     /// A cluster in which the name is in use.
     fn occupied() -> Self {
-        Self { world: RefCell::new(World::new()), last_uuid: Cell::new(100), store: None, objects: Objects::default() }
+        let world = RefCell::new(World::new());
+        Self { world, last_uuid: Cell::new(100), store: None, objects: Objects::default(), index: None }
+    }
+
+    fn up_to(self, index: Option<u64>) -> Self {
+        Self { index, ..self }
     }
 
     fn with_store(self, has_store: bool) -> Self {
@@ -227,7 +236,10 @@ impl Target {
         store: &impl ObjectStore,
     ) -> Result<Restored, RestoreError> {
         let run = self.last_uuid.replace(self.last_uuid.get() + 1);
-        let plan = Plan::new(verify(file)?, "g", &[2, 1], epoch, self.store.as_ref())?.pack_bytes(60);
+        let mut plan = Plan::new(verify(file)?, "g", &[2, 1], epoch, self.store.as_ref())?.pack_bytes(60);
+        if let Some(index) = self.index {
+            plan = plan.up_to(index).expect("restorable");
+        }
         ready(plan.run(&via(request), store, Cursor::new(file), Random { uuid: Uuid([run; 16]), nonce: run.into() }))
     }
 
@@ -244,9 +256,9 @@ impl Target {
         assert_eq!((summary.catalog.is_some(), !has_chunks), (self.store.is_some(), self.store.is_some()));
         // Leaders have higher terms, so they collect what other runs have left.
         assert!(self.objects.0.borrow().keys().all(|name| name.upload.term == first_index(epoch)));
-        let (first, view) = (first_index(epoch), summary.view);
-        let tail = ReplayChunk { after: 7, entries: entries(8, 3, 3), resume_at: first };
-        let header = ReplayHeader { after: 7, last: 10, resume_at: first, chunks: 6 };
+        let (first, view, last) = (first_index(epoch), summary.view, self.index.unwrap_or(10));
+        let tail = ReplayChunk { after: 7, entries: entries(8, last - 7, 3), resume_at: first };
+        let header = ReplayHeader { after: 7, last, resume_at: first, chunks: 6 };
         assert_eq!(found.chunks, [vec![header.seal()], fixture_chunks(), vec![tail.seal()]].concat());
         assert_eq!(
             (found.base.index, found.base.term, summary.end.index, view.ballot.term),
@@ -266,9 +278,10 @@ fn crash() -> AdminError {
 
 #[test]
 fn a_restore_can_be_repeated_after_a_crash_at_any_step_and_its_late_requests_change_nothing() {
-    for [was_deleted, is_applied, has_store] in (0..8).map(|case| [1, 2, 4].map(|bit| case & bit != 0)) {
+    for [was_deleted, is_applied, has_store, is_cut] in (0..16).map(|case| [1, 2, 4, 8].map(|bit| case & bit != 0)) {
         for step in 0.. {
-            let (target, sent) = (Target::new(was_deleted).with_store(has_store), RefCell::new(Vec::new()));
+            let target = Target::new(was_deleted).with_store(has_store).up_to(is_cut.then_some(9));
+            let sent = RefCell::new(Vec::new());
             let first = target.restore_via(2, |request| {
                 sent.borrow_mut().push(request.clone());
                 let number = sent.borrow().len() - 1;

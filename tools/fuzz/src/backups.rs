@@ -1,6 +1,8 @@
 //! Backup files, and the chunks that a restore makes of their entries.
 
-use bequest_recovery::backup::{FileReader, FileWriter, Item};
+use std::io::Cursor;
+
+use bequest_recovery::backup::{verify, FileError, FileReader, FileSummary, FileWriter, Item, LogReader};
 use bequest_recovery::entry::Entry;
 use bequest_recovery::replay::{ReplayChunk, ReplayHeader, ReplayPart};
 
@@ -18,8 +20,12 @@ pub fn backups(input: &[u8]) -> bool {
         assert_eq!(ReplayPart::open(&sealed), Ok(Some(part)));
         return true;
     }
-    let Some(items) = read(&[input, blake3::hash(input).as_bytes()].concat()) else { return false };
+    let file = [input, blake3::hash(input).as_bytes()].concat();
+    let Some(items) = read(&file) else { return false };
     let Some(Item::End(summary)) = items.last() else { unreachable!("a file that was read has an end") };
+    if let Ok(indexes) = list(&file, summary) {
+        assert!(indexes.is_sorted() && indexes.into_iter().eq(summary.entries_after(0).into_iter().flatten()));
+    }
     let mut writer = FileWriter::new(Vec::new(), summary.base).expect("memory");
     let mut last = summary.base;
     for item in &items {
@@ -45,10 +51,27 @@ fn read(file: &[u8]) -> Option<Vec<Item>> {
     Some(items)
 }
 
-/// A backup, whole and truncated, and both kinds of replay chunk.
+fn list(file: &[u8], summary: &FileSummary) -> Result<Vec<u64>, FileError> {
+    let (mut log, mut indexes) = (LogReader::new(Cursor::new(file), summary, &(0..=u64::MAX))?, Vec::new());
+    while let Some(entries) = log.read()? {
+        indexes.extend(entries.iter().map(|entry| entry.index));
+    }
+    Ok(indexes)
+}
+
+/// A backup, whole and truncated, both kinds of replay chunk, and a backup whose snapshot has them.
 pub fn backup_seeds() -> Vec<Vec<u8>> {
     let chunk = ReplayChunk { after: 1, entries: vec![Entry { index: 2, ..Entry::default() }], resume_at: 9 }.seal();
     let header = ReplayHeader { after: 1, last: 2, resume_at: 9, chunks: 1 }.seal();
+    let mut writer = FileWriter::new(Vec::new(), 9).expect("memory");
+    [&header[..], b"state", &chunk].into_iter().for_each(|chunk| writer.chunk(chunk).expect("memory"));
+    let nested = writer.finish(&verify(FIXTURE).expect("intact").metadata).expect("memory");
     let [chunk, header] = [chunk, header].map(|sealed| sealed[..sealed.len() - 4].to_vec());
-    vec![FIXTURE[..FIXTURE.len() - 32].to_vec(), FIXTURE[..60].to_vec(), chunk, header]
+    vec![
+        FIXTURE[..FIXTURE.len() - 32].to_vec(),
+        FIXTURE[..60].to_vec(),
+        chunk,
+        header,
+        nested[..nested.len() - 32].to_vec(),
+    ]
 }
