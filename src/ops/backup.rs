@@ -20,6 +20,9 @@
 //! Neither job needs a running node. If ZooKeeper or the store is lost for good, [`RescueJob`] makes a backup from a
 //! node's disk.
 //!
+//! [`Entries`] lists a backup's log, and [`RestoreJob::up_to`] restores only a prefix of it. That recovers an earlier
+//! state, or a group whose replicas all fail at one command.
+//!
 //! With the `etcd` feature, `ImportJob` makes a backup of a running etcd, and a restore also takes the files of `etcdctl
 //! snapshot save`.
 //!
@@ -31,29 +34,34 @@
 mod background;
 #[cfg(feature = "etcd")]
 mod convert;
+mod entries;
 mod error;
 #[cfg(feature = "etcd")]
 mod import;
 mod info;
 mod input;
+mod log_entry;
 mod output;
 mod pipe;
 mod rescue;
 mod restore;
 mod save;
 mod spool;
+mod text;
 
 pub use background::{Progress, Stage};
 #[doc(inline)]
-pub use bequest_recovery::backup::{FileError, RestoreError, Restored};
+pub use bequest_recovery::backup::{format_indexes, FileError, IndexError, RestoreError, Restored};
 #[doc(inline)]
 pub use bequest_recovery::epoch::{epoch_of, EPOCH_MAX};
 #[doc(inline)]
 pub use bequest_recovery::export::{Defect, ExportError, StoreError};
+pub use entries::{entry, Entries};
 pub use error::{BackupError, RescueError};
 #[cfg(feature = "etcd")]
 pub use import::ImportJob;
-pub use info::{BackupInfo, Imported, Rescued};
+pub use info::{BackupInfo, Dropped, Imported, Rescued};
+pub use log_entry::{EntryKind, LogEntry};
 pub use rescue::RescueJob;
 pub use restore::{verify, RestoreJob};
 pub use save::BackupJob;

@@ -19,7 +19,7 @@ pub(crate) mod kv;
 mod limit;
 pub(crate) mod preamble;
 pub(crate) mod replay;
-mod run;
+pub(crate) mod run;
 pub mod sessions;
 pub(crate) mod stamp;
 mod time;

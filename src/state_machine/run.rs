@@ -8,7 +8,7 @@ use super::stamp::Stamp;
 use crate::command::{Command, Part, SPLIT_COMMAND_BYTES_MAX};
 
 #[derive(Debug, Default)]
-pub(super) struct Run {
+pub(crate) struct Run {
     count: u32,
     parts: Vec<Bytes>,
     bytes: usize,
@@ -21,7 +21,7 @@ impl Run {
     }
 
     /// Drops an unfinished run. Its leader was replaced, so the remaining parts will never come.
-    pub(super) fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         if !self.parts.is_empty() {
             *self = Self::default();
         }
@@ -31,7 +31,7 @@ impl Run {
     ///
     /// # Errors
     /// If no leader can have written this part here. Ignoring it could make replicas diverge.
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         Part { number, count, data }: Part,
     ) -> Result<Option<(Command, Option<Stamp>)>, String> {

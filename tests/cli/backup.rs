@@ -1,5 +1,6 @@
 //! `bequest backup` and `bequest restore`. The runbook's test covers the ordinary procedures.
 
+mod entries;
 mod import;
 mod pipes;
 mod store;

@@ -1,5 +1,7 @@
 //! Runs the commands of `docs/guides/runbook.md`, and checks the files that it installs.
 
+mod poison;
+
 use std::fs;
 use std::os::unix::fs::{symlink, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -80,7 +82,9 @@ impl Host {
     }
 }
 
-async fn run_section(section: &str, hosts: &mut [Host; 3], new_zk: &str) {
+/// Returns the section's commands in order, each with the number of its host, from 0.
+fn commands(section: &str) -> Vec<(usize, &str)> {
+    let mut commands = Vec::new();
     for block in section.split("```").filter_map(|block| block.strip_prefix("sh\n")) {
         let mut places = 0..1;
         for line in block.lines() {
@@ -89,14 +93,11 @@ async fn run_section(section: &str, hosts: &mut [Host; 3], new_zk: &str) {
                 "# on node 2" => places = 1..2,
                 "# on node 3" => places = 2..3,
                 "# on every node" => places = 0..2,
-                _ => {
-                    for host in &mut hosts[places.clone()] {
-                        host.run(line, new_zk).await;
-                    }
-                }
+                _ => commands.extend(places.clone().map(|host| (host, line))),
             }
         }
     }
+    commands
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -106,9 +107,13 @@ async fn every_procedure_keeps_the_data_and_indexes_only_rise() {
     let mut hosts = [1, 2, 3].map(|id| Host::new(dir.path(), id));
     hosts.iter().for_each(|host| host.configure(&zk(0)));
     let (mut keys, mut last_index) = (Vec::<String>::new(), 0);
-    for (number, section) in (1..).zip(RUNBOOK.split("\n## ").skip(1)) {
+    let is_run_here = |section: &&str| !section.starts_with(poison::TITLE) && !commands(section).is_empty();
+    let sections = RUNBOOK.split("\n## ").skip(1).filter(is_run_here);
+    for (number, section) in (1..).zip(sections) {
         hosts[2].configure(&hosts[0].zk());
-        run_section(section, &mut hosts, &zk(number)).await;
+        for (host, line) in commands(section) {
+            hosts[host].run(line, &zk(number)).await;
+        }
         let http = hosts[0].node.http;
         if section.starts_with("Restore\n") {
             let after_the_backup = keys.pop().expect("a key");

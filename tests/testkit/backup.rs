@@ -1,5 +1,7 @@
 //! Backup, rescue and restore of a custom durable state machine, through the library.
 
+mod poison;
+
 use std::path::{Path, PathBuf};
 use std::sync::{mpsc, Arc, Mutex};
 
@@ -28,7 +30,7 @@ async fn filled(wal_bytes: u64) -> Outcome<(Cluster<Set>, PathBuf)> {
     Ok((cluster, dir))
 }
 
-async fn destroy(cluster: &mut Cluster<Set>) -> Outcome {
+async fn destroy(cluster: &mut Cluster<impl StateMachine>) -> Outcome {
     cluster.wipe(1).await?;
     cluster.wipe(2).await?;
     let (admin, name) = (cluster.admin(), cluster.group_name());

@@ -1,5 +1,6 @@
-//! `bequest backup` and `bequest restore`.
+//! `bequest backup`, `bequest entries` and `bequest restore`.
 
+mod entries;
 mod import;
 
 use std::future::Future;
@@ -11,7 +12,8 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, Context, Result};
 use bequest::admin::Admin;
 use bequest::backup::{
-    self, BackupInfo, BackupJob, ImportJob, Imported, Progress, RescueJob, Rescued, RestoreJob, Stage,
+    self, format_indexes, BackupInfo, BackupJob, Dropped, ImportJob, Imported, Progress, RescueJob, Rescued,
+    RestoreJob, Stage,
 };
 use serde_json::Value;
 
@@ -20,6 +22,7 @@ use crate::logging::print;
 use crate::options::{format_size, Api, Backup, LimitOptions, Restore};
 use crate::output::Row;
 use crate::{limits, signals};
+pub(crate) use entries::entries;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -71,8 +74,11 @@ async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions)
 }
 
 pub(crate) async fn restore(options: Restore) -> Result<()> {
-    let Restore { cluster, input, epoch, group, voters, snapshot_store, format } = options;
+    let Restore { cluster, input, epoch, to_index, group, voters, snapshot_store, format } = options;
     let mut job = RestoreJob::new(input, epoch).on_progress(log_progress());
+    if let Some(index) = to_index {
+        job = job.up_to(index);
+    }
     if let Some(name) = group {
         job = job.name(name);
     }
@@ -94,6 +100,14 @@ pub(crate) async fn restore(options: Restore) -> Result<()> {
         ("snapshot_store", restored.snapshot_store.clone().into()),
     ]);
     row.0.extend(describe_import(&info));
+    if let Some((index, Dropped { indexes, entries, commands, .. })) = to_index.zip(info.dropped.as_ref()) {
+        row.0.extend([
+            ("to_index", index.to_string().into()),
+            ("dropped_indexes", format_indexes(indexes).into()),
+            ("dropped_entries", (*entries).into()),
+            ("dropped_commands", (*commands).into()),
+        ]);
+    }
     if format.json {
         row.0.push(("changed", (!restored.was_complete).into()));
         print(&row.json().to_string());
@@ -155,7 +169,16 @@ fn warn_if_store_dropped(source: &BackupInfo, state_bytes: u64, is_json: bool) {
 
 /// Returns what the backup lacks, in a line for each thing.
 fn caveats(info: &BackupInfo) -> impl Iterator<Item = String> {
-    rescue_caveats(info).into_iter().chain(info.imported.into_iter().flat_map(import::caveats))
+    let dropped = info.dropped.as_ref().and_then(dropped_caveat);
+    rescue_caveats(info).into_iter().chain(info.imported.into_iter().flat_map(import::caveats)).chain(dropped)
+}
+
+fn dropped_caveat(Dropped { indexes, commands, .. }: &Dropped) -> Option<String> {
+    let first = indexes.first().filter(|_| *commands > 0)?.start();
+    Some(format!(
+        "COMMANDS WERE DROPPED: {commands}, from index {first} on. Any that a replica had applied may have been \
+         acknowledged. Keep the backup: `bequest entries --input FILE --from {first}` lists them."
+    ))
 }
 
 fn rescue_caveats(BackupInfo { index, rescued, limits, .. }: &BackupInfo) -> Vec<String> {

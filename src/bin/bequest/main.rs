@@ -92,6 +92,7 @@ fn run(options: Options, log: &Log) -> Result<ExitCode> {
         Command::Upgrade(place) => runtime.block_on(group::upgrade(place)),
         Command::Recipe(_) => unreachable!("handled above"),
         Command::Backup(options) => runtime.block_on(backup::backup(options)),
+        Command::Entries(options) => runtime.block_on(backup::entries(options)),
         Command::Restore(options) => runtime.block_on(backup::restore(options)),
         Command::Completions { shell } => return Ok(completions::completions(shell)),
     }?;

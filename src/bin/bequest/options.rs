@@ -19,7 +19,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub(crate) use admin::{Api, Delete, Format, Group, Init, Leader, Level, LimitOptions, Member, MemberChange, Store};
-pub(crate) use backup::{Backup, Restore};
+pub(crate) use backup::{Backup, Entries, Restore};
 pub(crate) use monitor::{Doctor, Drill, Inspect, Rebuild};
 pub(crate) use place::{Cluster, Place};
 pub(crate) use security::ClientSecurity;
@@ -92,6 +92,8 @@ pub(crate) enum Command {
     Recipe(recipes::Recipe),
     /// Write a consistent backup of the group to a file. No node has to run.
     Backup(Backup),
+    /// List the log entries in a backup, or show one command.
+    Entries(Entries),
     /// Create a new group from a backup. Never overwrites a group, and is safe to repeat.
     Restore(Restore),
     /// Print a completion script for a shell.

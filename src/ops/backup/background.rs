@@ -3,10 +3,10 @@
 use std::future::Future;
 use std::io::{self, Read, Seek, SeekFrom};
 
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::error::BackupError;
+use crate::driver::runtime;
 
 /// What a job is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl Caller {
 
     /// Drives `work` on this thread until it ends or the job is cancelled.
     pub(super) fn block_on<T>(&self, work: impl Future<Output = T>) -> Result<T, BackupError> {
-        Handle::current().block_on(async {
+        runtime::block_on(async {
             tokio::select! {
                 biased;
                 () = self.0.closed() => Err(BackupError::Cancelled),
@@ -110,7 +110,7 @@ pub(super) async fn run<T: Send + 'static>(
 ) -> Result<T, BackupError> {
     let (sender, _alive) = watch::channel(());
     let reporter = Reporter { observer, caller: Caller(sender) };
-    match tokio::task::spawn_blocking(move || work(reporter)).await.map_err(tokio::task::JoinError::try_into_panic) {
+    match runtime::spawn_blocking(move || work(reporter)).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         Err(Err(_)) => Err(BackupError::Cancelled),

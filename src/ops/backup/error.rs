@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bequest_recovery::backup::{FileError, RestoreError};
+use bequest_recovery::backup::{FileError, IndexError, RestoreError};
 use bequest_recovery::export::ExportError;
 
 use crate::ops::bootstrap::BootstrapError;
@@ -32,6 +32,9 @@ pub enum BackupError {
         /// What the file is instead of a backup and what to do, if that is known.
         found: Option<&'static str>,
     },
+    /// The backup has no such index. Nothing was changed.
+    #[error(transparent)]
+    Index(#[from] IndexError),
     /// etcd did not deliver a complete and current snapshot.
     #[error("cannot copy from etcd: {cause}")]
     #[non_exhaustive]

@@ -1,5 +1,7 @@
 //! The description of a backup file.
 
+use std::ops::RangeInclusive;
+
 use bequest_recovery::backup::Metadata;
 use bequest_recovery::epoch::epoch_of;
 use bequest_recovery::record::{Limits, Uuid};
@@ -32,6 +34,20 @@ pub struct BackupInfo {
     pub rescued: Option<Rescued>,
     /// Set by an import from etcd, and for a file of `etcdctl snapshot save`. The index then stands only for the epoch.
     pub imported: Option<Imported>,
+    /// Set by a restore [up to an index](super::RestoreJob::up_to).
+    pub dropped: Option<Dropped>,
+}
+
+/// The entries of a backup that a restore has left out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Dropped {
+    /// Their indexes, with one range for each epoch.
+    pub indexes: Vec<RangeInclusive<u64>>,
+    /// The number of entries.
+    pub entries: u64,
+    /// The number of commands among them. A retry counts again, and so does an entry that cannot be decoded.
+    pub commands: u64,
 }
 
 /// What was taken from a snapshot of etcd's API.
@@ -67,7 +83,7 @@ impl BackupInfo {
         let Metadata { name, uuid, api, members, limits, last_term: term, survivor, snapshot_store, .. } = metadata;
         let uuid = Uuid::from_slice(&uuid).expect("metadata is validated when it is read");
         let rescued = survivor.map(|survivor| Rescued { node: survivor.node, committed_index: survivor.committed });
-        let (epoch, imported) = (epoch_of(index), None);
-        Self { name, uuid, api, members, limits, snapshot_store, index, term, epoch, bytes, rescued, imported }
+        let (epoch, imported, dropped) = (epoch_of(index), None, None);
+        Self { name, uuid, api, members, limits, snapshot_store, index, term, epoch, bytes, rescued, imported, dropped }
     }
 }

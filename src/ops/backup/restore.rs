@@ -1,6 +1,6 @@
 //! Verifies a backup file, and creates a group from it.
 
-use std::io::BufReader;
+use std::io::{BufReader, Seek};
 use std::path::PathBuf;
 
 use bequest_recovery::admin::{self, AdminError};
@@ -9,6 +9,7 @@ use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Location, LocationError};
 
 use super::background::{self, Observer, Progress, Stage};
+use super::entries;
 use super::error::BackupError;
 use super::info::BackupInfo;
 use super::input::Input;
@@ -41,6 +42,7 @@ pub async fn verify(input: impl Into<PathBuf>) -> Result<BackupInfo, BackupError
 pub struct RestoreJob {
     input: PathBuf,
     epoch: u64,
+    up_to: Option<u64>,
     name: Option<String>,
     members: Option<Vec<u64>>,
     /// Parsed at once, so that a URL with a secret is not kept.
@@ -55,7 +57,17 @@ impl RestoreJob {
     /// [`EPOCH_MAX`](super::EPOCH_MAX). The first restore can use 1. Only the backup's own epoch can be checked, and that
     /// of a deleted group whose name is reused.
     pub fn new(input: impl Into<PathBuf>, epoch: u64) -> Self {
-        Self { input: input.into(), epoch, name: None, members: None, store: None, observer: Observer::default() }
+        let (input, observer) = (input.into(), Observer::default());
+        Self { input, epoch, up_to: None, name: None, members: None, store: None, observer }
+    }
+
+    /// Keeps the entries up to and including `index`, and drops all later ones, even if they were acknowledged.
+    /// [`BackupInfo::dropped`] reports them.
+    ///
+    /// The index must be [restorable](super::Entries::restorable). A large command is kept only if its last part is.
+    /// The members and limits are still those at the time of the backup.
+    pub fn up_to(self, index: u64) -> Self {
+        Self { up_to: Some(index), ..self }
     }
 
     /// Sets the new group's name. The default is the name in the backup.
@@ -84,9 +96,9 @@ impl RestoreJob {
     /// Restores into the cluster of `admin`. Returns the new group, and the description of the file.
     ///
     /// # Errors
-    /// [`BackupError::Read`], [`BackupError::Bootstrap`] or [`BackupError::Restore`].
+    /// [`BackupError::Read`], [`BackupError::Index`], [`BackupError::Bootstrap`] or [`BackupError::Restore`].
     pub async fn run(self, admin: &Admin) -> Result<(Restored, BackupInfo), BackupError> {
-        let (Self { input: path, epoch, name, members, store, observer }, admin) = (self, admin.clone());
+        let (Self { input: path, epoch, up_to, name, members, store, observer }, admin) = (self, admin.clone());
         let store = store.transpose().map_err(BootstrapError::StoreUrl)?;
         let access = StoreAccess::new(admin.connection.credentials());
         // Verifying the file can take long, so missing credentials are reported first.
@@ -94,9 +106,17 @@ impl RestoreJob {
             access.client(&store.to_string()).map_err(|error| unusable(store, error.cause))?;
         }
         background::run(observer, move |mut reporter| {
-            let Input { file, summary, info } = Input::open(&path, &mut reporter)?;
+            let Input { mut file, summary, mut info } = Input::open(&path, &mut reporter)?;
             let (name, members) = (name.as_ref().unwrap_or(&info.name), members.as_ref().unwrap_or(&info.members));
-            let plan = Plan::new(summary, name, members, epoch, store.as_ref()).map_err(BackupError::Restore)?;
+            let mut plan =
+                Plan::new(summary.clone(), name, members, epoch, store.as_ref()).map_err(BackupError::Restore)?;
+            if let Some(index) = up_to {
+                plan = plan.up_to(index)?;
+                let input = reporter.watch(Stage::Verifying, &file, summary.bytes);
+                let dropped = entries::after(index, BufReader::new(input), &summary);
+                info.dropped = Some(dropped.map_err(|cause| BackupError::read(&path, cause))?);
+                file.rewind().map_err(|cause| BackupError::read(&path, cause))?;
+            }
             let (caller, zk) = (reporter.caller(), admin.connection.operation());
             if let Some(store) = &store {
                 caller.block_on(probe(&admin, name, store))??;

@@ -1,4 +1,4 @@
-//! Options of the commands that back up and restore a group.
+//! Options of the commands that back up and restore a group, and list the entries of a backup.
 
 use std::path::PathBuf;
 
@@ -63,6 +63,10 @@ pub(crate) struct Restore {
     /// tokens and revisions from going back.
     #[arg(long, value_name = "N", value_parser = epoch)]
     pub(crate) epoch: u64,
+    /// Keep the entries up to this index, and drop all later ones, even if they were acknowledged. `bequest entries`
+    /// lists them [default: keep all]
+    #[arg(long, value_name = "INDEX", value_parser = values::count)]
+    pub(crate) to_index: Option<u64>,
     /// Name of the new group [default: the name in the backup]
     #[arg(long, value_name = "NAME", value_parser = values::text, env = "BEQUEST_GROUP")]
     pub(crate) group: Option<String>,
@@ -75,6 +79,27 @@ pub(crate) struct Restore {
     // No environment variable: the one for `init` names the source's store, which may be what was lost.
     #[arg(long, value_name = "URL", value_parser = values::store_url)]
     pub(crate) snapshot_store: Option<String>,
+    #[command(flatten)]
+    pub(crate) format: Format,
+}
+
+#[derive(Args)]
+pub(crate) struct Entries {
+    /// Backup to read. It may be a pipe, or - for standard input.
+    #[arg(long, value_name = "FILE", value_parser = file("/dev/stdin"))]
+    pub(crate) input: PathBuf,
+    /// First index to list [default: the first in the backup]
+    #[arg(long, value_name = "INDEX", value_parser = values::count)]
+    pub(crate) from: Option<u64>,
+    /// Last index to list [default: the last in the backup]
+    #[arg(long, value_name = "INDEX", value_parser = values::count)]
+    pub(crate) to: Option<u64>,
+    /// Show only this entry, with its whole command. Any part of a large command selects that command.
+    #[arg(long, value_name = "INDEX", value_parser = values::count, conflicts_with_all = ["from", "to"])]
+    pub(crate) index: Option<u64>,
+    /// Write the bytes of the command at --index to standard output, which must be a file or a pipe.
+    #[arg(long, requires = "index", conflicts_with_all = ["json", "from", "to"])]
+    pub(crate) raw: bool,
     #[command(flatten)]
     pub(crate) format: Format,
 }
