@@ -131,6 +131,7 @@ mod chosen {
         CollectionUnconfirmed: "objects are deleted without a check of the ballot and the pointer",
         PinsIgnored: "a collection deletes what a reader has pinned",
         OutageIsDamage: "an object counts as corrupt because the store does not answer",
+        RestoreIdOmitsTheIndex: "the restore of a backup continues one that ends at another index",
         NoOlderSnapshot: "a restore tries only the newest snapshot of a catalog",
         MissingLogPackSkipped: "a restore continues after a log pack that it cannot read",
         AnyHistoryIsContinued: "log packs are applied to a state without comparing its hash",

@@ -6,6 +6,7 @@
 
 mod anchors;
 mod append_failures;
+mod backup;
 mod elections;
 mod forwarding;
 mod large;
@@ -63,6 +64,7 @@ schedules! {
     reads::a_read_sees_what_was_replayed,
     reads::a_read_is_not_confirmed_by_what_was_asked_before_it,
     reads::a_deposed_leader_answers_nothing_as_done,
+    backup::only_one_of_two_restores_to_different_indexes_succeeds,
     anchors::a_delayed_vacate_does_not_change_a_recreated_group,
     anchors::a_delayed_seal_does_not_change_a_recreated_group,
     anchors::a_delayed_append_does_not_change_a_recreated_group,

@@ -32,6 +32,7 @@ use crate::format::path::{valid_group_name, WalName};
 use crate::format::record::{self, Ballot, Limits, Manifest, Pointer, SnapshotName, Uuid, FORMAT};
 use crate::format::segment;
 use crate::genesis::{genesis_record, group_operations};
+use crate::planted;
 use crate::snapshot::archive::CHUNKS_MAX;
 use crate::store::Location;
 use crate::zk::keeper::{Op, Reason, Refusal};
@@ -189,7 +190,7 @@ impl Plan {
     fn id(&self) -> Bytes {
         let mut id = blake3::Hasher::new();
         // A restore of the whole file has the same id in every release.
-        if self.tail.last < self.file.last {
+        if self.tail.last < self.file.last && !planted!(RestoreIdOmitsTheIndex) {
             id.update(b"up to").update(&self.tail.last.to_le_bytes());
         }
         id.update(&self.file.digest);
