@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use bequest::admin::{Admin, MemberInfo};
+use serde_json::Value;
 
 use crate::logging::print;
 use crate::options::{Format, Member, MemberChange, Place};
@@ -47,16 +48,20 @@ async fn list(place: Place, format: Format) -> Result<()> {
 pub(crate) fn row(member: MemberInfo) -> Row {
     let replica = member.replica.as_ref();
     let (client, peer) = member.addresses.map(|addresses| (addresses.client, addresses.peer)).unzip();
-    Row(vec![
+    let mut row = Row(vec![
         ("node", member.node.into()),
         ("leader", member.is_leader.into()),
         ("live", member.is_live.into()),
         ("level", member.level.into()),
         ("client", client.into()),
         ("peer", peer.into()),
+    ]);
+    let reported: [(_, Value); 4] = [
         ("version_max", replica.map(|report| report.version_max).filter(|highest| *highest > 1).into()),
         ("diverged_index", replica.and_then(|report| report.diverged_index).map(|index| index.to_string()).into()),
         ("diverged_peer", replica.and_then(|report| report.diverged_peer).into()),
         ("stopped", replica.and_then(|report| report.stopped.as_deref()).into()),
-    ])
+    ];
+    row.0.extend(reported.into_iter().filter(|(_, value)| !value.is_null()));
+    row
 }

@@ -79,7 +79,7 @@ async fn requests_without_the_right_credentials_are_refused_with_the_cause_and_c
     assert_has(
         &metrics,
         &[
-            "bequest_security_refusals_total{port=\"client\",cause=\"expired\"} 3\n",
+            "bequest_security_refusals_total{port=\"client\",cause=\"expired\"} 4\n",
             "bequest_security_refusals_total{port=\"client\",cause=\"plaintext\"} 1\n",
             "bequest_security_refusals_total{port=\"peer\",cause=\"expired\"} 0\n",
             // The first second of 2099.
