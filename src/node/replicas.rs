@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bequest_recovery::record::Uuid;
-use crossbeam_channel::RecvTimeoutError;
+use crossbeam_channel::{RecvTimeoutError, Sender};
 use tokio::sync::{oneshot, watch, Notify};
 
 use crate::driver::apply::Ended;
@@ -117,6 +117,15 @@ impl Reserved {
         let replica = Replica { number, ordinal, machine: None, status: None, is_joined: false };
         state.latest.insert(self.name.clone(), replica);
         (number, ordinal)
+    }
+
+    /// Makes the next [`Self::stop`] wait until the result is dropped. A state machine that is being opened holds it,
+    /// because it outlives a cancelled join.
+    pub(super) fn machine_opening(&self) -> Sender<()> {
+        let (opening, ended) = crossbeam_channel::bounded(0);
+        self.begin();
+        self.machine_started(ended);
+        opening
     }
 
     pub(super) fn machine_started(&self, ended: Ended) {

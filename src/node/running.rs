@@ -171,15 +171,15 @@ impl Node {
         let (uuid, genesis) = self.genesis(name, Some(api)).await?;
         let (store, api) = (self.store.clone(), api.to_owned());
         let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
+        let opening = reserved.machine_opening();
         let opened = runtime::spawn_blocking(move || {
             let dir = store.machine_dir(uuid.0, &api).map_err(|error| error.to_string())?;
             let machine = open(&JoinContext { uuid, initial_limits, dir }).map_err(|error| error.to_string())?;
-            // If the caller is cancelled, the name is released only after the state machine is dropped.
-            Ok((machine, reserved))
+            Ok((machine, opening))
         });
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         let opened = opened.map_err(|message| GroupError::Failed { message });
-        let (machine, reserved) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
+        let (machine, _) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
         self.host(reserved, (uuid, genesis), Box::new(machine), Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
     }
 
@@ -356,14 +356,12 @@ impl Node {
         // Reserve first: only one state machine may have the state open.
         let reserved = self.reserve(name).await?;
         let (uuid, genesis) = self.genesis(name, None).await?;
-        let store = self.store.clone();
+        let (store, opening) = (self.store.clone(), reserved.machine_opening());
         let opened = runtime::spawn_blocking(move || {
-            // If the caller is cancelled, the name is released only after the state machine is dropped.
-            KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, reserved, genesis))
+            KeyValue::open(&store, uuid, &genesis).map(|machine| (machine, opening, genesis))
         });
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
-        let (machine, reserved, genesis) =
-            opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
+        let (machine, _, genesis) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
         // The store keys each state by its group's UUID and always keeps rows, so it needs no binding.
         self.host(reserved, (uuid, genesis), Box::new(machine), None, crate::limits::PROPOSAL_BYTES_MAX).await
     }
@@ -421,7 +419,7 @@ impl Node {
     /// join of the group that is in progress. If the future is dropped, the replica may still stop.
     ///
     /// # Errors
-    /// `NotJoined` if this node has never started a replica of the group. Leaving twice is no error.
+    /// `NotJoined` if this node has never joined the group. Leaving twice is no error.
     pub async fn leave(&self, name: &str) -> Result<(), JoinError> {
         let reserved = self.replicas.reserve(name).await;
         if !reserved.stop(&self.calls).await {

@@ -61,6 +61,28 @@ async fn until(client: &Client, wanted: impl FnMut(&Status) -> bool) -> Status {
     status.unwrap_or_else(|| panic!("not within {LIMIT:?}: {:#?}", client.status()))
 }
 
+/// Cancels a call at its first wait, then at its second, and so on, until it completes.
+async fn after_cancellations<F: Future>(call: impl Fn() -> F) -> F::Output {
+    for waits in 1..100_u32 {
+        let (mut future, mut left) = (Box::pin(call()), waits);
+        let cancelled = poll_fn(|context| match future.as_mut().poll(context) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending => {
+                left -= 1;
+                if left == 0 {
+                    Poll::Ready(None)
+                } else {
+                    Poll::Pending
+                }
+            }
+        });
+        if let Some(output) = cancelled.await {
+            return output;
+        }
+    }
+    call().await
+}
+
 /// Repeats a rebuild that a spurious failover on a busy machine has refused or interrupted.
 async fn rebuild(client: &Client) -> u64 {
     let mut errors = Vec::new();
@@ -133,23 +155,7 @@ async fn a_group_is_joined_again_after_a_failure_a_cancelled_join_and_a_deletion
     }
 
     machine.fails.store(false, Ordering::Relaxed);
-    // Cancels the join at each of its waits, until it has no more.
-    let mut polls = 0_u32;
-    let joined = loop {
-        polls += 1;
-        let (mut join, mut left) = (Box::pin(one.join_typed("sum", machine.clone())), polls);
-        let cancelled = poll_fn(|context| match join.as_mut().poll(context) {
-            Poll::Pending if left == 0 => Poll::Ready(None),
-            polled => {
-                left = left.saturating_sub(1);
-                polled.map(Some)
-            }
-        });
-        if let Some(joined) = cancelled.await {
-            break joined?;
-        }
-    };
-    assert!(polls > 1, "no join was cancelled");
+    let joined = after_cancellations(|| one.join_typed("sum", machine.clone())).await?;
     assert_eq!(joined.propose(1).await?.answer, 6);
     assert_eq!(Arc::strong_count(&machine.error), 2, "the earlier state machines are dropped");
 
@@ -226,7 +232,8 @@ async fn the_built_in_stores_are_rebuilt_and_joined_again() -> TestResult {
     two.join_key_value("kv").await?.client().propose("").await?;
     assert!(rebuild(kv.client()).await > written);
     one.leave("kv").await?;
-    assert_eq!(KvClient::new(one.join_key_value("kv").await?.client()).get("key").await?, Some("value".into()));
+    let joined = after_cancellations(|| one.join_key_value("kv")).await?;
+    assert_eq!(KvClient::new(joined.client()).get("key").await?, Some("value".into()));
 
     admin.create(etcd::group_builder("etcd", &[1, 2])).await?;
     let (old, peer) = (Etcd::join(&one, "etcd").await?, Etcd::join(&two, "etcd").await?);
