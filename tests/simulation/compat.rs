@@ -34,6 +34,8 @@ pub fn handle(core: &mut Core, now: Now, inputs: Vec<Input>, groups: usize) -> O
         (details.reason_code, details.failover_cause) = (core.reason_code(group), core.failover_cause(group));
         details.level_and_limits = core.level(group).zip(core.limits(group));
         (details.store, details.members) = (core.store_status(group), Some(core.members(group)));
+        // The released calls know no other version.
+        details.version = 1;
         output.groups.insert(group, details);
     }
     output

@@ -84,9 +84,6 @@ impl World {
         if self.mix.steers_elections {
             self.steer_election();
         }
-        if self.mix.disturbs_replicas {
-            self.disturb_replica();
-        }
         self.strike_store();
         let weights = self.mix.weights.list();
         let total: u32 = weights.iter().map(|(_, weight)| weight).sum();

@@ -46,15 +46,19 @@ pub fn renumber(input: &mut Input, replicas: &[Replica]) {
 impl World {
     /// Makes a random replica leave, stop at once, or rebuild its state.
     pub fn disturb_replica(&mut self) {
+        if self.healing {
+            return;
+        }
         let mut roll = self.roll(Part::Driver);
-        let (aim, choice) = (self.aim(&mut roll), roll.random_range(0..8));
+        self.after(roll.random_range(MILLI..200 * MILLI), Happening::Disturb);
+        let (aim, choice) = (self.aim(&mut roll), roll.random_range(0..24));
         let Some((place, pid)) = aim.victim.filter(|(_, pid)| self.processes[pid].replicas[aim.group].joined) else {
             return;
         };
         match choice {
             0 if self.comes_true(&roll, "leave", || place.to_string()) => self.leave(pid, aim.group, GroupInput::Leave),
             1 if self.comes_true(&roll, "abort", || place.to_string()) => self.leave(pid, aim.group, GroupInput::Abort),
-            2..6 if self.comes_true(&roll, "rebuild", || place.to_string()) => self.rebuild(pid, aim.group),
+            2..14 if self.comes_true(&roll, "rebuild", || place.to_string()) => self.rebuild(pid, aim.group),
             _ => {}
         }
     }

@@ -121,6 +121,8 @@ pub enum Happening {
     Client(usize, u64),
     /// The next fault.
     Fault,
+    /// The next leave or rebuild.
+    Disturb,
     /// A fault ends.
     End(Fault),
     /// A process that was asked to shut down should be gone by now.
@@ -224,6 +226,9 @@ impl World {
         }
         if mix.administration != Administration::Off {
             (0..ADMINS).for_each(|admin| world.after(150 * MILLI, Happening::Admin(admin)));
+        }
+        if mix.disturbs_replicas {
+            world.after(200 * MILLI, Happening::Disturb);
         }
         let mut roll = world.roll(Part::Faults);
         let calm = world.lasts(&mut roll, mix.calm);
@@ -350,6 +355,7 @@ impl World {
             Happening::StoreReply(pid, id, reply) => self.store_replied(pid, id, reply),
             Happening::Client(group, client) => self.client_acts(group, client),
             Happening::Fault => self.strike(),
+            Happening::Disturb => self.disturb_replica(),
             Happening::End(fault) => self.end(fault),
             Happening::Overdue(pid) => self.overdue(pid),
             Happening::DiskFailed(pid, kept) => self.disk_failed(pid, kept),

@@ -402,6 +402,7 @@ pub const EXTENSIONS: &[Mix] = &[
         groups: 2,
         clients: 2,
         disturbs_replicas: true,
+        calm: delay(5 * MILLI, SECOND),
         has_releases: true,
         stale: 300,
         ..FORWARDING
@@ -487,7 +488,14 @@ pub const STORES: &[Mix] = &[
         segment_bytes: 128,
         ..TIME
     },
-    Mix { name: "store-rejoin", nodes: 3, disturbs_replicas: true, has_releases: true, ..STORE },
+    Mix {
+        name: "store-rejoin",
+        nodes: 3,
+        disturbs_replicas: true,
+        calm: delay(5 * MILLI, SECOND),
+        has_releases: true,
+        ..STORE
+    },
     Mix { name: "store-groups", groups: 3, clients: 2, has_releases: true, ..STORE },
     Mix {
         name: "store-budgets",
