@@ -4,14 +4,20 @@
 use std::path::{Path, PathBuf};
 
 use bequest::{durable, Stamp};
+use rusqlite::limits::Limit;
 use rusqlite::{Connection, ErrorCode, StatementStatus};
 
 use crate::sandbox::Sandbox;
-use crate::sql::{self, Error, Outcome, Room, Statement};
+use crate::sql::{self, Error, Outcome, Room, Statement, VALUE_BYTES_MAX};
 
 const PAGE_BYTES: u64 = 4096;
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 const RESULT_BYTES_MAX: usize = 512 << 10;
+/// A step can copy a whole value, so a transaction with values above this size gets fewer steps in proportion.
+const SMALL_VALUE_BYTES: i32 = 1 << 10;
+const STEPS_MIN: i32 = 20_000;
+/// Preparing a statement takes steps only if it is not cached, so they are not counted. This is far more than it needs.
+const PREPARE_STEPS_MAX: i64 = 2_000_000;
 
 /// `synchronous = NORMAL` can lose the newest commits in a power failure. The library applies those again.
 const SETUP: &str = "
@@ -34,7 +40,7 @@ pub struct Settings {
     pub version_max: u32,
     /// The group's state limit.
     pub state_bytes_max: u64,
-    /// The steps of SQLite's virtual machine that a transaction may take. It must be equal on all nodes.
+    /// The steps of SQLite's virtual machine that a transaction with small values may take. It must be equal on all nodes.
     pub steps_max: i32,
 }
 
@@ -60,6 +66,12 @@ struct Transaction {
     statements: Vec<Statement>,
     stamp: Stamp,
     state_bytes_max: u64,
+    value_bytes_max: i32,
+}
+
+struct Steps {
+    taken: i32,
+    limit: i32,
 }
 
 impl Database {
@@ -101,8 +113,15 @@ impl Database {
         statements: Vec<Statement>,
         stamp: Stamp,
     ) -> durable::Result<Result<Vec<Outcome>, String>> {
-        let transaction = Transaction { statements, stamp, state_bytes_max: self.settings.state_bytes_max };
+        let expected = statements.iter().map(Statement::bytes).max().unwrap_or(0).min(VALUE_BYTES_MAX as usize);
+        let value_bytes_max = (expected.next_power_of_two() as i32).max(SMALL_VALUE_BYTES);
+        let state_bytes_max = self.settings.state_bytes_max;
+        let mut transaction = Transaction { statements, stamp, state_bytes_max, value_bytes_max };
         let mut result = self.attempt(&transaction)?;
+        while matches!(result, Err(Error::TooBig)) && transaction.value_bytes_max < VALUE_BYTES_MAX {
+            transaction.value_bytes_max = VALUE_BYTES_MAX.min(transaction.value_bytes_max * 4);
+            result = self.attempt(&transaction)?;
+        }
         if has_code(&result, ErrorCode::DiskFull) && self.is_full_without_disk(&transaction)? {
             let limit = transaction.state_bytes_max;
             result = Err(Error::Rejected(format!(
@@ -174,36 +193,41 @@ impl Database {
         self.store_version()?;
         self.internal("DELETE FROM _bequest_version WHERE false")?;
 
-        // The interrupt also counts the work of preparing statements, which depends on the cache. So it only ends what
-        // is well past the limit, and each statement's own count decides.
-        let interrupt_after = i64::from(self.settings.steps_max) + 2_000_000;
-        let (mut steps, mut room) = (0, Room::new(RESULT_BYTES_MAX));
-        self.sandbox.run(transaction.stamp, interrupt_after, || {
+        let Settings { steps_max, .. } = self.settings;
+        let limit = (steps_max / (transaction.value_bytes_max / SMALL_VALUE_BYTES)).max(STEPS_MIN.min(steps_max));
+        let (mut steps, mut room) = (Steps { taken: 0, limit }, Room::new(RESULT_BYTES_MAX));
+        self.connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, transaction.value_bytes_max)?;
+        let result = self.sandbox.run(transaction.stamp, || {
             let results = transaction.statements.iter().zip(1..).map(|(statement, number)| {
                 self.run_statement(statement, &mut steps, &mut room).map_err(|error| match error {
                     Error::Rejected(message) => Error::Rejected(format!("statement {number}: {message}")),
-                    local => local,
+                    other => other,
                 })
             });
             results.collect()
-        })
+        });
+        self.connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)?;
+        result
     }
 
-    fn run_statement(&self, statement: &Statement, steps: &mut i32, room: &mut Room) -> Result<Outcome, Error> {
+    fn run_statement(&self, statement: &Statement, steps: &mut Steps, room: &mut Room) -> Result<Outcome, Error> {
         let changes_schema = statement.check()?;
         let changes_before = self.connection.total_changes();
+        self.sandbox.interrupt_after(PREPARE_STEPS_MAX);
         let result = self.connection.prepare_cached(&statement.sql).map_err(Error::from).and_then(|mut prepared| {
+            // The interrupt is imprecise, so it only ends what is well past the limit. The statement's own count decides.
+            self.sandbox.interrupt_after((steps.limit - steps.taken + STEPS_MIN / 4).into());
             let result = statement.run(&mut prepared, room);
-            *steps += prepared.reset_status(StatementStatus::VmStep);
+            steps.taken += prepared.reset_status(StatementStatus::VmStep);
             result
         });
         if changes_schema {
             // A stale statement takes a few steps more than a new one, and reports some errors in another order.
             self.connection.flush_prepared_statement_cache();
         }
-        let steps_max = self.settings.steps_max;
-        let is_within_limit = *steps <= steps_max && !has_code(&result, ErrorCode::OperationInterrupted);
-        sql::require(is_within_limit, format_args!("transaction exceeds {steps_max} steps; split it or add an index"))?;
+        let Steps { taken, limit } = *steps;
+        let is_within_limit = taken <= limit && !has_code(&result, ErrorCode::OperationInterrupted);
+        sql::require(is_within_limit, format_args!("transaction exceeds {limit} steps; split it or add an index"))?;
         Ok(Outcome { changes: self.connection.total_changes() - changes_before, ..result? })
     }
 

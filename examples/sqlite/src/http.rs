@@ -48,7 +48,7 @@ async fn query(State(service): State<Service>, body: Bytes) -> Result<Json<Value
     // After the barrier, the local file has every write that any node acknowledged before this request.
     let index = service.database.client().barrier().await.map_err(unavailable)?;
     let outcome = service.readers.query(statement).await.map_err(|error| match error {
-        Error::Rejected(_) => bad_request(error),
+        Error::Rejected(_) | Error::TooBig => bad_request(error),
         Error::Local(_) => failure(StatusCode::INTERNAL_SERVER_ERROR, error),
     })?;
     Ok(Json(json!({ "index": index, "columns": outcome.columns, "rows": outcome.rows })))

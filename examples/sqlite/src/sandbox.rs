@@ -59,6 +59,19 @@ impl Sandbox {
         for (keyword, function) in DATE_KEYWORDS {
             sandbox.define_date(connection, keyword, function)?;
         }
+        for name in ["printf", "format"] {
+            // SQLite's own returns NULL for a text above the connection's limit, where other functions fail.
+            sandbox.wrap(connection, name, |original, _, arguments| {
+                let has_format = arguments
+                    .first()
+                    .and_then(|format| format.as_bytes().ok())
+                    .is_some_and(|format| !format.is_empty());
+                match call_original(original, "printf", arguments)? {
+                    Value::Null if has_format => Err(Error::TooBig),
+                    text => Ok(text),
+                }
+            })?;
+        }
         // Replaced rather than denied, because the authorizer does not see the calls in a column's default.
         for (name, arguments) in REFUSED_FUNCTIONS.into_iter().flat_map(|name| [(name, 0), (name, 1), (name, 2)]) {
             let refusal = move || Error::Rejected(format!("{name}() differs between replicas; use it in a query"));
@@ -76,14 +89,14 @@ impl Sandbox {
         })
     }
 
-    /// Runs a caller's transaction. It is interrupted after roughly `steps_max` steps.
-    pub(crate) fn run<T>(
-        &self,
-        stamp: Stamp,
-        steps_max: i64,
-        sql: impl FnOnce() -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        *self.lock() = Some(Run { stamp, draws: 0, blob_bytes: 0, steps_left: steps_max, used_last_rowid: false });
+    /// Interrupts the running transaction after roughly this many further steps.
+    pub(crate) fn interrupt_after(&self, steps: i64) {
+        self.lock().iter_mut().for_each(|run| run.steps_left = steps);
+    }
+
+    /// Runs a caller's transaction.
+    pub(crate) fn run<T>(&self, stamp: Stamp, sql: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        *self.lock() = Some(Run { stamp, draws: 0, blob_bytes: 0, steps_left: 0, used_last_rowid: false });
         let result = sql();
         // Once a table has this rowid, SQLite picks the following ones at random.
         let used_last_rowid = self.lock().take().is_some_and(|run| run.used_last_rowid);
@@ -115,14 +128,27 @@ impl Sandbox {
 
     /// Defines `name` as SQLite's own date function `function`, with the stamp's time in place of the clock's.
     fn define_date(&self, connection: &Connection, name: &str, function: &'static str) -> rusqlite::Result<()> {
-        // The replaced functions remain available on another connection.
+        self.wrap(connection, name, move |original, stamp, arguments| call_date(original, function, stamp, arguments))
+    }
+
+    /// Replaces a function by one that can call SQLite's own on another connection.
+    fn wrap(
+        &self,
+        connection: &Connection,
+        name: &str,
+        function: impl Fn(&Connection, Stamp, Vec<ValueRef<'_>>) -> Result<Value, Error> + Send + 'static,
+    ) -> rusqlite::Result<()> {
         let mut original = None;
         self.define(connection, name, -1, move |run, call| {
             let original = match &mut original {
                 Some(original) => original,
-                None => original.insert(Connection::open_in_memory()?),
+                None => {
+                    let opened = Connection::open_in_memory()?;
+                    sql::restrict(&opened)?;
+                    original.insert(opened)
+                }
             };
-            call_date(original, function, run.stamp, (0..call.len()).map(|index| call.get_raw(index)).collect())
+            function(original, run.stamp, (0..call.len()).map(|index| call.get_raw(index)).collect())
         })
     }
 
@@ -200,6 +226,10 @@ fn call_date(original: &Connection, function: &str, stamp: Stamp, given: Vec<Val
             _ => {}
         }
     }
+    call_original(original, function, arguments)
+}
+
+fn call_original(original: &Connection, function: &str, arguments: Vec<ValueRef<'_>>) -> Result<Value, Error> {
     let mut call = original.prepare_cached(&format!("SELECT {function}({})", vec!["?"; arguments.len()].join(",")))?;
     Ok(call.query_row(params_from_iter(arguments.into_iter().map(ToSqlOutput::Borrowed)), |row| {
         Ok(match row.get_ref(0)? {

@@ -48,6 +48,9 @@ pub enum Error {
     /// The statement is at fault, so every replica gives the same answer.
     #[error("{0}")]
     Rejected(String),
+    /// A value or a row is larger than the connection's limit. Every replica gives the same answer.
+    #[error("a value or row exceeds {VALUE_BYTES_MAX} bytes; split it")]
+    TooBig,
     /// This node is at fault, for example its disk.
     #[error(transparent)]
     Local(rusqlite::Error),
@@ -67,7 +70,7 @@ impl From<rusqlite::Error> for Error {
             ffi::SQLITE_ERROR | ffi::SQLITE_CONSTRAINT | ffi::SQLITE_MISMATCH | ffi::SQLITE_AUTH => {
                 Self::Rejected(message.chars().take(1000).collect())
             }
-            ffi::SQLITE_TOOBIG => Self::Rejected(format!("a value or row exceeds {VALUE_BYTES_MAX} bytes; split it")),
+            ffi::SQLITE_TOOBIG => Self::TooBig,
             _ => Self::Local(error),
         }
     }
@@ -77,8 +80,8 @@ impl From<rusqlite::Error> for Error {
 pub(crate) fn answer<T>(result: Result<T, Error>) -> rusqlite::Result<Result<T, String>> {
     match result {
         Ok(value) => Ok(Ok(value)),
-        Err(Error::Rejected(message)) => Ok(Err(message)),
         Err(Error::Local(error)) => Err(error),
+        Err(rejection) => Ok(Err(rejection.to_string())),
     }
 }
 
@@ -136,6 +139,12 @@ impl Statement {
             format_args!("{keyword:?} is not supported; start with one of {DATA_KEYWORDS:?} or {SCHEMA_KEYWORDS:?}"),
         )?;
         Ok(changes_schema)
+    }
+
+    /// The size of its text and parameters, as an estimate of its largest row.
+    pub(crate) fn bytes(&self) -> usize {
+        let text = |param: &Json| param.as_str().or(param["base64"].as_str()).map_or(0, str::len);
+        self.sql.len() + self.params.iter().map(text).sum::<usize>()
     }
 
     /// Runs `prepared` with the parameters, and collects its rows within `room`.

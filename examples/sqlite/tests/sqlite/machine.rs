@@ -208,6 +208,24 @@ fn bad_sql_is_rejected_whole_and_keeps_the_rest_of_its_batch() {
 }
 
 #[test]
+fn large_values_work_but_get_fewer_steps() {
+    let mut replica = Replica::new(&["CREATE TABLE t (v)", "INSERT INTO t VALUES (printf('%.*c', 300000, 'x'))"]);
+    let lengths = "SELECT length(v || 'y'), length(format('%s%s', v, v)), printf('%d', 7), printf(NULL) FROM t";
+    assert_eq!(replica.rows(lengths), json!([[300_001, 600_000, "7", null]]));
+    for (sql, expected) in [
+        ("SELECT printf('%.*c', 2000000, 'x')".to_owned(), "exceeds 1048576 bytes"),
+        (format!("{NUMBERS} SELECT max(v || i) FROM n, t"), "exceeds 20000 steps"),
+        (
+            "WITH RECURSIVE s(x) AS (VALUES ('') UNION SELECT x || 'x' FROM s) SELECT count(*) FROM s".into(),
+            "exceeds 25000 steps",
+        ),
+    ] {
+        let error = replica.execute(&[&sql]).unwrap_err();
+        assert!(error.contains(expected), "{sql}: {error}");
+    }
+}
+
+#[test]
 fn ordinary_schema_changes_are_allowed() {
     Replica::new(&[
         "CREATE TABLE a (id INTEGER PRIMARY KEY AUTOINCREMENT, v TEXT CHECK (v != '')) STRICT",
