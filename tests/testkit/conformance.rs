@@ -12,7 +12,7 @@ fn a_correct_durable_state_machine_passes() {
 
 #[test]
 fn each_defect_is_reported_under_its_rule() {
-    for (defect, rule) in [
+    let defects = [
         (Defect::RandomAnswer, Rule::Determinism),
         (Defect::AnswerDependsOnRole, Rule::Determinism),
         (Defect::WritesBeforeCommit, Rule::Recover),
@@ -24,10 +24,28 @@ fn each_defect_is_reported_under_its_rule() {
         (Defect::EmptyChunk, Rule::Snapshot),
         (Defect::RestoreMerges, Rule::Restore),
         (Defect::RestoresEarly, Rule::Restore),
-    ] {
-        let result = check_state_machine(|dir| Set::open(dir, defect), &COMMANDS, &[""]);
-        assert_eq!(result.as_ref().map_err(|violation| violation.rule), Err(rule), "{defect:?}: {result:?}");
-    }
+        (Defect::KeepsSourceIndex, Rule::Restore),
+        (Defect::KeepsSourceRows, Rule::Rows),
+        (Defect::AnswersWithUptime, Rule::Determinism),
+    ];
+    assert_found(defects);
+}
+
+#[test]
+fn a_clock_in_whole_seconds_is_found_every_time() {
+    assert_found([(Defect::AnswersWithSeconds, Rule::Determinism); 10]);
+}
+
+/// The checks run side by side, because each takes a second.
+fn assert_found(defects: impl IntoIterator<Item = (Defect, Rule)>) {
+    std::thread::scope(|scope| {
+        for (defect, rule) in defects {
+            scope.spawn(move || {
+                let result = check_state_machine(|dir| Set::open(dir, defect), &COMMANDS, &[""]);
+                assert_eq!(result.as_ref().map_err(|violation| violation.rule), Err(rule), "{defect:?}: {result:?}");
+            });
+        }
+    });
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::{Instant, UNIX_EPOCH};
 
 use bequest::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
 use bytes::Bytes;
@@ -21,6 +22,18 @@ pub(crate) enum Defect {
     EmptyChunk,
     RestoreMerges,
     RestoresEarly,
+    AnswersWithSeconds,
+    AnswersWithUptime,
+    /// The snapshot is a copy of the file, and a restore keeps the index that it contains.
+    KeepsSourceIndex,
+    /// Likewise for the rows.
+    KeepsSourceRows,
+}
+
+impl Defect {
+    fn copies_file(self) -> bool {
+        matches!(self, Self::KeepsSourceIndex | Self::KeepsSourceRows)
+    }
 }
 
 pub(crate) struct Set {
@@ -30,6 +43,7 @@ pub(crate) struct Set {
     applied: u64,
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
     leads: bool,
+    opened: Instant,
 }
 
 impl Set {
@@ -37,7 +51,7 @@ impl Set {
         let file = dir.join("set");
         let stored = std::fs::read(&file).map(|bytes| rmp_serde::from_slice(&bytes).expect("a valid file"));
         let (items, applied, rows) = stored.unwrap_or_default();
-        Self { defect, file, items: Arc::new(Mutex::new(items)), applied, rows, leads: false }
+        Self { defect, file, items: Arc::new(Mutex::new(items)), applied, rows, leads: false, opened: Instant::now() }
     }
 
     fn items(&self) -> std::sync::MutexGuard<'_, BTreeSet<u8>> {
@@ -63,6 +77,10 @@ impl StateMachine for Set {
         match self.defect {
             Defect::RandomAnswer => return rand::random::<u128>().to_string().into(),
             Defect::AnswerDependsOnRole if self.leads => return "leader".into(),
+            Defect::AnswersWithSeconds => {
+                return UNIX_EPOCH.elapsed().expect("after 1970").as_secs().to_string().into()
+            }
+            Defect::AnswersWithUptime => return self.opened.elapsed().as_secs().to_string().into(),
             Defect::WritesBeforeCommit => self.save(),
             _ => {}
         }
@@ -87,6 +105,10 @@ impl StateMachine for Set {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
+        if self.defect.copies_file() {
+            self.save();
+            return Ok(Box::new(FileCopy(std::fs::read(&self.file).expect("a readable file"))));
+        }
         let copy = Arc::new(Mutex::new(self.items().clone()));
         Ok(Box::new(View(if self.defect == Defect::LiveSnapshot { self.items.clone() } else { copy }, self.defect)))
     }
@@ -114,6 +136,14 @@ impl Snapshot for View {
     }
 }
 
+struct FileCopy(Vec<u8>);
+
+impl Snapshot for FileCopy {
+    fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
+        chunk(self.0.into())
+    }
+}
+
 struct Restoring<'a>(&'a mut Set, Vec<u8>);
 
 impl Restore for Restoring<'_> {
@@ -124,6 +154,15 @@ impl Restore for Restoring<'_> {
 
     fn finish(self: Box<Self>, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
         let Self(set, items) = *self;
+        if set.defect.copies_file() {
+            std::fs::write(&set.file, items).expect("a writable directory");
+            *set = Set::open(set.file.parent().expect("a directory"), set.defect);
+            match set.defect {
+                Defect::KeepsSourceRows => set.applied = applied,
+                _ => set.rows = rows.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect(),
+            }
+            return set.commit(set.applied, &[]);
+        }
         set.items().retain(|_| set.defect == Defect::RestoreMerges);
         set.items().extend(items);
         set.rows.retain(|_, _| set.defect == Defect::RestoreKeepsRows);
