@@ -1,16 +1,18 @@
-//! An in-process cluster with one group.
+//! An in-process cluster with one or more groups.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
 
 use super::world::World;
 use crate::admin::{Admin, BootstrapError, GroupBuilder};
+use crate::driver::runtime::{sleep, spawn_blocking, timeout};
+use crate::durable::{Durable, DurableClient, DurableStateMachine};
 use crate::limits::default_limits;
 use crate::{
     Client, Group, JoinError, Limits, Node, NodeBuilder, OpenError, StateMachine, Typed, TypedClient, TypedStateMachine,
@@ -44,14 +46,37 @@ pub enum ClusterError {
     /// A node did not join the group.
     #[error(transparent)]
     Join(#[from] JoinError),
+    /// The cluster has no group of this name.
+    #[error("no such group: name={0}; add it with `ClusterBuilder::group`")]
+    NoSuchGroup(String),
 }
 
-type OpenMachine<M> = Box<dyn Fn(u64, &Path) -> M + Send + Sync>;
+type OpenMachine = Box<dyn Fn(u64, &Path) -> Box<dyn StateMachine> + Send + Sync>;
+
+fn boxed<M: StateMachine>(open: impl Fn(u64, &Path) -> M + Send + Sync + 'static) -> OpenMachine {
+    Box::new(move |node, dir| Box::new(open(node, dir)))
+}
+
+/// A group, and the state machine that each node runs for it.
+struct Service {
+    name: String,
+    open: OpenMachine,
+    /// These replace `open`, by node.
+    upgrades: BTreeMap<u64, OpenMachine>,
+}
+
+struct Running {
+    node: Node,
+    /// In the order of [`ClusterBuilder::services`].
+    groups: Vec<Group>,
+}
 
 /// Configures and starts a test [`Cluster`].
 #[must_use]
 pub struct ClusterBuilder<M> {
-    open_machine: OpenMachine<M>,
+    /// The first is the main group, whose state machine is an `M` until it is upgraded.
+    services: Vec<Service>,
+    machine: PhantomData<fn() -> M>,
     configure: Box<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>,
     members: Vec<u64>,
     limits: Limits,
@@ -63,7 +88,17 @@ impl<M: StateMachine> ClusterBuilder<M> {
         Self { members: members.to_vec(), ..self }
     }
 
-    /// Sets the group's limits. A small WAL limit makes a short test take snapshots.
+    /// Adds a group beside the main one, on the same nodes. `open_machine` is as for [`Cluster::builder`].
+    pub fn group<N: StateMachine>(
+        mut self,
+        name: &str,
+        open_machine: impl Fn(u64, &Path) -> N + Send + Sync + 'static,
+    ) -> Self {
+        self.services.push(Service { name: name.to_owned(), open: boxed(open_machine), upgrades: BTreeMap::new() });
+        self
+    }
+
+    /// Sets each group's limits. A small WAL limit makes a short test take snapshots.
     pub fn limits(self, limits: Limits) -> Self {
         Self { limits, ..self }
     }
@@ -73,14 +108,16 @@ impl<M: StateMachine> ClusterBuilder<M> {
         Self { configure: Box::new(configure), ..self }
     }
 
-    /// Creates the group and starts its members.
+    /// Creates the groups and starts their members.
     ///
     /// # Errors
     /// If the settings are invalid, or a state machine cannot be recovered.
     pub async fn start(self) -> Result<Cluster<M>, ClusterError> {
         let (dir, members) = (TempDir::with_prefix("bequest-test-")?, self.members.clone());
         let mut cluster = Cluster { running: BTreeMap::new(), world: World::new(), settings: self, dir };
-        cluster.admin().create(GroupBuilder::new(GROUP, &members).limits(cluster.settings.limits.clone())).await?;
+        for Service { name, .. } in &cluster.settings.services {
+            cluster.admin().create(GroupBuilder::new(name, &members).limits(cluster.settings.limits.clone())).await?;
+        }
         for node in members {
             cluster.restart(node).await?;
         }
@@ -88,12 +125,14 @@ impl<M: StateMachine> ClusterBuilder<M> {
     }
 }
 
-/// Real nodes in this process, with one group on an in-memory ZooKeeper.
+/// Real nodes in this process, on an in-memory ZooKeeper.
+///
+/// Calls that take no group's name refer to the main group, which runs `M`. [`ClusterBuilder::group`] adds others.
 ///
 /// The nodes use threads, loopback ports, temporary directories and the real clock, so do not pause Tokio's time. The
 /// ZooKeeper model keeps every transaction in memory. Dropping the cluster stops the nodes and deletes their data.
 pub struct Cluster<M> {
-    running: BTreeMap<u64, (Node, Group)>,
+    running: BTreeMap<u64, Running>,
     world: World,
     settings: ClusterBuilder<M>,
     /// Declared last, so that it outlives the nodes.
@@ -102,23 +141,35 @@ pub struct Cluster<M> {
 
 impl<M: StateMachine> Cluster<M> {
     /// `open_machine` is called whenever a node starts, with its id and a directory for a durable state machine.
+    ///
+    /// To start nodes with different types, return a `Box<dyn StateMachine>`, or [`upgrade`](Self::upgrade) one later.
     pub fn builder(open_machine: impl Fn(u64, &Path) -> M + Send + Sync + 'static) -> ClusterBuilder<M> {
         ClusterBuilder {
-            open_machine: Box::new(open_machine),
+            services: Vec::new(),
+            machine: PhantomData,
             configure: Box::new(|builder| builder),
             members: vec![1, 2],
             limits: default_limits(),
         }
+        .group(GROUP, open_machine)
     }
 
-    /// The group's name, for calls of [`Self::admin`].
+    /// The main group's name, for calls of [`Self::admin`].
     pub fn group_name(&self) -> &str {
         GROUP
     }
 
-    /// Returns a handle that changes the group's members and limits. Partitions do not affect it.
+    /// Returns a handle that changes the groups' members and limits. Partitions do not affect it.
     pub fn admin(&self) -> Admin {
         Admin::on_keeper(|sink| self.world.session(None, sink))
+    }
+
+    /// Returns a running node, for example to [`leave`](Node::leave) a group or to read its metrics.
+    ///
+    /// # Errors
+    /// If the node is not running.
+    pub fn node(&self, node: u64) -> Result<&Node, ClusterError> {
+        Ok(&self.running(node)?.node)
     }
 
     /// Returns a node's replica. The handle stops working when the node is killed or restarted.
@@ -126,7 +177,7 @@ impl<M: StateMachine> Cluster<M> {
     /// # Errors
     /// If the node is not running.
     pub fn group(&self, node: u64) -> Result<Group, ClusterError> {
-        self.running.get(&node).map(|(_, group)| group.clone()).ok_or(ClusterError::NotRunning(node))
+        Ok(self.running(node)?.groups[0].clone())
     }
 
     /// Returns a client on a node.
@@ -137,19 +188,37 @@ impl<M: StateMachine> Cluster<M> {
         Ok(self.group(node)?.client())
     }
 
+    /// Like [`client`](Self::client), for any group.
+    ///
+    /// # Errors
+    /// If the group is unknown, or the node is not running.
+    pub fn client_in(&self, group: &str, node: u64) -> Result<Client, ClusterError> {
+        let position = self.position(group)?;
+        Ok(self.running(node)?.groups[position].client())
+    }
+
     /// Waits until a running node holds the ballot and serves, and returns its id.
     ///
     /// # Errors
     /// If none does within 30 seconds.
     pub async fn leader(&self) -> Result<u64, ClusterError> {
+        self.leader_in(GROUP).await
+    }
+
+    /// Like [`leader`](Self::leader), for any group.
+    ///
+    /// # Errors
+    /// If the group is unknown, or has no leader within 30 seconds.
+    pub async fn leader_in(&self, group: &str) -> Result<u64, ClusterError> {
+        self.position(group)?;
         let admin = self.admin();
         let serves = |node: &u64| {
             self.world.reaches_zookeeper(*node)
-                && self.client(*node).is_ok_and(|client| client.status().is_serving_leader())
+                && self.client_in(group, *node).is_ok_and(|client| client.status().is_serving_leader())
         };
         let wait = async {
             loop {
-                if let Some(leader) = admin.group(GROUP).await.ok().and_then(|group| group.leader).filter(serves) {
+                if let Some(leader) = admin.group(group).await.ok().and_then(|group| group.leader).filter(serves) {
                     return leader;
                 }
                 sleep(POLL_INTERVAL).await;
@@ -162,10 +231,10 @@ impl<M: StateMachine> Cluster<M> {
     pub async fn kill(&mut self, node: u64) {
         let running = self.running.remove(&node);
         // Dropping a node waits for its threads.
-        drop(tokio::task::spawn_blocking(move || drop(running)).await);
+        drop(spawn_blocking(move || drop(running)).await);
     }
 
-    /// Kills a node, and deletes its log and its state machine's directory.
+    /// Kills a node, and deletes its logs and its state machines' directories.
     ///
     /// # Errors
     /// If the files cannot be deleted.
@@ -177,26 +246,72 @@ impl<M: StateMachine> Cluster<M> {
         Ok(())
     }
 
-    /// Starts a member, killing it first if it is running. This also starts one that [`Self::admin`] has added.
+    /// Starts a member, killing it first if it is running. This also starts one that [`Self::admin`] has added to
+    /// every group.
     ///
     /// # Errors
     /// If the node cannot open or join, or is cut off from ZooKeeper for 30 seconds.
     pub async fn restart(&mut self, node: u64) -> Result<(), ClusterError> {
         self.kill(node).await;
-        let machine_dir = self.node_dir(node).join("machine");
-        std::fs::create_dir_all(&machine_dir)?;
-        let machine = (self.settings.open_machine)(node, &machine_dir);
         let builder = (self.settings.configure)(Node::builder(node))
             .sandbox(Arc::new(self.world.clone()))
             .listen("127.0.0.1:0")
             .data_dir(self.node_dir(node).join("node"));
         let start = Box::pin(async {
-            let node = builder.open().await?;
-            let group = node.join(GROUP, machine).await?;
-            Ok::<_, ClusterError>((node, group))
+            let mut running = Running { node: builder.open().await?, groups: Vec::new() };
+            for position in 0..self.settings.services.len() {
+                running.groups.push(self.join(&running.node, position).await?);
+            }
+            Ok::<_, ClusterError>(running)
         });
         let started = timeout(TIMEOUT, start).await.map_err(|_| ClusterError::Timeout("a node to join"))??;
         self.running.insert(node, started);
+        Ok(())
+    }
+
+    /// Restarts a node with another release of its state machine, which may be of another type.
+    ///
+    /// The node keeps its data, and uses `open_machine` at every later start. This also serves to downgrade.
+    ///
+    /// # Errors
+    /// As for [`restart`](Self::restart). The node is then not running.
+    pub async fn upgrade<N: StateMachine>(
+        &mut self,
+        node: u64,
+        open_machine: impl Fn(u64, &Path) -> N + Send + Sync + 'static,
+    ) -> Result<(), ClusterError> {
+        self.upgrade_in(GROUP, node, open_machine).await
+    }
+
+    /// Like [`upgrade`](Self::upgrade), for any group.
+    ///
+    /// # Errors
+    /// As for [`upgrade`](Self::upgrade), or if the group is unknown.
+    pub async fn upgrade_in<N: StateMachine>(
+        &mut self,
+        group: &str,
+        node: u64,
+        open_machine: impl Fn(u64, &Path) -> N + Send + Sync + 'static,
+    ) -> Result<(), ClusterError> {
+        let position = self.position(group)?;
+        self.settings.services[position].upgrades.insert(node, boxed(open_machine));
+        self.restart(node).await
+    }
+
+    /// Makes a running node leave a group, unless it has left, and join it with a newly opened state machine.
+    ///
+    /// The node's other groups keep running. Earlier handles of this replica stop working.
+    ///
+    /// # Errors
+    /// If the group is unknown, or the node is not running or cannot join within 30 seconds.
+    pub async fn rejoin(&mut self, group: &str, node: u64) -> Result<(), ClusterError> {
+        let (position, running) = (self.position(group)?, self.node(node)?);
+        let rejoin = Box::pin(async {
+            running.leave(group).await?;
+            self.join(running, position).await
+        });
+        let joined = timeout(TIMEOUT, rejoin).await.map_err(|_| ClusterError::Timeout("a node to join"))??;
+        self.running.entry(node).and_modify(|running| running.groups[position] = joined);
         Ok(())
     }
 
@@ -215,17 +330,44 @@ impl<M: StateMachine> Cluster<M> {
         self.world.heal();
     }
 
+    async fn join(&self, node: &Node, position: usize) -> Result<Group, ClusterError> {
+        let (Service { name, open, upgrades }, id) = (&self.settings.services[position], node.id());
+        let dir = self.node_dir(id).join(if position == 0 { "machine".to_owned() } else { format!("machine-{name}") });
+        std::fs::create_dir_all(&dir)?;
+        Ok(node.join(name, upgrades.get(&id).unwrap_or(open)(id, &dir)).await?)
+    }
+
+    fn position(&self, group: &str) -> Result<usize, ClusterError> {
+        let position = self.settings.services.iter().position(|service| service.name == group);
+        position.ok_or_else(|| ClusterError::NoSuchGroup(group.to_owned()))
+    }
+
+    fn running(&self, node: u64) -> Result<&Running, ClusterError> {
+        self.running.get(&node).ok_or(ClusterError::NotRunning(node))
+    }
+
     fn node_dir(&self, node: u64) -> PathBuf {
         self.dir.path().join(node.to_string())
     }
 }
 
 impl<M: TypedStateMachine> Cluster<Typed<M>> {
-    /// Returns a typed client on a node.
+    /// Returns a typed client on a node. It uses the types of `M` even after an [upgrade](Self::upgrade), as an old
+    /// client would; [`TypedClient::new`] makes one for the new type.
     ///
     /// # Errors
     /// If the node is not running.
     pub fn typed_client(&self, node: u64) -> Result<TypedClient<M>, ClusterError> {
+        self.client(node).map(TypedClient::unchecked)
+    }
+}
+
+impl<M: DurableStateMachine> Cluster<Durable<M>> {
+    /// Returns a typed client of a durable state machine on a node.
+    ///
+    /// # Errors
+    /// If the node is not running.
+    pub fn durable_client(&self, node: u64) -> Result<DurableClient<M>, ClusterError> {
         self.client(node).map(TypedClient::unchecked)
     }
 }

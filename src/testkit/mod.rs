@@ -1,6 +1,7 @@
 //! Tools for testing a service that embeds the library. They need no ZooKeeper server and no Java.
 //!
-//! - [`Cluster`] runs real nodes in this process on an in-memory ZooKeeper, and kills, wipes and partitions them.
+//! - [`Cluster`] runs real nodes in this process on an in-memory ZooKeeper, and kills, wipes, upgrades and
+//!   partitions them.
 //! - [`check_state_machine`] tests a [`StateMachine`](crate::StateMachine) against its contract, without a cluster.
 //!
 //! ```no_run

@@ -9,6 +9,7 @@ mod durable;
 mod early_snapshots;
 mod election;
 mod etcd;
+mod executors;
 mod groups;
 mod health;
 mod level;

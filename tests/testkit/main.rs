@@ -1,12 +1,15 @@
 //! The test kit, used as a service's own tests would use it. Nothing here starts ZooKeeper.
 
 mod backup;
+mod barrier;
 mod cluster;
 mod conformance;
 mod durable;
+mod executors;
 mod files;
 mod large;
 mod leases;
+mod releases;
 mod reports;
 mod set;
 
