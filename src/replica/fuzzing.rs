@@ -190,8 +190,8 @@ fn message(source: &mut Source<'_>, engine: &Engine, holder: Holder, peer: NodeI
 mod tests {
     use super::super::event::Incarnation;
     use super::super::message::{
-        Attempts, Beat, EntryDigests, Forward, ForwardBody, Fragment, GroupLast, GroupVersion, HandOver, Hello,
-        LeadRequest, RaftBytes, ReadIndex, Refused, ReplicaReport, StoreCheck, StoreChecked, WalEnd,
+        Attempts, Beat, EntryDigests, Forward, ForwardBody, Fragment, FreshSnapshot, GroupLast, GroupVersion, HandOver,
+        Hello, LeadRequest, RaftBytes, ReadIndex, Refused, ReplicaReport, StoreCheck, StoreChecked, WalEnd,
     };
     use super::*;
     use crate::command::Command;
@@ -259,6 +259,12 @@ mod tests {
                 taken: vec![9, 8],
             }),
             Body::Digests(EntryDigests { group: group.clone(), first: u64::MAX, digests: vec![0, 1 << 32 | 2] }),
+            forward(ForwardBody::SnapshotRequest(9)),
+            forward(ForwardBody::SnapshotReply(FreshSnapshot {
+                nonce: 9,
+                index: Some(7),
+                problem: Some("slow".to_owned()),
+            })),
         ];
         let seeds = bodies.map(|body| Envelope::new(Incarnation(3), Incarnation(4), body).encoded().to_vec());
         replay("envelopes", envelopes, &seeds);

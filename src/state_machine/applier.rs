@@ -295,7 +295,8 @@ impl Applier {
             let (key, value) = Binding::new(group, applied, &self.sessions).to_row();
             rows.push((key, Some(value)));
         }
-        guard("commit", || self.machine.commit(applied, &rows))?.map_err(|error| failure(&error))
+        guard_with(|| format!("commit: index={applied}"), || self.machine.commit(applied, &rows))?
+            .map_err(|error| GroupError::Failed { message: format!("cannot commit up to index={applied}: {error}") })
     }
 
     fn apply_entry(&mut self, entry: &Entry, observe: &mut Observer<'_>) -> Result<Answer, GroupError> {
