@@ -85,7 +85,7 @@ fn released_data_directories_open_whole_without_zookeeper() -> TestResult {
 async fn a_released_cluster_restarts_from_its_disks() -> TestResult {
     for installation in Installation::every()? {
         let (dir, nodes) = unpack()?;
-        assert_served(installation, dir.path()).await?;
+        Box::pin(assert_served(installation, dir.path())).await?;
         assert!(!nodes.iter().any(|node| node.join("damaged-1").exists()), "a directory was quarantined");
     }
     Ok(())
@@ -96,7 +96,7 @@ async fn a_released_cluster_is_reborn_from_zookeeper_alone() -> TestResult {
     for installation in Installation::every()? {
         let (dir, nodes) = unpack()?;
         nodes.iter().try_for_each(fs::remove_dir_all)?;
-        assert_served(installation, dir.path()).await?;
+        Box::pin(assert_served(installation, dir.path())).await?;
     }
     Ok(())
 }
@@ -105,7 +105,7 @@ async fn a_released_cluster_is_reborn_from_zookeeper_alone() -> TestResult {
 async fn a_corrupt_released_state_is_restored_beside_its_compacted_log() -> TestResult {
     let (dir, nodes) = unpack()?;
     nodes.iter().try_for_each(|node| fs::write(node.join("rocksdb/CURRENT"), "corrupt"))?;
-    assert_served(Installation::every()?.remove(0), dir.path()).await?;
+    Box::pin(assert_served(Installation::every()?.remove(0), dir.path())).await?;
     for quarantine in nodes.map(|node| node.join("damaged-1")) {
         assert!(quarantine.join("CURRENT").exists() && !quarantine.join("raft").exists());
     }
