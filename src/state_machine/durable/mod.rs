@@ -1,4 +1,4 @@
-//! Typed state machines with their state on disk. The [`adapter`] makes one a [`StateMachine`](crate::StateMachine).
+//! Typed state machines with their state on disk. The [`adapter`] makes one a [`StateMachine`].
 
 pub(crate) mod adapter;
 mod rows;
