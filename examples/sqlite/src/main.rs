@@ -117,6 +117,8 @@ async fn serve(options: Serve) -> Result<()> {
         .data_dir(options.dir)
         .fast_failover(Duration::from_millis(30))
         .log_memory(64 << 20)
+        // Fewer, larger ZooKeeper transactions save CPU. With a distant ZooKeeper, the default gives lower latency.
+        .segments_in_flight(1)
         .open()
         .await?;
 
