@@ -51,6 +51,8 @@ impl Client {
         client.send(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), settings, widening].concat()).await;
         assert_eq!(client.read().await.expect("a frame").0, SETTINGS);
         client.send(&frame(SETTINGS, ACK, 0, &[])).await;
+        // Until the server widens the connection's window, more than 64 KiB of messages would violate flow control.
+        while client.read().await.expect("a frame").0 != WINDOW_UPDATE {}
         client
     }
 
