@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bequest_harness::client::Client;
-use bequest_harness::{Cluster, ZooKeeperServer};
+use bequest_harness::{Cluster, Node, Process, ZooKeeperServer};
 use tokio::task::JoinSet;
 
 use crate::workload::{eventually, TestResult};
@@ -82,6 +82,13 @@ impl Load {
     }
 }
 
+/// Runs `bequest rebuild` for an upgraded node. Returns whether it succeeded, and its output.
+async fn rebuild(node: &Node) -> TestResult<(bool, String)> {
+    let command = Process::builder(&node.program).args(["rebuild", &node.id.to_string(), "--zk", &node.zk]);
+    let (status, output) = command.run(TIMEOUT).await?;
+    Ok((status.success(), output))
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Stop {
     Gracefully,
@@ -124,7 +131,16 @@ async fn rolling_upgrade_under_load_loses_no_acknowledged_write() -> TestResult 
         node.start()?;
         cluster.wait_until_settled(TIMEOUT).await?;
         load.verify(&cluster, step).await?;
+        if step == "upgrade the follower" {
+            let (is_rebuilt, output) = rebuild(&cluster.nodes[at]).await?;
+            assert!(!is_rebuilt && output.contains("runs an older release"), "{output}");
+            load.verify(&cluster, "refused rebuild").await?;
+        }
     }
+
+    let (is_rebuilt, output) = rebuild(&cluster.nodes[second]).await?;
+    assert!(is_rebuilt, "{output}");
+    load.verify(&cluster, "rebuild after the upgrade").await?;
 
     cluster.kill().await?;
     cluster.nodes.iter().try_for_each(|node| node.wipe())?;
