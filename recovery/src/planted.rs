@@ -150,6 +150,8 @@ mod chosen {
         AnySnapshotIsFresh: "a rebuild accepts the leader's answer to an earlier request",
         RebuildKeepsTheState: "a rebuild takes the shortest route through the store, which keeps the state",
         RebuildSurvivesItsSeal: "a rebuild goes on although its node takes over",
+        BacklogOutOfOrder: "proposals overtake each other while they wait for the rate cap",
+        RefusalSpansAGap: "the refusal of two overdue attempts includes those between them",
     }
 
     thread_local! {

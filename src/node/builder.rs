@@ -194,6 +194,26 @@ impl NodeBuilder {
         self
     }
 
+    /// Caps the bytes that this node sends to ZooKeeper, for all groups and including snapshots. Off by default.
+    ///
+    /// At the cap, a write waits for up to three quarters of its timeout, and then fails with `Busy`. Failovers never
+    /// wait. [`open`](Self::open) fails if the rate is below 16 KiB.
+    #[must_use]
+    pub fn zk_bytes_per_second(mut self, rate: impl Into<Option<u64>>) -> Self {
+        self.settings.rate_cap.bytes_per_second = rate.into();
+        self
+    }
+
+    /// Caps this node's ZooKeeper transactions, including the checks of linearizable reads. Off by default.
+    ///
+    /// At the cap, more calls share each transaction. Otherwise it works like
+    /// [`zk_bytes_per_second`](Self::zk_bytes_per_second). [`open`](Self::open) fails if the rate is below 10.
+    #[must_use]
+    pub fn zk_transactions_per_second(mut self, rate: impl Into<Option<u64>>) -> Self {
+        self.settings.rate_cap.transactions_per_second = rate.into();
+        self
+    }
+
     /// Sets whether this node may lead the groups that it joins. The default is `true`.
     ///
     /// With `false`, it never leads a group before [`Election::enter`](crate::election::Election::enter) is called for it.

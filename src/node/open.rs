@@ -36,6 +36,7 @@ use crate::error::NodeError;
 use crate::ops::bootstrap::{check_legacy_path, warn_if_unprotected};
 use crate::ops::monitor::handle::Monitor;
 use crate::replica::event::{Config, Event, NodeId};
+use crate::replica::RateCap;
 
 /// Maximum segments in flight across all groups. More would not speed ZooKeeper up, and groups that wait form larger
 /// batches.
@@ -117,6 +118,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
         compare_digests: settings.compare_digests,
         early_snapshots: settings.early_snapshots,
         log_memory: settings.log_memory(),
+        rate_cap: RateCap { chroot_bytes: address.chroot.len(), ..settings.rate_cap },
         inbox: receiver,
         keeper,
         sandbox: settings.sandbox.clone(),

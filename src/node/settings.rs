@@ -17,6 +17,7 @@ pub use self::error::ConfigError;
 use crate::driver::disk::DiskSync;
 use crate::driver::sandbox::Sandbox;
 use crate::replica::event::{GroupNumber, NodeId, ENTRY_MEMORY};
+use crate::replica::RateCap;
 use crate::security::Credentials;
 
 const ELECTION_TIMEOUT_BEATS_MIN: u32 = 3;
@@ -72,6 +73,7 @@ pub(crate) struct Settings {
     pub(crate) reads_in_flight: usize,
     pub(crate) log_cache_bytes: u64,
     pub(crate) log_memory: Option<u64>,
+    pub(crate) rate_cap: RateCap,
     pub(crate) change_history_bytes: Option<usize>,
     pub(crate) sandbox: Option<Arc<dyn Sandbox>>,
 }
@@ -106,6 +108,7 @@ impl Settings {
             reads_in_flight: 8192,
             log_cache_bytes: 8 * 1024 * 1024,
             log_memory: None,
+            rate_cap: RateCap::default(),
             change_history_bytes: None,
             sandbox: None,
         }
@@ -119,6 +122,7 @@ impl Settings {
         require(!self.data_dir.as_os_str().is_empty(), "data_dir", self.data_dir.display(), "a directory")?;
         self.check_timers()?;
         self.check_sizes()?;
+        check_rate_cap(self.rate_cap)?;
         check_storage(&self.storage)?;
         if let Some(node) = self.peer_tls.as_ref().map(PeerTls::node) {
             let value = format!("the certificate of node {node}");
@@ -195,6 +199,16 @@ impl Settings {
         let one_group = proposals.saturating_add(self.log_cache_bytes).saturating_mul(4);
         self.log_memory.unwrap_or(LOG_MEMORY.max(one_group).max(self.log_cache_bytes.saturating_mul(8)))
     }
+}
+
+/// Below these rates, the requests that cannot wait could exceed the cap.
+pub(crate) fn check_rate_cap(cap: RateCap) -> Result<(), ConfigError> {
+    [
+        ("zk_bytes_per_second", cap.bytes_per_second, 16 << 10, "at least 16 KiB, or unset for no cap"),
+        ("zk_transactions_per_second", cap.transactions_per_second, 10, "at least 10, or unset for no cap"),
+    ]
+    .into_iter()
+    .try_for_each(|(field, rate, min, what)| rate.map_or(Ok(()), |rate| require(rate >= min, field, rate, what)))
 }
 
 fn check_storage(options: &Options) -> Result<(), ConfigError> {

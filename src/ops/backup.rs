@@ -42,6 +42,7 @@ mod info;
 mod input;
 mod log_entry;
 mod output;
+mod paced;
 mod pipe;
 mod rescue;
 mod restore;

@@ -233,7 +233,13 @@ mod tests {
             Body::Fetch(version.clone()),
             Body::StoreCheck(StoreCheck { group: group.clone(), version: 1, bytes: u64::MAX }),
             Body::StoreChecked(StoreChecked { group: group.clone(), version: 1, is_writable: true }),
-            forward(ForwardBody::Attempts(Attempts { term: 2, origin: 9, first: u64::MAX, commands })),
+            forward(ForwardBody::Attempts(Attempts {
+                term: 2,
+                origin: 9,
+                first: u64::MAX,
+                commands,
+                waits_ms: vec![],
+            })),
             forward(ForwardBody::Fragment(Fragment {
                 term: 2,
                 origin: 9,
@@ -241,8 +247,15 @@ mod tests {
                 size: 2,
                 offset: 0,
                 data: Bytes::from_static(b"\x22\x00"),
+                wait_ms: None,
             })),
-            forward(ForwardBody::Refused(Refused { origin: 9, first: 5, last: 4, size_limit: Some(100) })),
+            forward(ForwardBody::Refused(Refused {
+                origin: 9,
+                first: 5,
+                last: 4,
+                size_limit: Some(100),
+                is_capped: false,
+            })),
             forward(ForwardBody::ReadRequest(ReadIndex { origin: 9, number: 1, index: 0 })),
             forward(ForwardBody::ReadReply(ReadIndex { origin: 9, number: 1, index: u64::MAX })),
             Body::Beat(Beat { best_latency_micros: Some(22_000), ..Beat::default() }),
@@ -265,6 +278,9 @@ mod tests {
                 index: Some(7),
                 problem: Some("slow".to_owned()),
             })),
+            forward(ForwardBody::Attempts(Attempts { waits_ms: vec![0, 7_500], ..Attempts::default() })),
+            forward(ForwardBody::Fragment(Fragment { wait_ms: Some(7_500), ..Fragment::default() })),
+            forward(ForwardBody::Refused(Refused { is_capped: true, ..Refused::default() })),
         ];
         let seeds = bodies.map(|body| Envelope::new(Incarnation(3), Incarnation(4), body).encoded().to_vec());
         replay("envelopes", envelopes, &seeds);

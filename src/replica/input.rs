@@ -32,6 +32,8 @@ pub enum Input {
     },
     /// Adds a group's details to this step's [output](super::output::Output::groups), and changes nothing.
     Inspect(GroupNumber),
+    /// The ZooKeeper client has sent this many transactions of its own, which count towards the [cap](super::RateCap).
+    ClientTransactions(u64),
 }
 
 /// What the core needs to know of a state machine in order to raise versions and compare replicas.

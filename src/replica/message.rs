@@ -199,6 +199,9 @@ pub(crate) struct Attempts {
     pub(crate) first: u64,
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub(crate) commands: Vec<Bytes>,
+    /// How long each command may wait for the leader's rate cap. Older releases leave it empty.
+    #[prost(uint32, repeated, tag = "5")]
+    pub(crate) waits_ms: Vec<u32>,
 }
 
 /// A piece of an attempt that is too large for one message. Sent only in groups of level 2.
@@ -219,6 +222,9 @@ pub(crate) struct Fragment {
     pub(crate) offset: u64,
     #[prost(bytes = "bytes", tag = "6")]
     pub(crate) data: Bytes,
+    /// As in [`Attempts::waits_ms`].
+    #[prost(uint32, optional, tag = "7")]
+    pub(crate) wait_ms: Option<u32>,
 }
 
 /// The attempts from `first` to `last` will never commit.
@@ -233,6 +239,9 @@ pub(crate) struct Refused {
     /// Set if the first one is too large. Otherwise the leader is busy.
     #[prost(uint64, optional, tag = "4")]
     pub(crate) size_limit: Option<u64>,
+    /// They have waited for the rate cap for as long as they may, and need no retry.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_capped: bool,
 }
 
 /// A request for the index at which a linearizable read may run, or the reply with that index.

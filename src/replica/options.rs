@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use bequest_recovery::keeper::{Request, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
+use bequest_recovery::model::frame_bytes;
+
 /// The options of a [`Core`](super::Core). By default, all of them are off.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -23,6 +26,8 @@ pub struct Options {
     pub early_snapshot_floor_bytes: u64,
     /// The budget in bytes for the log entries that all groups together hold in memory.
     pub log_memory: Option<u64>,
+    /// Limits what the node sends to ZooKeeper.
+    pub rate_cap: RateCap,
     /// The driver executes [store calls](super::input::StoreCall), so the node can host groups with a snapshot store.
     pub has_store_client: bool,
     /// Lowers the size above which a command is logged in parts, so that tests need no large commands.
@@ -31,4 +36,35 @@ pub struct Options {
     pub entry_bytes_max: Option<usize>,
     /// Lowers the size of the objects in a snapshot store, so that tests need no large states.
     pub pack_bytes: Option<u64>,
+}
+
+/// The most that a node sends to ZooKeeper. A rate must not be zero.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct RateCap {
+    /// The bytes of all requests.
+    pub bytes_per_second: Option<u64>,
+    /// The requests that ZooKeeper logs.
+    pub transactions_per_second: Option<u64>,
+    /// The length of the cluster's path, which the ZooKeeper client adds to every path in a request.
+    pub chroot_bytes: usize,
+}
+
+impl RateCap {
+    pub(crate) fn is_on(&self) -> bool {
+        self.bytes_per_second.or(self.transactions_per_second).is_some()
+    }
+
+    /// The time that the request takes at the rate of bytes, and at that of transactions.
+    pub(crate) fn cost(&self, request: &Request) -> [Duration; 2] {
+        let bytes = frame_bytes(request, self.chroot_bytes);
+        let padding = if bytes > UNPADDED_BYTES_MAX { PADDING_TRANSACTIONS } else { 0 };
+        self.cost_of(bytes as u64, u64::from(matches!(request, Request::Multi(_))) + padding)
+    }
+
+    pub(crate) fn cost_of(&self, bytes: u64, transactions: u64) -> [Duration; 2] {
+        [(bytes, self.bytes_per_second), (transactions, self.transactions_per_second)].map(|(amount, rate)| {
+            Duration::from_nanos(rate.map_or(0, |rate| amount.saturating_mul(1_000_000_000) / rate.max(1)))
+        })
+    }
 }

@@ -26,6 +26,8 @@ pub struct Output {
     pub wake_at: Option<Now>,
     /// The bytes that count against [`Options::log_memory`](super::Options::log_memory).
     pub log_memory_used: u64,
+    /// For how long, in total, the [caps](super::RateCap) on bytes and on transactions have delayed requests.
+    pub cap_delays: [Duration; 2],
 }
 
 /// The rest of a group's status, as of the end of the step.

@@ -12,7 +12,7 @@ use bequest::{default_limits, GroupStatus, ProposeError, Role};
 use bequest_recovery::entry::Entry;
 use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Request, SessionNumber};
-use bequest_recovery::model::{Delivery, Served, SessionId, ZooModel};
+use bequest_recovery::model::{frame_bytes, Delivery, Served, SessionId, ZooModel};
 use bequest_recovery::record::{Addresses, Uuid};
 use bytes::Bytes;
 
@@ -58,6 +58,9 @@ pub(crate) struct Host {
     pub(crate) used_bytes: u64,
     pub(crate) peak_bytes: u64,
     pub(crate) refusals: Vec<ProposeError>,
+    pub(crate) queries: usize,
+    /// The bytes and the transactions that it has sent to ZooKeeper.
+    pub(crate) sent: [u64; 2],
     session: SessionId,
     incarnation: Option<Incarnation>,
     has_dialed: bool,
@@ -74,7 +77,11 @@ impl Host {
         let output = self.core.handle(now, self.inbox.drain(..).map(Into::into));
         for effect in output.effects {
             match effect {
-                Effect::Keeper { id, request, .. } => zoo.submit(self.session, id, request),
+                Effect::Keeper { id, request, .. } => {
+                    self.sent[0] += frame_bytes(&request, 0) as u64;
+                    self.sent[1] += u64::from(matches!(request, Request::Multi(_)));
+                    zoo.submit(self.session, id, request);
+                }
                 Effect::Send { message, .. } => messages.push(message),
                 effect => self.carry_out(now, effect),
             }
@@ -135,6 +142,7 @@ impl Host {
             }
             Effect::Status(group, status) => groups[group.0 as usize].status = Some(*status),
             Effect::RefuseProposal(_, error) => self.refusals.push(error),
+            Effect::Query(..) => self.queries += 1,
             Effect::StopGroup(_, error) => panic!("{error}"),
             Effect::StopNode(error) => panic!("{error}"),
             _ => {}
@@ -184,6 +192,8 @@ impl Cores {
             used_bytes: 0,
             peak_bytes: 0,
             refusals: Vec::new(),
+            queries: 0,
+            sent: [0; 2],
             session: self.zoo.connect(0),
             incarnation: None,
             has_dialed: false,
@@ -212,6 +222,11 @@ impl Cores {
     pub(crate) fn propose(&mut self, group: usize, count: usize, bytes: usize) {
         let (group, data) = (GroupNumber(group as u32), Command::Plain(vec![7; bytes].into()).encode());
         self.hosts[0].inbox.extend((0..count).map(|_| Event::Propose { group, token: Token(0), data: data.clone() }));
+    }
+
+    /// Gives the first node a linearizable read.
+    pub(crate) fn read(&mut self, group: usize) {
+        self.hosts[0].inbox.push(Event::Read { group: GroupNumber(group as u32), token: Token(0) });
     }
 
     /// A paused node takes no steps, and loses the messages that are sent to it.

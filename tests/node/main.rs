@@ -17,6 +17,7 @@ mod lives;
 mod log_memory;
 mod membership;
 mod pair;
+mod rate_cap;
 mod refusals;
 mod rejoin;
 mod store_admin;

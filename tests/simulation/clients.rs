@@ -279,6 +279,7 @@ impl World {
         let unknown = matches!(error, ProposeError::Unknown);
         self.counts.one(match error {
             ProposeError::Unknown => "outcome unknown to a client",
+            ProposeError::Busy { reason: "zookeeper rate cap" } => "busy: rate cap",
             ProposeError::Busy { .. } => "busy",
             ProposeError::NotLeader { .. } => "proposal refused: not leader",
             ProposeError::ShuttingDown => "proposal refused: shutting down",

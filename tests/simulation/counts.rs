@@ -18,6 +18,7 @@ pub const IMPORTANT: &[&str] = &[
     "applied by a twin attempt once",
     "ballot taken before reading",
     "busy",
+    "busy: rate cap",
     "challenge answered",
     "challenge written",
     "dead: power",

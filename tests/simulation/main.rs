@@ -69,9 +69,9 @@ use std::collections::BTreeSet;
 use std::sync::Once;
 
 use decisions::Allowed;
+use mix::SEEDS;
 use shrink::{class, Ended, Trial};
 
-const SEEDS: u64 = mix::BASE_SEEDS + mix::EXTENSION_SEEDS + mix::STORE_SEEDS + mix::SITE_SEEDS;
 const STEPS: u64 = 5_000;
 const THREADS: usize = 2;
 // So many failures, each of its own kind, are shrunk.
@@ -172,7 +172,8 @@ fn one_seed() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let last_blocks = SEEDS - mix::SITE_SEEDS - 4..SEEDS - mix::SITE_SEEDS + 2;
+    let sites = SEEDS - mix::CAP_SEEDS - mix::SITE_SEEDS;
+    let last_blocks = (sites - 4..sites + 2).chain([SEEDS - 1]);
     for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10).chain(last_blocks) {
         // Whether its trace is kept makes no difference either.
         let (first, second) = (of_seed(seed).run(false), of_seed(seed).run(true));

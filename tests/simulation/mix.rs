@@ -4,7 +4,7 @@ mod fault;
 mod kinds;
 
 pub use fault::Fault;
-use kinds::{EXTENSIONS, SITES, STORES};
+use kinds::{CAPS, EXTENSIONS, SITES, STORES};
 pub use kinds::{MIXES, QUIET};
 
 /// Microseconds of simulated time.
@@ -225,32 +225,37 @@ pub struct Mix {
     pub log_cache_bytes: u64,
     /// The node's budget for log entries in memory.
     pub log_memory: Option<u64>,
+    /// The bytes and transactions that a node may send to ZooKeeper per second.
+    pub rate_cap: Option<(u64, u64)>,
     /// If set, leaders take early snapshots at this interval, after a few entries.
     pub early_snapshots: Option<Micros>,
 }
 
 /// A mix by its name.
 pub fn named(name: &str) -> Option<&'static Mix> {
-    MIXES.iter().chain(EXTENSIONS).chain(STORES).chain(SITES).find(|mix| mix.name == name)
+    MIXES.iter().chain(EXTENSIONS).chain(STORES).chain(SITES).chain(CAPS).find(|mix| mix.name == name)
 }
 
-/// Blocks of seeds rotate through the four lists of mixes. The planted bugs depend on the first block, which a new
+/// Blocks of seeds rotate through the lists of mixes. The planted bugs depend on the first block, which a new
 /// extension does not change.
 pub const BASE_SEEDS: u64 = 500;
 pub const EXTENSION_SEEDS: u64 = 150;
 pub const STORE_SEEDS: u64 = 110;
 pub const SITE_SEEDS: u64 = 60;
+pub const CAP_SEEDS: u64 = 40;
+pub const SEEDS: u64 = BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS + SITE_SEEDS + CAP_SEEDS;
 
 /// The mix of a seed. Within a block, each mix gets its share.
 pub fn of_seed(seed: u64) -> &'static Mix {
     if let Some(mix) = std::env::var("BEQUEST_MIX").ok().and_then(|name| named(&name)) {
         return mix;
     }
-    let mixes = match seed % (BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS + SITE_SEEDS) {
+    let mixes = match seed % SEEDS {
         place if place < BASE_SEEDS => MIXES,
         place if place < BASE_SEEDS + EXTENSION_SEEDS => EXTENSIONS,
         place if place < BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS => STORES,
-        _ => SITES,
+        place if place < SEEDS - CAP_SEEDS => SITES,
+        _ => CAPS,
     };
     let total: u64 = mixes.iter().map(|mix| u64::from(mix.share)).sum();
     let mut place = seed % total;

@@ -131,6 +131,8 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         AnySnapshotIsFresh => By::Schedule("an_old_answer_completes_no_rebuild"),
         RebuildKeepsTheState => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildSurvivesItsSeal => By::Schedule("a_rebuild_makes_way_whenever_the_leader_dies"),
+        BacklogOutOfOrder => By::LivesOf("caps", 20),
+        RefusalSpansAGap => By::Schedule("at_a_cap_each_write_waits_for_its_own_timeout"),
         _ => By::Lives(50),
     }
 }

@@ -184,6 +184,7 @@ impl World {
         options.early_snapshot_floor_bytes = 16 << 10;
         options.replica_reports = self.mix.has_releases;
         options.log_memory = self.mix.log_memory;
+        (options.rate_cap.bytes_per_second, options.rate_cap.transactions_per_second) = self.mix.rate_cap.unzip();
         options.has_store_client = self.mix.store.is_some();
         options.entry_bytes_max = self.mix.entry_bytes_max;
         options.pack_bytes = self.mix.store.map(|store| store.pack_bytes);

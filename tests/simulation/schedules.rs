@@ -7,6 +7,7 @@
 mod anchors;
 mod append_failures;
 mod backup;
+mod cap;
 mod elections;
 mod forwarding;
 mod large;
@@ -127,6 +128,9 @@ schedules! {
     time::a_tick_shares_its_segment_and_an_idle_group_writes_nothing,
     time::a_lease_expires_though_no_term_lasts_long,
     time::an_outage_does_not_expire_a_lease,
+    cap::at_a_cap_each_write_waits_for_its_own_timeout,
+    cap::a_cap_delays_no_failover,
+    cap::group_time_keeps_running_at_a_cap,
     large::a_forwarded_command_takes_effect_once_whenever_the_leader_dies,
     large::a_restart_replays_an_unfinished_run,
     large::a_restore_replaces_an_unfinished_run,

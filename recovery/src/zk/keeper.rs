@@ -6,6 +6,15 @@
 
 use bytes::Bytes;
 
+/// The client follows a larger transaction with [`PADDING_TRANSACTIONS`] empty ones.
+///
+/// Three arrays of this length fit a 1 MiB G1 region. Segments of the default size stay below it.
+#[doc(hidden)]
+pub const UNPADDED_BYTES_MAX: usize = 320 << 10;
+/// See [`UNPADDED_BYTES_MAX`].
+#[doc(hidden)]
+pub const PADDING_TRANSACTIONS: u64 = 2;
+
 /// One operation of a [`Request::Multi`].
 ///
 /// Paths are absolute below the cluster's chroot and begin with `/`; `/` itself is the cluster's own record.

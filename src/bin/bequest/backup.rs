@@ -74,8 +74,11 @@ async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions)
 }
 
 pub(crate) async fn restore(options: Restore) -> Result<()> {
-    let Restore { cluster, input, epoch, to_index, group, voters, snapshot_store, format } = options;
-    let mut job = RestoreJob::new(input, epoch).on_progress(log_progress());
+    let Restore { cluster, input, epoch, to_index, group, voters, snapshot_store, cap, format } = options;
+    let mut job = RestoreJob::new(input, epoch)
+        .zk_bytes_per_second(cap.zk_bytes_per_second)
+        .zk_transactions_per_second(cap.zk_transactions_per_second)
+        .on_progress(log_progress());
     if let Some(index) = to_index {
         job = job.up_to(index);
     }

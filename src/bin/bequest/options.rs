@@ -2,6 +2,7 @@
 
 mod admin;
 mod backup;
+mod cap;
 mod environment;
 mod errors;
 mod monitor;
@@ -162,6 +163,8 @@ pub(crate) struct Serve {
     /// Memory budget for log entries: cached, in flight, or waiting for the disk or the state machine.
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = values::size, env = "BEQUEST_LOG_MEMORY")]
     pub(crate) log_memory: u64,
+    #[command(flatten)]
+    pub(crate) cap: cap::RateCap,
     /// With etcd's API: how often watches with progress_notify get the current revision. From 100ms to 24h.
     #[arg(long, value_name = "TIME", default_value = "10min", value_parser = progress_interval)]
     #[arg(env = "BEQUEST_WATCH_PROGRESS_INTERVAL")]

@@ -124,6 +124,8 @@ async fn start(options: &Serve, security: &Security, http: &str, service: &Servi
         .lead_near_zookeeper(options.lead_near_zookeeper)
         .early_snapshots(options.early_snapshots)
         .log_memory(options.log_memory)
+        .zk_bytes_per_second(options.cap.zk_bytes_per_second)
+        .zk_transactions_per_second(options.cap.zk_transactions_per_second)
         .election_timeout(*election_timeout)
         .heartbeat_interval(*beat)
         .session_timeout(*session_timeout)

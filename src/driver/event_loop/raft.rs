@@ -36,7 +36,7 @@ use crate::replica::event::{Config, Effect, Event, GroupNumber, LinkEvent, Machi
 use crate::replica::input::{GroupInput, Input as CoreInput, MachineReport};
 use crate::replica::output::GroupDetails;
 use crate::replica::status::{GroupStatus, ReasonCode};
-use crate::replica::{Core, Options};
+use crate::replica::{Core, Options, RateCap};
 use crate::state_machine::audit::SessionAudit;
 use crate::wire::handshake::Identity;
 
@@ -74,6 +74,7 @@ pub(crate) struct Driver {
     pub(crate) compare_digests: bool,
     pub(crate) early_snapshots: bool,
     pub(crate) log_memory: u64,
+    pub(crate) rate_cap: RateCap,
     pub(crate) inbox: Inputs,
     pub(crate) keeper: Arc<dyn Keeper>,
     pub(crate) peers: Peers,
@@ -135,6 +136,7 @@ pub(super) async fn run(driver: Driver) {
         compare_digests,
         early_snapshots,
         log_memory,
+        rate_cap,
         inbox,
         keeper,
         peers,
@@ -157,6 +159,7 @@ pub(super) async fn run(driver: Driver) {
         early_snapshot_interval: early_snapshots.then_some(EARLY_SNAPSHOT_INTERVAL),
         early_snapshot_floor_bytes: EARLY_SNAPSHOT_FLOOR_BYTES,
         log_memory: Some(log_memory),
+        rate_cap,
         has_store_client: cfg!(feature = "object-store"),
         ..Options::default()
     };

@@ -99,7 +99,7 @@ impl Observations {
             health.reason_code = ReasonCode::CoreStalled;
             health.status.mode = Mode::Recovering;
             health.status.reason = "the raft thread is not responding; the rest of this status is stale".to_owned();
-        } else if matches!(health.reason_code, ReasonCode::Ok | ReasonCode::PeerUnreachable)
+        } else if matches!(health.reason_code, ReasonCode::Ok | ReasonCode::PeerUnreachable | ReasonCode::RateCapped)
             && health.is_state_nearly_full()
         {
             // `status.reason` is left alone, because operators match on its text.

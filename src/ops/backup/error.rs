@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use bequest_recovery::backup::{FileError, IndexError, RestoreError};
 use bequest_recovery::export::ExportError;
 
+use crate::node::settings::ConfigError;
 use crate::ops::bootstrap::BootstrapError;
 
 /// Why a job failed. A failed backup leaves the output file as it was, and a failed restore can be repeated.
@@ -58,6 +59,9 @@ pub enum BackupError {
     /// The runtime is shutting down.
     #[error("cancelled")]
     Cancelled,
+    /// A rate cap is too low.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
 }
 
 impl BackupError {

@@ -13,10 +13,13 @@ use super::entries;
 use super::error::BackupError;
 use super::info::BackupInfo;
 use super::input::Input;
+use super::paced::Paced;
+use crate::node::settings::check_rate_cap;
 use crate::ops::admin::Admin;
 use crate::ops::bootstrap::BootstrapError;
 use crate::ops::store_access::StoreAccess;
 use crate::ops::store_admin;
+use crate::replica::RateCap;
 
 /// Reads a whole backup file, checks it and describes it.
 ///
@@ -47,6 +50,7 @@ pub struct RestoreJob {
     members: Option<Vec<u64>>,
     /// Parsed at once, so that a URL with a secret is not kept.
     store: Option<Result<Location, LocationError>>,
+    cap: RateCap,
     observer: Observer,
 }
 
@@ -58,7 +62,7 @@ impl RestoreJob {
     /// of a deleted group whose name is reused.
     pub fn new(input: impl Into<PathBuf>, epoch: u64) -> Self {
         let (input, observer) = (input.into(), Observer::default());
-        Self { input, epoch, up_to: None, name: None, members: None, store: None, observer }
+        Self { input, epoch, up_to: None, name: None, members: None, store: None, cap: RateCap::default(), observer }
     }
 
     /// Keeps the entries up to and including `index`, and drops all later ones, even if they were acknowledged.
@@ -88,6 +92,16 @@ impl RestoreJob {
         Self { store: Some(Location::parse(url.as_ref())), ..self }
     }
 
+    /// Caps the bytes that the restore sends to ZooKeeper, like [that of a node](crate::NodeBuilder::zk_bytes_per_second).
+    pub fn zk_bytes_per_second(self, rate: impl Into<Option<u64>>) -> Self {
+        Self { cap: RateCap { bytes_per_second: rate.into(), ..self.cap }, ..self }
+    }
+
+    /// Caps the restore's ZooKeeper transactions, like [those of a node](crate::NodeBuilder::zk_transactions_per_second).
+    pub fn zk_transactions_per_second(self, rate: impl Into<Option<u64>>) -> Self {
+        Self { cap: RateCap { transactions_per_second: rate.into(), ..self.cap }, ..self }
+    }
+
     /// Calls `observe` frequently, on the job's thread.
     pub fn on_progress(self, observe: impl FnMut(Progress) + Send + 'static) -> Self {
         Self { observer: Observer::new(observe), ..self }
@@ -96,9 +110,11 @@ impl RestoreJob {
     /// Restores into the cluster of `admin`. Returns the new group, and the description of the file.
     ///
     /// # Errors
-    /// [`BackupError::Read`], [`BackupError::Index`], [`BackupError::Bootstrap`] or [`BackupError::Restore`].
+    /// [`BackupError::Config`], [`BackupError::Read`], [`BackupError::Index`], [`BackupError::Bootstrap`] or
+    /// [`BackupError::Restore`].
     pub async fn run(self, admin: &Admin) -> Result<(Restored, BackupInfo), BackupError> {
-        let (Self { input: path, epoch, up_to, name, members, store, observer }, admin) = (self, admin.clone());
+        let (Self { input: path, epoch, up_to, name, members, store, cap, observer }, admin) = (self, admin.clone());
+        check_rate_cap(cap)?;
         let store = store.transpose().map_err(BootstrapError::StoreUrl)?;
         let access = StoreAccess::new(admin.connection.credentials());
         // Verifying the file can take long, so missing credentials are reported first.
@@ -117,7 +133,7 @@ impl RestoreJob {
                 info.dropped = Some(dropped.map_err(|cause| BackupError::read(&path, cause))?);
                 file.rewind().map_err(|cause| BackupError::read(&path, cause))?;
             }
-            let (caller, zk) = (reporter.caller(), admin.connection.operation());
+            let (caller, zk) = (reporter.caller(), Paced::new(admin.connection.operation(), cap));
             if let Some(store) = &store {
                 caller.block_on(probe(&admin, name, store))??;
             }

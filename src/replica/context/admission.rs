@@ -34,7 +34,12 @@ impl Turns {
 
     /// Whether a group may begin to append, where all groups together should have `max` appends on their way.
     pub(crate) fn allow(&self, group: GroupNumber, max: usize) -> bool {
-        self.is_called(group) || (self.appends < max && self.line.is_empty())
+        self.is_called(group) || self.has_room(max)
+    }
+
+    /// Whether any group could append now.
+    pub(crate) fn has_room(&self, max: usize) -> bool {
+        self.appends < max && self.line.is_empty()
     }
 
     /// Whether it is this group's turn.

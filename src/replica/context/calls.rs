@@ -6,6 +6,7 @@ use bequest_recovery::keeper::RequestId;
 
 use super::admission::{Turns, Uploads};
 use super::anchor::{Guard, Install};
+use super::cap::{Cap, Lane};
 use super::early_turns::EarlyTurns;
 use super::memory::Memory;
 use super::store::{PackBudget, StoreCalls};
@@ -23,7 +24,18 @@ pub(crate) enum Owner {
 
 impl Owner {
     pub(crate) fn is_append(self) -> bool {
-        matches!(self, Self::Group(_, GroupCall { purpose: Purpose::Role { call: RoleCall::Append(_), .. }, .. }))
+        matches!(self, Self::Group(_, GroupCall { purpose: Purpose::Role { call: RoleCall::Append(..), .. }, .. }))
+    }
+
+    /// The lane of the rate cap that pays for the request.
+    pub(super) fn lane(self) -> Lane {
+        let Self::Group(_, GroupCall { purpose: Purpose::Role { call, .. }, .. }) = self else { return Lane::Urgent };
+        match call {
+            RoleCall::Append(_, lane) => lane,
+            RoleCall::ReadFence(_) => Lane::Checks,
+            RoleCall::Archive(_) | RoleCall::Collect => Lane::Snapshots,
+            _ => Lane::Urgent,
+        }
     }
 }
 
@@ -115,7 +127,7 @@ pub(crate) enum RoleCall {
     NextSegment,
     WatchSegment,
     Seal,
-    Append(u64),
+    Append(u64, Lane),
     ReadFence(u64),
     Archive(u64),
     /// Confirms the pointer before objects are deleted from the snapshot store.
@@ -129,6 +141,7 @@ pub(crate) struct Calls {
     last_id: u64,
     waiting: BTreeMap<RequestId, (Owner, Now)>,
     pub(crate) turns: Turns,
+    pub(crate) cap: Cap,
     pub(crate) uploads: Uploads,
     pub(crate) store: StoreCalls,
     pub(crate) packs: PackBudget,

@@ -3,6 +3,7 @@
 mod admission;
 pub(crate) mod anchor;
 mod calls;
+mod cap;
 mod early_turns;
 mod facts;
 mod fast_timers;
@@ -27,6 +28,8 @@ use super::Options;
 use crate::error::RebuildError;
 use calls::Calls;
 pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, Owner, Purpose, RegistryCall, RoleCall};
+use cap::Cap;
+pub(crate) use cap::Lane;
 pub(crate) use early_turns::EarlyRule;
 pub(crate) use facts::{Facts, Registered};
 pub(crate) use memory::Usage;
@@ -73,6 +76,9 @@ impl Environment {
         if let Some(bytes) = options.log_memory {
             calls.memory.set_budget(bytes);
         }
+        if options.rate_cap.is_on() {
+            calls.cap = Cap::new(options.rate_cap);
+        }
         facts.sizes = options.entry_bytes_max.map_or(facts.sizes, Sizes::new);
         facts.sends_reports |= options.replica_reports;
         facts.store.has_client |= options.has_store_client;
@@ -114,6 +120,10 @@ impl Context<'_> {
 
     /// Sends a request to ZooKeeper. Its outcome is routed to `owner`.
     pub(crate) fn call(&mut self, owner: Owner, urgency: Urgency, request: Request) {
+        let cap = &mut self.calls.cap;
+        if cap.is_on() {
+            cap.charge(owner.lane(), cap.rates().cost(&request));
+        }
         let id = self.calls.register(owner, self.now);
         self.push(Effect::Keeper { id, urgency, request });
     }

@@ -43,7 +43,7 @@ use role::{or_fail, RoleState, Step, Transition, STAY};
 pub use shared::proposal_bytes_max;
 #[cfg(any(test, fuzzing))]
 pub(crate) use shared::Report;
-use shared::{BallotNews, Caller, Condition, Fitness, Shared, CAUGHT_UP_ENTRIES};
+use shared::{BallotNews, Caller, Condition, Fitness, Proposal, Shared, CAUGHT_UP_ENTRIES};
 use transitions::CurrentRole;
 
 #[derive(Debug)]
@@ -78,12 +78,11 @@ impl Replica {
             return true;
         }
         cx.calls.memory.charge(self.number(), data.len() as u64 + ENTRY_MEMORY);
-        let Shared { batch, status, .. } = &mut self.shared;
+        let Shared { batch, status, .. } = &self.shared;
         let joins_waiting_batch = !batch.is_empty() && status.due_at().is_some() && self.role.leads();
-        batch.push(cx.facts.sizes, Caller::Local(token), data);
-        status.count_proposal();
+        self.shared.accept(cx, Proposal { caller: Caller::Local(token), node: cx.config.node, data, wait_ms: None });
         // A full segment does not have to wait.
-        !joins_waiting_batch || batch.entry_bytes() >= cx.config.segment_bytes as u64 / 2
+        !joins_waiting_batch || self.shared.batch.entry_bytes() >= cx.config.segment_bytes as u64 / 2
     }
 
     fn check_proposal(&mut self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
@@ -454,7 +453,7 @@ impl Replica {
 
     pub(crate) fn memory(&self, cx: &Context<'_>) -> Usage {
         let (mut usage, entries) = (self.role.memory(cx), self.shared.log.entries());
-        usage.bytes += self.shared.batch.memory_bytes();
+        usage.bytes += self.shared.batch.size().plus(self.shared.backlog.size()).memory_bytes();
         if let Some(entries) = entries {
             usage.bytes += entries.resident_bytes();
             usage.has_cache = entries.whole_from() <= self.evictable();

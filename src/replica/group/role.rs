@@ -9,7 +9,7 @@ use bequest_recovery::store;
 
 use super::catch_up::CatchUp;
 use super::failover::Failover;
-use super::shared::{Cause, Condition, InFlight, RoleStatus, Shared, Tag, VersionedBallot};
+use super::shared::{Cause, Condition, RoleStatus, Shared, Tag, VersionedBallot};
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
 use crate::replica::event::{MachineEvent, NodeId, Now, Token};
@@ -286,7 +286,7 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
 
     /// Checks that a proposal of `size` bytes is within the limits.
     fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
-        shared.batch.check_in_flight(cx, InFlight::default(), size)?;
+        shared.batch.check_in_flight(cx, shared.backlog.size(), size)?;
         shared.check_wal_room(size)
     }
 

@@ -18,7 +18,7 @@ use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNu
 use bequest_recovery::planted;
 use bequest_recovery::record::Doubt;
 
-use super::context::{ChallengeCall, Environment, Owner, Registered};
+use super::context::{ChallengeCall, Environment, Lane, Owner, Registered};
 use super::event::{Config, Effect, Event, GroupNumber, MachineEvent, Now};
 use super::group::Replica;
 use super::input::Input;
@@ -74,6 +74,7 @@ impl Core {
         }
         self.env.now = now;
         self.env.facts.time(now);
+        self.env.calls.cap.advance(now);
         if planted!(TimeBeforeEvents) {
             self.run_timers();
         }
@@ -86,6 +87,10 @@ impl Core {
                     self.replicas.with(&mut self.env, group, |replica, cx| replica.machine_report(cx, report));
                 }
                 Input::Inspect(group) => self.env.context().add_details(group, true),
+                Input::ClientTransactions(count) => {
+                    let cap = &mut self.env.calls.cap;
+                    cap.charge(Lane::Urgent, cap.rates().cost_of(0, count));
+                }
                 Input::Store { id, reply } => {
                     if let Some(owner) = self.env.calls.store.answered(id) {
                         self.replicas
@@ -111,7 +116,7 @@ impl Core {
         // An overdue timer is blocked on something else. Waking at once would spin.
         let interval = self.env.facts.heartbeat_interval(&self.env.config);
         let wake_at = self.wake_at().map(|at| if at > now { at } else { now + interval });
-        self.take_output(wake_at)
+        self.take_output(wake_at.into_iter().chain(self.env.calls.cap.wake_at()).min())
     }
 
     fn take_output(&mut self, wake_at: Option<Now>) -> Output {
@@ -122,7 +127,7 @@ impl Core {
         let Environment { effects, calls, rebuilds, .. } = &mut self.env;
         let (store_calls, log_memory_used) = (calls.store.take_unsent(), calls.memory.total());
         let (effects, rebuilds) = (std::mem::take(effects), std::mem::take(rebuilds));
-        Output { effects, store_calls, groups, rebuilds, wake_at, log_memory_used }
+        Output { effects, store_calls, groups, rebuilds, wake_at, log_memory_used, cap_delays: calls.cap.delays() }
     }
 
     fn details(&self, group: GroupNumber, has_members: bool) -> Option<GroupDetails> {

@@ -41,6 +41,8 @@ pub enum ReasonCode {
     PeerStopped,
     /// A leader is serving, but this replica and a peer have produced different answers or states.
     Diverged,
+    /// This node leads, and its cap on the bytes or transactions that it sends to ZooKeeper is delaying requests.
+    RateCapped,
 }
 
 impl ReasonCode {
@@ -64,6 +66,7 @@ impl ReasonCode {
             Self::AwaitingRepair => "awaiting_repair",
             Self::PeerStopped => "peer_stopped",
             Self::Diverged => "diverged",
+            Self::RateCapped => "rate_capped",
         }
     }
 
@@ -74,6 +77,7 @@ impl ReasonCode {
             | Self::PeerUnreachable
             | Self::PeerStopped
             | Self::Diverged
+            | Self::RateCapped
             | Self::SnapshotFailing
             | Self::StoreUnavailable
             | Self::SnapshotCorrupt

@@ -125,6 +125,7 @@ const TWO: Mix = Mix {
     shared: 8,
     log_cache_bytes: 2 * 1024,
     log_memory: None,
+    rate_cap: None,
     early_snapshots: None,
 };
 
@@ -565,6 +566,14 @@ pub const SITES: &[Mix] = &[
         wal_segments: 16,
         ..SITE
     },
+];
+
+/// The runs in which the clients ask for more than the nodes may send to ZooKeeper.
+pub const CAPS: &[Mix] = &[
+    Mix { name: "caps", rate_cap: Some((16 << 10, 1_000)), calm: delay(5 * MILLI, 2 * SECOND), ..FORWARDING },
+    Mix { name: "caps-groups", rate_cap: Some((1 << 20, 30)), share: 1, groups: 3, clients: 2, ..TWO },
+    Mix { name: "caps-time", rate_cap: Some((24 << 10, 40)), nodes: 3, entry_bytes_max: Some(160), ..TIME },
+    Mix { name: "caps-store", rate_cap: Some((24 << 10, 40)), steers_elections: true, ..STORE },
 ];
 
 /// Two nodes, no fault and no client: what happens is what a scenario does.

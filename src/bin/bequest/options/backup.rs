@@ -7,6 +7,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, Args};
 
 use super::admin::{Format, LimitOptions};
+use super::cap::RateCap;
 use super::place::Cluster;
 use super::{values, ClientSecurity};
 
@@ -79,6 +80,8 @@ pub(crate) struct Restore {
     // No environment variable: the one for `init` names the source's store, which may be what was lost.
     #[arg(long, value_name = "URL", value_parser = values::store_url)]
     pub(crate) snapshot_store: Option<String>,
+    #[command(flatten)]
+    pub(crate) cap: RateCap,
     #[command(flatten)]
     pub(crate) format: Format,
 }

@@ -34,34 +34,43 @@ pub(super) fn send(shared: &mut Shared, cx: &mut Context<'_>) {
 
 fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64) {
     let (timeout, sizes, writes) = (shared.detector.timeout(cx), cx.facts.sizes, &mut shared.forwarder.writes);
-    let attempts = |first: Tag, commands: Vec<Bytes>| {
-        ForwardBody::Attempts(Attempts { term, origin: first.origin, first: first.number, commands })
+    let attempts = |first: Tag, commands: Vec<Bytes>, waits_ms| {
+        ForwardBody::Attempts(Attempts { term, origin: first.origin, first: first.number, commands, waits_ms })
     };
     while writes.sent_bytes() < WINDOW_BYTES && !writes.is_backing_off(cx, term) {
         let limit = writes.sent_bytes() + MESSAGE_BYTES;
-        let Some((first, command)) = writes.start_attempt(term) else { break };
+        let Some((first, command, wait_ms)) = writes.start_attempt(cx, term) else { break };
         if sizes.is_split(command.len()) {
-            fragments(term, first, &command, sizes.part_bytes()).for_each(|body| shared.info.forward(cx, leader, body));
+            fragments(term, first, &command, sizes.part_bytes(), wait_ms)
+                .for_each(|body| shared.info.forward(cx, leader, body));
             continue;
         }
-        let mut commands = vec![command];
+        let (mut commands, mut waits_ms) = (vec![command], vec![wait_ms]);
         while writes.sent_bytes() < limit && writes.next_size().is_some_and(|size| !sizes.is_split(size)) {
-            let Some((_, command)) = writes.start_attempt(term) else { break };
+            let Some((_, command, wait_ms)) = writes.start_attempt(cx, term) else { break };
             commands.push(command);
+            waits_ms.push(wait_ms);
         }
-        shared.info.forward(cx, leader, attempts(first, commands));
+        shared.info.forward(cx, leader, attempts(first, commands, waits_ms));
     }
     if let Some(probe) = writes.probe_if_due(cx, timeout) {
-        shared.info.forward(cx, leader, attempts(probe, vec![Command::Internal.encode()]));
+        shared.info.forward(cx, leader, attempts(probe, vec![Command::Internal.encode()], Vec::new()));
     }
     if let Some(Tag { origin, number }) = shared.forwarder.reads.request_if_due(cx, term, timeout) {
         shared.info.forward(cx, leader, ForwardBody::ReadRequest(ReadIndex { origin, number, index: 0 }));
     }
 }
 
-fn fragments(term: u64, tag: Tag, command: &Bytes, bytes: usize) -> impl Iterator<Item = ForwardBody> + '_ {
+fn fragments(
+    term: u64,
+    tag: Tag,
+    command: &Bytes,
+    bytes: usize,
+    wait_ms: u32,
+) -> impl Iterator<Item = ForwardBody> + '_ {
     let (Tag { origin, number }, size) = (tag, command.len() as u64);
     command.chunks(bytes).zip((0..).step_by(bytes)).map(move |(data, offset)| {
-        ForwardBody::Fragment(Fragment { term, origin, number, size, offset, data: command.slice_ref(data) })
+        let (data, wait_ms) = (command.slice_ref(data), Some(wait_ms));
+        ForwardBody::Fragment(Fragment { term, origin, number, size, offset, data, wait_ms })
     })
 }

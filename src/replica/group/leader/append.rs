@@ -9,7 +9,7 @@ use bequest_recovery::writer::{Writer, WriterEvent};
 
 use super::exit::Exit;
 use crate::error::GroupError;
-use crate::replica::context::{Context, RoleCall, RETRY};
+use crate::replica::context::{Context, Lane, RoleCall, RETRY};
 use crate::replica::event::{GroupNumber, Now};
 use crate::replica::group::shared::{Condition, Shared, VersionedBallot};
 
@@ -74,7 +74,8 @@ impl Appender {
         if planted!(AcknowledgedBeforeZooKeeper) && !asks.is_empty() {
             shared.log.engine_mut().acknowledge(self.writer.end().index);
         }
-        send(shared, cx, asks);
+        let usual = if self.takes_turns { Lane::Writes } else { Lane::Urgent };
+        send(shared, cx, cx.calls.cap.turn_of(self.group).unwrap_or(usual), asks);
 
         let has_more = !shared.batch.is_empty() || self.writer.end().index < shared.log.last_index();
         let is_ready = has_more && self.writer.in_flight() == 0 && self.retry_at.is_none();
@@ -87,7 +88,7 @@ impl Appender {
     pub(super) fn resend(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if self.writer.must_reissue() && self.can_send(cx) {
             shared.append_failures.retrying();
-            send(shared, cx, self.writer.reissue());
+            send(shared, cx, Lane::Urgent, self.writer.reissue());
         }
     }
 
@@ -104,7 +105,7 @@ impl Appender {
             self.retry_at = self.retry_at.max(Some(retry_at));
         }
         let (asks, events) = self.writer.take(tag, outcome);
-        send(shared, cx, asks);
+        send(shared, cx, Lane::Urgent, asks);
         events.into_iter().try_for_each(|event| self.event(shared, cx, event))
     }
 
@@ -162,6 +163,13 @@ impl Appender {
     pub(super) fn has_room_for_batch(&self, shared: &Shared, cx: &Context<'_>) -> bool {
         let unsent = shared.log.engine().log().bytes_behind(self.writer.end().index);
         self.has_room(cx, unsent + shared.batch.entry_bytes() >= cx.config.segment_bytes as u64)
+    }
+
+    /// Whether a batch from the backlog would wait for nothing but the node's admission queue.
+    pub(super) fn has_room_for_backlog(&self, shared: &Shared, cx: &Context<'_>) -> bool {
+        let is_full = shared.backlog.size().bytes >= cx.config.segment_bytes;
+        let is_sent = shared.batch.is_empty() && self.writer.end().index == shared.log.last_index();
+        is_sent && (self.writer.in_flight() == 0 || self.has_room(cx, is_full))
     }
 
     fn has_room(&self, cx: &Context<'_>, segment_is_full: bool) -> bool {
@@ -226,9 +234,9 @@ impl Appender {
     }
 }
 
-fn send(shared: &Shared, cx: &mut Context<'_>, asks: Vec<Ask>) {
+fn send(shared: &Shared, cx: &mut Context<'_>, lane: Lane, asks: Vec<Ask>) {
     for ask in asks {
-        shared.info.call(cx, Urgency::Shared, RoleCall::Append(ask.tag), ask.request);
+        shared.info.call(cx, Urgency::Shared, RoleCall::Append(ask.tag, lane), ask.request);
     }
 }
 

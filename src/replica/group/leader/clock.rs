@@ -30,6 +30,8 @@ pub(super) struct Clock {
     measured_at: Now,
     /// Time that has been measured but not yet logged.
     pending: Duration,
+    /// The time of ticks that are due and wait for the rate cap. [`TICK_MAX`] does not apply to it.
+    delayed: Duration,
     /// The sum of this term's ticks.
     total: Duration,
 }
@@ -43,6 +45,7 @@ impl Clock {
             progressed_at: Now::default(),
             measured_at: Now::default(),
             pending: Duration::ZERO,
+            delayed: Duration::ZERO,
             total: Duration::ZERO,
         }
     }
@@ -59,14 +62,25 @@ impl Clock {
             self.progressed_at = now;
         }
         self.logged = last_index;
-        self.total += self.pending;
-        std::mem::take(&mut self.pending)
+        let tick = std::mem::take(&mut self.pending) + std::mem::take(&mut self.delayed);
+        self.total += tick;
+        tick
+    }
+
+    /// Keeps the clock running while a tick waits for the rate cap.
+    pub(super) fn delay(&mut self, now: Now) {
+        self.measure(now);
+        self.delayed += std::mem::take(&mut self.pending);
+    }
+
+    pub(super) fn is_delayed(&self) -> bool {
+        !self.delayed.is_zero()
     }
 
     /// Drops the pending time, because proposals are being refused.
     pub(super) fn skip(&mut self, now: Now) {
         self.measured_at = now;
-        self.pending = Duration::ZERO;
+        (self.pending, self.delayed) = Default::default();
     }
 
     pub(super) fn applied(&mut self, now: Now, index: u64) {

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use crate::command::{Control, Payload};
 use crate::error::ProposeError;
 use crate::replica::context::Context;
-use crate::replica::group::shared::{Caller, Shared, Tag};
-use crate::replica::message::{Attempts, Refused};
+use crate::replica::event::NodeId;
+use crate::replica::group::shared::{Caller, Proposal, Shared, Tag, CAPPED};
+use crate::replica::message::{Attempts, ForwardBody, Refused};
 
 /// The highest attempt number of each origin in this term. It needs no disk, because a term has one process.
 #[derive(Debug, Default)]
@@ -43,26 +44,28 @@ impl HighWaterMarks {
 pub(super) fn admit_remote(
     shared: &mut Shared,
     cx: &Context<'_>,
+    node: NodeId,
     attempts: Attempts,
     mut check: impl FnMut(&Shared, usize) -> Result<(), ProposeError>,
 ) -> Option<Refused> {
-    let Attempts { origin, first, commands, .. } = attempts;
+    let Attempts { origin, first, commands, waits_ms, .. } = attempts;
     let end = first + commands.len() as u64;
     for (number, data) in (first..end).zip(commands) {
         // No correct peer sends this, and it would stop every replica that applied it.
         if !may_be_forwarded(&data, shared.info.level()) {
             continue;
         }
-        let size = data.len();
+        let (size, caller) = (data.len(), Caller::Forwarded(Tag { origin, number }));
+        let wait_ms = waits_ms.get((number - first) as usize).copied();
         match shared.check_size(cx, size).and_then(|()| check(shared, size + Tag::BYTES).map_err(without_tag)) {
-            Ok(()) => admit(shared, cx, Tag { origin, number }, data),
+            Ok(()) => shared.accept(cx, Proposal { caller, node, data, wait_ms }),
             Err(error) => {
                 shared.status.count_rejection(&error);
                 let size_limit = match error {
                     ProposeError::ProposalTooLarge { limit, .. } => Some(limit as u64),
                     _ => None,
                 };
-                return Some(Refused { origin, first: number, last: end - 1, size_limit });
+                return Some(Refused { origin, first: number, last: end - 1, size_limit, is_capped: false });
             }
         }
     }
@@ -79,8 +82,10 @@ pub(super) fn admit_local(
     while let Some(size) = shared.forwarder.writes.next_size() {
         match check(shared, cx, size + Tag::BYTES).map_err(without_tag) {
             Ok(()) => {
-                let (tag, data) = shared.forwarder.writes.start_attempt(term).expect("there is a next proposal");
-                admit(shared, cx, tag, data);
+                let (tag, data, wait_ms) =
+                    shared.forwarder.writes.start_attempt(cx, term).expect("there is a next proposal");
+                let (caller, node) = (Caller::Forwarded(tag), cx.config.node);
+                shared.accept(cx, Proposal { caller, node, data, wait_ms: Some(wait_ms) });
             }
             Err(ProposeError::Busy { .. }) => return shared.forwarder.writes.leader_is_busy(cx),
             Err(error) => shared.forwarder.writes.reject_next(cx, error),
@@ -101,9 +106,26 @@ fn may_be_forwarded(data: &Bytes, level: u32) -> bool {
     }
 }
 
-fn admit(shared: &mut Shared, cx: &Context<'_>, tag: Tag, data: Bytes) {
-    shared.batch.push(cx.facts.sizes, Caller::Forwarded(tag), data);
-    shared.status.count_proposal();
+/// Refuses proposals that were in the backlog. Their origins retry them, unless the error is [`CAPPED`].
+pub(super) fn refuse(shared: &mut Shared, cx: &mut Context<'_>, proposals: Vec<Proposal>, error: &ProposeError) {
+    let (is_capped, mut ranges) = (*error == CAPPED, Vec::<(NodeId, Refused)>::new());
+    for Proposal { caller, node, .. } in proposals {
+        shared.status.count_rejection(error);
+        caller.reject(cx, error);
+        let Caller::Forwarded(Tag { origin, number }) = caller else { continue };
+        match ranges.iter_mut().rfind(|(_, range)| range.origin == origin) {
+            // I7: an attempt between two overdue ones may still commit.
+            Some((_, range)) if range.last + 1 == number || planted!(RefusalSpansAGap) => range.last = number,
+            _ => ranges.push((node, Refused { origin, first: number, last: number, size_limit: None, is_capped })),
+        }
+    }
+    for (node, range) in ranges {
+        if node == cx.config.node {
+            shared.forwarder.writes.refused(cx, &range);
+        } else {
+            shared.info.forward(cx, node, ForwardBody::Refused(range));
+        }
+    }
 }
 
 /// Restates a size limit in terms of the caller's command.

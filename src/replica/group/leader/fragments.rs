@@ -25,7 +25,7 @@ pub(super) struct Fragments(BTreeMap<NodeId, Partial>);
 impl Fragments {
     /// Adds a fragment, and returns its attempt if that is now complete.
     pub(super) fn push(&mut self, peer: NodeId, fragment: Fragment) -> Option<Attempts> {
-        let Fragment { term, origin, number, size, offset, data } = fragment;
+        let Fragment { term, origin, number, size, offset, data, wait_ms } = fragment;
         let attempt = [term, origin, number, size];
         if offset == 0 && size <= SPLIT_COMMAND_BYTES_MAX as u64 {
             self.0.insert(peer, Partial { attempt, data: BytesMut::with_capacity(size as usize) });
@@ -40,7 +40,14 @@ impl Fragments {
             return None;
         }
         let command = self.0.remove(&peer)?.data.freeze();
-        (command.len() as u64 == size).then(|| Attempts { term, origin, first: number, commands: vec![command] })
+        let waits_ms = Vec::from_iter(wait_ms);
+        (command.len() as u64 == size).then(|| Attempts {
+            term,
+            origin,
+            first: number,
+            commands: vec![command],
+            waits_ms,
+        })
     }
 
     /// Frees an attempt whose remaining fragments were lost.
@@ -61,7 +68,7 @@ mod tests {
 
     fn fragment(number: u64, offset: usize) -> Fragment {
         let data = Bytes::from_static(&COMMANDS[number as usize][offset..offset + 2]);
-        Fragment { term: 1, origin: 1, number, size: 6, offset: offset as u64, data }
+        Fragment { term: 1, origin: 1, number, size: 6, offset: offset as u64, data, wait_ms: None }
     }
 
     #[test]

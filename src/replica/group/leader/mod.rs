@@ -30,10 +30,12 @@ use bequest_recovery::{planted, store};
 use super::failover::Failover;
 use super::peers::{self, Rejected};
 use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
-use super::shared::{Condition, Report, RoleStatus, Shared, Tag, VersionedBallot, WAL_FULL};
+use super::shared::{
+    Condition, InFlight, Proposal, Report, RoleStatus, Shared, Tag, VersionedBallot, CAPPED, WAL_FULL,
+};
 use crate::command::Control;
 use crate::error::{ProposeError, ReadError};
-use crate::replica::context::{Context, RoleCall, StorePurpose};
+use crate::replica::context::{Context, Lane, RoleCall, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, RaftBytes};
@@ -110,6 +112,8 @@ impl Leader {
     /// Sends this step's output. What callers wait for goes first.
     fn send(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
         self.appender.append(shared, cx);
+        // This only queues the rest of the backlog: a turn of this step has been used.
+        self.take_write_turn(shared, cx);
         let may_delay = self.serving && self.transfer.is_none();
         self.replication.send(shared, cx, self.appender.writer(), may_delay);
         if !self.serving && self.failover.first_commit(shared, cx) {
@@ -152,13 +156,78 @@ impl Leader {
         self.clock.as_ref().filter(|_| shared.batch.is_empty())?.due_at(shared.apply.time_to_deadline())
     }
 
-    /// Logs a tick by itself, unless proposals are refused: nobody can renew a lease then.
+    /// Logs a tick by itself if one is due, unless proposals are refused: nobody can renew a lease then.
     fn advance_time(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        if self.check_capacity(shared, cx, RENEWAL_BYTES).is_ok() {
+        let (Some(due), Some(clock)) = (self.time_due_at(shared), &mut self.clock) else { return };
+        if cx.now < due && !clock.is_delayed() {
+            return;
+        }
+        if !cx.calls.cap.take_turn(shared.info.number(), Lane::Checks) {
+            clock.delay(cx.now);
+        } else if self.check_room(shared, cx, InFlight::default(), RENEWAL_BYTES).is_ok() {
             self.submit_batch(shared, cx);
         } else if let Some(clock) = &mut self.clock {
             clock.skip(cx.now);
         }
+    }
+
+    /// On this group's turn, moves up to a segment of proposals from the backlog to the batch.
+    fn drain_backlog(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if cx.calls.cap.reached().is_some() {
+            let overdue = shared.backlog.take_overdue(cx.now);
+            forwarded::refuse(shared, cx, overdue, &CAPPED);
+        }
+        // A transfer does not wait for the cap: the check below refuses the backlog.
+        if self.transfer.is_none() && !self.take_write_turn(shared, cx) {
+            return;
+        }
+        let limit = cx.calls.cap.turn_bytes().min(cx.config.segment_bytes.saturating_sub(RENEWAL_BYTES) as u64);
+        while let Some(size) = shared.backlog.next_size() {
+            if let Err(error) = self.check_room(shared, cx, InFlight::default(), size) {
+                let all = std::iter::from_fn(|| shared.backlog.pop()).collect();
+                return forwarded::refuse(shared, cx, all, &error);
+            }
+            if !shared.batch.is_empty() && shared.batch.entry_bytes() + size as u64 > limit {
+                return;
+            }
+            let Proposal { caller, node, data, .. } = shared.backlog.pop().expect("there is a next proposal");
+            shared.batch.push(cx.facts.sizes, caller, data);
+            if node != cx.config.node {
+                self.replication.expedite(shared.log.last_index() + shared.batch.len() as u64);
+            }
+        }
+    }
+
+    fn take_write_turn(&self, shared: &Shared, cx: &mut Context<'_>) -> bool {
+        !shared.backlog.is_empty()
+            && self.appender.has_room_for_backlog(shared, cx)
+            && cx.calls.cap.take_turn(shared.info.number(), Lane::Writes)
+    }
+
+    /// Checks that a proposal of `size` bytes is within the limits, behind the given backlog.
+    fn check_room(
+        &mut self,
+        shared: &Shared,
+        cx: &Context<'_>,
+        backlog: InFlight,
+        size: usize,
+    ) -> Result<(), ProposeError> {
+        if self.transfer.is_some() {
+            return Err(ProposeError::Busy { reason: "handing over" });
+        }
+        if self.serving && shared.append_failures.cause().is_some() {
+            return Err(ProposeError::Busy { reason: "appends failing" });
+        }
+        shared.batch.check_in_flight(cx, self.proposals.in_flight().plus(backlog), size)?;
+        let full = match shared.check_wal_room(size) {
+            Err(error) if error == WAL_FULL => error,
+            Ok(()) if self.snapshotter.wal_segments() >= shared.info.limits().wal_segments => {
+                ProposeError::Busy { reason: "wal segments" }
+            }
+            other => return other,
+        };
+        self.snapshotter.wal_overflowed();
+        Err(full)
     }
 
     fn request_own_read_index(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
@@ -205,6 +274,7 @@ impl Leader {
         cx.facts.connected
             && self.serving
             && self.transfer.is_none()
+            && shared.backlog.is_empty()
             && self.snapshotter.is_idle(cx)
             && engine.is_quiet()
             && engine.unwritten().is_none()
@@ -292,7 +362,8 @@ impl RoleState for Leader {
         let tick = if self.is_idle(shared, cx) { shared.status.due_at() } else { Some(next_tick) };
         let timers =
             [tick, self.appender.retry_at(), self.replication.due_at(self.appender.writer()), self.time_due_at(shared)];
-        Timers::at(timers.into_iter().flatten().chain(self.snapshotter.wake_at(cx)).min())
+        let expiry = shared.backlog.next_expiry().filter(|at| *at > cx.now);
+        Timers::at(timers.into_iter().flatten().chain(expiry).chain(self.snapshotter.wake_at(cx)).min())
     }
 
     fn is_blocked(&self, _: &Shared, _: &Context<'_>) -> bool {
@@ -325,11 +396,11 @@ impl RoleState for Leader {
         session: SessionNumber,
         outcome: Outcome,
     ) -> Step {
-        if planted!(UnknownAppendIsFailed) && matches!((call, &outcome), (RoleCall::Append(_), Outcome::Unknown(_))) {
+        if planted!(UnknownAppendIsFailed) && matches!((call, &outcome), (RoleCall::Append(..), Outcome::Unknown(_))) {
             self.proposals.waiters().fail_all(cx, &ProposeError::Busy { reason: "zookeeper" });
         }
         let result = match call {
-            RoleCall::Append(tag) => self.appender.outcome(shared, cx, tag, outcome),
+            RoleCall::Append(tag, _) => self.appender.outcome(shared, cx, tag, outcome),
             RoleCall::ReadFence(fence) => self.reads.fence_outcome(shared, cx, &mut self.appender, fence, outcome),
             RoleCall::Archive(tag) => self.snapshotter.outcome(shared, cx, tag, session, outcome),
             RoleCall::Collect => {
@@ -410,7 +481,7 @@ impl RoleState for Leader {
         }
         self.fragments.discard(peer);
         let refused =
-            forwarded::admit_remote(shared, cx, attempts, |shared, size| self.check_capacity(shared, cx, size));
+            forwarded::admit_remote(shared, cx, peer, attempts, |shared, size| self.check_capacity(shared, cx, size));
         self.replication.expedite(shared.log.last_index() + shared.batch.len() as u64);
         if let Some(refused) = refused {
             self.marks.refused(&refused);
@@ -443,22 +514,7 @@ impl RoleState for Leader {
     }
 
     fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
-        if self.transfer.is_some() {
-            return Err(ProposeError::Busy { reason: "handing over" });
-        }
-        if self.serving && shared.append_failures.cause().is_some() {
-            return Err(ProposeError::Busy { reason: "appends failing" });
-        }
-        shared.batch.check_in_flight(cx, self.proposals.in_flight(), size)?;
-        let full = match shared.check_wal_room(size) {
-            Err(error) if error == WAL_FULL => error,
-            Ok(()) if self.snapshotter.wal_segments() >= shared.info.limits().wal_segments => {
-                ProposeError::Busy { reason: "wal segments" }
-            }
-            other => return other,
-        };
-        self.snapshotter.wal_overflowed();
-        Err(full)
+        self.check_room(shared, cx, shared.backlog.size(), size)
     }
 
     fn read(&mut self, shared: &mut Shared, cx: &mut Context<'_>, token: Token) -> Result<(), ReadError> {
@@ -509,9 +565,12 @@ impl RoleState for Leader {
         if self.serving && self.transfer.is_none() {
             self.version.advance(shared, cx);
         }
+        if !shared.backlog.is_empty() {
+            self.drain_backlog(shared, cx);
+        }
         if !shared.batch.is_empty() && self.appender.has_room_for_batch(shared, cx) {
             self.submit_batch(shared, cx);
-        } else if self.time_due_at(shared).is_some_and(|due| cx.now >= due) {
+        } else {
             self.advance_time(shared, cx);
         }
     }

@@ -11,7 +11,7 @@ use bequest_recovery::planted;
 use super::append::Appender;
 use super::exit::Exit;
 use crate::error::ReadError;
-use crate::replica::context::Context;
+use crate::replica::context::{Context, Lane};
 use crate::replica::event::{Effect, NodeId, Token};
 use crate::replica::group::shared::{Condition, Shared, Tag};
 use crate::replica::message::{ForwardBody, ReadIndex};
@@ -86,7 +86,8 @@ impl Reads {
         // A repeated append that finds its segment already there confirms nothing.
         let nothing_in_flight = appender.writer().in_flight() == 0 && self.checks_in_flight == 0;
         let needs_check = last.fence >= appender.next_fence() || nothing_in_flight;
-        if needs_check && self.checks_in_flight < CHECKS_IN_FLIGHT_MAX && appender.can_send(cx) {
+        let has_room = self.checks_in_flight < CHECKS_IN_FLIGHT_MAX && appender.can_send(cx);
+        if needs_check && has_room && cx.calls.cap.take_turn(shared.info.number(), Lane::Checks) {
             self.checks_in_flight += 1;
             appender.send_fence(shared, cx);
         }

@@ -23,11 +23,22 @@ pub fn proposal_bytes_max(level: u32, wal_bytes: u64) -> usize {
     Sizes::default().proposal_bytes_max(level, wal_bytes).min(usize::try_from(room).unwrap_or(usize::MAX))
 }
 
-/// Proposals that are in the log but not yet applied.
+/// Accepted proposals outside the batch: in the backlog, or in the log but not yet applied.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct InFlight {
     pub(crate) count: usize,
     pub(crate) bytes: usize,
+}
+
+impl InFlight {
+    pub(crate) fn plus(self, other: Self) -> Self {
+        Self { count: self.count + other.count, bytes: self.bytes + other.bytes }
+    }
+
+    /// The memory that the proposals take as entries.
+    pub(crate) fn memory_bytes(self) -> u64 {
+        self.bytes as u64 + self.count as u64 * ENTRY_MEMORY
+    }
 }
 
 /// How a proposal's caller gets its answer.
@@ -79,9 +90,8 @@ impl ProposalBatch {
         self.bytes as u64 + self.list.len() as u64 * ENTRY_OVERHEAD
     }
 
-    /// The memory that the proposals will take as entries.
-    pub(crate) fn memory_bytes(&self) -> u64 {
-        self.bytes as u64 + self.list.len() as u64 * ENTRY_MEMORY
+    pub(crate) fn size(&self) -> InFlight {
+        InFlight { count: self.list.len(), bytes: self.bytes }
     }
 
     pub(crate) fn check_in_flight(&self, cx: &Context<'_>, logged: InFlight, size: usize) -> Result<(), ProposeError> {

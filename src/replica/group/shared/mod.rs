@@ -2,6 +2,7 @@
 
 mod append_failures;
 mod apply;
+mod backlog;
 mod ballot;
 mod batch;
 mod comparison;
@@ -32,6 +33,8 @@ use crate::replica::event::{GroupNumber, LocalGroup, NodeId};
 use crate::replica::status::Role;
 use append_failures::AppendFailures;
 use apply::ApplyProgress;
+use backlog::Backlog;
+pub(super) use backlog::{Proposal, CAPPED};
 use ballot::BallotView;
 pub(super) use ballot::{BallotNews, VersionedBallot};
 pub use batch::proposal_bytes_max;
@@ -85,6 +88,7 @@ pub(crate) struct Shared {
     pub(super) store_transfers: StoreTransfers,
     pub(super) placement: PlacementHistory,
     pub(super) reports: PeerReports,
+    pub(super) backlog: Backlog,
     pub(super) batch: ProposalBatch,
     pub(super) forwarder: Forwarder,
     pub(super) detector: FailureDetector,
@@ -112,6 +116,7 @@ impl Shared {
             store_transfers: StoreTransfers::default(),
             placement: PlacementHistory::default(),
             reports: PeerReports::default(),
+            backlog: Backlog::default(),
             batch: ProposalBatch::default(),
             forwarder: Forwarder::new(nonce, number),
             detector: FailureDetector::default(),
@@ -267,10 +272,22 @@ impl Shared {
         self.batch.check_wal_room(self.log.engine().log().bytes(), self.info.limits().wal_bytes, size)
     }
 
-    /// Rejects the batched proposals. They are in no log, so they certainly have no effect (I7).
+    /// Adds a proposal that is within the limits to the batch, or to the backlog if the node has a rate cap.
+    pub(super) fn accept(&mut self, cx: &Context<'_>, proposal: Proposal) {
+        self.status.count_proposal();
+        if cx.calls.cap.is_on() {
+            self.backlog.push(cx.now, proposal);
+        } else {
+            self.batch.push(cx.facts.sizes, proposal.caller, proposal.data);
+        }
+    }
+
+    /// Rejects the batch and the backlog. They are in no log, so they certainly have no effect (I7).
     pub(super) fn reject_batch(&mut self, cx: &mut Context<'_>) {
-        if !self.batch.is_empty() {
-            self.batch.reject(cx, &ProposeError::NotLeader { leader: self.ballot.other_leader(cx) });
+        if !self.batch.is_empty() || !self.backlog.is_empty() {
+            let error = ProposeError::NotLeader { leader: self.ballot.other_leader(cx) };
+            self.batch.reject(cx, &error);
+            std::iter::from_fn(|| self.backlog.pop()).for_each(|proposal| proposal.caller.reject(cx, &error));
         }
     }
 

@@ -221,6 +221,14 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         }
         health.reason = format!("{}; {problem}", health.reason).into();
     }
+    if let Some((rate, unit)) = cx.calls.cap.reached().filter(|_| observed.role.kind == Role::Leader) {
+        if health.code == ReasonCode::Ok {
+            health.code = ReasonCode::RateCapped;
+        }
+        let remedy = format!("reduce the load or raise --zk-{unit}-per-second");
+        health.reason =
+            format!("{}; at the cap of {rate} {unit} per second to zookeeper: {remedy}", health.reason).into();
+    }
     health
 }
 

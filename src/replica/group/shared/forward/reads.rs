@@ -123,14 +123,17 @@ impl ForwardedReads {
 
     /// Fails the overdue reads, and returns the next deadline.
     pub(super) fn expire(&mut self, cx: &mut Context<'_>, leader: Option<Leader>) -> Option<Now> {
+        let no_answer = match cx.calls.cap.reached() {
+            Some(_) if leader.is_none() => ReadError::Busy { reason: "zookeeper rate cap" },
+            _ => ReadError::NotLeader { leader },
+        };
         let mut keep = |token, deadline, error: &ReadError| {
             if cx.now >= deadline {
                 cx.push(Effect::RefuseRead(token, error.clone()));
             }
             cx.now < deadline
         };
-        let (no_answer, lagging) =
-            (ReadError::NotLeader { leader }, ReadError::Busy { reason: "index not applied before the deadline" });
+        let lagging = ReadError::Busy { reason: "index not applied before the deadline" };
         self.unconfirmed.retain(|read| keep(read.token, read.deadline, &no_answer));
         self.confirmed.retain(|(_, token), deadline| keep(*token, *deadline, &lagging));
         self.unconfirmed.iter().map(|read| read.deadline).chain(self.confirmed.values().copied()).min()

@@ -15,6 +15,7 @@ use super::tag::Tag;
 use crate::error::{Leader, ProposeError};
 use crate::replica::context::{Context, RETRY};
 use crate::replica::event::{Effect, Now, Token};
+use crate::replica::group::shared::backlog::CAPPED;
 use crate::replica::message::Refused;
 
 /// The wait after the leader has refused a command that is sent in fragments.
@@ -25,6 +26,8 @@ struct Write {
     token: Token,
     data: Bytes,
     deadline: Now,
+    /// When it stops waiting for a rate cap. The rest of its time is left for the commit, or the result would be unknown.
+    cap_deadline: Now,
 }
 
 #[derive(Debug)]
@@ -79,7 +82,8 @@ impl ForwardedWrites {
             return Err(ProposeError::Busy { reason: "forwarding queue" });
         }
         self.unsent_bytes += data.len();
-        self.unsent.push_back(Write { token, data, deadline });
+        let cap_deadline = cx.now + deadline.since(cx.now) / 4 * 3;
+        self.unsent.push_back(Write { token, data, deadline, cap_deadline });
         Ok(())
     }
 
@@ -89,15 +93,18 @@ impl ForwardedWrites {
     }
 
     /// Starts an attempt for the next proposal. An entry of `term` must have been applied, which settled all older ones.
-    pub(crate) fn start_attempt(&mut self, term: u64) -> Option<(Tag, Bytes)> {
+    ///
+    /// Also returns the milliseconds for which the attempt may wait for a rate cap.
+    pub(crate) fn start_attempt(&mut self, cx: &Context<'_>, term: u64) -> Option<(Tag, Bytes, u32)> {
         assert!(self.sent.is_empty() || self.term == term, "attempts in two terms: {} and {term}", self.term);
         let write = self.pop_unsent()?;
         let (tag, data) = (self.next_tag(), write.data.clone());
+        let wait_ms = write.cap_deadline.since(cx.now).as_millis().try_into().unwrap_or(u32::MAX);
         self.term = term;
         self.retry_at = None;
         self.sent_bytes += data.len();
         self.sent.push_back(Attempt { number: tag.number, write });
-        Some((tag, data))
+        Some((tag, data, wait_ms))
     }
 
     /// Returns the tag for a no-op if no attempt has had a result for `timeout`. Its entry settles all earlier attempts.
@@ -138,6 +145,7 @@ impl ForwardedWrites {
         }
         self.retry(from, to);
         match (refused.size_limit, self.next_size()) {
+            _ if refused.is_capped => (from..to).for_each(|_| self.reject_next(cx, CAPPED)),
             (Some(limit), Some(size)) if size as u64 > limit => {
                 self.reject_next(cx, ProposeError::ProposalTooLarge { size, limit: limit as usize });
             }
