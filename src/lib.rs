@@ -54,6 +54,7 @@
 //! | `node` (default) | `node-lite` and a key-value store on RocksDB (`Node::join_key_value`) | yes |
 //! | `etcd` (default) | `node` and the module `etcd`: etcd's v3 API and coordination recipes | yes |
 //! | `object-store` (default) | `node-lite` and snapshot stores on S3 or in a shared directory (`config::StoreSettings`) | no |
+//! | `kerberos` | `node-lite` and Kerberos authentication to ZooKeeper, on the system's GSSAPI library | libclang |
 //! | `programs` (default) | `etcd`, `object-store` and the programs `bequest` and `rebirth` | yes |
 //!
 //! In a library or service, set `default-features = false` and name the features that you use. Only `programs` depends

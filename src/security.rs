@@ -32,7 +32,7 @@ mod guard;
 
 #[doc(inline)]
 pub use bequest_recovery::zookeeper::{
-    secure as secure_zookeeper, secure_with as secure_zookeeper_with, SecureError, Secured,
+    secure as secure_zookeeper, secure_with as secure_zookeeper_with, KerberosError, SecureError, Secured,
     Security as ZooKeeperSecurity,
 };
 #[doc(inline)]

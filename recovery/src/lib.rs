@@ -37,7 +37,7 @@
 //! # Features
 //!
 //! `zookeeper` enables the module of that name, the client for a real ensemble. `object-store` enables the client for
-//! S3 and shared directories.
+//! S3 and shared directories. `kerberos` adds Kerberos authentication to `zookeeper`.
 
 #[doc(hidden)]
 pub mod admin;

@@ -23,7 +23,8 @@ fn ints(values: &[i32]) -> Vec<u8> {
     values.iter().flat_map(|value| value.to_be_bytes()).collect()
 }
 
-/// A mock server: completes one handshake, answers pings, and hangs up at the first other request, which it returns.
+/// A mock server: completes one handshake, answers pings, ignores reads of the member list, and hangs up at the first
+/// other request, which it returns.
 async fn first_request(listener: &TcpListener) -> Vec<u8> {
     const PING: i32 = 11;
     let (mut stream, _) = listener.accept().await.expect("the client connects");
@@ -33,6 +34,9 @@ async fn first_request(listener: &TcpListener) -> Vec<u8> {
     stream.write_all(&response).await.expect("an open socket");
     loop {
         let request = read_frame(&mut stream).await;
+        if request.ends_with(b"/zookeeper/config\x01") {
+            continue;
+        }
         if request != ints(&[-2, PING]) {
             return request;
         }

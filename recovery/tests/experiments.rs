@@ -135,6 +135,7 @@ async fn a_write_is_applied_after_its_client_saw_a_reset() {
         let server = server(&installation).await;
         let proxy = proxy(&server).await;
         let rig = Rig::connected(proxy.address()).await;
+        assert!(found(&rig.ask(get("/late")).await).is_none());
         let forwarded = proxy.requests_forwarded();
         server.pause().await.expect("it can be paused");
         let late = rig.submit(Request::Multi(vec![create("/late", b"")]));
@@ -156,6 +157,7 @@ async fn a_write_is_applied_after_its_client_gave_up_a_silent_server() {
         let proxy = proxy(&server).await;
         let rig = Rig::start(config(proxy.address()).session_timeout(Duration::from_secs(2)));
         rig.wait_connected(1).await;
+        assert!(found(&rig.ask(get("/late")).await).is_none());
         let forwarded = proxy.requests_forwarded();
         server.pause().await.expect("it can be paused");
         let late = rig.submit(Request::Multi(vec![create("/late", b"")]));

@@ -1,6 +1,12 @@
 //! The keeper on real servers: what it promises at its boundary.
 #![cfg(feature = "zookeeper")]
 
+#[path = "zookeeper/log.rs"]
+mod log;
+#[path = "zookeeper/reconfig.rs"]
+mod reconfig;
+#[path = "zookeeper/refusals.rs"]
+mod refusals;
 mod rig;
 #[path = "zookeeper/servers.rs"]
 mod servers;
@@ -205,7 +211,8 @@ async fn an_urgent_request_overtakes_what_is_queued_and_not_what_is_sent() {
     server.pause().await.expect("it can be paused");
     let create_empty = |path: &str| Request::Multi(vec![create(path, b"")]);
     let mut ids = vec![rig.submit(create_empty("/n0")), rig.submit(create_empty("/n1"))];
-    while proxy.requests_forwarded() < 2 {
+    // The first request of a session reads the member list.
+    while proxy.requests_forwarded() < 3 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     ids.extend([rig.submit(create_empty("/n2")), rig.submit(create_empty("/n3"))]);

@@ -6,6 +6,7 @@ mod embedded;
 mod etcd;
 mod files;
 mod formats;
+mod kerberos;
 mod monitoring;
 mod peers;
 mod raw;

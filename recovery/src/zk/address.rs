@@ -7,12 +7,15 @@
 //! znode: `zk+exact://h/prod%20` is the path `/prod` followed by a blank.
 
 mod chroot;
+mod members;
 mod parse;
 mod text;
 
 use std::fmt;
 use std::str::FromStr;
 
+#[doc(hidden)]
+pub use members::Members;
 #[doc(hidden)]
 pub use text::clean;
 

@@ -8,8 +8,8 @@
 //! 1. `ticket` admits it and guarantees its single outcome.
 //! 2. `connection` queues it until a session has room. It replaces a session that cannot reconnect promptly, because
 //!    the library's own backoff grows without bound. `search` opens the new session. `watchdog` finds one when the
-//!    server is silent, and `survey` when another server is faster.
-//! 3. `session` tracks it while in flight, and `request` translates it for the library.
+//!    server is silent, and `survey` when another server is faster. `reconfig` learns of new servers.
+//! 3. `session` tracks it while in flight, and `request` translates it for the library. `refusals` logs lasting failures.
 //! 4. `relay` sends its creates as plain `Create`, which every server version applies. This needs a loopback interface.
 //!    It also adds TLS and SASL, as registered in [`Security`].
 //!
@@ -22,7 +22,11 @@ mod connect;
 mod connection;
 mod credentials;
 mod diagnostics;
+mod kerberos;
+mod log_limit;
 mod names;
+mod reconfig;
+mod refusals;
 mod relay;
 mod request;
 mod search;
@@ -49,6 +53,7 @@ pub use config::Config;
 pub use config::Options;
 #[doc(hidden)]
 pub use credentials::Identities;
+pub use kerberos::KerberosError;
 pub use request::{frame_bytes, FRAME_BYTES_MAX};
 pub use secure::{secure, secure_with, SecureError, Secured};
 pub use security::Security;

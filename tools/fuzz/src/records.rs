@@ -1,6 +1,6 @@
 //! Everything that lies in ZooKeeper: records, segments, names, and the address where it is.
 
-use bequest_recovery::address::{Address, AddressError};
+use bequest_recovery::address::{Address, AddressError, Members, Server};
 use bequest_recovery::api::decode_genesis;
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::genesis::cluster_record;
@@ -101,6 +101,10 @@ pub fn addresses(data: &[u8]) -> bool {
     }
     let _ = path::valid_group_name(text);
     password_stays_hidden(text);
+    let known = Server { host: "known".to_owned(), port: 1 };
+    for server in Members::parse(&format!("server.1={text}"), &known, data.len().is_multiple_of(2)).addresses() {
+        assert_eq!(format!("zk://{server}").parse().map(|address: Address| address.servers), Ok(vec![server.clone()]));
+    }
     let Ok(address) = text.parse::<Address>() else { return false };
     if let Some(legacy) = Address::legacy(text) {
         let legacy = Address { credentials: None, ..legacy };

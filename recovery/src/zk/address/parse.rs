@@ -121,7 +121,7 @@ fn parse_servers(parts: &[&str]) -> Result<Vec<Server>, AddressError> {
     Ok(servers)
 }
 
-fn parse_server(text: &str) -> Result<Server, AddressError> {
+pub(super) fn parse_server(text: &str) -> Result<Server, AddressError> {
     let bad_host = || AddressError::Host { host: text.to_owned() };
     let (host, port) = match text.strip_prefix('[') {
         Some(rest) => {

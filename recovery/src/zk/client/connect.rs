@@ -4,7 +4,7 @@ use std::fmt;
 use std::future::{poll_fn, Future};
 use std::io;
 use std::pin::pin;
-use std::sync::mpsc;
+use std::sync::{mpsc, Once};
 
 use futures::future::join_all;
 use spawns_core::{Spawn, Task};
@@ -14,6 +14,7 @@ use zookeeper_client::{Client, Error, SessionState};
 
 use super::config::Config;
 use super::diagnostics::Diagnostics;
+use super::kerberos::DEFAULT_SERVICE;
 use super::relay::{Relay, Upstream};
 use super::security::{Changes, Security};
 use super::transport::Target;
@@ -36,7 +37,11 @@ pub(super) struct Failure {
 impl Failure {
     /// Whether the failure needs an operator, whereas an outage may end at any moment.
     pub(super) fn is_rejection(&self) -> bool {
-        matches!(self.error, ConnectError::Client(Error::AuthFailed)) || self.diagnostics.is_rejected()
+        self.is_unauthenticated() || self.diagnostics.is_rejected()
+    }
+
+    fn is_unauthenticated(&self) -> bool {
+        matches!(self.error, ConnectError::Client(Error::AuthFailed))
     }
 }
 
@@ -64,8 +69,28 @@ impl Opened {
     }
 }
 
-/// Tries `server` once.
+/// Tries `server` once. If it demands authentication and none is configured, tries the process's Kerberos ticket.
+///
+/// New znodes stay open in that case. The ticket may be an operator's own, and its ACL would lock the nodes out.
 pub(super) async fn connect(config: &Config, security: &Security, server: Target) -> Result<Opened, Failure> {
+    static WARNED: Once = Once::new();
+    let refused = match attempt(config, security, server.clone()).await {
+        Err(failure) if failure.is_unauthenticated() && !security.has_credentials(&config.address) => failure,
+        result => return result,
+    };
+    let Ok(security) = security.clone().with_kerberos(DEFAULT_SERVICE) else { return Err(refused) };
+    let opened =
+        attempt(config, &security, server).await.map_err(|failure| Failure { error: refused.error, ..failure })?;
+    WARNED.call_once(|| {
+        tracing::warn!(
+            "ZooKeeper requires authentication, so this process uses its Kerberos ticket; new znodes are open to \
+             ZooKeeper's other clients unless you pass --zk-kerberos {DEFAULT_SERVICE}"
+        );
+    });
+    Ok(opened)
+}
+
+async fn attempt(config: &Config, security: &Security, server: Target) -> Result<Opened, Failure> {
     let diagnostics = Diagnostics::new(&server.address, config.session_timeout);
     let credentials = security.changes();
     match new_client(config, security, server.clone(), diagnostics.clone()).await {
@@ -81,7 +106,12 @@ async fn new_client(
     diagnostics: Diagnostics,
 ) -> Result<Client, ConnectError> {
     let identities = security.identities(&config.address);
-    let upstream = Upstream { tls: security.tls().cloned(), sasl: identities.sasl };
+    let upstream = Upstream {
+        tls: security.tls().cloned(),
+        sasl: identities.sasl,
+        #[cfg(feature = "kerberos")]
+        kerberos: security.kerberos_service(),
+    };
     let mut relay = Relay::bind(server, upstream, diagnostics)?;
     // Failing eagerly leaves the backoff to the caller. The library's own grows without bound.
     let mut connector = Client::connector()

@@ -3,6 +3,9 @@
 use super::config::Config;
 use super::connect::Opened;
 use super::diagnostics::{Diagnostics, AUTH_FAILED};
+use super::log_limit::LogLimit;
+use super::reconfig::follow;
+use super::refusals::Refusals;
 use super::relay::STABLE_AFTER;
 use super::request::{chroot_bytes, empty_transaction, frame_bytes};
 use super::search::{Ensemble, Outage, Search};
@@ -19,6 +22,7 @@ use std::future::{pending, Future};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout, Instant};
 use tracing::{info, warn};
 use zookeeper_client::{Acls, Client, SessionState, StateWatcher};
@@ -78,6 +82,8 @@ pub(super) struct Connection {
     // The last outage and the last timeout warning, so that each is reported once.
     outage: Option<Outage>,
     timeout_warning: Option<String>,
+    outage_log: LogLimit,
+    refusals: Refusals,
 }
 
 impl Connection {
@@ -91,7 +97,20 @@ impl Connection {
         let ensemble = Ensemble::new(config.clone(), security.clone());
         let watchdog = Watchdog::new(ensemble.clone());
         let (survey, queue) = (prefers_fastest.then(|| Survey::new(ensemble.clone())), Queue::default());
-        Self { config, security, ensemble, watchdog, survey, desk, inbox, queue, outage: None, timeout_warning: None }
+        Self {
+            config,
+            security,
+            ensemble,
+            watchdog,
+            survey,
+            desk,
+            inbox,
+            queue,
+            outage: None,
+            timeout_warning: None,
+            outage_log: LogLimit::default(),
+            refusals: Refusals::default(),
+        }
     }
 
     pub(super) async fn run(mut self) {
@@ -190,7 +209,11 @@ impl Connection {
         let is_private = self.security.has_credentials(&self.config.address);
         let acls = if is_private { Acls::creator_all() } else { Acls::anyone_all() };
         let mut current = Current { client: Arc::new(client), server, diagnostics, credentials };
-        let mut outstanding = Outstanding::new(Arc::clone(&current.client), acls, current.diagnostics.clone());
+        let mut outstanding =
+            Outstanding::new(Arc::clone(&current.client), acls, current.diagnostics.clone(), self.refusals.clone());
+        // The task is aborted when the set is dropped.
+        let mut following = JoinSet::new();
+        following.spawn(follow(self.ensemble.clone(), Arc::clone(&current.client)));
         let end = self.carry_requests(&mut current, &mut outstanding).await;
         let session = self.desk.session();
         let watched = outstanding.end(end.cause()).await;
@@ -384,17 +407,17 @@ impl Connection {
         self.desk.emit(KeeperEvent::Connected { session, timeout_ms });
     }
 
-    /// Reports an outage. Details vary between attempts, so only a new kind of problem is logged.
+    /// Reports an outage. Details vary between attempts, so only a new kind of problem is logged at once.
     fn report(&mut self, outage: Outage) {
-        if self.outage.as_ref() == Some(&outage) {
-            return;
-        }
         let text = format!("{}: address={}, {}", outage.problem, self.config.address, outage.details);
-        if self.outage.as_ref().is_none_or(|logged| logged.problem != outage.problem) {
+        let is_due = self.outage_log.admits(&text, Instant::now());
+        if is_due || self.outage.as_ref().is_none_or(|logged| logged.problem != outage.problem) {
             warn!("{text}");
         }
-        self.outage = Some(outage);
-        self.desk.emit(KeeperEvent::Trouble(text));
+        if self.outage.as_ref() != Some(&outage) {
+            self.outage = Some(outage);
+            self.desk.emit(KeeperEvent::Trouble(text));
+        }
     }
 }
 

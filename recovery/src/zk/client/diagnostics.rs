@@ -10,6 +10,12 @@ use std::time::Duration;
 /// The library reports rejected credentials and missing ones as the same error.
 pub(super) const AUTH_FAILED: &str =
     "ZooKeeper authentication failed (the credentials were rejected, or enforce.auth requires credentials)";
+pub(super) const AUTH_REMEDY: &str = if cfg!(feature = "kerberos") {
+    "check --zk-credentials or user:password in the address; if the ensemble requires Kerberos, check --zk-kerberos"
+} else {
+    "check --zk-credentials or user:password in the address; if the ensemble requires Kerberos, build with \
+     `--features kerberos`"
+};
 
 /// Smaller requests are not suspected of exceeding a server's size limit.
 const LARGE_REQUEST_BYTES: usize = 1024;
@@ -44,11 +50,17 @@ impl Diagnostics {
         self.record_attempt("no response");
     }
 
+    #[cfg(feature = "kerberos")]
+    pub(super) fn awaiting_ticket(&self) {
+        self.record_attempt("no Kerberos ticket in time (check that the KDC and DNS are reachable)");
+    }
+
     pub(super) fn dial_failed(&self, error: &io::Error) {
         match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
                 self.record_attempt(
-                    "closed during the handshake (no quorum, maxClientCnxns reached, or TLS is required)",
+                    "closed during the handshake (no quorum, a read-only server, maxClientCnxns or maxCnxns reached, \
+                     connection throttling, or TLS is required)",
                 );
             }
             _ => self.record_attempt(&error.to_string()),

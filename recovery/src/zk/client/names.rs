@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{timeout, Instant};
 
+use super::log_limit::LogLimit;
 use super::transport::Target;
 use crate::zk::address::Server;
 
@@ -40,13 +41,22 @@ pub(super) struct Names {
     by_address: bool,
     /// When the last look-up ended or was given up.
     looked_up: Option<Instant>,
+    log: LogLimit,
 }
 
 impl Names {
     pub(super) fn new(servers: Vec<Server>) -> Self {
         let address = |Server { host, port }: &Server| host.parse().map(|ip: IpAddr| SocketAddr::new(ip, *port));
         let known = servers.iter().map(|server| address(server).into_iter().collect()).collect();
-        Self { servers, known, looking: None, trouble: None, by_address: false, looked_up: None }
+        Self {
+            servers,
+            known,
+            looking: None,
+            trouble: None,
+            by_address: false,
+            looked_up: None,
+            log: LogLimit::default(),
+        }
     }
 
     /// The servers for the next attempt.
@@ -101,7 +111,11 @@ impl Names {
                 self.take(found);
                 took > SLOW || self.trouble.is_some() || self.known.iter().any(|known| known.len() > 1)
             }
-            Err(_) => true,
+            Err(_) => {
+                let hosts: Vec<_> = self.servers.iter().map(|server| server.host.as_str()).collect();
+                self.warn(&format!("hosts={} cause=no answer within {patience:?}", hosts.join(",")));
+                true
+            }
         };
         self.looked_up = Some(Instant::now());
         self.trouble.clone()
@@ -109,14 +123,22 @@ impl Names {
 
     /// What is not found now may be where it was.
     fn take(&mut self, found: Vec<io::Result<Vec<SocketAddr>>>) {
-        self.trouble = None;
+        let mut failures = Vec::new();
         for ((server, known), found) in self.servers.iter().zip(&mut self.known).zip(found) {
             match found {
                 Ok(addresses) => *known = addresses,
-                Err(error) => {
-                    self.trouble.get_or_insert_with(|| format!("host={} cause={error}", server.host));
-                }
+                Err(error) => failures.push(format!("host={} cause={error}", server.host)),
             }
+        }
+        if !failures.is_empty() {
+            self.warn(&failures.join(", "));
+        }
+        self.trouble = failures.into_iter().next();
+    }
+
+    fn warn(&mut self, failures: &str) {
+        if self.log.admits(failures, Instant::now()) {
+            tracing::warn!("cannot resolve a ZooKeeper server's name: {failures}; check the address and DNS");
         }
     }
 }
@@ -188,6 +210,21 @@ mod tests {
         assert!(names.are_old());
         names.look_up_with(|_| async { Ok([addresses(3), addresses(4)].concat()) }).await;
         assert_eq!((names.are_old(), names.servers()), (false, "10.0.0.3:2181,10.0.0.4:2181".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn every_name_that_fails_is_logged_once() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let subscriber = tracing_subscriber::fmt().with_writer(file.reopen().expect("a file")).finish();
+        let _logging = tracing::subscriber::set_default(subscriber);
+        // With a single subscriber, `tracing` would cache the disinterest of another test's thread.
+        let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+        let mut names = names(&["one", "two"]);
+        for _ in 0..3 {
+            names.look_up_with(|_| async { Err(io::Error::other("unknown")) }).await;
+        }
+        let log = std::fs::read_to_string(file).expect("a file");
+        assert_eq!(log.matches("host=one cause=unknown, host=two cause=unknown; check").count(), 1, "{log}");
     }
 
     #[tokio::test]

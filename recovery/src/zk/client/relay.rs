@@ -14,6 +14,8 @@
 //! The relay must see plaintext, so TLS starts on the server side of [`Link::open`]. So does [`sasl`].
 
 mod frame;
+#[cfg(feature = "kerberos")]
+mod gssapi;
 mod link;
 mod listener;
 mod rewrite;
@@ -96,7 +98,8 @@ impl Relay {
         if let Some(verified) = self.listener.poll_verified(context) {
             self.diagnostics.dialling();
             let (server, upstream) = (self.server.clone(), self.upstream.clone());
-            self.state = State::Dialling(dial(verified, server, upstream, self.unstable_links).boxed());
+            let dialling = dial(verified, server, upstream, self.unstable_links, self.diagnostics.clone());
+            self.state = State::Dialling(dialling.boxed());
         }
         let State::Dialling(dialling) = &mut self.state else { return };
         match dialling.poll_unpin(context) {
@@ -125,9 +128,15 @@ impl Relay {
     }
 }
 
-async fn dial(verified: Verified, server: Target, upstream: Upstream, unstable_links: u32) -> io::Result<Link> {
+async fn dial(
+    verified: Verified,
+    server: Target,
+    upstream: Upstream,
+    unstable_links: u32,
+    diagnostics: Diagnostics,
+) -> io::Result<Link> {
     if unstable_links >= UNSTABLE_MAX {
         async_io::Timer::after(REDIAL_DELAY).await;
     }
-    Link::open(verified, &server, upstream).await
+    Link::open(verified, &server, upstream, &diagnostics).await
 }

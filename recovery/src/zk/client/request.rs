@@ -1,6 +1,7 @@
 //! One request as the client library takes it, and what its answer means.
 
 use super::diagnostics::AUTH_FAILED;
+use super::refusals::Cause;
 use super::watches::Watched;
 use crate::format::segment::REQUEST_BYTES_MAX;
 use crate::zk::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, Stat};
@@ -24,13 +25,18 @@ pub(super) struct Answer {
     pub(super) connection_lost: bool,
     /// The operations of a transaction, back.
     pub(super) ops: Vec<Op>,
+    /// The reads, likewise.
+    pub(super) reads: Vec<Request>,
+    /// What to log if this unknown outcome repeats.
+    pub(super) failure: Option<Cause>,
     /// What came of each, where several znodes were read together.
     pub(super) each: Vec<Outcome>,
 }
 
 impl Answer {
     fn of(outcome: Outcome) -> Self {
-        Self { outcome, watcher: None, broken: false, connection_lost: false, ops: Vec::new(), each: Vec::new() }
+        let (ops, reads, each) = Default::default();
+        Self { outcome, watcher: None, broken: false, connection_lost: false, ops, reads, failure: None, each }
     }
 
     fn refused(op: usize, reason: Reason) -> Self {
@@ -41,11 +47,12 @@ impl Answer {
         // A request the library lost, or a server it does not understand: it never recovers from some of these.
         let broken = matches!(error, Error::UnexpectedError(_) | Error::UnmarshalError { .. });
         let connection_lost = matches!(error, Error::ConnectionLoss | Error::Custom(_));
+        let failure = if connection_lost { Some(Cause::ConnectionLost) } else { Cause::of(error) };
         let cause = match error {
             Error::AuthFailed => AUTH_FAILED.to_owned(),
             error => error.to_string(),
         };
-        Self { broken, connection_lost, ..Self::of(Outcome::Unknown(cause)) }
+        Self { broken, connection_lost, failure, ..Self::of(Outcome::Unknown(cause)) }
     }
 
     fn panicked() -> Self {
@@ -56,32 +63,33 @@ impl Answer {
 /// Hands a request to the client when first polled, and waits for the answer.
 pub(super) async fn carry(client: Arc<Client>, acls: Acls<'static>, request: Request) -> Answer {
     let watched = Watched::by(&request);
-    match request {
+    let answer = match request {
         Request::Multi(ops) => {
             let answer = multi(&client, acls, &ops).await;
-            Answer { ops, ..answer }
+            return Answer { ops, ..answer };
         }
-        Request::Get { path, watch: false } => {
-            let found = client.get_data(&path).await.map(|(data, stat)| (data, stat, None));
+        Request::Get { ref path, watch: false } => {
+            let found = client.get_data(path).await.map(|(data, stat)| (data, stat, None));
             content(found, watched)
         }
-        Request::Get { path, watch: true } => {
-            let found = client.get_and_watch_data(&path).await;
+        Request::Get { ref path, watch: true } => {
+            let found = client.get_and_watch_data(path).await;
             content(found.map(|(data, stat, watcher)| (data, stat, Some(watcher))), watched)
         }
-        Request::Exists { path, watch: false } => read(client.check_stat(&path).await.map(existence)),
-        Request::Exists { path, watch: true } => match client.check_and_watch_stat(&path).await {
+        Request::Exists { ref path, watch: false } => read(client.check_stat(path).await.map(existence)),
+        Request::Exists { ref path, watch: true } => match client.check_and_watch_stat(path).await {
             Ok((stat, watcher)) => with_watch(existence(stat), watched, Some(watcher)),
             Err(error) => read(Err(error)),
         },
-        Request::Children { path, watch: false } => {
-            listing(client.list_children(&path).await.map(|names| (names, None)), watched)
+        Request::Children { ref path, watch: false } => {
+            listing(client.list_children(path).await.map(|names| (names, None)), watched)
         }
-        Request::Children { path, watch: true } => {
-            let found = client.list_and_watch_children(&path).await;
+        Request::Children { ref path, watch: true } => {
+            let found = client.list_and_watch_children(path).await;
             listing(found.map(|(names, watcher)| (names, Some(watcher))), watched)
         }
-    }
+    };
+    Answer { reads: vec![request], ..answer }
 }
 
 /// Reads several znodes by one request, which costs client and server a fraction of as many: content or children, without watches.
@@ -96,7 +104,7 @@ pub(super) async fn read_together(client: Arc<Client>, reads: Vec<Request>) -> A
     let asked: Vec<Result<(), Error>> = reads.iter().map(&mut ask).collect();
     let results = match reader.commit().await {
         Ok(results) => results,
-        Err(error) => return Answer::unknown(&error),
+        Err(error) => return Answer { reads, ..Answer::unknown(&error) },
     };
     let expected = asked.iter().filter(|asked| asked.is_ok()).count();
     if results.len() != expected {
@@ -116,7 +124,7 @@ pub(super) async fn read_together(client: Arc<Client>, reads: Vec<Request>) -> A
         };
         answer.outcome
     });
-    Answer { each: each.collect(), ..Answer::of(Outcome::Ok(Reply::Done)) }
+    Answer { each: each.collect(), reads, ..Answer::of(Outcome::Ok(Reply::Done)) }
 }
 
 /// Polls [`carry`] so that a panic in the library costs one request and the client, not the keeper.
@@ -280,7 +288,7 @@ fn read(result: Result<Reply, Error>) -> Answer {
 
 /// What is definitely a refusal. Everything else, of whatever type, is unknown: also what the library believes to have
 /// changed nothing, like an expired session.
-fn reason(error: &Error) -> Option<Reason> {
+pub(super) fn reason(error: &Error) -> Option<Reason> {
     match error {
         Error::NoNode => Some(Reason::NoNode),
         Error::NodeExists => Some(Reason::NodeExists),

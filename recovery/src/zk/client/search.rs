@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::future::{pending, Future};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -17,10 +17,12 @@ use zookeeper_client::Error;
 
 use super::config::Config;
 use super::connect::{connect, ConnectError, Failure, Opened};
-use super::diagnostics::AUTH_FAILED;
+use super::diagnostics::{AUTH_FAILED, AUTH_REMEDY};
 use super::names::Names;
+use super::reconfig::Learned;
 use super::security::Security;
 use super::transport::Target;
+use crate::zk::address::Address;
 
 /// The delay before a server is tried again. It grows by 1/32 of the outage, and by all of it after a rejection.
 const RETRY_MIN: Duration = Duration::from_millis(10);
@@ -28,18 +30,31 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 /// Names are resolved separately once a search has taken this long, and again at doubling intervals.
 const LOOKUP_AFTER: Duration = Duration::from_millis(100);
 
-/// The servers of an address, and how to connect to them. Clones share the resolved names.
+/// The servers of an address, and how to connect to them. Clones share the resolved names and the learned members.
 #[derive(Clone)]
 pub(super) struct Ensemble {
     config: Arc<Config>,
     security: Security,
     names: Arc<Mutex<Names>>,
+    learned: Arc<std::sync::Mutex<Learned>>,
 }
 
 impl Ensemble {
     pub(super) fn new(config: Config, security: Security) -> Self {
         let names = Arc::new(Mutex::new(Names::new(config.address.servers.clone())));
-        Self { config: Arc::new(config), security, names }
+        Self { config: Arc::new(config), security, names, learned: Arc::default() }
+    }
+
+    pub(super) fn address(&self) -> &Address {
+        &self.config.address
+    }
+
+    pub(super) fn uses_tls(&self) -> bool {
+        self.security.tls().is_some()
+    }
+
+    pub(super) fn learned(&self) -> MutexGuard<'_, Learned> {
+        self.learned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a search. It makes progress only while [`Search::next`] is polled.
@@ -56,6 +71,7 @@ impl Ensemble {
             ensemble: self.clone(),
             began: Instant::now(),
             servers: BTreeMap::new(),
+            fallback: Vec::new(),
             attempts: FuturesUnordered::new(),
             lookup: known.boxed(),
             lookups: 0,
@@ -78,7 +94,7 @@ impl Ensemble {
 
     /// Whether a session might move to another server.
     pub(super) fn has_several_servers(&self) -> bool {
-        self.names.try_lock().map_or(true, |names| names.targets().len() > 1)
+        self.names.try_lock().map_or(true, |names| names.targets().len() > 1) || self.learned().fallback().len() > 1
     }
 }
 
@@ -103,6 +119,8 @@ pub(super) struct Search {
     began: Instant,
     /// The servers that are being tried, each with its latest failure.
     servers: BTreeMap<Target, Option<Failure>>,
+    /// The learned members among them.
+    fallback: Vec<Target>,
     attempts: FuturesUnordered<BoxFuture<'static, (Target, Result<Opened, Failure>)>>,
     lookup: BoxFuture<'static, Lookup>,
     /// Completed lookups. The first only reads what is already known.
@@ -125,6 +143,7 @@ impl Search {
                 },
                 lookup = &mut self.lookup => self.resolved(lookup),
             }
+            self.fall_back();
             if let Some(outage) = self.outage() {
                 return Err(outage);
             }
@@ -155,14 +174,28 @@ impl Search {
         }
     }
 
-    fn resolved(&mut self, Lookup { targets, unresolved }: Lookup) {
-        self.servers.retain(|server, _| targets.contains(server));
+    /// Adds the learned members once every configured server has failed, now or when the address was reviewed.
+    fn fall_back(&mut self) {
+        let learned = self.ensemble.learned();
+        if self.servers.iter().all(|(server, failure)| failure.is_some() || learned.is_outdated(server)) {
+            self.fallback = learned.fallback();
+            drop(learned);
+            self.add(self.fallback.clone());
+        }
+    }
+
+    fn add(&mut self, targets: Vec<Target>) {
         for server in targets {
             if !self.servers.contains_key(&server) {
                 self.servers.insert(server.clone(), None);
                 self.attempt(server, Duration::ZERO);
             }
         }
+    }
+
+    fn resolved(&mut self, Lookup { targets, unresolved }: Lookup) {
+        self.servers.retain(|server, _| targets.contains(server) || self.fallback.contains(server));
+        self.add(targets);
         let (ensemble, delay) = (self.ensemble.clone(), (LOOKUP_AFTER * (1 << self.lookups.min(5))).min(RETRY_MAX));
         self.lookup = async move { sleep(delay).then(|()| ensemble.look_up()).await }.boxed();
         self.lookups = self.lookups.saturating_add(1);
@@ -180,13 +213,16 @@ impl Search {
             ConnectError::Relay(_) => None,
         });
         let (problem, details, is_rejection) = match (library, &self.unresolved) {
+            (Some(Error::AuthFailed), _) => {
+                let rejected = failures.iter().filter(|failure| failure.diagnostics.is_rejected());
+                (AUTH_FAILED, rejected.fold(AUTH_REMEDY.to_owned(), |text, failure| format!("{text}; {failure}")), true)
+            }
             _ if failures.iter().all(|failure| failure.diagnostics.is_rejected()) => {
                 ("the TLS or SASL handshake with ZooKeeper failed", each(), true)
             }
-            (Some(Error::AuthFailed), _) => return Some(Outage::auth_failed()),
             (Some(error), _) => ("cannot use ZooKeeper", error.to_string(), false),
             (None, Some(why)) => {
-                ("no ZooKeeper server answers, and not every name can be resolved", why.clone(), false)
+                ("no ZooKeeper server answers, and not every name can be resolved", format!("{why}, {}", each()), false)
             }
             (None, None) => ("no ZooKeeper server answers", each(), false),
         };
@@ -196,6 +232,6 @@ impl Search {
 
 impl Outage {
     pub(super) fn auth_failed() -> Self {
-        Self { problem: AUTH_FAILED, details: "check user:password in the address".to_owned(), is_rejection: true }
+        Self { problem: AUTH_FAILED, details: AUTH_REMEDY.to_owned(), is_rejection: true }
     }
 }

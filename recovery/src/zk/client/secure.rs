@@ -14,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acl, Acls, Client, CreateMode, Error, Permission};
 
 use super::config::Config;
-use super::diagnostics::AUTH_FAILED;
 use super::search::Ensemble;
 use super::security::Security;
 use crate::format::path::{self, GROUPS, NODES};
@@ -50,7 +49,7 @@ pub enum SecureError {
     Previous(#[from] SecurityError),
     /// There are no current credentials.
     #[error(
-        "no credentials to secure the cluster with; pass a file with --zk-credentials, or put them in the address"
+        "no credentials to secure the cluster with; pass --zk-credentials or --zk-kerberos, or put them in the address"
     )]
     NoCredentials,
     /// There is no cluster at the address.
@@ -137,7 +136,7 @@ async fn open(address: &Address, security: &Security) -> Result<Client, SecureEr
                 Ok(opened) => return Some(opened.client),
                 Err(outage) => outage,
             };
-            cause = if outage.problem == AUTH_FAILED { AUTH_FAILED.to_owned() } else { outage.details };
+            cause = format!("{}: {}", outage.problem, outage.details);
             if outage.is_rejection {
                 return None;
             }

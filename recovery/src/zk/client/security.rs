@@ -7,6 +7,7 @@ use bequest_security::{ClientTls, FileStatus, Reloading, SecurityError};
 use tokio::sync::watch;
 
 use super::credentials::Identities;
+use super::kerberos::{check_service, KerberosError};
 use crate::zk::address::{Address, Server};
 
 static TABLE: Mutex<Table> = Mutex::new(Table { by_server: Vec::new(), default: Security::new() });
@@ -24,12 +25,13 @@ struct Table {
 pub struct Security {
     tls: Option<ClientTls>,
     credentials: Option<Reloading<Identities>>,
+    kerberos: Option<Arc<str>>,
 }
 
 impl Security {
     /// Returns settings for plaintext without credentials.
     pub const fn new() -> Self {
-        Self { tls: None, credentials: None }
+        Self { tls: None, credentials: None, kerberos: None }
     }
 
     /// Uses TLS. Each server's certificate must name the host as it is written in the address.
@@ -51,6 +53,19 @@ impl Security {
         let credentials =
             Reloading::start("ZooKeeper credentials", paths, move |files| files.parse(&path, Identities::parse))?;
         Ok(Self { credentials: Some(credentials), ..self })
+    }
+
+    /// Authenticates with Kerberos, and makes new znodes private to the client's principal.
+    ///
+    /// `service` is the servers' service name, usually `zookeeper`, or their principal, in which `_HOST` stands for each
+    /// server's host. The system's GSSAPI library finds the ticket cache (`KRB5CCNAME`) and the keytab
+    /// (`KRB5_CLIENT_KTNAME`), so a process has one principal. A credentials file may add only `digest` lines.
+    ///
+    /// # Errors
+    /// If `service` is malformed, or the Cargo feature `kerberos` is off.
+    pub fn with_kerberos(self, service: &str) -> Result<Self, KerberosError> {
+        check_service(service)?;
+        Ok(Self { kerberos: Some(service.into()), ..self })
     }
 
     /// Applies these settings to every address that shares a server with `address`, whatever its path.
@@ -87,9 +102,14 @@ impl Security {
         registered.map_or(&table.default, |(_, security)| security).clone()
     }
 
-    /// Returns whether sessions with these settings have credentials, from a file or from `address`.
+    /// Returns whether sessions with these settings have credentials, from a file, Kerberos or `address`.
     pub fn has_credentials(&self, address: &Address) -> bool {
-        self.credentials.is_some() || address.credentials.is_some()
+        self.credentials.is_some() || self.kerberos.is_some() || address.credentials.is_some()
+    }
+
+    #[cfg(feature = "kerberos")]
+    pub(super) fn kerberos_service(&self) -> Option<Arc<str>> {
+        self.kerberos.clone()
     }
 
     /// The current identities, including the one in the address.

@@ -1,6 +1,7 @@
 //! One session: what is outstanding on it, and what it is told.
 
 use super::diagnostics::Diagnostics;
+use super::refusals::Refusals;
 use super::request::{carry, chroot_bytes, frame_bytes, poll_guarded, read_together, Answer};
 use super::siblings::Siblings;
 use super::ticket::Ticket;
@@ -31,6 +32,7 @@ struct Flight {
 
 type Answering = dyn Future<Output = Answer> + Send;
 
+#[allow(clippy::large_enum_variant)] // A box would cost every request an allocation.
 enum State {
     Pending(Pin<Box<Answering>>),
     Ready(Answer),
@@ -85,6 +87,7 @@ pub(super) struct Outstanding {
     client: Arc<Client>,
     acls: Acls<'static>,
     diagnostics: Diagnostics,
+    refusals: Refusals,
     flights: VecDeque<Flight>,
     /// Flights with a bundle.
     shared: usize,
@@ -95,9 +98,9 @@ pub(super) struct Outstanding {
 }
 
 impl Outstanding {
-    pub(super) fn new(client: Arc<Client>, acls: Acls<'static>, diagnostics: Diagnostics) -> Self {
+    pub(super) fn new(client: Arc<Client>, acls: Acls<'static>, diagnostics: Diagnostics, refusals: Refusals) -> Self {
         let (siblings, watches) = (Siblings::default(), Watches::default());
-        Self { client, acls, diagnostics, flights: VecDeque::new(), shared: 0, weight: 0, siblings, watches }
+        Self { client, acls, diagnostics, refusals, flights: VecDeque::new(), shared: 0, weight: 0, siblings, watches }
     }
 
     /// How much of the window is taken.
@@ -188,11 +191,16 @@ impl Outstanding {
     /// Removes the oldest request. If it was lost with its connection, replaces the library's error with the cause.
     fn pop_oldest(&mut self) -> Option<Flight> {
         let mut oldest = self.flights.pop_front()?;
-        if let State::Ready(Answer { connection_lost: true, outcome: Outcome::Unknown(cause), .. }) = &mut oldest.state
-        {
-            let largest =
-                self.flights.iter().map(|flight| flight.transaction_bytes).fold(oldest.transaction_bytes, Ord::max);
-            *cause = self.diagnostics.request_failure(cause, largest.unwrap_or(0));
+        let State::Ready(answer) = &mut oldest.state else { return Some(oldest) };
+        let bytes = oldest.transaction_bytes.unwrap_or(0);
+        let mut largest = bytes;
+        if let Answer { connection_lost: true, outcome: Outcome::Unknown(cause), .. } = answer {
+            largest = self.flights.iter().filter_map(|flight| flight.transaction_bytes).fold(bytes, Ord::max);
+            *cause = self.diagnostics.request_failure(cause, largest);
+        }
+        // A lost connection is attributed to its largest request.
+        if bytes == largest {
+            self.refusals.observe(answer, bytes, self.diagnostics.server(), self.client.path());
         }
         Some(oldest)
     }

@@ -22,6 +22,13 @@ pub(super) struct Target {
     pub(super) host: String,
 }
 
+impl Target {
+    /// Whether this is `server` or one of its resolved addresses.
+    pub(super) fn belongs_to(&self, server: &Server) -> bool {
+        self.host == server.host && self.address.ends_with(&format!(":{}", server.port))
+    }
+}
+
 impl From<&Server> for Target {
     fn from(server: &Server) -> Self {
         Self { address: server.to_string(), host: server.host.clone() }

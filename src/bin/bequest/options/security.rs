@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure, Result};
+use anyhow::{bail, ensure, Context, Result};
+use bequest::endpoint::clean;
 use bequest::security::{ClientCredentials, ClientPort, ClientTls, PeerTls, ServerTls, Tokens, ZooKeeperSecurity};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::Args;
@@ -30,6 +31,10 @@ pub(crate) struct ZooKeeperOptions {
     #[arg(long, global = true, value_name = "FILE", value_parser = file(), help_heading = ZOOKEEPER)]
     #[arg(env = "BEQUEST_ZK_CREDENTIALS")]
     zk_credentials: Option<PathBuf>,
+    /// Authenticate with Kerberos to this service, usually `zookeeper`, or to a principal like `zk/_HOST@REALM`. Uses the
+    /// ticket cache, or the keytab in KRB5_CLIENT_KTNAME. Needs a build with the feature `kerberos`.
+    #[arg(long, global = true, value_name = "SERVICE", env = "BEQUEST_ZK_KERBEROS", help_heading = ZOOKEEPER)]
+    zk_kerberos: Option<String>,
 }
 
 /// The two ports of `serve`.
@@ -95,6 +100,9 @@ impl ZooKeeperOptions {
         }
         if let Some(path) = &self.zk_credentials {
             security = security.with_credentials_file(path)?;
+        }
+        if let Some(service) = &self.zk_kerberos {
+            security = security.with_kerberos(clean(service)).context("--zk-kerberos")?;
         }
         Ok(security)
     }

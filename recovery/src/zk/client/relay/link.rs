@@ -8,6 +8,7 @@ use bequest_security::ClientTls;
 use futures::future::BoxFuture;
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt};
 
+use super::super::diagnostics::Diagnostics;
 use super::super::transport::{self, explain, send, Reader, Target, Writer};
 use super::frame::{self, PREFIX};
 use super::listener::Verified;
@@ -25,6 +26,9 @@ const TIMEOUT_OFFSET: usize = 4;
 pub(in super::super) struct Upstream {
     pub(in super::super) tls: Option<ClientTls>,
     pub(in super::super) sasl: Option<Credentials>,
+    /// The servers' service name or principal.
+    #[cfg(feature = "kerberos")]
+    pub(in super::super) kerberos: Option<std::sync::Arc<str>>,
 }
 
 /// Why a link ended.
@@ -46,8 +50,29 @@ pub(super) struct Link {
 
 impl Link {
     /// Dials the server and relays the handshake. The client library applies the timeout.
-    pub(super) async fn open(verified: Verified, server: &Target, upstream: Upstream) -> io::Result<Self> {
+    pub(super) async fn open(
+        verified: Verified,
+        server: &Target,
+        upstream: Upstream,
+        diagnostics: &Diagnostics,
+    ) -> io::Result<Self> {
         let Verified { stream: mut client, connect_request, token_reply } = verified;
+        // The ticket comes first, so that a failing KDC costs the ensemble no sessions.
+        #[cfg(feature = "kerberos")]
+        let kerberos = match &upstream.kerberos {
+            Some(_) if upstream.sasl.is_some() => {
+                return Err(transport::rejected(
+                    "Kerberos authentication failed: a session has only one SASL identity; remove the `sasl` line \
+                     from the credentials file",
+                ));
+            }
+            Some(service) => {
+                diagnostics.awaiting_ticket();
+                Some(super::gssapi::Handshake::start(service, &server.host).await?)
+            }
+            None => None,
+        };
+        diagnostics.dialling();
         let (mut reader, mut writer) = transport::dial(server, upstream.tls.as_ref()).await?;
         client.set_nodelay(true)?;
         send(&mut writer, &connect_request).await?;
@@ -56,6 +81,10 @@ impl Link {
         // The server closes the connection of an expired session.
         if let Some(credentials) = upstream.sasl.filter(|_| timeout_ms > 0) {
             sasl::authenticate(&mut reader, &mut writer, credentials).await?;
+        }
+        #[cfg(feature = "kerberos")]
+        if let Some(handshake) = kerberos.filter(|_| timeout_ms > 0) {
+            handshake.finish(&mut reader, &mut writer).await?;
         }
         client.write_all(&[response, token_reply].concat()).await?;
         Ok(Self {

@@ -39,17 +39,24 @@ pub(super) async fn authenticate(reader: &mut Reader, writer: &mut Writer, crede
     let mut session = SASLClient::new(config).start_suggested(&[mechanism]).map_err(|error| failed(&error))?;
     let mut token = Vec::new();
     loop {
-        let length = i32::try_from(token.len()).map_err(|error| failed(&error))?;
-        let header = [length + 12, XID, OPCODE, length].map(i32::to_be_bytes).concat();
-        send(writer, &[header, std::mem::take(&mut token)].concat()).await?;
-        let reply = frame::read_handshake(reader).await?;
-        // A server without SASL, or with `allowSaslFailedClients`, answers with no error and no token.
-        let challenge = reply.get(PREFIX + TOKEN_OFFSET..).unwrap_or_default();
-        if frame::field(&reply, ERROR_OFFSET)? != [0; 4] || challenge.is_empty() {
-            return Err(failed(&"check the password, and the server's JAAS configuration"));
-        }
-        if let State::Finished(_) = session.step(Some(challenge), &mut token).map_err(|error| failed(&error))? {
+        let reply = exchange(reader, writer, &std::mem::take(&mut token)).await?;
+        let Some(challenge) = reply.filter(|challenge| !challenge.is_empty()) else {
+            return Err(failed(&"check the password, and the server's JAAS configuration, which may require Kerberos"));
+        };
+        if let State::Finished(_) = session.step(Some(&challenge), &mut token).map_err(|error| failed(&error))? {
             return Ok(());
         }
     }
+}
+
+/// Sends a token of any mechanism. Returns the server's token, or `None` if it reports an error.
+///
+/// A server without SASL, or with `allowSaslFailedClients`, fails with no error and an empty token.
+pub(super) async fn exchange(reader: &mut Reader, writer: &mut Writer, token: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    let length = i32::try_from(token.len()).map_err(io::Error::other)?;
+    let header = [length + 12, XID, OPCODE, length].map(i32::to_be_bytes);
+    send(writer, &[header.as_flattened(), token].concat()).await?;
+    let reply = frame::read_handshake(reader).await?;
+    let challenge = reply.get(PREFIX + TOKEN_OFFSET..).unwrap_or_default();
+    Ok((frame::field(&reply, ERROR_OFFSET)? == [0; 4]).then(|| challenge.to_vec()))
 }

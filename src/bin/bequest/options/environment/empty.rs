@@ -10,12 +10,13 @@ use clap::{ArgMatches, Command, Error};
 use super::{innermost, variable};
 
 /// Each security option by its ID, and what happens without it.
-const OPTIONS: [(&[&str], &str); 9] = [
+const OPTIONS: [(&[&str], &str); 10] = [
     (&["http_tokens"], "the client port accepts no token"),
     (&["http_client_ca"], "the client port accepts no client certificate"),
     (&["http_cert", "http_key"], "the client port is not encrypted"),
     (&["peer_cert", "peer_key", "peer_ca"], "peers are not authenticated"),
     (&["zk_credentials", "previous_credentials"], "no credentials are read from a file"),
+    (&["zk_kerberos"], "Kerberos is used only if ZooKeeper requires it"),
     (&["zk_ca"], "connections to ZooKeeper are not encrypted"),
     (&["cacert"], "connections to the nodes are not encrypted"),
     (&["zk_cert", "zk_key", "cert", "key"], "no client certificate is presented"),
@@ -37,18 +38,19 @@ pub(super) fn check(root: &Command, matches: &ArgMatches) -> Result<Vec<String>,
     for arg in command.get_arguments().chain(root.get_arguments()) {
         let id = arg.get_id().as_str();
         let Some(effect) = effect_of_omitting(id) else { continue };
+        let kind = if id == "zk_kerberos" { "a service name" } else { "a file" };
         let empty_variable = variable(arg).filter(|name| std::env::var_os(name).is_some_and(|value| is_empty(&value)));
         match (value(matches, id), empty_variable) {
             (Some(value), _) if is_empty(value) => {
-                return refuse(format!("--{} is empty; pass a file, or omit the flag", id.replace('_', "-")));
+                return refuse(format!("--{} is empty; pass {kind}, or omit the flag", id.replace('_', "-")));
             }
             (None, Some(name)) => match exposure(subcommand, id, matches) {
                 Some(exposure) => {
                     return refuse(format!(
-                        "{name} is empty, so {exposure}; set it to a file, or unset it to accept that"
+                        "{name} is empty, so {exposure}; set it to {kind}, or unset it to accept that"
                     ));
                 }
-                None => warnings.push(format!("{name} is empty, so {effect}; set it to a file, or unset it")),
+                None => warnings.push(format!("{name} is empty, so {effect}; set it to {kind}, or unset it")),
             },
             _ => {}
         }
@@ -65,8 +67,9 @@ fn exposure(subcommand: &str, id: &str, matches: &ArgMatches) -> Option<&'static
             Some("anyone who reaches the client port could read and write")
         }
         "peer_cert" | "peer_key" | "peer_ca" => Some("anyone who reaches the peer port could change the data"),
-        "zk_credentials" if ["init", "serve", "restore"].contains(&subcommand) => {
-            address()?.credentials.is_none().then_some("anyone who reaches ZooKeeper could change new znodes")
+        "zk_credentials" | "zk_kerberos" if ["init", "serve", "restore"].contains(&subcommand) => {
+            let is_anonymous = lacks("zk_credentials") && lacks("zk_kerberos") && address()?.credentials.is_none();
+            is_anonymous.then_some("anyone who reaches ZooKeeper could change new znodes")
         }
         _ => None,
     }

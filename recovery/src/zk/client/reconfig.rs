@@ -1,0 +1,147 @@
+//! Follows changes of the ensemble's membership, and warns when the configured address is out of date.
+//!
+//! An address may use other names, a subset of the servers or a proxy, so differing from the member list means nothing.
+//! Members are dialled only after a change, and a configured server is judged by the ID of a session opened on it.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::sleep;
+use zookeeper_client::Client;
+
+use super::search::Ensemble;
+use super::transport::Target;
+use crate::zk::address::{Address, Members, Server};
+
+/// Lets the election after a change finish, and a short command end without extra sessions.
+const REVIEW_DELAY: Duration = Duration::from_secs(1);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// What the sessions of one client have learned about the ensemble.
+#[derive(Default)]
+pub(super) struct Learned {
+    members: Members,
+    has_changed: bool,
+    /// Whether a server may have left, without which no address is out of date.
+    is_suspect: bool,
+    needs_review: bool,
+    /// Configured servers that no longer lead to a member.
+    outdated: Vec<Server>,
+}
+
+impl Learned {
+    /// The servers to try once all configured ones have failed.
+    pub(super) fn fallback(&self) -> Vec<Target> {
+        self.members.addresses().filter(|_| self.has_changed).map(Target::from).collect()
+    }
+
+    pub(super) fn is_outdated(&self, target: &Target) -> bool {
+        self.outdated.iter().any(|server| target.belongs_to(server))
+    }
+
+    /// Takes the list that was read from the server with the ID `source`.
+    fn update(&mut self, members: Members, source: u8, configured: &[Server]) {
+        if members.servers.is_empty() {
+            return;
+        }
+        if self.members.servers.is_empty() {
+            // The process may have started halfway through a replacement. A removed server serves until it is stopped.
+            let listed = configured.iter().filter_map(|server| members.id_of(server)).count();
+            let is_partly_listed = (1..configured.len()).contains(&listed);
+            self.has_changed = members.is_reconfigured && !members.servers.contains_key(&source);
+            self.is_suspect = self.has_changed || (members.is_reconfigured && is_partly_listed);
+            self.needs_review = self.is_suspect;
+        } else if members.has_server_not_in(&self.members) || self.members.has_server_not_in(&members) {
+            self.has_changed = true;
+            self.is_suspect |= self.members.has_server_not_in(&members);
+            self.needs_review = self.is_suspect;
+        }
+        self.members = members;
+    }
+}
+
+/// Watches the member list on a session until the future is dropped. The first read is sent before this returns.
+pub(super) fn follow(ensemble: Ensemble, client: Arc<Client>) -> impl Future<Output = ()> + Send {
+    let (mut read, mut states) = (client.get_and_watch_config(), client.state_watcher());
+    states.state();
+    async move {
+        let configured = &ensemble.address().servers;
+        let Some(known) = configured.first() else { return };
+        loop {
+            let changed = async {
+                let Ok((text, _, watcher)) = read.await else { return sleep(RETRY_DELAY).await };
+                let members = Members::parse(&String::from_utf8_lossy(&text), known, ensemble.uses_tls());
+                ensemble.learned().update(members, server_id(&client), configured);
+                tokio::select! {
+                    _ = watcher.changed() => {}
+                    () = keep_reviewing(&ensemble) => {}
+                }
+            };
+            tokio::select! {
+                () = changed => {}
+                // The znode has no real zxid, so a restored watch can miss a change.
+                _ = states.changed() => {}
+            }
+            read = client.get_and_watch_config();
+        }
+    }
+}
+
+async fn keep_reviewing(ensemble: &Ensemble) {
+    sleep(REVIEW_DELAY).await;
+    let mut is_due = ensemble.learned().needs_review;
+    loop {
+        if is_due {
+            review(ensemble).await;
+        }
+        sleep(REVIEW_INTERVAL).await;
+        is_due = !ensemble.learned().outdated.is_empty();
+    }
+}
+
+async fn review(ensemble: &Ensemble) {
+    let (address, members) = (ensemble.address(), ensemble.learned().members.clone());
+    let outdated = find_outdated(ensemble, &members).await;
+    if !outdated.is_empty() {
+        let list = |servers| Address { servers, ..address.clone() }.servers();
+        tracing::warn!(
+            "the ZooKeeper address is out of date, because the ensemble was reconfigured: address={address} \
+             outdated={} current={}; put the current servers in --zk or BEQUEST_ZK before the next restart",
+            list(outdated.clone()),
+            list(members.addresses().cloned().collect()),
+        );
+    }
+    let mut learned = ensemble.learned();
+    learned.has_changed |= !outdated.is_empty();
+    (learned.outdated, learned.needs_review) = (outdated, false);
+}
+
+/// Returns the configured servers that lead to no member, unless the others lead to every member.
+async fn find_outdated(ensemble: &Ensemble, members: &Members) -> Vec<Server> {
+    let targets = ensemble.look_up().await.targets;
+    let sessions = join_all(targets.into_iter().map(|target| ensemble.open(target))).await;
+    let (mut outdated, mut unreached) = (Vec::new(), members.servers.clone());
+    for server in &ensemble.address().servers {
+        let own = sessions.iter().flatten().filter(|opened| opened.server.belongs_to(server));
+        let mut ids: Vec<u8> = own.map(|opened| server_id(&opened.client)).collect();
+        if ids.is_empty() {
+            // A member may simply be down.
+            ids.extend(members.id_of(server));
+        }
+        unreached.retain(|id, _| !ids.contains(id));
+        if !ids.iter().any(|id| members.servers.contains_key(id)) {
+            outdated.push(server.clone());
+        }
+    }
+    if unreached.is_empty() {
+        outdated.clear();
+    }
+    outdated
+}
+
+fn server_id(client: &Client) -> u8 {
+    client.session_id().0.to_be_bytes()[0]
+}
