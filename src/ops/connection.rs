@@ -1,5 +1,6 @@
 //! A ZooKeeper session outside any node: for administration, diagnosis and leader detection.
 
+use std::future::Future;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,8 @@ use crate::security::Credentials;
 
 /// How long to wait while ZooKeeper does not answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+/// The same while authentication fails, which needs an operator.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Reconnects by itself, and replaces an expired session.
@@ -43,6 +46,8 @@ struct State {
     /// The latest causes, for [`AdminError::NoAnswer`].
     connection_failure: Option<String>,
     request_failure: Option<String>,
+    /// Since when authentication has been failing.
+    rejected_since: Option<Instant>,
 }
 
 impl State {
@@ -52,11 +57,13 @@ impl State {
             KeeperEvent::Connected { session, timeout_ms, .. } => {
                 self.session = session.0;
                 self.granted_timeout = Some(Duration::from_millis(timeout_ms));
-                self.connection_failure = None;
+                (self.connection_failure, self.rejected_since) = (None, None);
             }
             KeeperEvent::Disconnected { .. } | KeeperEvent::Expired { .. } => self.disconnects += 1,
             KeeperEvent::Changed { .. } => {}
             KeeperEvent::Trouble(cause) => {
+                let since = self.rejected_since.unwrap_or_else(Instant::now);
+                self.rejected_since = cause.contains("authentication failed").then_some(since);
                 self.connection_failure = Some(cause);
                 return false;
             }
@@ -171,6 +178,22 @@ impl Connection {
         }
     }
 
+    /// Runs `work` for at most `limit`, and gives up early if authentication keeps failing.
+    pub(super) async fn timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Result<T, AdminError> {
+        let rejected = async {
+            // Keeps a caller that retries at once from spinning.
+            runtime::sleep(RETRY_DELAY).await;
+            while lock(&self.state).rejected_since.is_none_or(|since| since.elapsed() < REJECTION_TIMEOUT) {
+                runtime::sleep(RETRY_DELAY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = runtime::timeout(limit, work) => result.map_err(|_| self.no_answer()),
+            () = rejected => Err(self.no_answer()),
+        }
+    }
+
     pub(super) fn no_answer(&self) -> AdminError {
         let State { connection_failure, request_failure, .. } = &*lock(&self.state);
         let last = connection_failure.as_deref().or(request_failure.as_deref()).unwrap_or("timed out").to_owned();
@@ -205,9 +228,9 @@ impl Transport for Operation<'_> {
                 *path = connection.path(path);
             }
         }
-        let deadline = Instant::now() + *lock(&self.time_left);
-        let outcome =
-            runtime::timeout_at(deadline, connection.send(request)).await.map_err(|_| connection.no_answer())?;
+        let limit = *lock(&self.time_left);
+        let deadline = Instant::now() + limit;
+        let outcome = connection.timeout(limit, connection.send(request)).await?;
         if matches!(outcome, Outcome::Unknown(_)) {
             *lock(&self.time_left) = deadline.saturating_duration_since(Instant::now());
         }
