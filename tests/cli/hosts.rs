@@ -11,6 +11,7 @@ use crate::command::check;
 use host::Host;
 
 const GUIDE: &str = include_str!("../../docs/guides/three-hosts.md");
+const UPGRADING: &str = include_str!("../../docs/guides/upgrading.md");
 const SETTINGS: &str = include_str!("../../examples/bequest.env");
 
 /// Writes to the nodes in turn until the file `stop` exists, and appends each acknowledged key to `acknowledged`.
@@ -26,9 +27,10 @@ fn zk() -> &'static str {
     SETTINGS.lines().find_map(|line| line.strip_prefix("BEQUEST_ZK=")).expect("an address")
 }
 
-/// Returns the shell blocks under a heading of the guide.
+/// Returns the shell blocks under a heading of either guide.
 fn blocks<const COUNT: usize>(heading: &str) -> [&'static str; COUNT] {
-    let section = GUIDE.split("\n## ").find(|section| section.lines().next() == Some(heading)).expect(heading);
+    let mut sections = GUIDE.split("\n## ").chain(UPGRADING.split("\n## "));
+    let section = sections.find(|section| section.lines().next() == Some(heading)).expect(heading);
     let blocks: Vec<_> = section.split("```").filter_map(|block| block.strip_prefix("sh\n")).collect();
     blocks.try_into().expect("the test runs every block of the section")
 }
@@ -41,11 +43,20 @@ async fn follow(heading: &str, hosts: &[Host]) {
 async fn install_zookeeper(hosts: &[Host]) {
     follow("Install ZooKeeper", hosts).await;
     // The only change to the shipped settings: a busy test machine pauses for longer than they allow.
-    join_all(hosts.iter().map(|host| host.run("sed -i 's/^syncLimit=.*/syncLimit=20/' /etc/zookeeper/zoo.cfg"))).await;
+    let tolerate = "sed -i 's/^silenceLimit=.*/silenceLimit=20/' /etc/zookeeper/zoo.cfg";
+    join_all(hosts.iter().map(|host| host.run(tolerate))).await;
 }
 
-async fn start_ensemble(hosts: &[Host]) {
+/// Compiles the launcher once, as for hosts without a JDK. A host that is replaced later runs the unit unchanged.
+async fn start_ensemble(clients: &Clients, hosts: &[Host]) {
     install_zookeeper(hosts).await;
+    let classes = clients.0.shared_dir().join("classes").display().to_string();
+    clients.0.run(&format!("javac -cp '/opt/zookeeper/lib/*' -d {classes} examples/FastFailover.java")).await;
+    let install = format!(
+        "cp -rT {classes} /opt/zookeeper/conf
+        sed -i 's|/etc/zookeeper/FastFailover.java|FastFailover|' /etc/systemd/system/zookeeper.service"
+    );
+    join_all(hosts.iter().map(|host| host.run(&install))).await;
     follow("Start a new ensemble", hosts).await;
 }
 
@@ -90,7 +101,7 @@ async fn install() -> Option<(Clients, Vec<Host>, Process)> {
     }
     let clients = Clients(Host::switch().await);
     let hosts = join_all([1, 2, 3].map(|number| Host::on(&clients.0, number))).await;
-    start_ensemble(&hosts).await;
+    start_ensemble(&clients, &hosts).await;
     follow("Create the group", &hosts[..1]).await;
     follow("Install the nodes", &hosts[1..]).await;
     let report = clients.check_the_cluster().await;
@@ -141,11 +152,78 @@ async fn the_cluster_recovers_from_the_loss_of_two_hosts() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "restarts every ZooKeeper server three times"]
 async fn slow_timers_are_shortened_without_losing_a_write() {
+    add_the_launcher("tickTime=2000 syncLimit=20", "Shorten the timers of an existing ensemble").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "restarts every ZooKeeper server three times"]
+async fn the_files_of_earlier_releases_are_upgraded_without_losing_a_write() {
+    add_the_launcher("tickTime=100 syncLimit=5", "ZooKeeper files").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "restarts two ZooKeeper servers twice"]
+async fn the_replacement_of_either_disk_loses_no_write() {
     let Some((clients, hosts, _writer)) = install().await else { return };
-    let slow = "sed -i 's/^tickTime=.*/tickTime=2000/' /etc/zookeeper/zoo.cfg; systemctl restart zookeeper";
-    join_all(hosts.iter().map(|host| host.run(slow))).await;
+    for (host, disk) in hosts.chunks(1).zip(["log", "data"]) {
+        host[0].run(&format!("systemctl stop zookeeper; rm -r /var/lib/zookeeper/{disk}/*")).await;
+        // Repeating the installation must not let the server vote with one disk.
+        install_zookeeper(host).await;
+        host[0].run("systemctl start zookeeper").await;
+        host[0].wait_for("grep 'Replace a disk' $JOURNAL && ! systemctl is-active zookeeper").await;
+        clients.wait_for_writes().await;
+        follow("Replace a disk", host).await;
+        clients.check_the_cluster().await;
+    }
+    clients.0.unplug(&hosts[2]).await;
+    hosts[1].run("systemctl stop bequest; rm -r /var/lib/bequest/*; systemctl start bequest").await;
+    clients.wait_for_writes().await;
+    clients.assert_no_write_is_lost(2).await;
+}
+
+#[tokio::test]
+async fn the_guides_shorten_no_timeout_of_another_tenant() {
+    let (shorten, upgrade) = ("Shorten the timers of an existing ensemble", "ZooKeeper files");
+    for (heading, before, after) in [
+        (
+            shorten,
+            "tickTime=2000\ninitLimit=300\nsyncLimit=10\nleader.other=1\nmaxSessionTimeout=120000",
+            "tickTime=100 initLimit=6000 syncLimit=200 minSessionTimeout=4000 maxSessionTimeout=120000 leader.other=1",
+        ),
+        (
+            shorten,
+            "tickTime=1\n tickTime = 4510\r\n#tickTime=2\nsyncLimit: 3\nmaxSessionTimeout=-1\n",
+            "syncLimit=136 maxSessionTimeout=90200",
+        ),
+        (shorten, "connectToLearnerMasterLimit=2\n", "connectToLearnerMasterLimit=60 maxSessionTimeout=60000"),
+        (upgrade, "tickTime=2000\nsyncLimit=5", "syncLimit=5 datadir.autocreate=false"),
+        (upgrade, "tickTime=100\nsyncLimit=50\n", "syncLimit=50"),
+        (upgrade, "tickTime=100\nsyncLimit=5\n", "syncLimit=40 txnLogSizeLimitInKb=32768 preAllocSize=4096"),
+    ] {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, before).expect("a writable file");
+        let [block] = blocks(heading);
+        let script = block.replace("/etc/zookeeper/zoo.cfg", "$0").replace("systemctl", ":");
+        let bash = Process::builder("bash").dir(env!("CARGO_MANIFEST_DIR"));
+        // An operator may run the commands twice.
+        check(bash.args(["-ec", &script.repeat(2)]).arg(file.path()), 0, "").await;
+        let config = std::fs::read_to_string(&file).expect("a readable file");
+        assert!(after.split(' ').all(|setting| config.lines().any(|line| line == setting)), "{after}:\n{config}");
+    }
+}
+
+/// Starts from an unmodified ZooKeeper with `timers`. Follows `heading` on each server, and then adds the launcher.
+async fn add_the_launcher(timers: &str, heading: &str) {
+    let Some((clients, hosts, _writer)) = install().await else { return };
+    let before = format!(
+        "sed -Ei '/^(tickTime|syncLimit|datadir|txnLog|preAlloc)/d' /etc/zookeeper/zoo.cfg
+        printf '%s\\n' {timers} >> /etc/zookeeper/zoo.cfg
+        sed -i s/FastFailover/org.apache.zookeeper.server.quorum.QuorumPeerMain/ /etc/systemd/system/zookeeper.service
+        systemctl restart zookeeper"
+    );
+    join_all(hosts.iter().map(|host| host.run(&before))).await;
     assert_eq!(count(&clients.check_the_cluster().await, ["warning", "timers"]), 3);
-    for round in blocks::<2>("Shorten the timers of an existing ensemble") {
+    for [round] in [heading, "Timeouts"].map(blocks) {
         for host in &hosts {
             host.run(round).await;
             clients.check_the_cluster().await;
@@ -180,7 +258,7 @@ async fn lose_two_hosts(survivor: u8) {
     }
     let [back_up, restore] = blocks("Recover from the loss of two hosts");
     hosts[at(survivor)].run(back_up).await;
-    start_ensemble(&hosts).await;
+    start_ensemble(&clients, &hosts).await;
     hosts[at(survivor)].run(restore).await;
     follow("Install the nodes", &hosts[1..]).await;
     clients.check_the_cluster().await;
@@ -194,5 +272,5 @@ async fn the_zookeeper_unit_is_valid_and_agrees_with_the_guide() {
     let output = check(Process::builder("systemd-analyze").args(["verify", unit]), 0, "").await;
     assert!(!output.contains("zookeeper.service"), "{output}");
     assert!(GUIDE.contains(&format!("`{}`", zk())));
-    assert_eq!(GUIDE.matches("```sh\n").count(), 11, "a new block needs a test");
+    assert_eq!(GUIDE.matches("```sh\n").count(), 12, "a new block needs a test");
 }

@@ -3,6 +3,7 @@
 
 mod heap;
 mod store;
+mod timeouts;
 mod zoo_cfg;
 
 type TestResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;

@@ -70,6 +70,11 @@ impl Host {
         self.run(&format!("ip link set {} nomaster", host.port())).await;
     }
 
+    /// A directory that other hosts can read too.
+    pub(super) fn shared_dir(&self) -> &Path {
+        self.dir.path()
+    }
+
     fn journal(&self) -> PathBuf {
         self.dir.path().join("journal")
     }

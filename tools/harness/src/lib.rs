@@ -40,6 +40,7 @@ pub mod gateway;
 mod http;
 mod installation;
 pub mod kv;
+mod launcher;
 pub mod network;
 mod node;
 mod port;

@@ -1,5 +1,6 @@
 //! One ZooKeeper server as a child process.
 
+use crate::launcher::{self, Launcher};
 use crate::process::Process;
 use crate::{free_port, Error, Installation};
 use std::ffi::{OsStr, OsString};
@@ -23,7 +24,7 @@ const JVM_OPTIONS: [&str; 4] =
 /// A symbolic link to `examples/zoo.cfg`. Cargo packages the file's contents.
 const SHIPPED: &str = include_str!("../zoo.cfg");
 /// Prefixes of its lines that describe a host or its first start.
-const HOST_SETTINGS: [&str; 6] = ["server.", "clientPort", "dataDir", "dataLogDir", "db.autocreate", "4lw."];
+const HOST_SETTINGS: [&str; 5] = ["server.", "clientPort", "data", "db.autocreate", "4lw."];
 
 /// How to start a ZooKeeper server. See [`ZooKeeperServer::builder`].
 #[derive(Clone, Debug)]
@@ -39,6 +40,8 @@ pub struct ZooKeeperServerBuilder {
     settings: Vec<(String, String)>,
     prefix: Vec<OsString>,
     member: Option<u32>,
+    shipped: bool,
+    launcher: Option<bool>,
 }
 
 impl Default for ZooKeeperServerBuilder {
@@ -55,6 +58,8 @@ impl Default for ZooKeeperServerBuilder {
             settings: Vec::new(),
             prefix: Vec::new(),
             member: None,
+            shipped: false,
+            launcher: None,
         }
     }
 }
@@ -104,18 +109,48 @@ impl ZooKeeperServerBuilder {
 
     /// Uses the timers and limits of `examples/zoo.cfg`. They override [`Self::tick_ms`] and earlier settings.
     ///
-    /// An ensemble then holds an election whenever its leader stalls for half a second, and may never settle on an
-    /// overloaded host. Ordinary tests keep the default timers, or set [`Self::sync_limit_override`].
+    /// An ensemble also gets the [launcher](Self::launcher). It then holds an election whenever its leader stalls for
+    /// half a second. Ordinary tests keep the default timers, or set [`Self::sync_limit_override`].
     #[must_use]
-    pub fn shipped_settings(self) -> Self {
+    pub fn shipped_settings(mut self) -> Self {
+        self.shipped = true;
         let applies = |line: &&str| !line.starts_with('#') && !HOST_SETTINGS.iter().any(|key| line.starts_with(key));
         let settings = SHIPPED.lines().filter(applies).filter_map(|line| line.split_once('='));
         let ticks = Self::sync_limit_override();
-        let settings = settings.chain(ticks.as_deref().map(|ticks| ("syncLimit", ticks)));
+        let settings =
+            settings.chain(ticks.iter().flat_map(|ticks| ["syncLimit", "silenceLimit"].map(|key| (key, &**ticks))));
         settings.fold(self, |builder, (key, value)| builder.setting(key, value))
     }
 
-    /// The environment variable `ZOOKEEPER_SYNC_LIMIT`, which replaces `syncLimit` in [`Self::shipped_settings`].
+    /// Whether to start it with `examples/FastFailover.java`. Without a JDK, or on a ZooKeeper release that the launcher
+    /// refuses, it starts unmodified, which [`Self::describe_shipped_ensemble`] reports.
+    #[must_use]
+    pub fn launcher(mut self, enabled: bool) -> Self {
+        self.launcher = Some(enabled);
+        self
+    }
+
+    /// Says which files an ensemble with [`Self::shipped_settings`] runs, and the cost if the launcher is missing.
+    /// Compiles the launcher, so that no later start waits for that.
+    pub fn describe_shipped_ensemble(&self) -> String {
+        let launcher = match self.find_installation() {
+            _ if self.launcher == Some(false) => Err("turned off".to_owned()),
+            Ok(installation) => Launcher::of(&installation),
+            Err(error) => Err(error.to_string()),
+        };
+        let launcher = launcher.map_or_else(
+            |why| format!("without the launcher ({why}): detecting a silent ZooKeeper leader takes 4 s, not 0.5 s"),
+            |_| "and examples/FastFailover.java, as in the three-host guide".to_owned(),
+        );
+        let ticks = Self::sync_limit_override().map(|ticks| format!("; overridden by ZOOKEEPER_SYNC_LIMIT={ticks}"));
+        format!("ZooKeeper ensembles run examples/zoo.cfg {launcher}{}", ticks.unwrap_or_default())
+    }
+
+    fn find_installation(&self) -> Result<Installation, Error> {
+        self.installation.clone().map_or_else(|| Installation::find(self.home.as_deref()), Ok)
+    }
+
+    /// The variable `ZOOKEEPER_SYNC_LIMIT`, which replaces `syncLimit` and `silenceLimit` in [`Self::shipped_settings`].
     pub fn sync_limit_override() -> Option<String> {
         std::env::var("ZOOKEEPER_SYNC_LIMIT").ok().filter(|ticks| !ticks.is_empty())
     }
@@ -166,10 +201,7 @@ impl ZooKeeperServerBuilder {
     /// # Errors
     /// If Java or the jars are missing, or the folder cannot be written.
     pub fn prepare(self) -> Result<ZooKeeperServer, Error> {
-        let installation = match self.installation {
-            Some(installation) => installation,
-            None => Installation::find(self.home.as_deref())?,
-        };
+        let installation = self.find_installation()?;
         let (dir, temporary) = match self.dir {
             Some(dir) => (dir, None),
             None => {
@@ -196,6 +228,7 @@ impl ZooKeeperServerBuilder {
             data_dirs: [dir.join("data"), dir.join("transactions")],
             dir,
             member: self.member,
+            launcher: self.launcher.unwrap_or(self.shipped && self.member.is_some()),
             _temporary: temporary,
         };
         server.make_data_dirs()?;
@@ -244,6 +277,7 @@ pub struct ZooKeeperServer {
     dir: PathBuf,
     data_dirs: [PathBuf; 2],
     member: Option<u32>,
+    launcher: bool,
     _temporary: Option<TempDir>,
 }
 
@@ -308,13 +342,19 @@ impl ZooKeeperServer {
             return Ok(());
         }
         let name = self.member.map_or_else(|| "zookeeper".to_owned(), |id| format!("zookeeper-{id}"));
+        let (class_path, main) = if let Some(Ok(launcher)) = self.launcher.then(|| Launcher::of(&self.installation)) {
+            launcher.install(&self.dir)?;
+            (launcher::class_path(&self.installation), launcher::CLASS)
+        } else {
+            (self.installation.class_path().to_owned(), "org.apache.zookeeper.server.quorum.QuorumPeerMain")
+        };
         let command = Process::builder(self.installation.java())
             .name(name)
             .prefix(&self.prefix)
             .args(&self.jvm_options)
             .arg("-cp")
-            .arg(self.installation.class_path())
-            .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
+            .arg(class_path)
+            .arg(main)
             .arg(self.config_path())
             .dir(&self.dir)
             .log(self.dir.join("zookeeper.log"));

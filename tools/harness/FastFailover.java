@@ -1,0 +1,1 @@
+../../examples/FastFailover.java
