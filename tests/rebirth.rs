@@ -87,6 +87,20 @@ async fn nothing_is_lost_on_an_ensemble_that_loses_its_leader_or_a_site() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_demo_uses_the_launcher_or_says_what_it_loses_without_a_jdk() {
+    let no_compiler = "--limit-modules java.se,jdk.unsupported,jdk.management";
+    for (java_options, expected) in [("", "and examples/FastFailover.java"), (no_compiler, "needs a JDK")] {
+        let dir = tempfile::tempdir().expect("temporary folders can be made");
+        let demo = program().env("JDK_JAVA_OPTIONS", java_options).env("ZOOKEEPER_SYNC_LIMIT", "50").dir(dir.path());
+        let ran =
+            demo.args(["--cycles", "1", "--steps", "a", "--dir"]).arg(dir.path().join("data")).run(PATIENCE).await;
+        let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+        assert!(status.success() && output.contains(expected), "{status}:\n{output}");
+        assert_eq!(dir.path().join("data/zookeeper/1/FastFailover").exists(), java_options.is_empty());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_while_snapshots_are_made_and_the_log_is_trimmed() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let small = ["--wal-segments", "300", "--wal-bytes", "1048576", "--state-bytes", "2097152"];

@@ -129,7 +129,9 @@ async fn start_zookeeper(options: &Options, dir: &Path, seed: u64) -> Result<(Ke
     let builder =
         ZooKeeperServer::builder().home(options.zookeeper.clone()).shipped_settings().heap_mb(heap_mb(options));
     if options.ensemble > 1 {
+        let files = builder.describe_shipped_ensemble();
         let servers = Ensemble::builder(options.ensemble).server(builder).dir(dir.join("zookeeper")).start().await?;
+        println!("{files}");
         let url = format!("zk://{}/rebirth", servers.addresses());
         return Ok((Keeper::Ensemble { servers, killed: None }, url));
     }
