@@ -31,6 +31,9 @@ pub(crate) struct Common {
     /// Directory with ZooKeeper's jars. Defaults to ZOOKEEPER_HOME, then to Debian's package.
     #[arg(long, value_name = "DIR")]
     pub(crate) zookeeper: Option<PathBuf>,
+    /// Starts ZooKeeper ensembles without examples/FastFailover.java.
+    #[arg(long)]
+    pub(crate) no_launcher: bool,
     /// Directory for data and logs, on the disk to measure. Temporary by default.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,

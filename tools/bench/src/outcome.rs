@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use bequest_harness::report::Html;
-use bequest_harness::{data_folder, interruption, ZooKeeperServerBuilder};
+use bequest_harness::{data_folder, interruption};
 use serde_json::{json, Value};
 
 use crate::machine::Machine;
 use crate::options::Common;
 use crate::results::{told, Ratio};
+use crate::warm::keeper;
 
 /// What one measurement came to.
 #[derive(Debug)]
@@ -96,8 +97,8 @@ pub(crate) async fn told_of(
         ended = run(&dir, seed, &mut outcomes) => ended,
         () = interruption() => Err(anyhow::anyhow!("interrupted; all processes were stopped")),
     };
-    if let Some(ticks) = ZooKeeperServerBuilder::sync_limit_override() {
-        outcomes.iter_mut().for_each(|outcome| outcome.about.push(format!("zoo.cfg is overridden: syncLimit={ticks}")));
+    for outcome in &mut outcomes {
+        outcome.about.push(keeper(common).describe_shipped_ensemble());
     }
     // A rival may not have come to its best: no goal is met or missed by a part of the run.
     for outcome in outcomes.iter_mut().filter(|outcome| outcome.ended.is_err()) {

@@ -101,7 +101,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
     let quotas: Vec<_> =
         quotas.collect::<Result<_, _>>().map_err(anyhow::Error::msg).context("cannot apply --cpu-quota")?;
     let program = node_program(options.program.as_deref())?;
-    let ensemble = Ensemble::builder(3).server(keeper(options.common.zookeeper.clone()));
+    let ensemble = Ensemble::builder(3).server(keeper(&options.common));
     let ensemble = ensemble.dir(dir.join("zookeeper")).start().await?;
     warm_up(ensemble.servers(), &options.common).await?;
     let mut cluster = Cluster::new(&program, &format!("zk://{}/soak", ensemble.addresses()), dir)?;
@@ -122,7 +122,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
 
     let Options { bytes, in_flight, .. } = options;
     let mut about = vec![
-        "two nodes of `bequest serve` with its defaults; three ZooKeeper servers with examples/zoo.cfg".to_owned(),
+        "two nodes of `bequest serve` with its defaults; three ZooKeeper servers".to_owned(),
         format!(
             "{in_flight} puts of {bytes} bytes in flight over HTTP, on a state of {}",
             size_in_words(options.state)

@@ -3,7 +3,7 @@
 //! On the day it starts, its compilers take more of two cores than everything that is measured, for a minute or more.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,8 +17,14 @@ use crate::options::Common;
 
 /// ZooKeeper's heap: log, snapshots and everybody's znodes, without its collector being what is measured.
 const HEAP_MB: u32 = 4096;
-/// What servers run with in production, in place of what makes them start fast for tests.
-const JVM_OPTIONS: [&str; 3] = ["-XX:-UseSerialGC", "-XX:+UseG1GC", "-XX:TieredStopAtLevel=4"];
+/// The options of `examples/zookeeper.service`, in place of what makes them start fast for tests.
+const JVM_OPTIONS: [&str; 5] = [
+    "-XX:-UseSerialGC",
+    "-XX:+UseG1GC",
+    "-XX:MaxGCPauseMillis=50",
+    "-XX:+PerfDisableSharedMem",
+    "-XX:TieredStopAtLevel=4",
+];
 const FOLDER: &str = "/warm-up";
 const OPTIONS: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::anyone_all());
 const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -39,13 +45,18 @@ const LIMIT: Duration = Duration::from_secs(120);
 const COMPILERS: [&str; 2] = ["C1 CompilerThre", "C2 CompilerThre"];
 
 /// A ZooKeeper server as in production.
-pub(crate) fn keeper(home: Option<PathBuf>) -> ZooKeeperServerBuilder {
-    ZooKeeperServer::builder().home(home).heap_mb(HEAP_MB).jvm_opts(JVM_OPTIONS).shipped_settings()
+pub(crate) fn keeper(options: &Common) -> ZooKeeperServerBuilder {
+    let server = ZooKeeperServer::builder().home(options.zookeeper.clone()).heap_mb(HEAP_MB).jvm_opts(JVM_OPTIONS);
+    if options.no_launcher {
+        server.shipped_settings().launcher(false)
+    } else {
+        server.shipped_settings()
+    }
 }
 
 /// Starts one server as in production, with its data below `dir`, and warms it up.
 pub(crate) async fn start_warm(options: &Common, dir: &Path) -> Result<ZooKeeperServer> {
-    let server = keeper(options.zookeeper.clone()).dir(dir.join("zookeeper")).start().await?;
+    let server = keeper(options).dir(dir.join("zookeeper")).start().await?;
     warm_up(std::slice::from_ref(&server), options).await?;
     Ok(server)
 }

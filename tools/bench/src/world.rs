@@ -34,7 +34,7 @@ async fn start_keeper(
     authority: Option<&Authority>,
     dir: &Path,
 ) -> Result<(Ensemble, usize)> {
-    let builder = tls::zookeeper(authority, keeper(options.common.zookeeper.clone()), &[]);
+    let builder = tls::zookeeper(authority, keeper(&options.common), &[]);
     let ensemble = Ensemble::builder(servers).server(builder).dir(dir).start().await?;
     warm_up(ensemble.servers(), &options.common).await?;
     let leader = if servers == 1 { 0 } else { ensemble.wait_for_leader().await? };
@@ -189,7 +189,7 @@ async fn received(ensemble: &Ensemble) -> Result<u64> {
     Ok(sum)
 }
 
-/// Deletes what ZooKeeper would need only to start again, and purges once an hour: logs and snapshots but the newest.
+/// Deletes all but the newest snapshot and the logs that follow it. ZooKeeper itself purges only once an hour.
 pub(crate) fn forget(dir: &Path) {
     let files = std::fs::read_dir(dir.join("version-2")).into_iter().flatten().flatten();
     let mut by_kind: BTreeMap<String, Vec<(u64, PathBuf)>> = BTreeMap::new();
@@ -200,7 +200,9 @@ pub(crate) fn forget(dir: &Path) {
             by_kind.entry(kind.to_owned()).or_default().push((zxid, file.path()));
         }
     }
+    let snapshot = by_kind.get("snapshot").and_then(|files| files.iter().map(|(zxid, _)| *zxid).max());
     for mut files in by_kind.into_values() {
+        files.retain(|(zxid, _)| Some(*zxid) <= snapshot);
         files.sort_unstable();
         files.pop();
         // Left behind it takes room and nothing else.
@@ -213,17 +215,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_log_and_snapshot_stay_whatever_is_forgotten() {
+    fn the_newest_snapshot_and_its_logs_stay_whatever_is_forgotten() {
         let dir = tempfile::tempdir().expect("temporary folders can be made");
         let files = dir.path().join("version-2");
         std::fs::create_dir(&files).expect("made");
-        for name in ["log.1", "log.9", "log.1a", "snapshot.0", "snapshot.ff", "acceptedEpoch", "currentEpoch"] {
+        for name in
+            ["log.1", "log.9", "log.1a", "log.1ff", "snapshot.0", "snapshot.ff", "acceptedEpoch", "currentEpoch"]
+        {
             std::fs::write(files.join(name), "").expect("written");
         }
         forget(dir.path());
         let left = std::fs::read_dir(&files).expect("there").flatten();
         let mut left: Vec<String> = left.map(|file| file.file_name().to_string_lossy().into_owned()).collect();
         left.sort_unstable();
-        assert_eq!(left, ["acceptedEpoch", "currentEpoch", "log.1a", "snapshot.ff"]);
+        assert_eq!(left, ["acceptedEpoch", "currentEpoch", "log.1a", "log.1ff", "snapshot.ff"]);
     }
 }

@@ -178,6 +178,20 @@ async fn sites_are_apart_and_each_row_loses_the_leaders_that_it_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "a minute of lost sites; needs network namespaces and /dev/net/tun"]
+async fn sites_are_filled_first_and_run_with_or_without_the_launcher() {
+    let program = node_program();
+    let usual =
+        ["sites", "--rows=latency-near,leader-site-near", "--only=bequest,etcd", "--fill=8MiB", "--program", &program];
+    let (output, _) = bench(&[&usual[..], &["--overwrite", "--no-launcher"]].concat()).await;
+    assert!(output.contains("without the launcher") && output.contains("ZooKeeper held"), "{output}");
+    let (output, json) = bench(&[&usual[..], &["--snapshot-store"]].concat()).await;
+    assert!(output.contains("FastFailover.java") && output.matches("wrote 8 MiB").count() == 2, "{output}");
+    assert!(json["measurements"][1]["figures"]["put_ms"][0].as_f64() > Some(8.0), "the delay is not back: {json}");
+    assert_eq!(json["measurements"][2]["figures"]["failovers"][0], 1.0, "{json}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn several_groups_serve_again_after_a_death_and_write_nothing_while_idle() {
     let (_, json) = bench(&["all", "--only", "groups"]).await;
     for (at, groups) in [1, 10].into_iter().enumerate() {

@@ -83,7 +83,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
     let settings = peer::settings(READ_BYTES);
     let etcd = Etcd::builder(SERVERS as usize, dir.join("etcd")).program(options.etcd.clone());
     let etcd = etcd.args(settings.clone()).start().await?;
-    let ensemble = Ensemble::builder(SERVERS).server(keeper(options.common.zookeeper.clone()));
+    let ensemble = Ensemble::builder(SERVERS).server(keeper(&options.common));
     let ensemble = ensemble.dir(dir.join("zookeeper")).start().await?;
     let zookeeper = &ensemble.servers()[ensemble.wait_for_leader().await?];
     let mut cluster = Cluster::new(&program, &format!("zk://{}/etcd", ensemble.addresses()), dir)?;

@@ -192,7 +192,7 @@ impl Scene {
         }
         let authority = options.tls.then(|| Authority::create(dir.join("tls")));
         let addresses: Vec<String> = hosts.iter().map(|(ip, _)| ip.to_string()).collect();
-        let server = tls::zookeeper(authority.as_ref(), keeper(options.common.zookeeper.clone()), &addresses);
+        let server = tls::zookeeper(authority.as_ref(), keeper(&options.common), &addresses);
         let builder = Ensemble::builder(options.servers()).server(server);
         let ensemble = builder.hosts(hosts).dir(dir.join("zookeeper")).start().await?;
         warm_up(ensemble.servers(), &options.common).await?;

@@ -9,6 +9,7 @@ use bequest_harness::{node_program, Cluster, Ensemble, Mode};
 
 use super::network::{self, SITES};
 use super::Options;
+use crate::counters::Counters;
 use crate::served::{status, SETTLE_TIMEOUT};
 use crate::transaction::connect;
 use crate::warm::keeper;
@@ -35,7 +36,7 @@ impl Deployment {
     /// Starts ZooKeeper and creates a group with etcd's API. The nodes do not run yet.
     pub(super) async fn start(options: &Options, dir: &Path) -> Result<Self> {
         let program = node_program(options.program.as_deref())?;
-        let builder = Ensemble::builder(SITES.len() as u32).server(keeper(options.common.zookeeper.clone()));
+        let builder = Ensemble::builder(SITES.len() as u32).server(keeper(&options.common));
         let ensemble = builder.hosts(SITES.map(network::host)).dir(dir.join("zookeeper")).start().await?;
         let mut cluster = Cluster::new(&program, &format!("zk://{}/sites", ensemble.addresses()), dir)?;
         for (node, (ip, prefix)) in cluster.nodes.iter_mut().zip(NODE_SITES.map(network::host)) {
@@ -43,13 +44,24 @@ impl Deployment {
             node.set_http(SocketAddr::new(ip, 8080));
             node.prefix = prefix;
         }
-        cluster.init(&["--api", "etcd"]).await?;
+        let mut arguments = vec!["--api=etcd".to_owned(), format!("--state-bytes={}", options.fill.state_limit())];
+        if options.fill.snapshot_store {
+            let store = dir.join("store");
+            std::fs::create_dir(&store)?;
+            arguments.push(format!("--snapshot-store=file://{}", store.canonicalize()?.display()));
+        }
+        cluster.init(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).await?;
         Ok(Self { cluster, ensemble })
     }
 
     /// Each node's site and client address.
     pub(super) fn nodes(&self) -> Vec<(usize, SocketAddr)> {
         NODE_SITES.into_iter().zip(self.cluster.addresses()).collect()
+    }
+
+    pub(super) async fn zookeeper_bytes(&self) -> Result<u64> {
+        let leader = &self.ensemble.servers()[self.ensemble.wait_for_leader().await?];
+        Ok(Counters::of_zookeeper(leader.address()).await?.get("zk_approximate_data_size")? as u64)
     }
 
     pub(super) async fn stop_nodes(&mut self) -> Result<()> {

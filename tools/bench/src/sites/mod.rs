@@ -1,10 +1,12 @@
 //! `sites`: latency and downtime in three sites, each with a ZooKeeper server and an etcd member, two with a node.
 
 mod deployment;
+mod fill;
 mod network;
 mod results;
 mod trial;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,10 +15,11 @@ use bequest_harness::Etcd;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::options::{chosen, seconds, within, Common};
+use crate::options::{chosen, seconds, size_in_words, within, Common};
 use crate::outcome::{worth_telling, Outcome};
 use crate::values::Values;
 use deployment::Deployment;
+use fill::Fill;
 use network::{Network, SITES};
 use results::Samples;
 use trial::{Clients, Fault};
@@ -27,6 +30,8 @@ const ATTEMPTS: u32 = 3;
 pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) common: Common,
+    #[command(flatten)]
+    fill: Fill,
     /// Only these rows, separated by commas.
     #[arg(long, value_name = "ROWS", value_delimiter = ',')]
     rows: Vec<Row>,
@@ -131,6 +136,7 @@ struct Run {
 }
 
 pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: &Path, seed: u64) -> Result<Outcome> {
+    options.fill.check()?;
     links.clone().and_then(|()| network::available()).map_err(anyhow::Error::msg).context("cannot create the sites")?;
     let _network = Network::create().await.context("cannot create the sites")?;
     let (repeat, rest) = if options.common.quick { (1, 0.5) } else { (3, 3.0) };
@@ -158,6 +164,7 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
     let ended = worth_telling(all.await, !run.samples.is_empty())?;
     run.about.extend([
         format!("three sites, 10 ms apart; {} repetitions, each after {:?} of load", run.repeat, run.rest),
+        options.fill.describe(),
         "the same gRPC client for all systems, without delay to any site that is up".to_owned(),
         "put, range: the median of single calls to the leader; ranges are linearizable".to_owned(),
         "downtime: the longest time between two acknowledged writes during a fault, over all writers".to_owned(),
@@ -170,9 +177,12 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
 impl Run {
     async fn etcd(&mut self, contender: Contender, options: &Options, dir: &Path) -> Result<()> {
         let builder = Etcd::builder(SITES.len(), dir.join(name(contender))).program(options.etcd.clone());
+        // Without --fill, this is etcd's default of 2 GiB.
+        let builder = builder.args([format!("--quota-backend-bytes={}", options.fill.state_limit().saturating_mul(4))]);
         let etcd = builder.args(contender.arguments().iter().copied()).hosts(SITES.map(network::host)).start().await?;
         self.describe(contender, &format!("etcd {}", etcd.version().await?));
         let members: Vec<_> = etcd.members().iter().map(|member| member.address()).enumerate().collect();
+        self.fill(&options.fill, &members).await?;
         let rows: Vec<Row> = self.rows.iter().filter_map(|row| row.for_etcd()).collect();
         for row in chosen(&rows, &[]).repeat(self.repeat) {
             let clients = Clients::start(&members, &self.values, self.rest).await?;
@@ -193,7 +203,14 @@ impl Run {
         let mut deployment = Deployment::start(options, dir).await?;
         let version = deployment.ensemble.servers()[0].wait_until_serving().await?.version;
         for contender in contenders {
-            self.describe(*contender, &format!("ZooKeeper {version} with examples/zoo.cfg, `bequest serve`"));
+            self.describe(*contender, &format!("ZooKeeper {version}, `bequest serve`"));
+        }
+        if options.fill.bytes > 0 {
+            let near = deployment.place_zookeeper_leader(false).await?;
+            deployment.start_nodes(near.unwrap_or(deployment::NODE_SITES[0]), &[]).await?;
+            self.fill(&options.fill, &deployment.nodes()).await?;
+            self.about
+                .push(format!("ZooKeeper held {} after filling", size_in_words(deployment.zookeeper_bytes().await?)));
         }
         for round in 0..self.repeat {
             for row in self.rows.clone() {
@@ -254,6 +271,17 @@ impl Run {
             ensemble.wait_until_settled().await?;
         }
         Ok(true)
+    }
+
+    async fn fill(&self, fill: &Fill, servers: &[(usize, SocketAddr)]) -> Result<()> {
+        if fill.bytes == 0 {
+            return Ok(());
+        }
+        network::bypass_delay(true)?;
+        let leader = Clients::start(servers, &self.values, Duration::ZERO).await?.leader(None).await?;
+        let (_, address) = servers.iter().find(|(site, _)| *site == leader).context("the leader is in no site")?;
+        fill.write(*address, &self.values).await?;
+        network::bypass_delay(false)
     }
 
     fn describe(&mut self, contender: Contender, system: &str) {

@@ -88,6 +88,18 @@ pub(super) fn partition(sites: [usize; 2], partitioned: bool) -> Result<()> {
     sites.iter().try_for_each(|site| ip(&format!("link set uplink{site} type bridge_slave isolated {state}")))
 }
 
+/// Connects the sites directly, or through `wirefilter` again, which is too slow for gigabytes.
+pub(super) fn bypass_delay(bypass: bool) -> Result<()> {
+    let (delayed, direct) = (["inner", "uplink"], ["directlan", "directwan"]);
+    let (old, [lan, wan]) = if bypass { (delayed, direct) } else { (direct, delayed) };
+    for site in SITES {
+        old.iter().try_for_each(|port| ip(&format!("link set {port}{site} nomaster")))?;
+        ip(&format!("link set {lan}{site} master lan{site} up"))?;
+        ip(&format!("link set {wan}{site} master wan up"))?;
+    }
+    Ok(())
+}
+
 fn wire(site: usize) -> Result<()> {
     let (name, client) = (format!("site{site}"), 100 + site);
     network::add_host(&name)
@@ -106,6 +118,7 @@ fn wire(site: usize) -> Result<()> {
         ip(&format!("tuntap add {tap} mode tap"))?;
         ip(&format!("link set {tap} master {bridge} up"))?;
     }
+    ip(&format!("link add directlan{site} type veth peer name directwan{site}"))?;
     plug(site)
 }
 

@@ -143,7 +143,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
 
 async fn measure_state(state: u64, kind: StoreKind, options: &Options, dir: &Path, seed: u64) -> Result<Row> {
     let (began, program) = (Instant::now(), node_program(options.program.as_deref())?);
-    let builder = keeper(options.common.zookeeper.clone()).heap_mb(ZOOKEEPER_HEAP_MIB);
+    let builder = keeper(&options.common).heap_mb(ZOOKEEPER_HEAP_MIB);
     let server = builder.jvm_opts(["-XX:+ExitOnOutOfMemoryError"]).dir(dir.join("zookeeper")).start().await?;
     let store_dir = dir.join("store");
     let (store, warm) =
