@@ -87,6 +87,8 @@ pub(crate) enum Kind {
     MemberPause,
     /// Pause the ZooKeeper leader, then resume it.
     MemberLeaderPause,
+    /// Delay every fsync of one, two or all ZooKeeper servers.
+    MemberSlowSync,
     /// Kill -9 all ZooKeeper servers at once.
     KeeperDown,
     /// Upgrade one ZooKeeper server, in random order; roll back when all are upgraded. Needs two releases.
@@ -140,6 +142,7 @@ const STORE: Parts = 1 << 8;
 const STORE_LINKS: Parts = 0b11 << 9;
 const MEMBERSHIP: Parts = 1 << 11;
 const LATENCY: Parts = 1 << 12;
+const MEMBER_DISKS: Parts = 1 << 13;
 
 impl Kind {
     /// All of them.
@@ -184,6 +187,7 @@ impl Kind {
         Kind::MemberLeaderKill,
         Kind::MemberPause,
         Kind::MemberLeaderPause,
+        Kind::MemberSlowSync,
         Kind::KeeperDown,
         Kind::MemberUpgrade,
         Kind::NodeAdd,
@@ -240,6 +244,7 @@ impl Kind {
             Kind::MemberLeaderKill => "member-leader-kill",
             Kind::MemberPause => "member-pause",
             Kind::MemberLeaderPause => "member-leader-pause",
+            Kind::MemberSlowSync => "member-slow-sync",
             Kind::KeeperDown => "keeper-down",
             Kind::MemberUpgrade => "member-upgrade",
             Kind::NodeAdd => "node-add",
@@ -258,7 +263,7 @@ impl Kind {
     pub(crate) fn need(self) -> Need {
         match self {
             Kind::DiskFull => Need::Disk,
-            Kind::SyncError => Need::Trace,
+            Kind::SyncError | Kind::MemberSlowSync => Need::Trace,
             Kind::MemoryGroup => Need::Group,
             Kind::MemberUpgrade => Need::Releases,
             Kind::LinkKeeper
@@ -310,6 +315,8 @@ impl Kind {
             Kind::Unplug | Kind::FlapAll => of(KEEPERS) | PEERS | of(CLIENTS) | of(STORE_LINKS),
             Kind::SiteLoss => Kind::Unplug.parts(target) | MEMBERS,
             Kind::KeeperDelay => LATENCY,
+            // It overlaps the faults that cause elections. A membership change could time out while it lasts.
+            Kind::MemberSlowSync => MEMBER_DISKS | MEMBERSHIP,
             Kind::StoreKill | Kind::StorePause => STORE,
             Kind::StoreReset | Kind::StoreSilence | Kind::StoreSwallow | Kind::LinkStore => of(STORE_LINKS),
             Kind::LinkMember
@@ -348,6 +355,7 @@ impl Kind {
             Kind::Stop | Kind::StopBoth => (8000, 9000),
             Kind::DiskGone | Kind::DiskFull | Kind::SyncError | Kind::MemoryGroup | Kind::MemoryLimit => (3000, 6000),
             Kind::KeeperDown => (2000, 9000),
+            Kind::MemberSlowSync => (4000, 14_000),
             // Long enough for the leadership to move.
             Kind::KeeperDelay => (8000, 16_000),
             // Long enough to fill the WAL.
@@ -402,6 +410,7 @@ impl Fault {
             _ if matches!(self.kind, Kind::KeeperDown | Kind::MemberLeaderKill | Kind::MemberLeaderPause) => {
                 String::new()
             }
+            _ if self.kind == Kind::MemberSlowSync => String::new(),
             MEMBERS => format!(" server {}", self.target + 1),
             NODES | STORE | MEMBERSHIP | LATENCY => String::new(),
             PEERS if matches!(self.kind, Kind::LinkPeers | Kind::FlapPeers) => String::new(),

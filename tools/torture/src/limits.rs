@@ -53,7 +53,16 @@ pub(crate) fn can_trace() -> Result<(), String> {
 
 /// Lets the sync number `nth` of each of a process' threads fail.
 pub(crate) fn fail_sync(pid: u32, nth: u64, log: &Path) -> Result<Process> {
-    let (inject, pid) = (format!("inject=fsync,fdatasync:error=EIO:when={nth}"), pid.to_string());
+    inject(pid, &format!("error=EIO:when={nth}"), log)
+}
+
+/// Delays every sync of a process.
+pub(crate) fn delay_syncs(pid: u32, delay: Duration, log: &Path) -> Result<Process> {
+    inject(pid, &format!("delay_enter={}", delay.as_micros()), log)
+}
+
+fn inject(pid: u32, fault: &str, log: &Path) -> Result<Process> {
+    let (inject, pid) = (format!("inject=fsync,fdatasync:{fault}"), pid.to_string());
     // It only says what was injected: everything else a node does is not traced.
     let tracer = Process::builder("strace")
         .args(["-f", "-qq", "-e", "trace=fsync,fdatasync", "-e", &inject, "-p", &pid, "-o"])
@@ -63,14 +72,14 @@ pub(crate) fn fail_sync(pid: u32, nth: u64, log: &Path) -> Result<Process> {
     Ok(tracer)
 }
 
-/// Ends tracing; says whether a sync failed.
+/// Ends tracing; says whether a sync failed or was delayed.
 pub(crate) async fn trace_no_more(tracer: Process, log: &Path) -> Result<bool> {
     // It ends by itself with the process it traces.
     let _ = tracer.terminate();
     if tokio::time::timeout(DETACH_LIMIT, tracer.wait()).await.is_err() {
         tracer.kill().await?;
     }
-    Ok(fs::read_to_string(log).is_ok_and(|text| text.contains("INJECTED")))
+    Ok(fs::read_to_string(log).is_ok_and(|text| text.contains("INJECTED") || text.contains("DELAYED")))
 }
 
 /// Lets a process have no more than `more` bytes of memory beyond what it has.

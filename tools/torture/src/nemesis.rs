@@ -1,5 +1,6 @@
 //! Brings faults about and ends them.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -48,6 +49,8 @@ pub(crate) struct Nemesis {
     clock: Clock,
     /// Who traces each node, and which of its lives.
     tracers: [Option<(Process, u32)>; 2],
+    /// The tracers that delay the syncs of ZooKeeper servers, and their logs.
+    slow_disks: Vec<(Process, PathBuf)>,
     groups: [Option<ControlGroup>; 2],
     pub(crate) spans: Vec<Span>,
     pub(crate) rounds: Vec<Round>,
@@ -70,7 +73,16 @@ impl Nemesis {
     /// It has done nothing yet.
     pub(crate) fn new(clock: Clock) -> Self {
         let (tracers, groups) = ([None, None], [None, None]);
-        Self { clock, tracers, groups, spans: Vec::new(), rounds: Vec::new(), served: false, follower_checks: 0 }
+        Self {
+            clock,
+            tracers,
+            slow_disks: Vec::new(),
+            groups,
+            spans: Vec::new(),
+            rounds: Vec::new(),
+            served: false,
+            follower_checks: 0,
+        }
     }
 
     /// Brings about a round of faults, and ends it.
@@ -108,7 +120,10 @@ impl Nemesis {
                 }
             }
             // Waiting for a command or a server must not shorten later faults, such as the time for a shutdown.
-            if matches!(fault.kind, Kind::NodeAdd | Kind::NodeRemove | Kind::NodeReplace | Kind::StoreKill) {
+            if matches!(
+                fault.kind,
+                Kind::NodeAdd | Kind::NodeRemove | Kind::NodeReplace | Kind::StoreKill | Kind::MemberSlowSync
+            ) {
                 began += step_began.elapsed();
             }
         }
@@ -263,6 +278,7 @@ impl Nemesis {
                 let leader = world.ensemble.leader().await.unwrap_or(fault.target);
                 drop(world.ensemble.servers()[leader].pause().await);
             }
+            Kind::MemberSlowSync => self.slow_down_disks(world, fault.target, &mut random)?,
             Kind::MemberKill => kill_member(world, fault.target).await?,
             Kind::MemberUpgrade => upgrade_member(world, fault.target).await?,
             Kind::MemberLeaderKill => {
@@ -326,6 +342,7 @@ impl Nemesis {
             Kind::MemberPause | Kind::MemberLeaderPause => {
                 world.ensemble.servers().iter().for_each(|server| drop(server.resume()));
             }
+            Kind::MemberSlowSync => self.restore_disks(world).await?,
             Kind::MemberKill | Kind::MemberLeaderKill | Kind::KeeperDown | Kind::MemberUpgrade => {
                 world.down = [false; 3];
                 world.supervise()?;
@@ -349,6 +366,28 @@ impl Nemesis {
                 node.start()?;
             }
         }
+        Ok(())
+    }
+
+    fn slow_down_disks(&mut self, world: &mut World, first: usize, random: &mut StdRng) -> Result<()> {
+        // The longer delays outlast the nodes' sessions.
+        let delay = Duration::from_millis([100, 300, 700, 1500, 3000][random.random_range(0..5)]);
+        for member in (first..first + random.random_range(1..=3)).map(|member| member % 3) {
+            let server = &world.ensemble.servers()[member];
+            let Some(pid) = server.pid() else { continue };
+            let log = server.dir().join("trace");
+            self.slow_disks.push((limits::delay_syncs(pid, delay, &log)?, log));
+            world.note(format!("every fsync of server {} takes {delay:?}", member + 1));
+        }
+        Ok(())
+    }
+
+    async fn restore_disks(&mut self, world: &mut World) -> Result<()> {
+        let mut delayed = 0;
+        for (tracer, log) in self.slow_disks.drain(..) {
+            delayed += u32::from(limits::trace_no_more(tracer, &log).await?);
+        }
+        world.note(format!("servers that completed a delayed fsync: {delayed}"));
         Ok(())
     }
 
@@ -528,7 +567,7 @@ pub(crate) async fn wait_for_upgrade(world: &mut World, timeout: Duration) -> Re
     Ok(())
 }
 
-fn trace_log(world: &World, target: usize) -> std::path::PathBuf {
+fn trace_log(world: &World, target: usize) -> PathBuf {
     world.nodes[target].disk.with_extension("trace")
 }
 

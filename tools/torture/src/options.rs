@@ -68,6 +68,9 @@ pub(crate) struct Options {
     /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
     #[arg(long, value_name = "FILE")]
     pub(crate) program: Option<PathBuf>,
+    /// Further arguments for `bequest serve`, such as `-- --zk-transactions-per-second 100`.
+    #[arg(last = true, value_name = "SERVE_ARGUMENTS")]
+    pub(crate) serve: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -26,7 +26,7 @@ impl Release {
 #[derive(Debug)]
 pub(crate) struct Releases {
     pub(crate) old: Release,
-    new: Release,
+    pub(crate) new: Release,
 }
 
 impl Releases {

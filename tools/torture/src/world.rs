@@ -113,8 +113,12 @@ impl World {
         let hosts = hosts.map(|member| (Cable::Member(member).far(), network::on_member(member)));
         let mut server = ZooKeeperServer::builder().home(options.zookeeper.clone()).shipped_settings().heap_mb(384);
         if let Some(releases) = &releases {
+            // This also compiles the launcher, which would otherwise delay the faults beside the first upgrade.
+            let upgraded = server.clone().installation(releases.new.installation.clone());
+            println!("after an upgrade, {}", upgraded.describe_shipped_ensemble());
             server = server.installation(releases.old.installation.clone());
         }
+        println!("{}", server.describe_shipped_ensemble());
         let ensemble = Ensemble::builder(3).server(server).hosts(hosts).dir(dir.join("zookeeper")).start().await?;
         let store = match permitted.store {
             Some(kind) => Some(Store::start(kind, permitted.links, &dir.join("store")).await?),
@@ -300,6 +304,7 @@ impl Node {
         if options.faults.is_empty() || options.faults.contains(&Kind::KeeperDelay) {
             inner.options.push("--lead-near-zookeeper".to_owned());
         }
+        inner.options.extend(options.serve.iter().cloned());
         let (first_id, may_forward) = (inner.id, !options.no_forward);
         Self {
             inner,

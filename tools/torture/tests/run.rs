@@ -120,6 +120,17 @@ async fn lost_sites_and_replaced_sessions_lose_nothing_during_membership_changes
 }
 
 #[tokio::test]
+#[ignore = "a minute of slow ZooKeeper disks"]
+async fn slow_zookeeper_disks_lose_nothing_during_elections_and_rebirths() {
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let command = torture(dir.path(), "member-slow-sync,member-leader-kill,member-leader-pause,wipe-both");
+    let ran = command.args(["--minutes", "1", "--", "--fast-failover=off"]).run(PATIENCE).await;
+    let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+    assert!(status.success(), "{status}:\n{output}");
+    assert!(output.lines().any(|line| line.contains("a delayed fsync") && !line.ends_with('0')), "{output}");
+}
+
+#[tokio::test]
 #[ignore = "a minute of faults on a group with etcd's API"]
 async fn an_etcd_group_keeps_its_transactions_watches_and_tokens() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
