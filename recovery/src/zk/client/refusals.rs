@@ -110,7 +110,7 @@ impl Refusals {
         if streak.failed(cause, path, bytes, Instant::now()) {
             let (root, attempts) = (root.trim_end_matches('/'), streak.attempts);
             tracing::warn!(
-                "ZooKeeper keeps refusing a request: operation={operation} path={root}{path} bytes={bytes} \
+                "ZooKeeper keeps refusing a request: operation={operation} path={root}{path:.256} bytes={bytes} \
                  server={server} attempts={attempts}: {advice}"
             );
         }
