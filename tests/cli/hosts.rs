@@ -58,6 +58,7 @@ async fn start_ensemble(clients: &Clients, hosts: &[Host]) {
     );
     join_all(hosts.iter().map(|host| host.run(&install))).await;
     follow("Start a new ensemble", hosts).await;
+    clients.0.wait_for("exec 3<>/dev/tcp/zoo1/2181; printf srvr >&3; grep Mode: <&3").await;
 }
 
 /// Counts the doctor's findings with this severity and check.
