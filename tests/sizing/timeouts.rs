@@ -90,9 +90,11 @@ async fn the_launcher_detects_silence_without_waiting_for_sync_limit() -> TestRe
         until("conf has syncLimit", async || report("conf").await.contains("syncLimit=36000\n")).await;
 
         third.pause().await?;
-        until("the leader is replaced", async || leads(second).await && first.info().await.is_ok()).await;
-        first.pause().await?;
-        until("the isolated leader steps down", async || !leads(second).await).await;
+        until("the leader is replaced", async || leads(first).await || leads(second).await).await;
+        let (leader, follower) = if leads(first).await { (first, second) } else { (second, first) };
+        follower.wait_until_serving().await?;
+        follower.pause().await?;
+        until("the isolated leader steps down", async || !leads(leader).await).await;
     }
     Ok(())
 }
