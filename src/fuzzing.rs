@@ -47,7 +47,7 @@ pub fn handshakes(data: &[u8]) -> bool {
     if let Ok(hello) = Hello::decode_checked(payload.clone()) {
         assert!(hello.objection(ME, None).is_some(), "an unregistered node takes no link");
         let taken = hello.objection(ME, Some(identity)).is_none();
-        assert!(!taken || hello.node() > ME, "a lower node dialed");
+        assert!(!taken || hello.node() != ME, "a node dialed itself");
         accepted |= taken || hello.is_probe();
     }
     if let Ok(welcome) = Welcome::decode_checked(payload) {

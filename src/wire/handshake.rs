@@ -16,6 +16,9 @@ pub(crate) const PEER_PROTOCOL: u32 = 2;
 /// Bytes of a hello or welcome: what a stranger can make this node allocate.
 pub(crate) const HANDSHAKE_BYTES_MAX: usize = 1024;
 
+/// How earlier releases refuse a link from a node with a lower ID.
+pub(crate) const ONLY_HIGHER_DIALS: &str = "the lower node is dialed, it does not dial";
+
 const MAGIC: u64 = u64::from_le_bytes(*b"bequest\0");
 
 /// What the dialer says.
@@ -97,6 +100,8 @@ pub(crate) enum HandshakeError {
     Refused(String),
     #[error("{0}")]
     Tls(String),
+    #[error("cannot resolve the name: {0}")]
+    Lookup(std::io::Error),
     #[error("deadline passed")]
     Deadline,
 }
@@ -107,7 +112,7 @@ impl HandshakeError {
         match self {
             Self::Frame(error) => error.is_bad_frame(),
             Self::Stranger(_) => true,
-            Self::Refused(_) | Self::Tls(_) | Self::Deadline => false,
+            Self::Refused(_) | Self::Tls(_) | Self::Lookup(_) | Self::Deadline => false,
         }
     }
 }
@@ -172,8 +177,8 @@ impl Hello {
             Some("other cluster")
         } else if self.to_node != me.0 {
             Some("other node expected")
-        } else if self.node <= me.0 {
-            Some("the lower node is dialed, it does not dial")
+        } else if self.node == me.0 || self.node == 0 {
+            Some("not the ID of a peer")
         } else {
             None
         }

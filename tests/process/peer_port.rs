@@ -334,7 +334,7 @@ async fn a_link_of_another_cluster_node_or_version_is_refused_by_name() {
         (wire::Hello { cluster: Vec::new(), ..hello.clone() }, "other cluster"),
         (wire::Hello { version: 1, ..hello.clone() }, "other protocol version"),
         (wire::Hello { to_node: 5, ..hello.clone() }, "other node expected"),
-        (wire::Hello { node: 1, ..hello.clone() }, "the lower node is dialed"),
+        (wire::Hello { node: 1, ..hello.clone() }, "not the ID of a peer"),
         (wire::Hello { incarnation: 0, ..hello }, "an incarnation that has ended"),
     ];
     for (hello, reason) in cases {

@@ -150,9 +150,8 @@ async fn one_zookeeper_whose_name_nobody_knows_beside_one_that_works_does_no_har
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_whose_name_nobody_knows_is_named_and_done_without() {
     let mut world = World::prepare(&[]).await;
-    let advertised = format!("{NOWHERE}:{}", world.nodes[0].listen.port());
-    world.nodes[0].options = ["--advertise".to_owned(), advertised].to_vec();
     for node in &mut world.nodes {
+        node.options = vec![format!("--advertise={NOWHERE}:{}", node.listen.port())];
         node.start();
     }
     world.write(5, 10).await;
@@ -178,6 +177,7 @@ async fn a_peer_whose_name_nobody_knows_is_named_and_done_without() {
     let idleness = Idleness::of(second);
     tokio::time::sleep(Duration::from_secs(2)).await;
     idleness.holds();
+    assert!(why.contains("WARN") && second.log().matches("cannot resolve").count() == 1, "{}", second.log());
     // What it needs it has from ZooKeeper.
     first.kill().await;
     second.says("role", "leader").await;

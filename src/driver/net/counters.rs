@@ -1,6 +1,13 @@
 //! Error counters of the peer port.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use crate::driver::sync::lock;
+
+/// Covers a readiness probe's period and the 30 s for which Kubernetes caches a missing name.
+const OLDER_PEER_WAIT: Duration = Duration::from_secs(120);
 
 /// Counts of rejected connections and dropped messages on a node's peer port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,6 +29,7 @@ pub(crate) struct Counters {
     handshakes_refused: AtomicU64,
     turned_away: AtomicU64,
     messages_dropped: AtomicU64,
+    refused_by_older_peer_at: Mutex<Option<Instant>>,
 }
 
 impl Counters {
@@ -39,6 +47,15 @@ impl Counters {
 
     pub(crate) fn count_message_dropped(&self) {
         self.messages_dropped.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A peer is reachable, but runs a release that accepts no link from a lower ID.
+    pub(crate) fn refused_by_older_peer(&self) {
+        *lock(&self.refused_by_older_peer_at) = Some(Instant::now());
+    }
+
+    pub(crate) fn awaits_older_peer(&self) -> bool {
+        lock(&self.refused_by_older_peer_at).is_some_and(|at| at.elapsed() < OLDER_PEER_WAIT)
     }
 
     pub(crate) fn read(&self) -> PeerCounters {

@@ -1,6 +1,7 @@
 //! The links to the other nodes: who dials, who listens, and what is told when one ends.
 //!
-//! There is one link for each pair of nodes: the higher id dials, the lower listens. When an established link ends,
+//! There is one link for each pair of nodes: the higher ID dials at once, and the lower one after a second without a
+//! link, because its own name may not resolve until it is linked and ready. When an established link ends,
 //! both sides find out at once whether the peer's address still accepts connections; if not, its process is dead, and
 //! the core is told ([`LinkEvent::Refused`]), once until the next completed handshake. A peer's lifeline may show that
 //! its process is dead while the link still seems alive; then the link is ended here, and the same is told.
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use tokio::net::{lookup_host, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::counters::Counters;
@@ -30,10 +31,13 @@ use super::stream::Stream;
 use crate::driver::inbox::{Inbox, Input};
 use crate::replica::event::{Event, Incarnation, LinkEvent, NodeId};
 use crate::wire::frame::{FrameError, FRAME_BYTES_MAX};
-use crate::wire::handshake::{HandshakeError, Hello, Identity, Lifeline};
+use crate::wire::handshake::{HandshakeError, Hello, Identity, Lifeline, ONLY_HIGHER_DIALS};
 
 const BACK_OFF_MIN: Duration = Duration::from_millis(1);
 const BACK_OFF_MAX: Duration = Duration::from_secs(1);
+/// The lower ID waits this long before each attempt. Two links that cross replace each other, and the higher ID then wins.
+const DIAL_BACK_DELAY: Duration = Duration::from_secs(1);
+const LOOKUP_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const LOOK_UP_LIMIT: Duration = Duration::from_secs(15);
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
 // How long after a link's end a refusal is still waited for.
@@ -84,6 +88,8 @@ struct Link {
     incarnation: Incarnation,
     queue: SendQueue,
     task: AbortHandle,
+    /// Never sends. Its receivers notice when the link is dropped.
+    lifetime: watch::Sender<()>,
 }
 
 impl Peers {
@@ -122,7 +128,7 @@ impl Peers {
         if entry.link.as_ref().is_some_and(|link| link.incarnation < incarnation) {
             self.close(peer, entry);
         }
-        if self.shared.me > peer && !entry.dialer {
+        if self.shared.me != peer && !entry.dialer {
             entry.dialer = true;
             let orders = entry.order.subscribe();
             self.shared.runtime.spawn(self.clone().dial_for_ever(peer, orders));
@@ -168,11 +174,13 @@ impl Peers {
     async fn dial_for_ever(self, peer: NodeId, mut orders: watch::Receiver<Option<Order>>) {
         let mut identities = self.shared.identity.subscribe();
         let mut back_off = BACK_OFF_MIN;
-        // The last reason told, so that each is told once.
-        let mut told = None;
+        let (mut failures, is_lower) = (FailureLog::default(), self.shared.me < peer);
         // Attempts that may still be made without a pause.
         let mut fast_retries = 0;
         loop {
+            if is_lower {
+                tokio::time::sleep(DIAL_BACK_DELAY).await;
+            }
             let identity = match identities.wait_for(Option::is_some).await {
                 Ok(identity) => *identity,
                 Err(_) => return,
@@ -181,11 +189,11 @@ impl Peers {
             let (Some(identity), Some(order)) = (identity, order) else { return };
             let began = Instant::now();
             match self.link_to(peer, identity, &order).await {
-                Ok(link) => {
-                    told = None;
+                Ok(mut link) => {
+                    failures.last = None;
                     let began = Instant::now();
                     // Aborted by a newer link or order, or ended by itself: either way this one is over.
-                    let _ = link.await;
+                    let _ = link.changed().await;
                     if began.elapsed() >= GOOD_LINK_MIN {
                         back_off = BACK_OFF_MIN;
                         fast_retries = FAST_RETRIES_MAX;
@@ -193,7 +201,7 @@ impl Peers {
                     }
                 }
                 Err(error) => {
-                    if is_refused(&error) {
+                    if is_refused(&error) && !is_lower {
                         self.table().get_mut(&peer).into_iter().for_each(|entry| self.report_refused(peer, entry));
                     }
                     if fast_retries > 0 && is_reset(&error) {
@@ -201,10 +209,9 @@ impl Peers {
                         continue;
                     }
                     tracing::debug!(peer = peer.0, address = order.address, %error, after = ?began.elapsed(), "peer connection attempt failed");
-                    let why = Some(error.to_string());
-                    if told != why {
-                        log_failure(peer, &order.address, &error);
-                        told = why;
+                    let is_new = failures.record(peer, &order.address, &error);
+                    if is_new && matches!(&error, HandshakeError::Refused(why) if why == ONLY_HIGHER_DIALS) {
+                        self.shared.counters.refused_by_older_peer();
                     }
                 }
             }
@@ -218,8 +225,22 @@ impl Peers {
         }
     }
 
-    async fn link_to(&self, peer: NodeId, identity: Identity, order: &Order) -> Result<JoinHandle<()>, HandshakeError> {
+    /// Returns the lifetime of the peer's link, and dials if there is none.
+    async fn link_to(
+        &self,
+        peer: NodeId,
+        identity: Identity,
+        order: &Order,
+    ) -> Result<watch::Receiver<()>, HandshakeError> {
+        let existing = || Some(self.table().get(&peer)?.link.as_ref()?.lifetime.subscribe());
+        if let Some(link) = existing() {
+            return Ok(link);
+        }
         let found = look_up(&order.address).await?;
+        // The peer may have dialed during a slow lookup.
+        if let Some(link) = existing() {
+            return Ok(link);
+        }
         let connect = timeout(CONNECT_LIMIT, TcpStream::connect(&found[..]));
         let stream = connect.await.map_err(|_| HandshakeError::Deadline)?.map_err(FrameError::Ended)?;
         stream.set_nodelay(true).map_err(FrameError::Ended)?;
@@ -243,7 +264,7 @@ impl Peers {
         incarnation: Incarnation,
         lifeline: Option<Lifeline>,
         stream: Stream,
-    ) -> Option<JoinHandle<()>> {
+    ) -> Option<watch::Receiver<()>> {
         let mut table = self.table();
         let entry = entry(&mut table, peer).filter(|entry| entry.takes(incarnation))?;
         self.close(peer, entry);
@@ -266,10 +287,11 @@ impl Peers {
                 () = death => peers.died(peer, number),
             }
         });
-        entry.link = Some(Link { number, incarnation, queue, task: task.abort_handle() });
+        let (lifetime, watcher) = watch::channel(());
+        entry.link = Some(Link { number, incarnation, queue, task: task.abort_handle(), lifetime });
         self.report(peer, LinkEvent::Up { incarnation });
         tracing::debug!(peer = peer.0, incarnation = incarnation.0, "peer connected");
-        Some(task)
+        Some(watcher)
     }
 
     fn deliver(&self, peer: NodeId, number: u64, message: Bytes, permit: tokio::sync::OwnedSemaphorePermit) -> bool {
@@ -290,7 +312,7 @@ impl Peers {
         tracing::debug!(peer = peer.0, %error, "peer disconnected");
         self.report(peer, LinkEvent::Down);
         let order = entry.order.borrow().clone();
-        // Who dials finds out by dialing again.
+        // The higher ID finds out by dialing again.
         if let Some(order) = order.filter(|_| self.shared.me < peer) {
             let suspicion = self.shared.runtime.spawn(self.clone().suspect(peer, number, order));
             entry.suspicion = Some(suspicion.abort_handle());
@@ -376,11 +398,29 @@ fn entry(table: &mut HashMap<NodeId, Peer>, peer: NodeId) -> Option<&mut Peer> {
     Some(table.entry(peer).or_insert_with(new))
 }
 
-fn log_failure(peer: NodeId, address: &str, error: &HandshakeError) {
-    if let HandshakeError::Tls(_) = error {
-        tracing::warn!(peer = peer.0, address, %error, "TLS handshake with peer failed, retrying");
-    } else {
-        tracing::info!(peer = peer.0, address, %error, "cannot connect to peer, retrying");
+/// Logs why dialing one peer fails: a failed lookup once a minute, and any other cause when it changes.
+#[derive(Default)]
+struct FailureLog {
+    last: Option<String>,
+    lookup_logged_at: Option<Instant>,
+}
+
+impl FailureLog {
+    /// Returns whether the cause has changed.
+    fn record(&mut self, NodeId(peer): NodeId, address: &str, error: &HandshakeError) -> bool {
+        let is_new = self.last.replace(error.to_string()) != self.last;
+        match error {
+            HandshakeError::Lookup(_) => {
+                if self.lookup_logged_at.is_none_or(|at| at.elapsed() >= LOOKUP_LOG_INTERVAL) {
+                    self.lookup_logged_at = Some(Instant::now());
+                    tracing::warn!(peer, address, %error, "cannot connect to peer, retrying");
+                }
+            }
+            _ if !is_new => {}
+            HandshakeError::Tls(_) => tracing::warn!(peer, address, %error, "TLS handshake with peer failed, retrying"),
+            _ => tracing::info!(peer, address, %error, "cannot connect to peer, retrying"),
+        }
+        is_new
     }
 }
 
@@ -396,8 +436,8 @@ fn is_reset(error: &HandshakeError) -> bool {
 
 /// The addresses of a peer. Where the first of two name servers is down, this takes longer than a connection may.
 async fn look_up(address: &str) -> Result<Vec<SocketAddr>, HandshakeError> {
-    let found = timeout(LOOK_UP_LIMIT, lookup_host(address)).await.map_err(|_| HandshakeError::Deadline)?;
-    Ok(found.map_err(FrameError::Ended)?.collect())
+    let found = timeout(LOOK_UP_LIMIT, lookup_host(address)).await.unwrap_or_else(|late| Err(late.into()));
+    Ok(found.map_err(HandshakeError::Lookup)?.collect())
 }
 
 #[cfg(test)]

@@ -103,6 +103,12 @@ impl Monitor {
         self.sample(|_| ()).0
     }
 
+    /// Whether a peer of an earlier release has recently refused a link that only it may open.
+    #[doc(hidden)]
+    pub fn awaits_older_peer(&self) -> bool {
+        self.peers.awaits_older_peer()
+    }
+
     fn sample<T>(&self, extra: impl Fn(&Observations) -> T) -> (Overview, Vec<T>) {
         let sample = |(name, status): &JoinedGroup| {
             let seen = status.borrow();

@@ -143,3 +143,14 @@ async fn a_cluster_moves_to_tls_and_to_another_ca_and_a_failed_handshake_deposes
     assert_eq!(world.keys().await, ["alone", "mixed", "partitioned"]);
     assert!(!log(&world.cluster.nodes[0]).contains("has no authentication"), "loopback needs no warning");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_cannot_be_dialed_opens_the_link_itself() {
+    let mut world = World::new().await;
+    world.secure_nodes();
+    let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    world.cluster.nodes[0].options.push(format!("--advertise={}", silent.local_addr().expect("bound")));
+    let leader = world.start(&[]).await;
+    assert_eq!(status(&world.cluster.nodes[leader]).await.mode, "full");
+    world.put("linked").await;
+}

@@ -59,6 +59,10 @@ impl Monitoring {
         self.node.get()?.overview().groups.pop()
     }
 
+    pub(super) fn awaits_older_peer(&self) -> bool {
+        self.node.get().is_some_and(Monitor::awaits_older_peer)
+    }
+
     pub(super) fn zookeeper_latency(&self) -> Option<std::time::Duration> {
         self.node.get()?.overview().zookeeper.write_latency
     }

@@ -42,6 +42,9 @@ impl Check {
         match self {
             _ if matches!(code, ReasonCode::CoreStalled | ReasonCode::Stopped) => Err(code),
             Self::Alive => Ok(()),
+            // That peer must dial this node, whose name may resolve only once it is ready. This node follows the WAL
+            // meanwhile, so it can take over.
+            _ if code == ReasonCode::PeerUnreachable && service.monitoring.awaits_older_peer() => Ok(()),
             _ if !service.has_caught_up.load(Ordering::Relaxed) => Err(ReasonCode::Starting),
             Self::LocalRead => Ok(()),
             Self::GroupRead if !code.can_serve() => Err(code),

@@ -11,6 +11,7 @@ use crate::driver::inbox::tests::{inbox, Waiting};
 use crate::driver::net::listener::listen;
 use crate::driver::net::runtime::IoRuntime;
 use crate::wire::frame::put_frame;
+use crate::wire::handshake::Welcome;
 
 const LIMIT: Duration = Duration::from_secs(20);
 const CLUSTER: Uuid = Uuid([7; 16]);
@@ -208,6 +209,38 @@ fn a_link_that_ends_between_living_processes_comes_back_and_nobody_is_called_dea
     assert_eq!(high.next(), "1 down");
     assert_eq!(high.next(), "1 up 1");
     assert_eq!(low.next(), "2 up 1");
+}
+
+#[test]
+fn one_reachable_node_suffices_for_a_link_that_stays_when_the_other_becomes_reachable() {
+    for (hidden_id, other_id) in [(1, 2), (2, 1)] {
+        let (hidden, other) = (Linked::registered(hidden_id, 1, None), Linked::registered(other_id, 1, None));
+        let closed = TcpSocket::new_v4().expect("a socket");
+        closed.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        other.peers.dial(NodeId(hidden_id), Incarnation(1), closed.local_addr().expect("bound").to_string());
+        hidden.dial(other_id, 1, &other);
+        assert_eq!((hidden.next(), other.next()), (format!("{other_id} up 1"), format!("{hidden_id} up 1")));
+        other.dial(hidden_id, 1, &hidden);
+        assert_eq!(other.next_within(2 * DIAL_BACK_DELAY), None);
+        hidden.die();
+        assert_eq!((other.next(), other.next()), (format!("{hidden_id} down"), format!("{hidden_id} refused")));
+    }
+}
+
+#[test]
+fn the_refusal_of_an_earlier_release_is_recognized() {
+    let low = Linked::registered(1, 1, None);
+    low.runtime.handle().block_on(async {
+        let older = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        low.peers.dial(NodeId(2), Incarnation(1), older.local_addr().expect("bound").to_string());
+        // Each attempt follows the handling of the refusal before it.
+        for (awaits, refusal) in [(false, "other cluster"), (false, ONLY_HIGHER_DIALS), (true, ONLY_HIGHER_DIALS)] {
+            let mut stream = Stream::Plain(timeout(LIMIT, older.accept()).await.expect("it dials").expect("open").0);
+            stream.read_hello().await.expect("a hello");
+            assert_eq!(low.peers.shared.counters.awaits_older_peer(), awaits);
+            stream.write(&Welcome::new(NodeId(2), NONCE, None, Some(refusal))).await.expect("it reads");
+        }
+    });
 }
 
 #[test]
