@@ -38,7 +38,25 @@ fn a_tail_is_kept_while_it_is_cheaper_than_the_state() {
     assert_eq!(after(1, FLOOR / 2), 0, "below the floor");
     assert_eq!(after(1, FLOOR / 2), 1);
     assert_eq!(after(4, FLOOR), 1, "below the size of the state");
-    assert_eq!(after(200, 1), 2, "entries cost more than their bytes");
+    assert_eq!(after(200, 1), 1, "the snapshot would be larger than the log that it replaces");
+    assert_eq!(after(900, 1), 2, "entries cost more than their bytes");
+}
+
+#[test]
+fn a_small_write_causes_few_bytes_of_snapshots_at_any_state_size_and_rate() {
+    const WRITES: usize = 2_000;
+    for (state_bytes, pause) in [(FLOOR, STEP), (FLOOR, 10 * STEP), (4 * FLOOR, STEP), (4 * FLOOR, 10 * STEP)] {
+        let mut cores = Cores::new(1, early);
+        cores.start_follower(early);
+        cores.hosts[0].state_bytes = Some(state_bytes);
+        for _ in 0..WRITES {
+            cores.propose(0, 1, 100);
+            cores.run(pause);
+        }
+        // The first snapshot measures the state.
+        let each = (snapshots(&cores) - 1) * state_bytes / WRITES;
+        assert!((200..=320).contains(&each), "{each} bytes with state={state_bytes} pause={pause:?}");
+    }
 }
 
 #[test]

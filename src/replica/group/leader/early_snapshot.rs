@@ -15,6 +15,8 @@ use crate::replica::group::shared::Shared;
 const ENTRY_COST: u64 = 512;
 /// Listing and fetching a segment takes about 26 µs.
 const SEGMENT_COST: u64 = 3 << 10;
+/// The size of snapshot that even the smallest entry pays for: half of what it takes in ZooKeeper's log by itself.
+const ENTRY_ALLOWANCE: u64 = 320;
 
 /// The WAL after the newest snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +30,11 @@ impl Growth {
     fn replay_cost(self) -> u64 {
         // The count of inherited segments includes some that the snapshot covers.
         self.bytes + self.entries * ENTRY_COST + self.segments.min(self.entries) * SEGMENT_COST
+    }
+
+    /// The largest snapshot that may be written to ZooKeeper to replace this log.
+    fn allowance(self) -> u64 {
+        self.bytes.max(self.entries * ENTRY_ALLOWANCE)
     }
 }
 
@@ -76,7 +83,8 @@ impl EarlySnapshot {
         let Some(rule) = cx.calls.early.rule() else { return false };
         let not_before = self.pace(shared, cx, rule);
         (self.wake_at, self.is_optional) = (None, false);
-        if !can_start || growth.replay_cost() <= archive.newest_bytes().max(rule.floor_bytes) {
+        let is_affordable = archive.catalog().is_some() || archive.newest_bytes() <= growth.allowance();
+        if !can_start || !is_affordable || growth.replay_cost() <= archive.newest_bytes().max(rule.floor_bytes) {
             return false;
         }
         let mut at = not_before;
