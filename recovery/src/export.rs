@@ -7,7 +7,7 @@
 //! The WAL is read first, because a pin keeps chunks and objects but not segments. Memory is bounded by the requests in
 //! flight and the list of segment names. Like [`admin`], this awaits nothing but its transports.
 //!
-//! An unreadable object is not read a second time to rule out a race. Its upload is avoided from then on: if it was
+//! An unreadable object is not read a second time to rule out a race. It is avoided from then on: if it was
 //! collected, no later manifest names it, and if a later manifest names it, it was not collected.
 
 mod defect;
@@ -26,13 +26,13 @@ use crate::admin::transport::{exists, get};
 use crate::admin::{self, AdminError, GroupView, Transport};
 use crate::format::catalog::{total_bytes, Catalog};
 use crate::format::entry::{Entry, Position};
-use crate::format::pack::{Pack, UploadId};
+use crate::format::pack::{ObjectName, Pack};
 use crate::format::record::ChunkName;
 use crate::wal::reader::{End, Pass};
 use crate::zk::keeper::{Reason, SessionNumber};
 pub use defect::Defect;
 pub use objects::{fetch, Fetched, ObjectStore, Route, StoreError};
-use pass::{Batch, Chosen, Passing};
+use pass::{Batch, Chosen, Horizon, Passing};
 use pin::Pin;
 
 const CHUNKS_IN_FLIGHT: usize = 8;
@@ -206,8 +206,8 @@ enum Attempt {
     Interrupted,
     Wal(Defect),
     Snapshot(Defect),
-    /// The next attempt avoids this upload.
-    Object(UploadId, Defect),
+    /// The next attempt avoids this object.
+    Object(ObjectName, Defect),
     /// Every snapshot of the manifest needs an unreadable upload.
     NoRoute(Defect),
 }
@@ -222,13 +222,25 @@ struct Export<'a, Z, O, S> {
     skips_newest: bool,
     /// Why the previous manifest is read.
     previous: Option<Defect>,
-    unreadable: BTreeMap<UploadId, Defect>,
+    unreadable: BTreeMap<ObjectName, Defect>,
+    horizon: Horizon,
 }
 
 impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Export<'a, Z, O, S> {
     fn new(zk: &'a Z, store: Option<&'a O>, sink: &'a mut S, view: GroupView, pin: Option<u64>) -> Self {
         let (pin, unreadable) = (Pin::new(&view, pin), BTreeMap::new());
-        Self { zk, store, sink, view, pin, read: None, skips_newest: false, previous: None, unreadable }
+        Self {
+            zk,
+            store,
+            sink,
+            view,
+            pin,
+            read: None,
+            skips_newest: false,
+            previous: None,
+            unreadable,
+            horizon: Horizon::Unknown,
+        }
     }
 
     async fn run(&mut self) -> Result<Summary, ExportError> {
@@ -251,8 +263,8 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
                 Attempt::Wal(defect) if repeats >= SAME_DEFECT_MAX => return Err(defect.into()),
                 Attempt::Interrupted | Attempt::Wal(_) => {}
                 Attempt::Snapshot(_) if repeats < SAME_DEFECT_MAX => self.read = None,
-                Attempt::Object(upload, defect) => {
-                    self.unreadable.insert(upload, defect);
+                Attempt::Object(name, defect) => {
+                    self.unreadable.insert(name, defect);
                     self.read = None;
                 }
                 Attempt::Snapshot(defect) | Attempt::NoRoute(defect) if self.skips_newest => return Err(defect.into()),
@@ -291,12 +303,19 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
         let mut passing = Passing::start(|ask| pass::request(zk, ask), pass);
         loop {
             let Batch { snapshot, entries, end } = passing.next().await?;
+            self.horizon.observe(passing.last_listed());
+            // A reader that is slower than the writers never reaches the WAL's end, but the store soon has all it needs.
+            let suffices = |chosen: &Chosen| chosen.catalog.is_some() && self.horizon.is_covered_by(chosen.base.index);
+            let skips_wal = self.store.is_some() && !self.skips_newest && snapshot.as_ref().is_some_and(suffices);
             let is_done = matches!(end, Some(End::Done(_)));
             if snapshot.is_some() || (self.read.is_none() && (is_done || !entries.is_empty())) {
                 match self.contents(snapshot) {
                     Ok((wal_base, contents)) => self.start(wal_base, contents).await?,
                     Err(defect) => return Ok(Attempt::NoRoute(defect)),
                 }
+            }
+            if skips_wal {
+                return Ok(Attempt::Complete);
             }
             if let Some(read) = &mut self.read {
                 for (entry, hash) in entries {
@@ -387,7 +406,7 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
         };
         let (mut packs, mut reached) = (pin!(fetch(store, &url, route.objects(self.view.uuid))), route.snapshot.end);
         while let Some(Fetched { extent, name, pack }) = packs.try_next().await? {
-            let misfit = || Ok(Attempt::Object(name.upload, Defect::object(&url, extent, name, MISFIT)));
+            let misfit = || Ok(Attempt::Object(name, Defect::object(&url, extent, name, MISFIT)));
             match pack {
                 Ok(Pack::Chunks(chunks)) if *extent == route.snapshot => {
                     chunks.into_iter().try_for_each(|chunk| (self.sink)(Part::Chunk(chunk)))?;
@@ -401,7 +420,7 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
                     entries.into_iter().try_for_each(|entry| (self.sink)(Part::Offloaded(entry)))?;
                 }
                 Ok(_) => return misfit(),
-                Err(defect) => return Ok(Attempt::Object(name.upload, defect)),
+                Err(defect) => return Ok(Attempt::Object(name, defect)),
             }
             self.pin.hold(self.zk, pinned).await?;
         }

@@ -7,7 +7,7 @@ use futures::stream::{self, Stream, StreamExt};
 
 use super::defect::Defect;
 use crate::format::catalog::{Catalog, Extent};
-use crate::format::pack::{ObjectName, Pack, UploadId};
+use crate::format::pack::{ObjectName, Pack};
 use crate::format::record::Uuid;
 use crate::store::{Reply, Request};
 
@@ -67,13 +67,15 @@ impl Route {
         Self { snapshot: *snapshot, logs: catalog.route(snapshot).to_vec(), detour: None }
     }
 
-    /// Chooses the newest snapshot from which no upload is `unreadable`. Otherwise returns the newest one's defect.
-    pub(super) fn avoiding(catalog: &Catalog, unreadable: &BTreeMap<UploadId, Defect>) -> Result<Self, Defect> {
+    /// Chooses the newest snapshot from which no object is `unreadable`. Otherwise returns the newest one's defect.
+    pub(super) fn avoiding(catalog: &Catalog, unreadable: &BTreeMap<ObjectName, Defect>) -> Result<Self, Defect> {
         let mut detour = None;
         for route in catalog.snapshots.iter().rev().map(|snapshot| Self::from(catalog, snapshot)) {
-            let defect = route.extents().find_map(|extent| unreadable.get(&extent.upload));
+            let defect = route.extents().find_map(|extent| {
+                unreadable.iter().find(|(name, _)| name.upload == extent.upload && name.pack < extent.packs)
+            });
             match defect {
-                Some(defect) => detour = detour.or_else(|| Some(defect.clone())),
+                Some((_, defect)) => detour = detour.or_else(|| Some(defect.clone())),
                 None => return Ok(Self { detour, ..route }),
             }
         }

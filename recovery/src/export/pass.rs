@@ -32,6 +32,31 @@ pub(super) struct Batch {
     pub(super) end: Option<End>,
 }
 
+/// Bounds the writes that were acknowledged before an export began, from the names of segments alone.
+#[derive(Clone, Copy)]
+pub(super) enum Horizon {
+    Unknown,
+    /// They end in the segment that begins at this index, or earlier.
+    InSegment(u64),
+    /// They end before this index.
+    Before(u64),
+}
+
+impl Horizon {
+    /// Takes the first index of the last segment in a listing.
+    pub(super) fn observe(&mut self, last_listed: Option<u64>) {
+        match (*self, last_listed) {
+            (Self::Unknown, Some(index)) => *self = Self::InSegment(index),
+            (Self::InSegment(first), Some(index)) if index > first => *self = Self::Before(index),
+            _ => {}
+        }
+    }
+
+    pub(super) fn is_covered_by(self, index: u64) -> bool {
+        matches!(self, Self::Before(next) if index + 1 >= next)
+    }
+}
+
 /// A pass whose requests `request` sends.
 pub(super) struct Passing<R, F: Future> {
     request: R,
@@ -68,6 +93,10 @@ impl<R: Fn(Ask) -> F, F: Future<Output = Answer>> Passing<R, F> {
         });
         self.has_reported_snapshot |= snapshot.is_some();
         Ok(Batch { snapshot, entries, end })
+    }
+
+    pub(super) fn last_listed(&self) -> Option<u64> {
+        self.reader.last_listed()
     }
 
     fn send(&mut self, asks: Vec<Ask>) {

@@ -183,6 +183,11 @@ impl Reader {
         self.snapshot.as_ref().map(|manifest| (self.base, manifest))
     }
 
+    /// The first index of the last segment or end marker, between the listing and the end of the pass.
+    pub(crate) fn last_listed(&self) -> Option<u64> {
+        self.plan.last().map(|item| item.first)
+    }
+
     /// The catalog of the chosen snapshot, if that is in an object store. It is still available after the pass has ended.
     #[doc(hidden)]
     pub fn catalog(&self) -> Option<&Catalog> {

@@ -255,6 +255,34 @@ fn an_export_is_consistent_and_current_whatever_the_leader_does_before_any_reque
 }
 
 #[test]
+fn an_export_finishes_although_every_segment_is_trimmed_before_it_is_read() {
+    let leader = RefCell::new(Leader::new());
+    let zk = via(|request| {
+        let mut leader = leader.borrow_mut();
+        let is_segment = matches!(&request, Request::Get { path, .. } if path.starts_with(&leader.world.paths.wals()));
+        if is_segment && matches!(leader.world.execute(&request), Outcome::Ok(Reply::Data(Some(_)))) {
+            (0..2).for_each(|_| leader.offload(false));
+            leader.append(3);
+        }
+        Ok(leader.world.execute(&request))
+    });
+    let store = StoreVia(|request| Ok(leader.borrow().objects.execute(request)));
+    let (found, summary, starts) = collect_from(&zk, &store, Some(7)).expect("export");
+    assert_whole(&found, &summary, 25);
+    assert_eq!((starts, summary.wal_bytes), (3, 0));
+}
+
+#[test]
+fn the_previous_manifest_avoids_a_pack_that_was_added_to_its_last_extent() {
+    let mut leader = Leader::new();
+    let mut catalog = leader.catalog();
+    let last = catalog.logs.last_mut().expect("a log extent");
+    (last.packs, last.end) = (last.packs + 1, position(22));
+    leader.publish(catalog);
+    assert_eq!(leader.export().expect("export").fallback.expect("a fallback").what, "object missing");
+}
+
+#[test]
 fn any_one_unreadable_object_is_avoided_or_named() {
     let catalog = Leader::new().catalog();
     let (older, newer, logs) = (catalog.snapshots[0], catalog.snapshots[1], &catalog.logs);
