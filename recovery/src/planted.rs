@@ -123,6 +123,7 @@ mod chosen {
         ManifestBeforePacks: "a manifest is published before all its packs are stored",
         FailedPutIsStored: "a PUT that failed counts as stored",
         ObjectNamesReused: "every leader gives its objects the same names",
+        AnyExtentIsContinued: "packs are added to a log extent that an earlier upload may have continued",
         CollectsHigherTerms: "a collection deletes the objects of later leaders",
         CollectsOpenUploads: "a collection deletes uploads that are still in progress",
         CollectsLaterUploads: "a collection deletes uploads that began after it requested its listing",

@@ -104,7 +104,7 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         CommitInMidRun => By::Schedule("a_restart_replays_an_unfinished_run"),
         RunSurvivesRestore => By::Schedule("a_restore_replaces_an_unfinished_run"),
         ManifestBeforePacks | FailedPutIsStored | ObjectNamesReused | CollectsThePrevious => By::LivesOf("store", 10),
-        CollectsOpenUploads | CollectsLaterUploads => By::LivesOf("store-late", 20),
+        CollectsOpenUploads | CollectsLaterUploads | AnyExtentIsContinued => By::LivesOf("store-late", 20),
         CollectsHigherTerms => By::Covered(
             "A leader checks the ballot between its listing and its deletions, so the listing has no later term.",
             &[CollectionUnconfirmed],

@@ -195,7 +195,8 @@ pub fn a_deposed_leaders_late_request_is_harmless() {
 pub fn a_manifest_of_unknown_outcome_keeps_its_objects() {
     stage(&STORED, |stage| {
         stage.start_with_store();
-        stage.write_until_held(1, |request| matches!(request, Request::Put(_, Pack::Log(_))));
+        // A continued extent would be kept anyway.
+        stage.write_until_held(1, |request| matches!(request, Request::Put(name, Pack::Log(_)) if name.pack == 0));
         stage.play("pass 20ms; keep sockets");
         stage.0.release_store();
         let paths = GroupPaths::new(&genesis::name(0));

@@ -83,6 +83,8 @@ impl World {
                 for log in catalog.logs.iter().filter(is_new) {
                     self.check_log(group, log);
                     self.counts.one("store: log offloaded");
+                    let is_continued = before.iter().flat_map(Catalog::extents).any(|old| old.upload == log.upload);
+                    self.counts.add("store: log extent continued", u64::from(is_continued));
                     self.counts.add("store: log of several packs", u64::from(log.packs > 1));
                 }
                 self.note_recoverability();

@@ -42,7 +42,7 @@ impl Snapshotter {
     pub(super) fn new(shared: &Shared, cx: &Context<'_>, ballot: &VersionedBallot, tail: &Tail) -> Self {
         let (paths, uuid) = (shared.info.paths().clone(), shared.info.uuid());
         let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
-        let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(cx.now, ballot)));
+        let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(shared, cx.now, ballot)));
         let schedule = Schedule::new(bytes_since_snapshot(shared));
         let (znode_repair, requests) = Default::default();
         Self { archive, schedule, offloader, znode_repair, requests, elected_at: cx.now }
@@ -146,6 +146,7 @@ impl Snapshotter {
         let mut floor = shared.snapshots.newest().index;
         if let Some(offloader) = &mut self.offloader {
             offloader.review(shared, cx, &self.archive);
+            offloader.measure(shared, cx, &self.archive, self.schedule.grown_bytes());
             if is_requested {
                 offloader.require_snapshot();
             }
@@ -199,7 +200,7 @@ impl Snapshotter {
         if !self.schedule.is_taking() || !self.archive.idle() {
             return Ok(());
         }
-        let output = match offloader.take_catalog(shared, &self.archive, is_full) {
+        let output = match offloader.take_catalog(shared, &self.archive, cx.now, is_full) {
             Some(catalog) => self.archive.publish(catalog, voters(shared)),
             None if offloader.is_publishing(shared, &self.archive) => return Ok(()),
             None => (Vec::new(), vec![ArchiveEvent::Failed("the upload was interrupted".to_owned())]),
@@ -289,7 +290,7 @@ impl Snapshotter {
                     cx.calls.uploads.ended(group);
                     shared.snapshots.published(pointer);
                     self.schedule.published(bytes_since_snapshot(shared));
-                    self.offloader.iter_mut().for_each(|offloader| offloader.published());
+                    self.offloader.iter_mut().for_each(|offloader| offloader.published(shared, cx.now));
                     self.znode_repair.published();
                     self.requests.published(shared, cx, self.state_index(shared));
                     shared.store_transfers.clear();

@@ -44,6 +44,10 @@ impl Schedule {
         Self { grown_bytes, ..Self::default() }
     }
 
+    pub(super) fn grown_bytes(&self) -> u64 {
+        self.grown_bytes
+    }
+
     /// Whether a snapshot is urgent.
     pub(super) fn wal_is_full(&self, shared: &Shared, archive: &Archive) -> bool {
         let limits = shared.info.limits();

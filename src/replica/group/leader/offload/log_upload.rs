@@ -31,6 +31,11 @@ impl LogUpload {
         Self { packs: Packs::new(id), after: after.index, packed: after, last, filling: None }
     }
 
+    /// Like [`Self::new`], but adds packs to a published extent.
+    pub(super) fn continuing(extent: Extent, last: u64) -> Self {
+        Self { packs: Packs::continuing(extent), after: extent.after, packed: extent.end, last, filling: None }
+    }
+
     /// Makes the upload reach at least this committed index.
     pub(super) fn extend_to(&mut self, index: u64) {
         self.last = self.last.max(index);

@@ -1,14 +1,15 @@
 //! Moves the log and snapshots of a group to its object store.
 //!
-//! Where a group without a store takes a snapshot, this one uploads the entries since its newest manifest, and publishes
-//! a manifest with one more log extent. Snapshots are uploaded beside that, and join a later manifest. The order is
-//! always packs, manifest, pointer, so a crash or a late PUT leaves only garbage.
+//! Every few MiB, and wherever a group without a store takes a snapshot, this one uploads the entries since its newest
+//! manifest, and publishes a manifest with them. Snapshots are uploaded beside that, and join a later manifest. The
+//! order is always packs, manifest, pointer, so a crash or a late PUT leaves only garbage.
 
 mod collector;
 mod log_upload;
 mod packs;
 mod policy;
 mod snapshot_upload;
+mod trigger;
 mod verifier;
 
 use std::collections::BTreeSet;
@@ -28,6 +29,7 @@ use collector::{Collector, Keep};
 use log_upload::LogUpload;
 use packs::Packs;
 use snapshot_upload::SnapshotUpload;
+use trigger::Trigger;
 use verifier::Verifier;
 
 /// The delay before a snapshot that the state machine has failed is tried again.
@@ -36,13 +38,20 @@ const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(4);
 const PROMPT_RETRIES: u32 = 8;
 /// A manifest waits for a snapshot of up to this many packs, which saves a second publication.
 const SMALL_SNAPSHOT_PACKS: u32 = 2;
+/// It waits no longer than this, because the WAL grows meanwhile.
+const SNAPSHOT_WAIT: Duration = Duration::from_secs(1);
 /// While the WAL is full, a probe that takes this long counts as failed. The store's client would wait much longer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct Offloader {
     next_upload: UploadId,
+    trigger: Trigger,
+    /// When the size or the age of the WAL asks for the next manifest.
+    due_at: Option<Now>,
     log: Option<LogUpload>,
+    /// This leader's last log extent, as long as no pack beyond its end has been sent (I10).
+    open_log: Option<Extent>,
     snapshot: Option<SnapshotUpload>,
     /// When and why the last snapshot failed, until one is published.
     snapshot_failure: Option<(Now, String)>,
@@ -70,11 +79,14 @@ struct Needs {
 }
 
 impl Offloader {
-    pub(super) fn new(now: Now, ballot: &VersionedBallot) -> Self {
+    pub(super) fn new(shared: &Shared, now: Now, ballot: &VersionedBallot) -> Self {
         let (term, nonce) = if planted!(ObjectNamesReused) { (0, 0) } else { (ballot.term, ballot.nonce) };
         Self {
             next_upload: UploadId { term, nonce, number: 0 },
+            trigger: Trigger::new(shared, now),
+            due_at: None,
             log: None,
+            open_log: None,
             snapshot: None,
             snapshot_failure: None,
             snapshot_failures: 0,
@@ -93,9 +105,15 @@ impl Offloader {
         self.attempted.max(shared.snapshots.newest().index)
     }
 
-    /// Whether a manifest should be published although the WAL has not grown.
+    /// Takes the size of the WAL after the newest manifest. Without a catalog, only a snapshot can shorten it.
+    pub(super) fn measure(&mut self, shared: &Shared, cx: &Context<'_>, archive: &Archive, grown_bytes: u64) {
+        self.due_at = basis(shared, archive).and_then(|_| self.trigger.due_at(shared, cx, grown_bytes));
+    }
+
+    /// Whether a manifest should be published, however far the WAL is from its limits.
     pub(super) fn wants_publication(&self, now: Now) -> bool {
         match &self.snapshot {
+            _ if self.due_at.is_some_and(|at| at <= now) => true,
             Some(snapshot) => snapshot.extent().is_some(),
             None if self.snapshot_failures > PROMPT_RETRIES => false,
             None => (self.needs.snapshot || self.needs.publication) && self.may_retry_snapshot(now),
@@ -127,8 +145,21 @@ impl Offloader {
             return false;
         }
         let last = index.max(self.snapshot.as_ref().and_then(SnapshotUpload::index).unwrap_or(0));
-        self.log = Some(LogUpload::new(self.open_upload(), catalog.end(), last));
+        self.log = Some(match self.take_open_log(shared, catalog) {
+            Some(extent) => LogUpload::continuing(extent, last),
+            None => LogUpload::new(self.open_upload(), catalog.end(), last),
+        });
         true
+    }
+
+    /// The catalog's last extent, if the next packs should be added to it.
+    fn take_open_log(&mut self, shared: &Shared, catalog: &Catalog) -> Option<Extent> {
+        let open = if planted!(AnyExtentIsContinued) { catalog.logs.last().copied() } else { self.open_log.take() }?;
+        // A restore reads whole extents, so one that reaches a snapshot is closed.
+        let snapshot = self.snapshot.as_ref().and_then(SnapshotUpload::index).unwrap_or(catalog.snapshot().end.index);
+        let is_last = catalog.logs.last() == Some(&open) && snapshot <= open.after;
+        let has_room = policy::has_room(catalog, &open, shared.info.limits().wal_bytes);
+        (is_last && has_room && is_readable(shared, &open)).then_some(open)
     }
 
     /// Continues the uploads, the verification and the collection.
@@ -152,25 +183,34 @@ impl Offloader {
     }
 
     /// Returns the next catalog, once all its objects are stored. The archive must be idle, and must then publish it.
-    pub(super) fn take_catalog(&mut self, shared: &Shared, archive: &Archive, is_urgent: bool) -> Option<Catalog> {
+    pub(super) fn take_catalog(
+        &mut self,
+        shared: &Shared,
+        archive: &Archive,
+        now: Now,
+        is_urgent: bool,
+    ) -> Option<Catalog> {
         let snapshot = self.finished_snapshot();
         let catalog = match (basis(shared, archive), &self.log) {
             (Some(catalog), Some(log)) => {
-                let is_small = |running: &SnapshotUpload| running.packs.count() <= SMALL_SNAPSHOT_PACKS;
+                let is_small = |running: &SnapshotUpload| {
+                    running.packs.count() <= SMALL_SNAPSHOT_PACKS && now.since(running.started_at) < SNAPSHOT_WAIT
+                };
                 let waits = snapshot.is_none() && self.snapshot.as_ref().is_some_and(is_small) && !is_urgent;
                 extended(shared, catalog, log.extent().filter(|_| !waits)?, snapshot)
             }
             (None, None) => Catalog::new(snapshot?),
             _ => return None,
         };
-        self.log = None;
+        self.open_log = self.log.take().and_then(|log| log.extent());
         self.attempted = catalog.end().index;
         self.in_doubt.extend(catalog.extents().map(|extent| extent.upload));
         Some(catalog)
     }
 
     /// The pointer has moved, so no earlier attempt to move it can succeed any more.
-    pub(super) fn published(&mut self) {
+    pub(super) fn published(&mut self, shared: &Shared, now: Now) {
+        (self.trigger, self.due_at) = (Trigger::new(shared, now), None);
         self.in_doubt.clear();
         (self.log, self.is_stale, self.needs) = (None, true, Needs::default());
     }
@@ -237,7 +277,7 @@ impl Offloader {
     }
 
     pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
-        self.verifier.due_at().filter(|at| *at > now)
+        self.verifier.due_at().into_iter().chain(self.due_at).filter(|at| *at > now).min()
     }
 
     pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {
@@ -367,6 +407,7 @@ fn is_readable(shared: &Shared, extent: &Extent) -> bool {
 
 fn extended(shared: &Shared, catalog: &Catalog, log: Extent, snapshot: Option<Extent>) -> Catalog {
     let mut catalog = catalog.clone();
+    catalog.logs.pop_if(|shorter| shorter.after == log.after);
     catalog.logs.push(log);
     let fits = |snapshot: &Extent| (catalog.snapshot().end.index + 1..=log.end.index).contains(&snapshot.end.index);
     if let Some(snapshot) = snapshot.filter(fits) {

@@ -43,6 +43,10 @@ impl Packs {
         Self { id, count: 0, bytes: 0, pending: BTreeMap::new() }
     }
 
+    pub(super) fn continuing(extent: Extent) -> Self {
+        Self { count: extent.packs, bytes: extent.bytes, ..Self::new(extent.upload) }
+    }
+
     pub(super) fn id(&self) -> UploadId {
         self.id
     }

@@ -1,6 +1,6 @@
-//! Decides when a group with a store needs a snapshot, rather than only more log.
+//! Decides when a group with a store needs a snapshot, rather than only more log, and how long log extents get.
 
-use bequest_recovery::catalog::{total_bytes, Catalog, LOGS_MAX};
+use bequest_recovery::catalog::{total_bytes, Catalog, Extent, LOGS_MAX};
 
 use crate::replica::event::ENTRY_OVERHEAD;
 
@@ -9,6 +9,17 @@ use crate::replica::event::ENTRY_OVERHEAD;
 const LOG_SHARE: f64 = 0.75;
 /// A snapshot is also due after this many log extents. Two such intervals and their uploads fit a catalog.
 const LOGS_PER_SNAPSHOT_MAX: usize = LOGS_MAX * 3 / 8;
+/// So it is after as many log packs, if they also outnumber the snapshot's by this factor. Only small packs get there.
+const PACK_RATIO_MAX: usize = 8;
+/// A log extent is closed at the WAL limit divided by this.
+const EXTENT_DIVISOR: u64 = 3;
+
+/// Whether the catalog's last extent may take more packs.
+///
+/// Long extents keep the catalog short, but a lagging follower reads one from its start. So they grow with their number.
+pub(super) fn has_room(catalog: &Catalog, last: &Extent, wal_bytes: u64) -> bool {
+    last.bytes < wal_bytes / EXTENT_DIVISOR && (last.packs as usize) < catalog.logs.len()
+}
 
 /// Whether a snapshot is due. `unpacked_bytes` is the size of the log after the catalog's end.
 pub(super) fn snapshot_is_due(catalog: &Catalog, unpacked_bytes: u64) -> bool {
@@ -20,52 +31,70 @@ pub(super) fn snapshot_is_due(catalog: &Catalog, unpacked_bytes: u64) -> bool {
     let between = total_bytes(catalog.route(&older).iter().filter(|log| log.after < newer.end.index));
     let growth = (newer.bytes.saturating_sub(older.bytes) as f64 / between.max(1) as f64).min(1.0);
     let state_bytes = newer.bytes as f64 + growth * log_bytes;
-    log_bytes >= LOG_SHARE * state_bytes || catalog.route(&newer).len() >= LOGS_PER_SNAPSHOT_MAX
+    let logs = catalog.route(&newer);
+    let packs: usize = logs.iter().map(|log| log.packs as usize).sum();
+    log_bytes >= LOG_SHARE * state_bytes
+        || logs.len() >= LOGS_PER_SNAPSHOT_MAX
+        || packs >= LOGS_PER_SNAPSHOT_MAX.max(PACK_RATIO_MAX * newer.packs as usize)
 }
 
 #[cfg(test)]
 mod tests {
-    use bequest_recovery::catalog::Extent;
     use bequest_recovery::entry::Position;
-    use bequest_recovery::pack::UploadId;
+    use bequest_recovery::pack::{UploadId, PACK_BYTES};
 
     use super::*;
 
-    const STEP: u64 = 85 << 20;
+    const STEP: u64 = 86 << 20;
 
-    /// Writes `steps` log extents. Returns the bytes uploaded per byte written, and the longest catalog.
-    fn run(steps: u64, state_bytes: impl Fn(u64) -> u64) -> (f64, usize) {
-        let extent = |bytes, after, index| {
+    /// Offloads `bytes` in each step. Returns the bytes uploaded per byte written, and the longest catalog.
+    fn run(steps: u64, bytes: u64, state_bytes: impl Fn(u64) -> u64) -> (f64, usize) {
+        let extent = |bytes: u64, after, index| {
             let end = Position { index, ..Position::START };
-            Extent { upload: UploadId::default(), packs: 1, bytes, after, end }
+            Extent { upload: UploadId::default(), packs: bytes.div_ceil(PACK_BYTES) as u32, bytes, after, end }
         };
         let (mut catalog, mut uploaded, mut longest) = (Catalog::new(extent(state_bytes(0), 0, 1)), 0, 0);
         for step in 1..=steps {
-            let is_due = snapshot_is_due(&catalog, STEP);
-            catalog.logs.push(extent(STEP, step, step + 1));
-            uploaded += STEP;
+            let is_due = snapshot_is_due(&catalog, bytes);
+            let is_open =
+                |last: &Extent| last.after >= catalog.snapshot().end.index && has_room(&catalog, last, 256 << 20);
+            let (is_open, mut log) = (catalog.logs.last().is_some_and(is_open), extent(bytes, step, step + 1));
+            if let Some(last) = catalog.logs.pop_if(|_| is_open) {
+                log = Extent { packs: last.packs + log.packs, bytes: last.bytes + bytes, after: last.after, ..log };
+            }
+            catalog.logs.push(log);
+            uploaded += bytes;
             if is_due {
                 catalog.add_snapshot(extent(state_bytes(step), 0, step + 1), |_| true);
                 uploaded += state_bytes(step);
             }
             longest = longest.max(catalog.logs.len());
         }
-        (uploaded as f64 / (steps * STEP) as f64, longest)
+        (uploaded as f64 / (steps * bytes) as f64, longest)
     }
 
     #[test]
     fn uploads_stay_below_two_and_a_half_bytes_per_byte_written() {
-        let (steady, _) = run(10_000, |_| 8 << 30);
+        let (steady, _) = run(10_000, STEP, |_| 8 << 30);
         assert!((2.2..2.4).contains(&steady), "{steady}");
         for steps in 10..1_200 {
-            let (growing, _) = run(steps, |step| step * STEP);
+            let (growing, _) = run(steps, STEP, |step| step * STEP);
             assert!(growing < 2.5, "steps={steps} {growing}");
         }
     }
 
     #[test]
+    fn small_offloads_cause_no_further_snapshots_of_a_large_state() {
+        // This includes the second snapshot, which is due at once.
+        let (uploaded, longest) = run(26_000, 6 << 20, |_| 100 << 30);
+        assert!(uploaded < 3.0 && longest < LOGS_MAX / 2, "{uploaded} {longest}");
+        let (_, longest) = run(20_000, 100 << 10, |_| 2 << 30);
+        assert!(longest < 150, "a trickle makes the manifest large: {longest}");
+    }
+
+    #[test]
     fn the_catalog_of_a_huge_state_stays_within_its_limit() {
-        let (_, longest) = run(10_000, |_| 1 << 40);
+        let (_, longest) = run(10_000, STEP, |_| 1 << 40);
         assert!(longest <= LOGS_MAX, "{longest}");
     }
 }

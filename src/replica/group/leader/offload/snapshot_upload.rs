@@ -22,6 +22,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct SnapshotUpload {
     pub(super) packs: Packs,
+    pub(super) started_at: Now,
     /// The number by which the state machine knows it.
     number: u64,
     /// What the snapshot covers, once the state machine has taken its view.
@@ -43,6 +44,7 @@ impl SnapshotUpload {
         cx.push(Effect::SnapshotTake { group: shared.info.number(), upload: number, credit: CREDIT });
         Self {
             packs: Packs::new(id),
+            started_at: cx.now,
             number,
             end: None,
             filling: Vec::new(),
