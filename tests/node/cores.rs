@@ -1,19 +1,22 @@
 //! Two bare cores with many groups on the ZooKeeper model, in virtual time. Everything takes one step to answer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bequest::command::Command;
 use bequest::replica::event::{
     Config, Effect, Event, GroupNumber, Incarnation, LinkEvent, MachineEvent, NodeId, Now, Persist, Token,
 };
+use bequest::replica::input::{Input, StoreCall};
 use bequest::replica::{Core, Options};
 use bequest::{default_limits, GroupStatus, ProposeError, Role};
 use bequest_recovery::entry::Entry;
-use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
+use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group, found_group_with_store};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Request, SessionNumber};
 use bequest_recovery::model::{frame_bytes, Delivery, Served, SessionId, ZooModel};
-use bequest_recovery::record::{Addresses, Uuid};
+use bequest_recovery::pack::{ObjectName, Pack};
+use bequest_recovery::record::{Addresses, Limits, Uuid};
+use bequest_recovery::store::{self, Location, Reply};
 use bytes::Bytes;
 
 pub(crate) const STEP: Duration = Duration::from_millis(5);
@@ -47,6 +50,33 @@ impl Replica {
     }
 }
 
+/// A snapshot store.
+#[derive(Default)]
+pub(crate) struct Store {
+    objects: BTreeMap<ObjectName, Pack>,
+    pub(crate) latency: Duration,
+    pub(crate) is_down: bool,
+    /// The packs written, without probes.
+    pub(crate) puts: usize,
+}
+
+impl Store {
+    fn execute(&mut self, request: store::Request) -> Reply {
+        match request {
+            _ if self.is_down => return Reply::Failed("connection refused".to_owned()),
+            store::Request::Get(name) => return self.objects.get(&name).cloned().map_or(Reply::Missing, Reply::Pack),
+            store::Request::List(_) => return Reply::Names(self.objects.keys().copied().collect()),
+            store::Request::Delete(names) => self.objects.retain(|name, _| !names.contains(name)),
+            store::Request::Put(name, pack) => {
+                self.puts += usize::from(name.upload.term != u64::MAX);
+                self.objects.insert(name, pack);
+            }
+            other => panic!("unknown request: {other:?}"),
+        }
+        Reply::Done
+    }
+}
+
 pub(crate) struct Host {
     core: Core,
     pub(crate) groups: Vec<Replica>,
@@ -55,6 +85,10 @@ pub(crate) struct Host {
     pub(crate) is_paused: bool,
     /// The size of every snapshot, or `None` if they fail.
     pub(crate) state_bytes: Option<usize>,
+    /// Snapshots begin, and then send nothing.
+    pub(crate) snapshots_hang: bool,
+    pub(crate) store_reads: usize,
+    store_calls: VecDeque<(Now, StoreCall)>,
     pub(crate) used_bytes: u64,
     pub(crate) peak_bytes: u64,
     pub(crate) refusals: Vec<ProposeError>,
@@ -68,13 +102,19 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    fn step(&mut self, now: Now, zoo: &mut ZooModel) -> Vec<Bytes> {
+    fn step(&mut self, now: Now, zoo: &mut ZooModel, store: &mut Store) -> Vec<Bytes> {
         self.inbox.extend(zoo.deliveries(self.session).into_iter().map(|delivery| match delivery {
             Delivery::Outcome { id, outcome } => Event::Keeper(KeeperEvent::Outcome { id, session: SESSION, outcome }),
             Delivery::Changed { path } => Event::Keeper(KeeperEvent::Changed { path }),
         }));
         let mut messages = Vec::new();
-        let output = self.core.handle(now, self.inbox.drain(..).map(Into::into));
+        let due = self.store_calls.partition_point(|(sent, _)| now.since(*sent) >= store.latency);
+        let replies = self.store_calls.drain(..due).map(|(_, call)| {
+            self.store_reads += usize::from(matches!(call.request, store::Request::Get(_)));
+            Input::Store { id: call.id, reply: store.execute(call.request) }
+        });
+        let output = self.core.handle(now, self.inbox.drain(..).map(Into::into).chain(replies));
+        self.store_calls.extend(output.store_calls.into_iter().map(|call| (now, call)));
         for effect in output.effects {
             match effect {
                 Effect::Keeper { id, request, .. } => {
@@ -123,6 +163,7 @@ impl Host {
                 let replica = &mut groups[group.0 as usize];
                 replica.snapshots.push(now);
                 let events = match self.state_bytes {
+                    _ if self.snapshots_hang => vec![MachineEvent::SnapshotTaken { upload, applied: replica.applied }],
                     None => vec![MachineEvent::SnapshotFailed { upload, message: "unsupported".to_owned() }],
                     Some(bytes) => vec![
                         MachineEvent::SnapshotTaken { upload, applied: replica.applied },
@@ -153,7 +194,8 @@ impl Host {
 pub(crate) struct Cores {
     pub(crate) hosts: Vec<Host>,
     pub(crate) now: Now,
-    zoo: ZooModel,
+    pub(crate) zoo: ZooModel,
+    pub(crate) store: Store,
     groups: usize,
     is_linked: bool,
 }
@@ -161,16 +203,29 @@ pub(crate) struct Cores {
 impl Cores {
     /// Starts the first node, which leads every group.
     pub(crate) fn new(groups: usize, configure: impl FnOnce(&mut Options)) -> Self {
+        Self::create(groups, configure, |name, uuid| found_group(name, uuid, &[1, 2], default_limits()))
+    }
+
+    /// Like [`Self::new`], for one group with a snapshot store.
+    pub(crate) fn with_store(wal_bytes: u64, configure: impl FnOnce(&mut Options)) -> Self {
+        let (limits, store) =
+            (Limits { wal_bytes, ..default_limits() }, Location::parse("file:///mock").expect("valid"));
+        Self::create(1, configure, |name, uuid| {
+            found_group_with_store(name, uuid, &[1, 2], limits.clone(), None, &store)
+        })
+    }
+
+    fn create(groups: usize, configure: impl FnOnce(&mut Options), found: impl Fn(&str, Uuid) -> Request) -> Self {
         let mut zoo = ZooModel::new(1);
         let session = zoo.connect(0);
         let root = Op::Create { path: "/".to_owned(), data: cluster_record(Uuid([0xc1; 16])), ephemeral: false };
         let cluster = Request::Multi([root].into_iter().chain(cluster_parents()).collect());
-        let group =
-            |at| found_group(&format!("g{at}"), Uuid((at as u128 + 1).to_be_bytes()), &[1, 2], default_limits());
+        let group = |at| found(&format!("g{at}"), Uuid((at as u128 + 1).to_be_bytes()));
         for request in [cluster].into_iter().chain((0..groups).map(group)) {
             assert!(matches!(zoo.execute(session, &request), Outcome::Ok(_)));
         }
-        let mut cores = Self { hosts: Vec::new(), now: Now::default(), zoo, groups, is_linked: false };
+        let mut cores =
+            Self { hosts: Vec::new(), now: Now::default(), zoo, store: Store::default(), groups, is_linked: false };
         cores.start_node(configure);
         cores.run_until("the first node leads", |cores| cores.all_are(0, Role::Leader));
         cores
@@ -189,6 +244,9 @@ impl Cores {
             hung: BTreeSet::new(),
             is_paused: false,
             state_bytes: Some(100),
+            snapshots_hang: false,
+            store_reads: 0,
+            store_calls: VecDeque::new(),
             used_bytes: 0,
             peak_bytes: 0,
             refusals: Vec::new(),
@@ -233,8 +291,11 @@ impl Cores {
     fn step(&mut self) {
         self.now = self.now + STEP;
         for at in 0..self.hosts.len() {
-            let messages =
-                if self.hosts[at].is_paused { continue } else { self.hosts[at].step(self.now, &mut self.zoo) };
+            let messages = if self.hosts[at].is_paused {
+                continue;
+            } else {
+                self.hosts[at].step(self.now, &mut self.zoo, &mut self.store)
+            };
             if let Some(peer) = self.hosts.get_mut(1 - at).filter(|peer| !peer.is_paused) {
                 let event = |message| Event::Link(NodeId(at as u64 + 1), LinkEvent::Message(message));
                 peer.inbox.extend(messages.into_iter().map(event));

@@ -16,6 +16,7 @@ mod level;
 mod lives;
 mod log_memory;
 mod membership;
+mod offload;
 mod pair;
 mod rate_cap;
 mod refusals;

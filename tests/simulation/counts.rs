@@ -90,6 +90,7 @@ pub const IMPORTANT: &[&str] = &[
     "store: delete after a failover",
     "store: list after a failover",
     "store: log offloaded",
+    "store: log extent continued",
     "store: log of several packs",
     "store: snapshot of several packs",
     "store: snapshot beside offloads",

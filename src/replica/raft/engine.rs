@@ -154,7 +154,7 @@ impl Engine {
         self.raft.0.raft.raft_log.last_index()
     }
 
-    fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.raft.0.raft.state == StateRole::Leader
     }
 

@@ -179,6 +179,8 @@ pub fn the_leader_finds_any_damaged_object_by_itself() {
 pub fn an_outage_replaces_no_object() {
     stage(&STORED, |stage| {
         stage.start_with_store();
+        // The rest of the WAL is offloaded by its age.
+        stage.play("pass 3s");
         let catalog = stage.catalog();
         stage.0.store.fail(Outage::Unreachable, &[1, 2]);
         stage.play("pass 60s");
@@ -191,6 +193,8 @@ pub fn an_outage_replaces_no_object() {
 pub fn an_idle_group_makes_few_requests() {
     stage(&STORED, |stage| {
         stage.start_with_store();
+        // The rest of the WAL is offloaded by its age.
+        stage.play("pass 3s");
         let counts = |stage: &Stage| ["store: get", "store: probe", "store: put"].map(|what| stage.count(what));
         let (before, objects) = (counts(stage), stage.objects().len() as u64);
         stage.play("pass 100s");

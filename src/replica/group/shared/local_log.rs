@@ -345,8 +345,15 @@ impl LocalLog {
         }
     }
 
-    /// Drops the entries up to `index`, which must be applied and persisted.
-    pub(super) fn compact(&mut self, cx: &mut Context<'_>, info: &GroupInfo, apply: &ApplyProgress, index: u64) {
+    /// Drops the entries up to `index`, which must be applied and persisted. Frequent compactions are batched on disk.
+    pub(super) fn compact(
+        &mut self,
+        cx: &mut Context<'_>,
+        info: &GroupInfo,
+        apply: &ApplyProgress,
+        index: u64,
+        is_frequent: bool,
+    ) {
         let settled = self.settled(apply);
         let log = self.engine_mut().log_mut();
         if index <= log.base().index {
@@ -354,9 +361,10 @@ impl LocalLog {
         }
         let (before, base) = (log.bytes(), log.compact(index));
         let (dropped, settled) = (before - log.bytes(), log.position(settled).unwrap_or(base));
-        let compact = match cx.calls.early.rule() {
-            Some(_) => self.disk_compaction.dropped(dropped, base, settled, info.limits().wal_bytes),
-            None => Some(base),
+        let compact = if is_frequent {
+            self.disk_compaction.dropped(dropped, base, settled, info.limits().wal_bytes)
+        } else {
+            Some(base)
         };
         if compact.is_some() {
             self.persist(cx, Persist { compact, ..Persist::default() });

@@ -19,6 +19,7 @@ mod rebuild;
 mod repair_wait;
 mod report;
 mod reporter;
+mod retention;
 mod snapshots;
 mod store_probe;
 mod store_transfers;
@@ -58,6 +59,7 @@ pub(crate) use report::Report;
 pub(super) use report::{BadZnode, ReaderState};
 pub(super) use reporter::RoleStatus;
 use reporter::{Observed, StatusReporter};
+use retention::Retention;
 pub(super) use snapshots::BadObject;
 use snapshots::SnapshotState;
 pub(super) use store_probe::ObjectFailures;
@@ -77,6 +79,7 @@ pub(crate) struct Shared {
     pub(super) info: GroupInfo,
     pub(super) ballot: BallotView,
     pub(super) log: LocalLog,
+    retention: Retention,
     pub(super) apply: ApplyProgress,
     pub(super) snapshots: SnapshotState,
     pub(super) findings: Findings,
@@ -106,6 +109,7 @@ impl Shared {
             info: GroupInfo::new(number, name),
             ballot: BallotView::default(),
             log: LocalLog::new(number, local),
+            retention: Retention::default(),
             apply: ApplyProgress::new(applied),
             snapshots: SnapshotState::default(),
             findings: Findings::default(),
@@ -241,20 +245,34 @@ impl Shared {
 
     /// Compacts the local log towards the previous snapshot, as far as it is applied and persisted.
     pub(super) fn compact(&mut self, cx: &mut Context<'_>) {
-        self.log.compact(
-            cx,
-            &self.info,
-            &self.apply,
-            self.snapshots.previous_index().min(self.log.settled(&self.apply)),
-        );
+        self.compact_to(cx, self.snapshots.previous_index().min(self.log.settled(&self.apply)));
     }
 
     /// Completes a compaction that had to wait for the disk or the state machine, or that only the leader has announced.
     pub(super) fn compact_if_caught_up(&mut self, cx: &mut Context<'_>) {
         let index = self.snapshots.trimmed_index();
         if self.log.settled(&self.apply) >= index {
-            self.log.compact(cx, &self.info, &self.apply, index);
+            self.compact_to(cx, index);
         }
+    }
+
+    fn compact_to(&mut self, cx: &mut Context<'_>, trimmed: u64) {
+        let engine = self.log.engine();
+        if trimmed <= engine.log().base().index {
+            return;
+        }
+        let (has_store, mut index) = (self.ballot.current().snapshot_store().is_some(), trimmed);
+        if has_store && engine.is_leader() && self.info.peers(cx.config.node).any(|peer| engine.matched(peer) < trimmed)
+        {
+            index = Retention::compaction_index(engine.log(), trimmed, self.info.limits().wal_bytes);
+        }
+        let is_frequent = has_store || cx.calls.early.rule().is_some();
+        self.log.compact(cx, &self.info, &self.apply, index, is_frequent);
+        self.retention.record(self.log.engine().log(), trimmed);
+    }
+
+    fn wal_bytes(&self) -> u64 {
+        self.log.running().map_or(0, |engine| self.retention.wal_bytes(engine.log()))
     }
 
     pub(super) fn check_size(&self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
@@ -269,7 +287,7 @@ impl Shared {
     }
 
     pub(super) fn check_wal_room(&self, size: usize) -> Result<(), ProposeError> {
-        self.batch.check_wal_room(self.log.engine().log().bytes(), self.info.limits().wal_bytes, size)
+        self.batch.check_wal_room(self.wal_bytes(), self.info.limits().wal_bytes, size)
     }
 
     /// Adds a proposal that is within the limits to the batch, or to the backlog if the node has a rate cap.
@@ -367,6 +385,7 @@ impl Shared {
             is_served: role.kind == Role::Leader || follows_live_leader(),
             stall: self.watchdog.stall(cx),
             append_failure: self.append_failures.cause(),
+            wal_bytes: self.wal_bytes(),
             applied: self.apply.applied(),
             snapshot: self.snapshots.newest().index,
         };

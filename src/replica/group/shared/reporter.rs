@@ -45,6 +45,7 @@ pub(super) struct Observed<'a> {
     pub(super) is_served: bool,
     pub(super) stall: Option<Stall>,
     pub(super) append_failure: Option<&'a str>,
+    pub(super) wal_bytes: u64,
     pub(super) applied: u64,
     pub(super) snapshot: u64,
 }
@@ -151,7 +152,7 @@ impl StatusReporter {
             (&mut status.commit, engine.map_or(0, Engine::commit)),
             (&mut status.applied, observed.applied),
             (&mut status.snapshot, observed.snapshot),
-            (&mut status.wal_bytes, engine.map_or(0, |engine| engine.log().bytes())),
+            (&mut status.wal_bytes, observed.wal_bytes),
             (&mut status.wal_segments, observed.role.wal_segments),
         ] {
             self.counters_changed |= std::mem::replace(counter, value) != value;

@@ -74,15 +74,18 @@ impl SnapshotState {
     }
 
     pub(crate) fn mark_bad(&mut self, object: BadObject) {
-        self.bad_objects.entry(object.name.upload).or_insert(object);
+        if self.bad_objects.get(&object.name.upload).is_none_or(|known| object.name.pack < known.name.pack) {
+            self.bad_objects.insert(object.name.upload, object);
+        }
     }
 
     pub(crate) fn forget_bad_objects(&mut self) {
         self.bad_objects.clear();
     }
 
+    /// An older manifest may name only the packs before the unreadable one.
     pub(crate) fn bad_object(&self, extent: &Extent) -> Option<&BadObject> {
-        self.bad_objects.get(&extent.upload)
+        self.bad_objects.get(&extent.upload).filter(|bad| bad.name.pack < extent.packs)
     }
 
     pub(crate) fn next_restore_id(&mut self) -> u64 {
