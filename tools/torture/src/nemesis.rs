@@ -472,9 +472,8 @@ fn site_cables(fault: &Fault) -> Vec<Cable> {
 /// Faults between a node and ZooKeeper, or towards a node.
 async fn proxies(world: &World, fault: &Fault, random: &mut StdRng) {
     let target = fault.target % 2;
-    let (keepers, peer) = (&world.keepers[target], &world.peers[target]);
     let requests = random.random_range(0..=6);
-    for proxy in keepers {
+    for proxy in &world.keepers[target] {
         match fault.kind {
             Kind::KeeperFin => proxy.cut(Close::Fin),
             Kind::KeeperReset => proxy.cut(Close::Reset),
@@ -489,16 +488,19 @@ async fn proxies(world: &World, fault: &Fault, random: &mut StdRng) {
             _ => {}
         }
     }
-    match fault.kind {
-        Kind::PeerFin => peer.cut(Close::Fin),
-        Kind::PeerReset => peer.cut(Close::Reset),
-        Kind::PeerSilence => peer.silence(),
-        Kind::PeerSwallow => peer.swallow_replies(),
-        Kind::PeerRefuse => {
-            peer.refuse().await;
-            peer.cut(Close::Reset);
+    // Either node can open the link, so a partition needs both proxies. The other target loses only one direction.
+    for peer in &world.peers[target..] {
+        match fault.kind {
+            Kind::PeerFin => peer.cut(Close::Fin),
+            Kind::PeerReset => peer.cut(Close::Reset),
+            Kind::PeerSilence => peer.silence(),
+            Kind::PeerSwallow => peer.swallow_replies(),
+            Kind::PeerRefuse => {
+                peer.refuse().await;
+                peer.cut(Close::Reset);
+            }
+            _ => {}
         }
-        _ => {}
     }
 }
 
@@ -507,7 +509,7 @@ async fn mend(world: &World, fault: &Fault) {
     let target = fault.target % 2;
     let lossy = matches!(fault.kind, Kind::KeeperSwallow | Kind::KeeperRequests | Kind::PeerSwallow);
     let of_keeper = fault.kind.parts(0) == Kind::LinkKeeper.parts(0);
-    let proxies = if of_keeper { &world.keepers[target][..] } else { std::slice::from_ref(&world.peers[target]) };
+    let proxies = if of_keeper { &world.keepers[target][..] } else { &world.peers[target..] };
     for proxy in proxies {
         if lossy || fault.kind == Kind::KeeperHalfOpen {
             proxy.cut(Close::Reset);
