@@ -63,9 +63,10 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     let (inbox, calls, receiver) = channels();
     let waiting = Arc::<Waiting>::default();
     let sink = event_sink(inbox.clone(), waiting.clone());
+    let statistics = Arc::<ZooKeeperStatistics>::default();
     let (keeper, close_session) = match &settings.sandbox {
         Some(sandbox) => (sandbox.connect(NodeId(settings.id), sink), Box::pin(async {}) as CloseSession),
-        None => connect(settings, &address, &raft_thread, inbox.clone(), sink),
+        None => connect(settings, &address, &raft_thread, inbox.clone(), sink, &statistics),
     };
     let requester = Requester::new(&keeper, waiting);
     let open_local = async {
@@ -108,7 +109,6 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     let disk = Disk::start(store.clone(), settings.id, settings.disk_sync, inbox.clone()).map_err(no_thread)?;
     let pool = Machines::start(machine_threads()).map_err(no_thread)?;
     let (state_sender, state) = watch::channel(NodeState::Starting);
-    let statistics = Arc::<ZooKeeperStatistics>::default();
     let store_statistics = Arc::<StoreStatistics>::default();
     let monitor = Monitor::new(settings.id, &address, statistics.clone(), counters.clone(), store_statistics.clone());
     let driver = Driver {
@@ -163,6 +163,7 @@ fn connect(
     raft_thread: &RaftThread,
     inbox: Inbox,
     sink: Sink,
+    statistics: &ZooKeeperStatistics,
 ) -> (Arc<dyn Keeper>, CloseSession) {
     let mut keeper = KeeperConfig::new(address.clone()).session_timeout(settings.session_timeout);
     // A single group must be able to fill its window.
@@ -170,6 +171,7 @@ fn connect(
     let mut options = Options::default();
     options.security = Some(settings.credentials.for_zookeeper(address));
     options.prefers_fastest = true;
+    options.own_transactions = statistics.client_transactions.clone();
     let (keeper, work) = ZooKeeper::with_options(keeper, options, sink);
     raft_thread.spawn(async move {
         let _failure = StopNodeOnPanic(inbox);

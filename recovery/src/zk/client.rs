@@ -100,10 +100,10 @@ impl ZooKeeper {
         let desk = Arc::new(Desk::new(&config, sink));
         let (submissions, inbox) = mpsc::unbounded_channel();
         let (end, ended) = oneshot::channel();
-        let security = options.security.unwrap_or_else(|| Security::of(&config.address.servers));
+        let security = options.security.clone().unwrap_or_else(|| Security::of(&config.address.servers));
         let shared = Arc::clone(&desk);
         let work = async move {
-            Box::pin(Connection::new(config, security, options.prefers_fastest, shared, inbox).run()).await;
+            Box::pin(Connection::new(config, security, options, shared, inbox).run()).await;
             drop(end);
         };
         (Self { desk, submissions, ended }, work)

@@ -298,6 +298,7 @@ impl EventLoop<'_> {
         if now >= self.sample_at {
             self.sample_at = now + SAMPLE_INTERVAL;
             self.inputs.extend(self.groups.keys().copied().map(CoreInput::Inspect));
+            self.inputs.push(CoreInput::ClientTransactions(self.meter.take_client_transactions()));
             #[cfg(feature = "object-store")]
             self.stores.sample();
         }
@@ -305,6 +306,7 @@ impl EventLoop<'_> {
         self.permits.clear();
         self.call_permits = None;
         self.wake_at = output.wake_at;
+        self.meter.set_cap_delays(output.cap_delays);
         // Details go first, so that whoever a status wakes finds those that belong to it.
         for (number, details) in &output.groups {
             if let Some(group) = self.groups.get(number) {

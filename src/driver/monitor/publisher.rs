@@ -207,6 +207,7 @@ fn degradation(status: &GroupStatus, code: ReasonCode) -> Option<&str> {
         | ReasonCode::AwaitingRepair
         | ReasonCode::PeerStopped
         | ReasonCode::Diverged
+        | ReasonCode::RateCapped
         | ReasonCode::StoreUnavailable => Some(&status.reason),
         _ => None,
     }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Request, RequestId, SessionNumber};
 use prometheus_client::metrics::counter::Counter;
@@ -21,13 +22,27 @@ pub(crate) struct ZooKeeperStatistics {
     pub(crate) session_timeout_ms: AtomicU64,
     /// A moving average over about eight writes, or zero before the first. It restarts with each connection.
     pub(crate) recent_write_us: AtomicU64,
+    /// For how long the caps on bytes and on transactions have delayed requests.
+    pub(crate) capped_us: [AtomicU64; 2],
+    /// The client's own transactions, until the core is told of them.
+    pub(crate) client_transactions: Arc<AtomicU64>,
 }
 
 impl Default for ZooKeeperStatistics {
     fn default() -> Self {
-        let (unanswered, disconnects, session_timeout_ms, recent_write_us) = Default::default();
+        let (unanswered, disconnects, session_timeout_ms, recent_write_us, capped_us, client_transactions) =
+            Default::default();
         let (write_latency, read_latency) = (latency_histogram(), latency_histogram());
-        Self { write_latency, read_latency, unanswered, disconnects, session_timeout_ms, recent_write_us }
+        Self {
+            write_latency,
+            read_latency,
+            unanswered,
+            disconnects,
+            session_timeout_ms,
+            recent_write_us,
+            capped_us,
+            client_transactions,
+        }
     }
 }
 
@@ -46,6 +61,16 @@ impl ZooKeeperMeter {
     pub(crate) fn new(statistics: Arc<ZooKeeperStatistics>) -> Self {
         let (in_flight, session, connected_at, is_average_current) = Default::default();
         Self { statistics, in_flight, session, connected_at, is_average_current }
+    }
+
+    pub(crate) fn take_client_transactions(&self) -> u64 {
+        self.statistics.client_transactions.swap(0, Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_cap_delays(&self, delays: [Duration; 2]) {
+        for (total, delay) in self.statistics.capped_us.iter().zip(delays) {
+            total.store(delay.as_micros() as u64, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn submitted(&mut self, now: Now, id: RequestId, request: &Request) {

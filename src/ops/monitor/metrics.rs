@@ -1,6 +1,7 @@
 //! The names and values of a node's Prometheus metrics.
 
 use std::fmt;
+use std::sync::atomic::Ordering;
 
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
@@ -133,6 +134,10 @@ impl Encoder<'_> {
             "Time until ZooKeeper answered a request, including the wait in this node's queue.",
             latencies.map(|(operation, times)| (vec![("operation", operation.to_owned())], times.clone())),
         )?;
+        let capped = ["bytes", "transactions"].into_iter().zip(&zookeeper.capped_us).map(|(cap, micros)| {
+            (vec![("cap", cap.to_owned())], ConstCounter::new(micros.load(Ordering::Relaxed) as f64 / 1e6))
+        });
+        self.family("rate_capped_seconds", "Time in which requests to ZooKeeper waited for a cap.", capped)?;
         let peers = &overview.peers;
         let errors = [
             ("bad_frame", peers.bad_frames),

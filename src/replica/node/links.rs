@@ -64,9 +64,10 @@ pub(super) fn event(
 pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas, placement: Option<&Placement>) {
     let (mut beat, facts) = (replicas.heartbeat(cx), cx.facts);
     // A needless failover would restart a large snapshot, and its chunks delay the answer to a challenge.
-    // A leader that is reconnecting to ZooKeeper cannot answer one at all.
-    let fast_timeout =
-        facts.fast.timeout(cx.config, facts.groups).filter(|_| facts.connected && !cx.calls.uploads.any_large(cx.now));
+    // An upload that the rate cap paces takes long, but delays nothing.
+    let is_loaded = cx.calls.uploads.any_large(cx.now) && cx.calls.cap.reached().is_none();
+    // A leader that is reconnecting to ZooKeeper cannot answer a challenge at all.
+    let fast_timeout = facts.fast.timeout(cx.config, facts.groups).filter(|_| facts.connected && !is_loaded);
     beat.fast_timeout_micros = fast_timeout.map(|timeout| timeout.as_micros() as u64);
     let latency = placement.and_then(|placement| placement.latency.best(cx));
     beat.best_latency_micros = latency.map(|latency| latency.as_micros() as u64);

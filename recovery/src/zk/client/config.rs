@@ -1,5 +1,7 @@
 //! Settings of the ZooKeeper client.
 
+use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::security::Security;
@@ -40,6 +42,8 @@ pub struct Options {
     pub security: Option<Security>,
     /// Whether to keep measuring the servers, and to move to the fastest. That pays off only for a client that writes.
     pub prefers_fastest: bool,
+    /// The client adds the transactions of its sessions and measurements to this.
+    pub own_transactions: Arc<AtomicU64>,
 }
 
 impl Config {

@@ -1,6 +1,6 @@
 //! The task that owns the client: connects, serves one session after the other, and never gives up.
 
-use super::config::Config;
+use super::config::{Config, Options};
 use super::connect::Opened;
 use super::diagnostics::{Diagnostics, AUTH_FAILED};
 use super::log_limit::LogLimit;
@@ -90,11 +90,11 @@ impl Connection {
     pub(super) fn new(
         config: Config,
         security: Security,
-        prefers_fastest: bool,
+        Options { prefers_fastest, own_transactions, .. }: Options,
         desk: Arc<Desk>,
         inbox: mpsc::UnboundedReceiver<Submission>,
     ) -> Self {
-        let ensemble = Ensemble::new(config.clone(), security.clone());
+        let ensemble = Ensemble::new(config.clone(), security.clone()).counting_in(own_transactions);
         let watchdog = Watchdog::new(ensemble.clone());
         let (survey, queue) = (prefers_fastest.then(|| Survey::new(ensemble.clone())), Queue::default());
         Self {

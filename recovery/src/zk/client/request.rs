@@ -4,7 +4,7 @@ use super::diagnostics::AUTH_FAILED;
 use super::refusals::Cause;
 use super::watches::Watched;
 use crate::format::segment::REQUEST_BYTES_MAX;
-use crate::zk::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, Stat};
+use crate::zk::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, Stat, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
 use std::sync::Arc;
 use zookeeper_client::{
     Acls, Client, CreateMode, Error, MultiReadResult, MultiWriteError, MultiWriteResult, MultiWriter, OneshotWatcher,
@@ -164,10 +164,8 @@ async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
 /// A server retains its last 500 transactions in three copies, whatever their size. Two empty transactions after each
 /// large one bound that memory at 500 MiB instead of 1,500. `bequest::zookeeper_heap_bytes` relies on it.
 fn pad(client: &Client, ops: &[Op]) {
-    // Three arrays of this length fit a 1 MiB G1 region. Segments of the default size stay below it.
-    const UNPADDED_BYTES_MAX: usize = 320 << 10;
     if frame_bytes(chroot_bytes(client.path()), ops) > UNPADDED_BYTES_MAX {
-        for _ in 0..2 {
+        for _ in 0..PADDING_TRANSACTIONS {
             // It is retained even if it fails.
             drop(empty_transaction(client));
         }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::future::{pending, Future};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -37,12 +38,22 @@ pub(super) struct Ensemble {
     security: Security,
     names: Arc<Mutex<Names>>,
     learned: Arc<std::sync::Mutex<Learned>>,
+    own_transactions: Arc<AtomicU64>,
 }
 
 impl Ensemble {
     pub(super) fn new(config: Config, security: Security) -> Self {
         let names = Arc::new(Mutex::new(Names::new(config.address.servers.clone())));
-        Self { config: Arc::new(config), security, names, learned: Arc::default() }
+        Self { config: Arc::new(config), security, names, learned: Arc::default(), own_transactions: Arc::default() }
+    }
+
+    pub(super) fn counting_in(self, own_transactions: Arc<AtomicU64>) -> Self {
+        Self { own_transactions, ..self }
+    }
+
+    /// Records transactions that nobody has submitted.
+    pub(super) fn count(&self, transactions: u64) {
+        self.own_transactions.fetch_add(transactions, Ordering::Relaxed);
     }
 
     pub(super) fn address(&self) -> &Address {
@@ -81,8 +92,9 @@ impl Ensemble {
 
     /// Opens a session on one server.
     pub(super) fn open(&self, server: Target) -> impl Future<Output = Result<Opened, Failure>> + Send + 'static {
-        let Self { config, security, .. } = self.clone();
-        async move { Box::pin(connect(&config, &security, server)).await }
+        let this = self.clone();
+        // One transaction opens the session, and one closes it.
+        async move { Box::pin(connect(&this.config, &this.security, server)).await.inspect(|_| this.count(2)) }
     }
 
     /// Resolves the names again.

@@ -108,6 +108,7 @@ async fn measure(ensemble: Ensemble, current: Target) -> Findings {
         }
         // One at a time: concurrent transactions would share a sync of ZooKeeper's log, and end together.
         for (opened, mut samples) in std::mem::take(&mut sessions) {
+            ensemble.count(1);
             if let Ok(Some(sample)) = timeout(ANSWER_TIMEOUT, sample(&opened.client)).await {
                 samples.add(sample);
                 sessions.push((opened, samples));

@@ -130,6 +130,7 @@ impl Leader {
         // I1: nothing is trimmed before the first append has proved that this leader read the whole WAL.
         if self.serving && cx.facts.usable() {
             self.snapshotter.advance(shared, cx, self.proposals.snapshot_index(shared))?;
+            self.snapshotter.send_capped(shared, cx);
             let unwritable = self.snapshotter.unwritable_bytes(shared, cx.now);
             self.store_failover.advance(shared, cx, self.failover.ballot().version, unwritable);
         }

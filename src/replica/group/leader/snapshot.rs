@@ -3,11 +3,12 @@
 //! [`Archive`] implements the protocol. This file connects it to the state machine and to the [`Schedule`].
 //! In a group with a store, the [`Offloader`] uploads the data, and the archive only publishes manifests.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
-use bequest_recovery::keeper::{Outcome, SessionNumber, Urgency};
+use bequest_recovery::keeper::{Outcome, Request, SessionNumber, Urgency};
 use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::store;
 
@@ -18,7 +19,7 @@ use super::proposals::propose_no_op;
 use super::repair::ZnodeRepair;
 use super::snapshot_requests::SnapshotRequests;
 use super::snapshot_schedule::Schedule;
-use crate::replica::context::{Context, RoleCall, StorePurpose};
+use crate::replica::context::{Context, Lane, RoleCall, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::group::shared::{Report, Shared, VersionedBallot};
 use crate::replica::status::{StoreContents, StoreStatus};
@@ -35,6 +36,8 @@ pub(super) struct Snapshotter {
     offloader: Option<Box<Offloader>>,
     znode_repair: ZnodeRepair,
     requests: SnapshotRequests,
+    /// The archive's transactions that wait for the node's rate cap. To the archive, they are merely slow.
+    capped: VecDeque<Ask>,
     elected_at: Now,
 }
 
@@ -44,8 +47,8 @@ impl Snapshotter {
         let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
         let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(shared, cx.now, ballot)));
         let schedule = Schedule::new(bytes_since_snapshot(shared));
-        let (znode_repair, requests) = Default::default();
-        Self { archive, schedule, offloader, znode_repair, requests, elected_at: cx.now }
+        let (znode_repair, requests, capped) = Default::default();
+        Self { archive, schedule, offloader, znode_repair, requests, capped, elected_at: cx.now }
     }
 
     pub(super) fn wal_segments(&self) -> u64 {
@@ -176,6 +179,19 @@ impl Snapshotter {
         self.handle(shared, cx, output)
     }
 
+    /// Sends the next transaction that waits for the rate cap, if it is this group's turn.
+    pub(super) fn send_capped(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let group = shared.info.number();
+        while !self.capped.is_empty() && cx.calls.cap.take_turn(group, Lane::Snapshots) {
+            self.capped.pop_front().into_iter().for_each(|ask| send(shared, cx, ask));
+        }
+        // Waiting for the cap is no stall.
+        if !self.capped.is_empty() && self.schedule.is_taking() {
+            self.schedule.progressed(cx.now);
+            cx.calls.uploads.moved(group, cx.now);
+        }
+    }
+
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) {
         let group = shared.info.number();
         if let Some(offloader) = &mut self.offloader {
@@ -277,7 +293,11 @@ impl Snapshotter {
     ) -> Result<(), Exit> {
         let group = shared.info.number();
         for ask in asks {
-            shared.info.call(cx, Urgency::Normal, RoleCall::Archive(ask.tag), ask.request);
+            if cx.calls.cap.is_on() && matches!(ask.request, Request::Multi(_)) {
+                self.capped.push_back(ask);
+            } else {
+                send(shared, cx, ask);
+            }
         }
         for event in events {
             match event {
@@ -310,6 +330,10 @@ impl Snapshotter {
         }
         Ok(())
     }
+}
+
+fn send(shared: &Shared, cx: &mut Context<'_>, ask: Ask) {
+    shared.info.call(cx, Urgency::Normal, RoleCall::Archive(ask.tag), ask.request);
 }
 
 /// Tells the state machine to stop sending chunks, if it is sending any.
