@@ -2,6 +2,10 @@
 
 #[cfg(feature = "node-lite")]
 pub(crate) mod heap;
+#[cfg(feature = "node-lite")]
+pub(crate) mod range;
+#[cfg(feature = "node-lite")]
+pub(crate) mod usage;
 
 #[doc(inline)]
 pub use crate::command::LARGE_PROPOSAL_BYTES_MAX;

@@ -7,6 +7,9 @@
 use bequest_recovery::genesis::{DEFAULT_LIMITS, DEFAULT_LIMITS_WITH_STORE};
 use bequest_recovery::record::Limits;
 
+use super::range::combine;
+use super::usage::Usage;
+
 const MIB: u64 = 1 << 20;
 
 /// A server retains its last 500 transactions in three copies each, even after their znodes are deleted. The client
@@ -18,6 +21,10 @@ const WORKING_BYTES: u64 = 140 * MIB;
 const WAL_FACTOR: u64 = 3;
 /// Four snapshots can exist (uploading, newest, previous, pinned by a restore), and a chunk can be humongous.
 const STATE_FACTOR: u64 = 8;
+/// Either four snapshots of ordinary chunks, or three of humongous ones. Only the largest group is assumed to combine both.
+const FURTHER_STATE_FACTOR: u64 = 6;
+/// The metadata of another application's znode.
+const ZNODE_OVERHEAD_BYTES: u64 = 400;
 /// A znode's path, metadata and record header.
 const SEGMENT_OVERHEAD_BYTES: u64 = 1024;
 /// With a snapshot store, a manifest takes the place of each snapshot. It fits one znode, whatever the state's size.
@@ -46,19 +53,36 @@ pub struct HeapTooSmall {
 /// Returns the Java heap (`-Xmx`) that every ZooKeeper server needs for one group with these limits, in bytes.
 ///
 /// The rule is 640 MiB + 3 × `wal_bytes` + 8 × `state_bytes` + 1 KiB × `wal_segments`, rounded up to a whole MiB.
-/// Groups on one ensemble share the 640 MiB: pass the sums of their limits. Other applications' znodes are extra.
+/// Groups on one ensemble share part of it: see [`Admin::zookeeper_heap_bytes`](crate::Admin::zookeeper_heap_bytes).
+/// Other applications' znodes are extra.
 ///
 /// `state_bytes` stands for the size of a snapshot. The key-value store enforces it; your own state machine must
 /// bound its size itself. Snapshots also hold the responses retained for client sessions (32 MiB at most), so add
 /// those if they are significant.
 pub fn zookeeper_heap_bytes(limits: &Limits) -> u64 {
-    let Limits { wal_bytes, wal_segments, state_bytes } = *limits;
+    heap_bytes_of_groups([limits.clone()])
+}
+
+/// Like [`zookeeper_heap_bytes`], for several groups on one ensemble.
+pub(crate) fn heap_bytes_of_groups(shares: impl IntoIterator<Item = Limits>) -> u64 {
+    let (mut sum, mut largest_state) = (Limits::default(), 0);
+    for share in shares {
+        sum = combine(&sum, &share, u64::saturating_add);
+        largest_state = share.state_bytes.max(largest_state);
+    }
+    let Limits { wal_bytes, wal_segments, state_bytes } = sum;
     (COMMITTED_LOG_BYTES + WORKING_BYTES)
         .saturating_add(wal_bytes.saturating_mul(WAL_FACTOR))
-        .saturating_add(state_bytes.saturating_mul(STATE_FACTOR))
+        .saturating_add(largest_state.saturating_mul(STATE_FACTOR))
+        .saturating_add((state_bytes - largest_state).saturating_mul(FURTHER_STATE_FACTOR))
         .saturating_add(wal_segments.saturating_mul(SEGMENT_OVERHEAD_BYTES))
         .div_ceil(MIB)
         .saturating_mul(MIB)
+}
+
+/// Estimates the heap that other applications' znodes occupy.
+pub(crate) fn foreign_heap_bytes(Usage { bytes, znodes }: Usage) -> u64 {
+    bytes.saturating_add(bytes / 2).saturating_add(znodes.saturating_mul(ZNODE_OVERHEAD_BYTES))
 }
 
 /// Returns the largest limits for which [`zookeeper_heap_bytes`] is at most `heap_bytes`.

@@ -10,7 +10,9 @@ use bequest_recovery::store::Location;
 
 use super::bootstrap::{BootstrapError, Bootstrapped, NewGroup};
 use super::connection::{Connection, TIMEOUT};
+use super::footprint::{Census, Footprint};
 use super::group_builder::GroupBuilder;
+use super::quota::{self, Budget, Quota};
 use super::store_admin;
 use crate::driver::runtime;
 use crate::security::Credentials;
@@ -92,6 +94,10 @@ impl Admin {
     ///
     /// Call it at installation, not at every start: there it would turn a mistyped path into a new, empty group. It is
     /// atomic and safe to repeat. An existing group must have these members and limits, or have been created with them.
+    /// Without [`GroupBuilder::limits`], any limits up to the defaults are accepted.
+    ///
+    /// A new group must fit a hard quota on its path, beside the other groups there. If the quota cannot be read, the
+    /// group is created and a warning is logged.
     ///
     /// With credentials for ZooKeeper, the cluster's znodes are private to them, including an empty root that an
     /// operator created with the default ACL. Missing parents of the path get the ACL of the znode above them. The ACLs
@@ -139,6 +145,30 @@ impl Admin {
         Ok(groups)
     }
 
+    /// Returns the Java heap that every ZooKeeper server needs for all groups of the cluster, in bytes.
+    ///
+    /// # Errors
+    /// If a group cannot be read.
+    pub async fn zookeeper_heap_bytes(&self) -> Result<u64, AdminError> {
+        let census = Box::pin(Census::read(&self.connection)).await;
+        census.failure.clone().map_or_else(|| Ok(census.heap_bytes()), Err)
+    }
+
+    /// Compares a group with its hard quota, in a line for each finding. There is none without a quota.
+    #[doc(hidden)]
+    pub async fn quota_report(&self, name: &str) -> Result<Vec<String>, AdminError> {
+        let (zk, group) = (&*self.connection, self.footprint(name).await?);
+        let (report, gap) = match Quota::find(zk, name).await {
+            Ok(Some(quota)) => {
+                let budget = Box::pin(Budget::read(zk, quota, name, &Box::pin(Census::read(zk)).await)).await;
+                (Some(budget.report(&group)), budget.gap)
+            }
+            none => (None, none.err()),
+        };
+        let gap = gap.map(|cause| quota::unchecked(&group, &cause));
+        Ok(report.into_iter().chain(gap.map(|(message, remedy)| format!("{message}; {remedy}"))).collect())
+    }
+
     /// Returns a group's members, sorted by id.
     ///
     /// # Errors
@@ -153,7 +183,7 @@ impl Admin {
     /// If the group is at level 1 or is full, the id is invalid, or the node was last started with an older release.
     /// For a group with a snapshot store, also if it was last started without the feature `object-store`.
     pub async fn add_member(&self, name: &str, node: u64) -> Result<bool, AdminError> {
-        self.change(name, Change::Add(node)).await
+        self.grow(name, Change::Add(node)).await
     }
 
     /// Removes a member, which can no longer lead once this returns.
@@ -173,9 +203,20 @@ impl Admin {
     /// 1 GiB, or 1 TiB with a snapshot store.
     ///
     /// # Errors
-    /// If the group is at level 1, or a limit is out of range.
+    /// If the group is at level 1, a limit is out of range, or raised limits do not fit a hard quota in ZooKeeper.
     pub async fn set_limits(&self, name: &str, limits: Limits) -> Result<bool, AdminError> {
-        self.change(name, Change::SetLimits(limits)).await
+        let (zk, change) = (&*self.connection, Change::SetLimits(limits.clone()));
+        let view = admin::read(&zk.operation(), name).await?;
+        if change.is_needed(&view)? {
+            let old = Footprint::read(zk, &view).await;
+            let new = old.with_limits(&limits);
+            // A group that already exceeds its quota may approach it in steps.
+            let is_worse = |budget: &Budget| !new.peak().fits(budget.room().combine(old.peak(), u64::max));
+            if let Some(budget) = Box::pin(Budget::find(zk, &new)).await?.filter(is_worse) {
+                return Err(AdminError::Quota { cause: budget.report(&new), path: budget.quota.path });
+            }
+        }
+        self.change(name, change).await
     }
 
     /// Moves a group's snapshots and older WAL to a [snapshot store](GroupBuilder::snapshot_store), irreversibly.
@@ -194,7 +235,7 @@ impl Admin {
         }
         let unusable = |cause| AdminError::StoreUnusable { url: store.to_string(), cause };
         Box::pin(store_admin::probe(&self.connection, &store)).await.map_err(unusable)?;
-        self.change(name, change).await
+        self.grow(name, change).await
     }
 
     /// Returns whether a group's snapshots have reached its store, or `None` if it has no store.
@@ -258,6 +299,20 @@ impl Admin {
     pub(super) async fn create_cluster(&self) -> Result<(), BootstrapError> {
         let Some(address) = &self.address else { return Ok(()) };
         super::bootstrap::create_cluster(&self.connection, address).await
+    }
+
+    async fn footprint(&self, name: &str) -> Result<Footprint, AdminError> {
+        Ok(Footprint::read(&self.connection, &admin::read(&self.connection.operation(), name).await?).await)
+    }
+
+    /// Makes a change after which the group can need slightly more of its quota.
+    async fn grow(&self, name: &str, change: Change) -> Result<bool, AdminError> {
+        let is_changed = self.change(name, change).await?;
+        // The change is durable, so the call must not fail any more.
+        if let Ok(group) = self.footprint(name).await {
+            quota::warn_if_exceeded(&self.connection, &group).await;
+        }
+        Ok(is_changed)
     }
 
     async fn change(&self, name: &str, change: Change) -> Result<bool, AdminError> {

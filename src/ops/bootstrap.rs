@@ -22,9 +22,12 @@ use bytes::Bytes;
 pub(crate) use self::error::api_name;
 pub use self::error::BootstrapError;
 use super::connection::{Connection, TIMEOUT};
+use super::footprint::Footprint;
 use super::group_builder::GroupBuilder;
+use super::quota::Budget;
 use super::store_admin;
 use crate::driver::runtime;
+use crate::limits::range::{combine, LimitRange, LOWEST};
 use crate::limits::{default_limits, default_limits_with_store, VOTERS_MAX};
 use crate::node_id::NodeId;
 use crate::security::Credentials;
@@ -73,7 +76,7 @@ pub(crate) async fn warn_if_unprotected(address: Address, credentials: Credentia
 /// Creates the cluster at `address`, unless it exists.
 pub(super) async fn create_cluster(zk: &Connection, address: &Address) -> Result<(), BootstrapError> {
     let cluster = NewCluster { address, zk };
-    runtime::timeout(TIMEOUT, Box::pin(cluster.create())).await.map_err(|_| from_admin(zk, zk.no_answer()))??;
+    zk.timeout(TIMEOUT, Box::pin(cluster.create())).await.map_err(|error| from_admin(zk, error))??;
     warn_if_unprotected(address.clone(), zk.credentials().clone()).await;
     Ok(())
 }
@@ -106,6 +109,8 @@ pub(crate) struct NewGroup<'a> {
     uuid: Uuid,
     voters: Vec<u64>,
     limits: Limits,
+    /// The limits that satisfy the request. An earlier call may have chosen others than this one would.
+    range: LimitRange,
     level: u32,
     api: Option<&'a str>,
     store: Option<Location>,
@@ -138,15 +143,22 @@ impl<'a> NewGroup<'a> {
             Some(_) => admin::check_limits_with_store(&limits).map_err(bad_limit)?,
             None => check_limits(&limits)?,
         }
-        Ok(Self { name, uuid: random_uuid(), voters, limits, level, api, store })
+        let lowest = Limits { wal_bytes: LOWEST.wal_bytes.max(group.wal_bytes_min), ..LOWEST };
+        let range = LimitRange::new(&combine(&group.limits_min, &lowest, u64::max), limits.clone());
+        // With a store, the WAL is the buffer for its outages, whatever the size of the state.
+        let limits = if store.is_some() { limits } else { range.scaled_to_state() };
+        Ok(Self { name, uuid: random_uuid(), voters, limits, range, level, api, store })
     }
 
     /// Creates the group, and the cluster if its `address` is given.
     pub(super) async fn create(
-        &self,
+        mut self,
         zk: &Connection,
         address: Option<&Address>,
     ) -> Result<Bootstrapped, BootstrapError> {
+        if address.is_some() {
+            Box::pin(self.fit_quota(zk)).await?;
+        }
         Box::pin(self.probe_store(zk)).await?;
         let create = Box::pin(async {
             if let Some(address) = address {
@@ -154,11 +166,31 @@ impl<'a> NewGroup<'a> {
             }
             self.create_in_cluster(zk).await
         });
-        let done = runtime::timeout(TIMEOUT, create).await.map_err(|_| from_admin(zk, zk.no_answer()))??;
+        let done = zk.timeout(TIMEOUT, create).await.map_err(|error| from_admin(zk, error))??;
         if let Some(address) = address {
             warn_if_unprotected(address.clone(), zk.credentials().clone()).await;
         }
         Ok(done)
+    }
+
+    /// Lowers the limits of a new group as far as its quota requires.
+    async fn fit_quota(&mut self, zk: &Connection) -> Result<(), BootstrapError> {
+        // This sends a transaction, so a lagging server cannot hide a quota from the reads that follow.
+        match admin::read(&zk.operation(), self.name).await {
+            Ok(view) if view.ballot.is_deleted() => {}
+            Err(AdminError::NoSuchCluster | AdminError::NoSuchGroup { .. }) => {}
+            Err(error @ AdminError::NoAnswer { .. }) => return Err(from_admin(zk, error)),
+            // The group exists, or its creation reports the same failure.
+            _ => return Ok(()),
+        }
+        let (name, limits, members) = (self.name.to_owned(), self.limits.clone(), self.voters.len());
+        let group = Footprint { name, limits, members, has_store: self.store.is_some(), snapshot_bytes: 0 };
+        let budget = Budget::find(zk, &group).await.map_err(|error| from_admin(zk, error))?;
+        let Some(budget) = budget.filter(|budget| !budget.holds(&group)) else { return Ok(()) };
+        let refusal = || BootstrapError::Quota { path: budget.quota.path.clone(), cause: budget.report(&group) };
+        self.limits = budget.fit(&group, self.range.low()).ok_or_else(refusal)?;
+        tracing::warn!("lowering the default limits: {}", budget.describe(&group));
+        Ok(())
     }
 
     /// An existing group needs no probe. A startup script that repeats the call must work while the store is down.
@@ -244,7 +276,7 @@ impl<'a> NewGroup<'a> {
         if self.voters != genesis.voters && self.voters != voters {
             return Err(BootstrapError::OtherVoters { name, given: self.voters.clone(), found: voters.to_vec() });
         }
-        if ![genesis.limits.as_ref(), limits.as_ref()].contains(&Some(&self.limits)) {
+        if !genesis.limits.iter().chain(&limits).any(|limits| self.range.contains(limits)) {
             return Err(BootstrapError::OtherLimits { name, given: self.limits.clone(), found: limits });
         }
         Ok(Bootstrapped::AlreadyThere)

@@ -25,6 +25,7 @@ const REJECTION_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Reconnects by itself, and replaces an expired session.
+#[derive(Clone)]
 pub(super) struct Connection {
     _keeper: Arc<dyn Keeper>,
     requester: Requester,
@@ -106,6 +107,11 @@ impl Connection {
         let requester = Requester::new(&keeper, waiting);
         let (address, root, credentials) = ("in-process".to_owned(), String::new(), Credentials::new());
         Self { _keeper: keeper, requester, address, root, credentials, state, changed }
+    }
+
+    /// Shares the session with the cluster at another path.
+    pub(super) fn at(&self, root: String) -> Self {
+        Self { root, ..self.clone() }
     }
 
     pub(super) fn credentials(&self) -> &Credentials {

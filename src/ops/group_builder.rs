@@ -21,6 +21,8 @@ pub struct GroupBuilder {
     pub(super) name: String,
     pub(super) members: Vec<u64>,
     pub(super) limits: Option<Limits>,
+    /// How far `limits` may be lowered.
+    pub(super) limits_min: Limits,
     pub(super) level: u32,
     pub(super) api: Option<String>,
     /// Parsed at once, so that credentials in a refused URL are not kept.
@@ -33,13 +35,29 @@ impl GroupBuilder {
     /// Describes a group with default limits, whose snapshots are in ZooKeeper.
     pub fn new(name: impl Into<String>, members: &[u64]) -> Self {
         let (name, members) = (name.into(), members.to_vec());
-        Self { name, members, limits: None, level: 2, api: None, store: None, wal_bytes_min: 0 }
+        Self {
+            name,
+            members,
+            limits: None,
+            limits_min: Limits::default(),
+            level: 2,
+            api: None,
+            store: None,
+            wal_bytes_min: 0,
+        }
     }
 
     /// Sets the limits. The default is [`default_limits`](crate::limits::default_limits), or
-    /// [`default_limits_with_store`](crate::limits::default_limits_with_store).
+    /// [`default_limits_with_store`](crate::limits::default_limits_with_store), lowered to fit a hard quota in
+    /// ZooKeeper. Limits that are set here are never lowered.
     pub fn limits(self, limits: Limits) -> Self {
-        Self { limits: Some(limits), ..self }
+        self.limits_between(limits.clone(), limits)
+    }
+
+    /// Sets limits that are lowered, at most to `min`, to suit a small state or a hard quota.
+    #[doc(hidden)]
+    pub fn limits_between(self, min: Limits, max: Limits) -> Self {
+        Self { limits: Some(max), limits_min: min, ..self }
     }
 
     /// Sets the [level](crate::admin) of a new group. The default is 2. Choose 1 only if nodes of release 0.1.0 must join.

@@ -17,6 +17,7 @@ mod logging;
 mod monitoring;
 mod pair;
 mod placement;
+mod quota;
 mod rate_cap;
 mod recipes;
 mod refusals;

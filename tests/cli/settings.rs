@@ -1,6 +1,6 @@
 //! Flags and environment variables, as people type them.
 
-use crate::command::check;
+use crate::command::{check, command};
 use crate::exchange::get_until;
 use crate::pair::{address, bequest, init, run, zookeeper, PATIENCE};
 
@@ -87,6 +87,27 @@ async fn init_prints_the_heap_and_derives_limits_that_fit() {
     check(init("small").env("BEQUEST_ZK_HEAP", "1g"), 0, "nothing changed").await;
     let flags = output.lines().find_map(|line| line.strip_prefix("limits: ")).expect("the limits");
     check(init("small").args(flags.split(' ')), 0, "nothing changed").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_groups_get_small_wals_and_share_the_heap() {
+    let zookeeper = zookeeper().await;
+    let zk = &format!("zk://{}/many", zookeeper.address());
+    let init =
+        |group: &str, state: &str| command(zk, "init --voters 1,2").args(["--group", group, "--state-bytes", state]);
+    for group in 1..=8 {
+        let output = check(init(&group.to_string(), "16MiB"), 0, "--wal-bytes 16MiB --wal-segments 16384").await;
+        assert!(!output.contains("store") && !output.contains("quota"), "{output}");
+    }
+    check(init("8", "16MiB"), 0, "whole cluster: 1952 MiB").await;
+    check(init("8", "17MiB"), 1, "other limits").await;
+    check(bequest().args(["doctor", "--zk", zk]), 0, "can need 1952 MiB").await;
+    check(init("9", "16MiB").args(["--zk-heap", "2GiB"]), 0, "exceeds --zk-heap 2GiB").await;
+    check(init("large", "65MiB"), 0, "Use --snapshot-store").await;
+
+    // Earlier releases gave these limits to such a group, and their startup scripts repeat the command.
+    check(init("old", "16MiB").args(["--wal-bytes", "256MiB", "--wal-segments", "100000"]), 0, "is created").await;
+    check(init("old", "16MiB"), 0, "nothing changed").await;
 }
 
 /// Every command lacks a required option, so none gets past the parser.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bequest::{bootstrap, limits_for_zookeeper_heap, Limits, CHUNK_BYTES_MAX, PROPOSAL_BYTES_MAX};
 use bequest_harness::{Ensemble, Installation, ZooKeeperServer, ZooKeeperServerBuilder};
+use futures::future::try_join_all;
 use tokio::task::JoinSet;
 
 use crate::store::{Store, GROUP, POLL};
@@ -56,6 +57,17 @@ async fn one_gib_survives_in_an_ensemble() -> TestResult {
     survives(ensemble.servers(), 1024, HUMONGOUS).await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "writes several gigabytes"]
+async fn eight_small_groups_survive_in_their_shared_heap() -> TestResult {
+    // What `init --state-bytes 16MiB` chooses, and the heap that it names for eight such groups.
+    let limits = Limits { wal_bytes: 16 << 20, wal_segments: 16_384, state_bytes: 16 << 20 };
+    for lengths in [HUMONGOUS, OVER_A_THIRD] {
+        groups_survive(&[server(1952).start().await?], 8, limits.clone(), lengths).await?;
+    }
+    Ok(())
+}
+
 /// Uses the default collector, and exits when out of memory, as under `zkServer.sh`.
 fn server(heap_mib: u32) -> ZooKeeperServerBuilder {
     let options = ["-XX:-UseSerialGC", "-XX:+UseG1GC", "-XX:+ExitOnOutOfMemoryError"];
@@ -68,14 +80,25 @@ async fn survives_alone(server: ZooKeeperServerBuilder, heap_mib: u64, lengths: 
 
 async fn survives(servers: &[ZooKeeperServer], heap_mib: u64, lengths: &'static [usize]) -> TestResult {
     println!("heap_mib={heap_mib} value_bytes={lengths:?}");
-    let url = format!("zk://{}/heap", servers[0].address());
+    groups_survive(servers, 1, limits_for_zookeeper_heap(heap_mib << 20)?, lengths).await
+}
+
+/// Each group has its own node, so all of them can upload snapshots at once.
+async fn groups_survive(
+    servers: &[ZooKeeperServer],
+    groups: u32,
+    limits: Limits,
+    lengths: &'static [usize],
+) -> TestResult {
+    let urls: Vec<_> = (0..groups).map(|group| format!("zk://{}/heap{group}", servers[0].address())).collect();
+    let load = try_join_all(urls.iter().map(|url| fill_rewrite_and_recover(url, limits.clone(), lengths)));
     let out_of_memory = async {
         while !servers.iter().any(|server| server.log_tail().contains("OutOfMemoryError")) {
             tokio::time::sleep(POLL * 25).await;
         }
     };
     tokio::select! {
-        result = fill_rewrite_and_recover(&url, limits_for_zookeeper_heap(heap_mib << 20)?, lengths) => result?,
+        result = load => drop(result?),
         () = out_of_memory => return Err("ZooKeeper ran out of memory".into()),
     }
     for server in servers {

@@ -63,6 +63,7 @@ async fn set_limits(Place { cluster, group }: Place, options: LimitOptions) -> R
         format!("group {group} has these limits; nothing changed")
     });
     store::report(&admin, &group, snapshot_store.as_deref(), &new).await;
+    limits::report_cluster(&admin, &group, snapshots.heap_mib(&new), &options).await;
     if snapshots.heap_mib(&new) < snapshots.heap_mib(&old) {
         print("Lower limits delete no data. Keep the current heap until the group has shrunk to them.");
     }

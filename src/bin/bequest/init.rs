@@ -16,20 +16,23 @@ pub(crate) async fn init(options: Init) -> Result<()> {
     let (group, store) = (&options.place.group, options.snapshot_store.as_deref());
     let snapshots = Snapshots::of(store);
     let limits = limits::choose(&options.limits, snapshots.default_limits(), snapshots)?;
+    let builder = describe(&options, limits)?;
+    let admin = Admin::connect(&options.place.cluster.zk).await?;
     // Scripts distinguish the outcomes by the first line.
-    let heap_mib = match create(&options, limits.clone()).await? {
+    let heap_mib = match admin.create(builder).await {
         Ok(Bootstrapped::Created) => {
             print(&format!("group {group} is created, with nodes {:?}", options.voters.concat()));
+            let limits = admin.group(group).await?.limits;
             store::report_settings(store, &limits);
             snapshots.heap_mib(&limits)
         }
-        Ok(Bootstrapped::AlreadyThere) => report_existing(&options).await?,
-        Err(BootstrapError::OtherLimits { found: Some(found), .. }) => bail!(
+        Ok(Bootstrapped::AlreadyThere) => report_existing(&admin, &options).await?,
+        Err(BootstrapError::OtherLimits { given, found: Some(found), .. }) => bail!(
             "group has other limits: name={group} given=\"{}\" found=\"{}\"; pass the existing ones, or change them \
              with `bequest group limits`. The existing group needs a ZooKeeper heap of {} MiB",
-            as_flags(&limits),
+            as_flags(&given),
             as_flags(&found),
-            existing_snapshots(&options).await?.heap_mib(&found)
+            existing_snapshots(&admin, group).await.heap_mib(&found)
         ),
         Err(BootstrapError::OtherApi { found, .. }) => bail!(
             "group has another API: name={group} given={} found={}; pass the existing one with --api, or choose another \
@@ -39,6 +42,7 @@ pub(crate) async fn init(options: Init) -> Result<()> {
         ),
         Err(error) => return Err(error.into()),
     };
+    let heap_mib = limits::report_cluster(&admin, group, heap_mib, &options.limits).await;
     if options.limits.zk_heap.is_none() && heap_mib > DEFAULT_HEAP_MIB {
         print(&format!(
             "ZooKeeper's default heap is {DEFAULT_HEAP_MIB} MiB. Raise it, or create a smaller group with --zk-heap SIZE."
@@ -47,9 +51,9 @@ pub(crate) async fn init(options: Init) -> Result<()> {
     Ok(())
 }
 
-/// The outer error is that of options which contradict each other, or of the address.
-async fn create(options: &Init, limits: Limits) -> Result<Result<Bootstrapped, BootstrapError>> {
-    let (zk, group, voters) = (&options.place.cluster.zk, &options.place.group, options.voters.concat());
+/// Those of `limits` that no flag has set may be lowered.
+fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
+    let (group, voters) = (&options.place.group, options.voters.concat());
     if let (Level::Two, Api::Etcd) = (options.level, options.api) {
         limits::check_for_etcd(&limits)?;
     }
@@ -63,18 +67,16 @@ async fn create(options: &Init, limits: Limits) -> Result<Result<Bootstrapped, B
     if let Some(url) = &options.snapshot_store {
         builder = builder.snapshot_store(url);
     }
-    Ok(Admin::connect(zk).await?.create(builder.limits(limits)).await)
+    Ok(builder.limits_between(limits::given_or(&options.limits, &Limits::default()), limits))
 }
 
 /// A group may have moved to a store that the options do not name.
-async fn existing_snapshots(Init { place, .. }: &Init) -> Result<Snapshots> {
-    let group = Admin::connect(&place.cluster.zk).await?.group(&place.group).await;
-    Ok(Snapshots::of(group.ok().and_then(|group| group.snapshot_store).as_deref()))
+async fn existing_snapshots(admin: &Admin, group: &str) -> Snapshots {
+    Snapshots::of(admin.group(group).await.ok().and_then(|group| group.snapshot_store).as_deref())
 }
 
 /// Prints the settings, which may have changed since the group was created. Returns the heap that they need, in MiB.
-async fn report_existing(Init { place, level: wanted, .. }: &Init) -> Result<u64> {
-    let admin = Admin::connect(&place.cluster.zk).await?;
+async fn report_existing(admin: &Admin, Init { place, level: wanted, .. }: &Init) -> Result<u64> {
     let GroupInfo { name, members, level, limits, snapshot_store, .. } = admin.group(&place.group).await?;
     print(&format!("group {name} is there already, with nodes {members:?}; nothing changed"));
     match (wanted, level) {
@@ -82,6 +84,6 @@ async fn report_existing(Init { place, level: wanted, .. }: &Init) -> Result<u64
         (Level::One, 2..) => print(&format!("It stays at level {level}. Nodes that only support level 1 cannot join.")),
         _ => {}
     }
-    store::report(&admin, &name, snapshot_store.as_deref(), &limits).await;
+    store::report(admin, &name, snapshot_store.as_deref(), &limits).await;
     Ok(Snapshots::of(snapshot_store.as_deref()).heap_mib(&limits))
 }

@@ -1,12 +1,16 @@
 //! A group's limits, and the ZooKeeper heap that they need.
 
 use anyhow::{ensure, Result};
+use bequest::admin::Admin;
 use bequest::etcd::WAL_BYTES_MIN;
 use bequest::limits::HeapTooSmall;
 use bequest::Limits;
 
 use crate::logging::print;
 use crate::options::{format_size, LimitOptions};
+
+/// Two snapshots of a larger state noticeably lengthen ZooKeeper's elections.
+const STORE_ADVISED_BYTES: u64 = 64 << 20;
 
 /// Where a group's snapshots are. This decides its default limits and what they cost ZooKeeper.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,11 +58,7 @@ pub(crate) fn choose(options: &LimitOptions, fallback: Limits, snapshots: Snapsh
         Some(heap) => snapshots.fit(&fallback, heap)?,
         None => fallback,
     };
-    let limits = Limits {
-        wal_bytes: options.wal_bytes.unwrap_or(base.wal_bytes),
-        wal_segments: options.wal_segments.unwrap_or(base.wal_segments),
-        state_bytes: options.state_bytes.unwrap_or(base.state_bytes),
-    };
+    let limits = given_or(options, &base);
     if let Some(heap) = options.zk_heap {
         let is_state_too_large = snapshots == Snapshots::InZooKeeper && limits.state_bytes > base.state_bytes;
         ensure!(
@@ -72,6 +72,14 @@ pub(crate) fn choose(options: &LimitOptions, fallback: Limits, snapshots: Snapsh
         );
     }
     Ok(limits)
+}
+
+pub(crate) fn given_or(options: &LimitOptions, base: &Limits) -> Limits {
+    Limits {
+        wal_bytes: options.wal_bytes.unwrap_or(base.wal_bytes),
+        wal_segments: options.wal_segments.unwrap_or(base.wal_segments),
+        state_bytes: options.state_bytes.unwrap_or(base.state_bytes),
+    }
 }
 
 pub(crate) fn check_for_etcd(limits: &Limits) -> Result<()> {
@@ -94,4 +102,35 @@ pub(crate) fn report(limits: &Limits, snapshots: Snapshots) {
     let heap = snapshots.heap_mib(limits);
     print(&format!("limits: {}", as_flags(limits)));
     print(&format!("ZooKeeper heap: every server needs {heap} MiB for this group (-Xmx{heap}m)"));
+    if snapshots == Snapshots::InZooKeeper && limits.state_bytes > STORE_ADVISED_BYTES {
+        print(&format!(
+            "Use --snapshot-store or `bequest group store` if the state will exceed {}. ZooKeeper's \
+             elections grow with its data, from about 1 s to 2-4 s with 280 MiB of state: see \
+             docs/reference/performance.md#losing-a-site.",
+            format_size(STORE_ADVISED_BYTES)
+        ));
+    }
+}
+
+/// Prints how a group that needs `group_mib` of heap fits beside the others. Returns the heap for all, in MiB.
+///
+/// The caller's change is durable, so a failed read does not fail the command.
+pub(crate) async fn report_cluster(admin: &Admin, group: &str, group_mib: u64, options: &LimitOptions) -> u64 {
+    let total = admin.zookeeper_heap_bytes().await.map(|bytes| bytes >> 20).unwrap_or_else(|error| {
+        print(&format!("The heap for the other groups is unknown: {error}"));
+        group_mib
+    });
+    if total > group_mib {
+        print(&format!("ZooKeeper heap for the whole cluster: {total} MiB (-Xmx{total}m)"));
+        if let Some(heap) = options.zk_heap.filter(|heap| heap >> 20 < total) {
+            let heap = format_size(heap);
+            print(&format!(
+                "That exceeds --zk-heap {heap}. Raise the heap, or lower limits with `bequest group limits`."
+            ));
+        }
+    }
+    for line in admin.quota_report(group).await.unwrap_or_else(|error| vec![format!("not checked: {error}")]) {
+        print(&format!("ZooKeeper quota: {line}"));
+    }
+    total
 }

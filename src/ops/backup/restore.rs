@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use bequest_recovery::admin::{self, AdminError};
 use bequest_recovery::backup::{Plan, Random, RestoreError, Restored};
+use bequest_recovery::level::STATE_BYTES_MAX;
 use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Location, LocationError};
 
@@ -17,6 +18,8 @@ use super::paced::Paced;
 use crate::node::settings::check_rate_cap;
 use crate::ops::admin::Admin;
 use crate::ops::bootstrap::BootstrapError;
+use crate::ops::footprint::Footprint;
+use crate::ops::quota;
 use crate::ops::store_access::StoreAccess;
 use crate::ops::store_admin;
 use crate::replica::RateCap;
@@ -138,6 +141,13 @@ impl RestoreJob {
                 caller.block_on(probe(&admin, name, store))??;
             }
             caller.block_on(admin.create_cluster())??;
+            let (name, limits, members) = (name.clone(), info.limits.clone(), members.len());
+            let mut group = Footprint { name, limits, members, has_store: store.is_some(), snapshot_bytes: 0 };
+            if !group.has_store {
+                group.limits.state_bytes = group.limits.state_bytes.min(STATE_BYTES_MAX);
+                group.snapshot_bytes = summary.bytes;
+            }
+            caller.block_on(quota::warn_if_exceeded(&admin.connection, &group))?;
             let input = BufReader::new(reporter.watch(Stage::Uploading, file, plan.input_bytes()));
             let random = Random { uuid: Uuid(rand::random()), nonce: rand::random() };
             match caller.block_on(plan.run(&zk, &access, input, random))? {

@@ -1,7 +1,7 @@
 //! `bequest doctor`, with real faults in ZooKeeper.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bequest::monitor::Severity;
 use bequest_harness::{Ensemble, Installation, ProcessBuilder, ZooKeeperServer};
@@ -189,7 +189,7 @@ async fn corrupt_and_missing_data_is_named_and_nothing_is_changed() {
         .has("error", "acl", &["despite the credentials"])
         .has("error", "write_access", &["/groups/kv/wal", "NoAuth"])
         .has("error", "rebirth", &["nodes cannot join"])
-        .has("warning", "quota", &["delquota /single"]);
+        .has("warning", "quota", &["/single has a hard quota of 9999999 bytes", "setquota -B"]);
     Findings::of(&format!("{zk}-typo"), 1).await.has("error", "cluster", &["no such cluster"]);
     check(command(zk, "doctor --group other"), 1, "no such group").await;
 }
@@ -279,6 +279,59 @@ async fn bad_timers_and_a_silent_server_are_named() {
         .has("warning", "timers", &[&leads, "tickTime=250 and syncLimit=40", "over 10000 ms", "examples/zoo.cfg"])
         .has("warning", "timers", &[&leads, "initLimit=39", "over 9750 ms", "set initLimit=240"])
         .has("warning", "settings", &[&leads, "5000 ms (its default of 20 ticks)"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn short_timers_and_repeated_elections_are_named() {
+    let server = ZooKeeperServer::builder().tick_ms(100).setting("syncLimit", "19").setting("initLimit", "600");
+    let server = server.setting("minSessionTimeout", 8000).setting("maxSessionTimeout", 90_000);
+    let server = server.setting("4lw.commands.whitelist", "*");
+    let ensemble = Ensemble::builder(3).server(server).start().await.expect("an ensemble");
+    let zk = &format!("zk://{}/three", ensemble.addresses());
+    check(command(zk, "init --voters 1,2"), 0, "is created").await;
+    for _ in 0..3 {
+        let leader = ensemble.wait_until_settled().await.expect("a leader");
+        let [paused, other] = [leader, (leader + 1) % 3].map(|at| &ensemble.servers()[at]);
+        let elections = async || {
+            let counters = bequest_harness::four_letter_word(other.address(), "mntr").await.ok()?;
+            counters.lines().find_map(|line| line.strip_prefix("zk_looking_count\t")?.parse::<u64>().ok())
+        };
+        let (before, started) = (elections().await, Instant::now());
+        paused.pause().await.expect("a signal");
+        while elections().await <= before {
+            assert!(started.elapsed() < PATIENCE, "no election");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        paused.resume().expect("a signal");
+    }
+    ensemble.wait_until_settled().await.expect("a leader");
+    (Findings::of(zk, 0).await)
+        .has("warning", "elections", &["raise syncLimit"])
+        .has("warning", "timers", &["stall for 1900 ms", "set syncLimit="])
+        .has("warning", "settings", &["minSessionTimeout is 8000 ms", "leave a shared one"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_data_of_others_counts_for_the_heap_and_for_elections() {
+    let server = ZooKeeperServer::builder().tick_ms(2000).heap_mb(1024).setting("4lw.commands.whitelist", "*");
+    let single = Single::start_on(server.start().await.expect("ZooKeeper starts"), &["--zk-heap", "1GiB"]).await;
+    let (zk, client) = (&single.cluster.nodes[0].zk, connect(&single.zookeeper).await);
+    for _ in 0..5 {
+        assert_eq!(send(single.http, "PUT", "/kv/x", &[], &vec![0; 500_000]).await.status, 200);
+    }
+    Findings::of(zk, 0).await.has("ok", "heap", &[]).has(
+        "ok",
+        "data",
+        &["stores 2 MiB", "others 0 MiB", "a snapshot store"],
+    );
+    for name in 0..260 {
+        create(&client, &format!("/other-{name}"), &vec![0; 512 << 10]).await;
+    }
+    (Findings::of(zk, 0).await).has("warning", "heap", &["about 195 MiB for what others store", "-Xmx1211m"]).has(
+        "warning",
+        "data",
+        &["others 130 MiB", "own ensemble"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

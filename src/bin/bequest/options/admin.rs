@@ -184,7 +184,11 @@ fn with_init_defaults(arg: Arg) -> Arg {
         "zk_heap" => return arg.env("BEQUEST_ZK_HEAP"),
         _ => return arg,
     };
-    let help = format!("{} [default: {default}]", arg.get_help().cloned().unwrap_or_default());
+    let small_state = if arg.get_id() == "state_bytes" { "" } else { "a small --state-bytes or " };
+    let help = format!(
+        "{} [default: {default}; less with {small_state}a hard quota]",
+        arg.get_help().cloned().unwrap_or_default()
+    );
     arg.env(variable).help(help)
 }
 

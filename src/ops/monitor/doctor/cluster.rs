@@ -14,6 +14,8 @@ use tokio::time::timeout;
 
 use super::report::{Check, Finding};
 use super::server::Reached;
+use crate::ops::footprint::Census;
+use crate::ops::quota::{self, Budget, Quota};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: &str = "check that ZooKeeper answers, and run this again";
@@ -58,20 +60,30 @@ pub(super) async fn acls(address: &Address, security: &Security) -> Finding {
     }
 }
 
-/// Looks for a hard quota on the group or on any znode above it.
-pub(super) async fn quota(server: &Reached, group: &str) -> Option<Finding> {
-    let below = server.connection.path(&format!("{}/", GroupPaths::new(group).genesis()));
-    for (end, _) in below.match_indices('/').skip(1) {
-        let path = &below[..end];
-        let Some(limits) = server.get(&format!("/zookeeper/quota{path}/zookeeper_limits")).await else { continue };
-        let limits = String::from_utf8_lossy(&limits);
-        if limits.split("HardLimit=").skip(1).any(|limit| !limit.starts_with('-')) {
-            let message = format!("{path} has a hard quota, at which writes stop: {limits:?}");
-            let remedy = format!("run `delquota {path}` in zkCli.sh; the group's own limits bound its size");
-            return Some(Check::new("quota").group(group).warning(message, remedy));
-        }
+/// Compares each hard quota with the groups under it. The remedy names the largest of them, or `only`.
+pub(super) async fn quotas(server: &Reached, census: &Census, only: Option<&str>) -> Vec<Finding> {
+    let (zk, mut seen, mut findings) = (&server.connection, BTreeSet::new(), Vec::new());
+    let mut groups: Vec<_> = census.groups.iter().filter(|group| only.is_none_or(|only| only == group.name)).collect();
+    groups.sort_by_key(|group| std::cmp::Reverse(group.peak().bytes));
+    for group in groups {
+        let check = Check::new("quota").group(&group.name);
+        let gap = match Quota::find(zk, &group.name).await {
+            Ok(Some(quota)) if seen.insert(quota.path.clone()) => {
+                let budget = Budget::read(zk, quota, &group.name, census).await;
+                if !budget.holds(group) {
+                    let message = format!("writes can stop: {}", budget.describe(group));
+                    findings.push(check.warning(message, budget.remedy(group)));
+                } else if budget.gap.is_none() {
+                    findings.push(check.ok(budget.describe(group)));
+                }
+                budget.gap
+            }
+            other => other.err(),
+        };
+        let gap = gap.map(|cause| quota::unchecked(group, &cause));
+        findings.extend(gap.map(|(message, remedy)| check.unchecked(message, remedy)));
     }
-    None
+    findings
 }
 
 /// Tries the writes of a new leader in transactions that cannot succeed.

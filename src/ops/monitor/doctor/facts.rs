@@ -38,8 +38,11 @@ impl Facts {
         self.0.get(name).map(String::as_str)
     }
 
+    /// ZooKeeper's Prometheus provider prints every metric as a floating-point number.
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        self.text(name)?.parse().ok()
+        let text = self.text(name)?;
+        let rounded = || text.parse::<f64>().ok().filter(|value| value.is_finite() && *value >= 0.0);
+        text.parse().ok().or_else(|| rounded().map(|value| value as u64))
     }
 
     /// From `srvr`.
@@ -75,6 +78,8 @@ mod tests {
         assert_eq!((facts.version(), facts.text("Mode")), (Some(Version([3, 9, 5])), Some("follower")));
         assert_eq!((facts.number("zk_synced_followers"), facts.heap_bytes()), (Some(2), Some(247 << 20)));
         assert_eq!(facts.members(), (2, 1));
+        let floats = Facts::parse("a\t1.5E7\nb\tNaN\nc\t-1");
+        assert_eq!(["a", "b", "c"].map(|name| floats.number(name)), [Some(15_000_000), None, None]);
         assert_eq!(Facts::parse("envi is not executed because it is not in the whitelist.\n"), Facts::default());
     }
 

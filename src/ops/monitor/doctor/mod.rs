@@ -4,6 +4,7 @@
 //! nothing. It also contacts the snapshot store that a group names, where it writes and deletes one scratch object.
 
 mod cluster;
+mod data;
 mod facts;
 mod members;
 mod owner;
@@ -13,17 +14,18 @@ mod report;
 mod rules;
 mod server;
 mod store;
+mod timers;
 
 use std::time::Duration;
 
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, GroupView};
-use bequest_recovery::record::Limits;
 use tokio::sync::{oneshot, watch};
 
 use crate::driver::runtime;
-use crate::limits::heap::{zookeeper_heap_bytes, zookeeper_share};
+use crate::limits::heap::foreign_heap_bytes;
 use crate::ops::admin::{Admin, AdminError};
+use crate::ops::footprint::{Census, Footprint};
 use crate::security::Credentials;
 use report::Check;
 pub use report::{Diagnosis, Finding, Severity};
@@ -89,7 +91,8 @@ async fn examine(
         Admin::connect_with(address, credentials.clone()).await?;
         let demands = Box::pin(check_cluster(&parsed, &servers, group, store_read_bytes, &mut findings)).await;
         let named: Vec<_> = servers.iter().map(|reached| (reached.server.to_string(), &reached.answers)).collect();
-        findings.extend(named.iter().flat_map(|(name, answers)| rules::server(name, answers, demands)));
+        let tick_max = servers.iter().filter_map(|server| server.answers.conf.number("tickTime")).max().unwrap_or(0);
+        findings.extend(named.iter().flat_map(|(name, answers)| rules::server(name, answers, demands, tick_max)));
         findings.push(placement::zookeeper_leader(&named));
         let answers: Vec<_> = servers.iter().map(|server| &server.answers).collect();
         findings.extend(rules::ensemble(&answers, parsed.servers.len(), demands));
@@ -144,26 +147,29 @@ async fn check_cluster(
         return Demands::default();
     }
     names.extend(only.map(str::to_owned));
-    let (mut demands, mut total) = (Demands::default(), Limits::default());
+    let (mut demands, mut census) = (Demands::default(), Census::default());
     for name in &names {
         let is_wanted = only.is_none_or(|only| only == name);
         match read_group(servers, name).await {
-            Ok((_, view)) if view.ballot.is_deleted() && only != Some(name) => {}
+            Ok((_, view)) if view.ballot.is_deleted() && only != Some(name) => census.deleted.push(view.name),
             Ok((server, view)) => {
                 // The heap must hold all groups, including those that are not examined.
-                let Limits { wal_bytes, wal_segments, state_bytes } = limits_in_zookeeper(server, &view).await;
-                total.wal_bytes = total.wal_bytes.saturating_add(wal_bytes);
-                total.wal_segments = total.wal_segments.saturating_add(wal_segments);
-                total.state_bytes = total.state_bytes.saturating_add(state_bytes);
-                demands.heap_bytes = Some(zookeeper_heap_bytes(&total));
+                census.groups.push(Footprint::read(&server.connection, &view).await);
                 if is_wanted {
                     demands.has_first_release |= check_group(server, &view, findings).await;
                     findings.extend(rebirth::check(servers, &view, store_read_bytes).await);
                 }
             }
-            Err(error) if is_wanted => findings.push(Check::new("rebirth").group(name).failed(error)),
-            Err(_) => {}
+            Err(error) => {
+                findings.extend(is_wanted.then(|| Check::new("rebirth").group(name).failed(&error)));
+                census.failure = Some(error);
+            }
         }
+    }
+    if !census.groups.is_empty() {
+        findings.extend(Box::pin(cluster::quotas(&servers[0], &census, only)).await);
+        let foreign = Box::pin(data::check(servers, &census, findings)).await;
+        (demands.heap_bytes, demands.foreign_heap_bytes) = (Some(census.heap_bytes()), foreign.map(foreign_heap_bytes));
     }
     findings.push(Check::new("rebirth").unchecked(
         "the data is not loaded into a state machine",
@@ -172,15 +178,6 @@ async fn check_cluster(
     let reached = Address { servers: servers.iter().map(|server| server.server.clone()).collect(), ..address.clone() };
     findings.push(cluster::acls(&reached, &servers[0].connection.credentials().for_zookeeper(&reached)).await);
     demands
-}
-
-async fn limits_in_zookeeper(server: &Reached, view: &GroupView) -> Limits {
-    if view.snapshot_store().is_none() {
-        return view.limits();
-    }
-    // The rebirth check reports an unreadable manifest.
-    let progress = admin::move_progress(&server.connection.operation(), view).await;
-    zookeeper_share(&view.limits(), progress.map_or(0, admin::MoveProgress::zookeeper_bytes))
 }
 
 /// Reads a group's metadata through the first server that has it. `servers` must not be empty.
@@ -199,7 +196,6 @@ async fn read_group<'a>(servers: &'a [Reached], name: &str) -> Result<(&'a Reach
 async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Finding>) -> bool {
     findings.push(cluster::write_access(server, view).await);
     findings.extend(cluster::anchor(server, view).await);
-    findings.extend(cluster::quota(server, &view.name).await);
     let members = admin::members(&server.connection.operation(), &view.name).await;
     match &members {
         Ok(members) => findings.extend(members::check(&view.name, members)),

@@ -8,8 +8,8 @@ use super::server::Reached;
 use super::store;
 use crate::ops::store_access::StoreAccess;
 
-const REBUILD: &str =
-    "another server has the data: stop this one, move its data aside, and restart it to resynchronize";
+const REBUILD: &str = "another server has the data: while all others serve, resynchronize this one as in \
+    docs/guides/three-hosts.md#replace-a-disk";
 const RESCUE: &str = "keep the nodes and their data directories, rescue the group with `bequest backup --data-dir`, \
     and restore it under a new path";
 

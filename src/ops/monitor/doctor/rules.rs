@@ -5,37 +5,37 @@ use std::collections::BTreeSet;
 use super::facts::Version;
 use super::report::{Check, Finding};
 use super::server::Answers;
+use super::timers::{elections, timers};
 
 const OLDEST: Version = Version([3, 6, 0]);
 /// The first release without the known bugs that lose committed transactions.
 const RECOMMENDED: Version = Version([3, 9, 4]);
 const DEFAULT_SESSION_TIMEOUT_MS: u64 = 6000;
 const FSYNC_MS_MAX: u64 = 1000;
-/// The longest wait for a silent leader without a warning: four times that of `examples/zoo.cfg`.
-const SYNC_LIMIT_MS_MAX: u64 = 2000;
-/// The shortest time without a warning in which a server may have to copy all data.
-const INIT_LIMIT_MS_MIN: u64 = 10_000;
-const INIT_LIMIT_MS_ADVISED: u64 = 60_000;
 
 /// What the cluster's groups ask of the ensemble.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Demands {
     /// `None` if no group could be read.
     pub(super) heap_bytes: Option<u64>,
+    /// What the znodes of other applications occupy, if that is known.
+    pub(super) foreign_heap_bytes: Option<u64>,
     /// A member was last started with bequest 0.1.0.
     pub(super) has_first_release: bool,
 }
 
-pub(super) fn server(name: &str, answers: &Answers, demands: Demands) -> Vec<Finding> {
+/// `tick_max` is the longest `tickTime` of any server.
+pub(super) fn server(name: &str, answers: &Answers, demands: Demands, tick_max: u64) -> Vec<Finding> {
     let check = |check| Check::new(check).server(name);
     let mut findings = vec![version(&check("version"), answers), heap(&check("heap"), answers, demands)];
     findings.extend(settings(&check("settings"), answers));
-    findings.extend(timers(&check("timers"), answers));
+    findings.extend(timers(&check("timers"), answers, tick_max));
+    findings.extend(elections(&check("elections"), answers));
     findings.extend(counters(&check("counters"), answers));
     findings
 }
 
-fn not_allowed(check: &Check, what: &str, command: &str) -> Finding {
+pub(super) fn not_allowed(check: &Check, what: &str, command: &str) -> Finding {
     check.unchecked(format!("cannot see {what}"), format!("add {command} to 4lw.commands.whitelist"))
 }
 
@@ -58,14 +58,21 @@ fn heap(check: &Check, answers: &Answers, demands: Demands) -> Finding {
     let Some(heap) = answers.envi.heap_bytes().map(|bytes| bytes >> 20) else {
         return not_allowed(check, &format!("the heap, of which the groups can need {needed} MiB"), "envi");
     };
-    let message = format!("the heap has {heap} MiB, and the groups can need {needed} MiB");
+    let foreign = demands.foreign_heap_bytes.map(|bytes| bytes >> 20);
+    let beside = match foreign {
+        Some(0) => String::new(),
+        Some(mib) => format!(" beside about {mib} MiB for what others store"),
+        None => " beside whatever others store".to_owned(),
+    };
+    let message = format!("the heap has {heap} MiB, and the groups can need {needed} MiB{beside}");
+    let needed = needed + foreign.unwrap_or(0);
     // Some collectors report up to a ninth less than -Xmx.
     if heap + heap / 8 >= needed {
         return check.ok(message);
     }
     check.warning(
         message,
-        format!("start the server with -Xmx{needed}m, or lower the limits with `bequest group limits`"),
+        format!("start the server with -Xmx{needed}m if its host has the memory, or lower the limits with `bequest group limits`"),
     )
 }
 
@@ -78,11 +85,19 @@ fn settings(check: &Check, Answers { conf, .. }: &Answers) -> Vec<Finding> {
         let is_default = conf.number("tickTime") == Some(timeout_max / 20);
         let origin = if is_default { " (its default of 20 ticks)" } else { "" };
         let message = format!("maxSessionTimeout is {timeout_max} ms{origin}, so short stalls end the nodes' sessions");
-        findings.push(check.warning(message, format!("set it to {DEFAULT_SESSION_TIMEOUT_MS} or more")));
+        findings.push(check.warning(message, session_remedy("more")));
+    }
+    if let Some(timeout_min) = conf.number("minSessionTimeout").filter(|min| *min > DEFAULT_SESSION_TIMEOUT_MS) {
+        let message =
+            format!("minSessionTimeout is {timeout_min} ms, so a crashed node is listed as live for that long");
+        findings.push(check.warning(message, session_remedy("less")));
     }
     if conf.text("dataLogDir").is_some_and(|directory| conf.text("dataDir") == Some(directory)) {
         let message = "snapshots and the transaction log share a directory, so snapshots delay writes";
-        findings.push(check.warning(message, "set dataLogDir to a disk of its own"));
+        findings.push(check.warning(
+            message,
+            "stop one server at a time, move its log.* files to version-2 on a disk of their own, and set dataLogDir",
+        ));
     }
     if findings.is_empty() {
         findings.push(check.ok(format!("sessions may last {timeout_max} ms, and the log has its own directory")));
@@ -90,37 +105,15 @@ fn settings(check: &Check, Answers { conf, .. }: &Answers) -> Vec<Finding> {
     findings
 }
 
-fn timers(check: &Check, answers: &Answers) -> Vec<Finding> {
-    let Some(tick) = answers.conf.number("tickTime").filter(|tick| *tick > 0) else {
-        return vec![not_allowed(check, "tickTime, syncLimit and initLimit", "conf")];
-    };
-    // A standalone server has neither limit.
-    let (Some(sync), Some(init)) = (answers.conf.number("syncLimit"), answers.conf.number("initLimit")) else {
-        return Vec::new();
-    };
-    let (sync_ms, init_ms) = (tick.saturating_mul(sync), tick.saturating_mul(init));
-    let mut findings = Vec::new();
-    if sync_ms > SYNC_LIMIT_MS_MAX {
-        let cost = format!("the loss of ZooKeeper's leader can stop writes for over {sync_ms} ms");
-        let remedy = "use the timers of examples/zoo.cfg (tickTime=100, syncLimit=5, initLimit=600, \
-            maxSessionTimeout=40000); in a rolling restart, lower syncLimit only once every server has the new tick";
-        findings.push(check.warning(format!("with tickTime={tick} and syncLimit={sync}, {cost}"), remedy));
-    }
-    if init_ms < INIT_LIMIT_MS_MIN {
-        let cost = format!("a server that needs over {init_ms} ms to copy the data never joins");
-        let remedy = format!("set initLimit={}", INIT_LIMIT_MS_ADVISED.div_ceil(tick));
-        findings.push(check.warning(format!("with tickTime={tick} and initLimit={init}, {cost}"), remedy));
-    }
-    if findings.is_empty() {
-        findings.push(
-            check.ok(format!("a silent leader is noticed after {sync_ms} ms, and a server has {init_ms} ms to join")),
-        );
-    }
-    findings
+fn session_remedy(direction: &str) -> String {
+    format!(
+        "if only bequest uses the ensemble, set it to {DEFAULT_SESSION_TIMEOUT_MS} or {direction}; leave a shared one as \
+         it is, because the sessions of other clients would change too"
+    )
 }
 
-fn counters(check: &Check, Answers { mntr, .. }: &Answers) -> Vec<Finding> {
-    if mntr.text("zk_server_state").is_none() {
+fn counters(check: &Check, answers @ Answers { mntr, .. }: &Answers) -> Vec<Finding> {
+    if !answers.has_counters() {
         return vec![not_allowed(check, "digest mismatches and fsync times", "mntr")];
     }
     let mut findings = Vec::new();
@@ -141,8 +134,8 @@ fn counters(check: &Check, Answers { mntr, .. }: &Answers) -> Vec<Finding> {
 /// `listed` counts the servers in the address, including those that did not answer.
 pub(super) fn ensemble(servers: &[&Answers], listed: usize, demands: Demands) -> Vec<Finding> {
     let hidden = Check::new("settings").unchecked(
-        "ZooKeeper does not reveal forceSync, db.autocreate, autopurge or localSessionsEnabled",
-        "check zoo.cfg for forceSync=yes, db.autocreate=false, autopurge.purgeInterval=1 and no local sessions",
+        "ZooKeeper does not reveal forceSync, db.autocreate, datadir.autocreate, autopurge or localSessionsEnabled",
+        "have the ensemble's operator compare zoo.cfg with docs/reference/zookeeper.md#settings",
     );
     let mut findings = membership(servers, listed);
     findings.extend(mixed_versions(servers, demands));
@@ -199,15 +192,8 @@ fn mixed_versions(servers: &[&Answers], demands: Demands) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::facts::Facts;
     use super::super::report::Severity;
     use super::*;
-
-    fn answers(text: &str) -> Answers {
-        let facts = Facts::parse(text);
-        let (srvr, conf, mntr, envi) = (facts.clone(), facts.clone(), facts.clone(), facts.clone());
-        Answers { srvr, conf, mntr, envi, config: Some(facts) }
-    }
 
     #[test]
     fn mixed_versions_are_an_error_only_where_writes_can_be_lost() {
@@ -219,23 +205,24 @@ mod tests {
             ("3.8.2", "3.10.0", true, Severity::Warning),
             ("3.6.4", "3.8.1", true, Severity::Warning),
         ] {
-            let [first, second] = [old, new].map(|version| answers(&format!("Zookeeper version: {version}-a")));
-            let found = mixed_versions(&[&first, &second], Demands { has_first_release, heap_bytes: None });
+            let [first, second] = [old, new].map(|version| Answers::of(&format!("Zookeeper version: {version}-a")));
+            let found = mixed_versions(&[&first, &second], Demands { has_first_release, ..Demands::default() });
             assert_eq!(found.map(|finding| finding.severity), Some(expected), "{old} {new}");
         }
     }
 
     #[test]
     fn each_bad_setting_is_reported_and_an_invisible_one_is_unchecked() {
-        let demands = Demands { heap_bytes: Some(1000 << 20), has_first_release: false };
-        let severities = |text| Vec::from_iter(server("s", &answers(text), demands).iter().map(|found| found.severity));
-        assert_eq!(severities(""), [Severity::Unchecked; 5]);
+        let demands = Demands { heap_bytes: Some(1000 << 20), ..Demands::default() };
+        let severities =
+            |text| Vec::from_iter(server("s", &Answers::of(text), demands, 500).iter().map(|found| found.severity));
+        assert_eq!(severities(""), [Severity::Unchecked; 6]);
         let good = "Zookeeper version: 3.9.4\nos.memory.max=966MB\nmaxSessionTimeout=6000\nzk_server_state\tleader\n\
-            tickTime=500\nsyncLimit=4\ninitLimit=20";
-        assert_eq!(severities(good), [Severity::Ok; 5]);
+            tickTime=500\nsyncLimit=4\ninitLimit=20\nminSessionTimeout=6000\nzk_looking_count\t1\nzk_uptime\t1";
+        assert_eq!(severities(good), [Severity::Ok; 6]);
         let bad = "Zookeeper version: 3.9.3\nos.memory.max=800MB\nmaxSessionTimeout=4000\ndataDir=/a\ndataLogDir=/a\n\
             zk_server_state\tleader\nzk_digest_mismatches_count\t1\nzk_max_fsynctime\t1001\n\
-            tickTime=500\nsyncLimit=5\ninitLimit=19";
-        assert_eq!(severities(bad), [Severity::Warning; 8]);
+            tickTime=500\nsyncLimit=5\ninitLimit=19\nminSessionTimeout=6001\nzk_looking_count\t9\nzk_uptime\t1";
+        assert_eq!(severities(bad), [Severity::Warning; 10]);
     }
 }

@@ -34,6 +34,7 @@ pub(super) struct Reached {
     /// A session on this server alone.
     pub(super) connection: Connection,
     pub(super) answers: Answers,
+    security: Security,
 }
 
 /// The replies to the four-letter commands, and the ensemble's configuration. Those that were refused are empty.
@@ -51,6 +52,18 @@ impl Answers {
     pub(super) fn mode(&self) -> Option<&str> {
         self.srvr.text("Mode").or(self.mntr.text("zk_server_state"))
     }
+
+    /// Whether `mntr` was answered.
+    pub(super) fn has_counters(&self) -> bool {
+        self.mntr.text("zk_server_state").is_some()
+    }
+
+    /// The same reply to every command.
+    #[cfg(test)]
+    pub(super) fn of(text: &str) -> Self {
+        let [srvr, conf, mntr, envi, config] = [text; 5].map(Facts::parse);
+        Self { srvr, conf, mntr, envi, config: Some(config) }
+    }
 }
 
 impl Reached {
@@ -63,7 +76,8 @@ impl Reached {
     ) -> Result<Self, String> {
         let address = Address { servers: vec![server.clone()], ..address.clone() };
         let (security, connection) = (credentials.for_zookeeper(&address), Connection::open(&address, credentials));
-        let mut reached = Self { server: server.clone(), connection, answers: Answers::default() };
+        let mut reached =
+            Self { server: server.clone(), connection, answers: Answers::default(), security: security.clone() };
         reached.first_transaction(&security, overdue).await?;
         let ask = |command| ask(server, command, &security);
         let (srvr, conf, mntr, envi) = tokio::join!(ask("srvr"), ask("conf"), ask("mntr"), ask("envi"));
@@ -94,6 +108,11 @@ impl Reached {
     async fn transact(&self) -> Option<Duration> {
         let (started, check) = (Instant::now(), Op::Check { path: "/".to_owned(), version: 0 });
         timeout(TIMEOUT, self.connection.multi(vec![check])).await.ok().map(|_| started.elapsed())
+    }
+
+    /// Sends `mntr` again.
+    pub(super) async fn counters(&self) -> Facts {
+        ask(&self.server, "mntr", &self.security).await
     }
 
     /// Reads an absolute path. Returns `None` if it is missing or unreadable.
@@ -136,7 +155,9 @@ impl Reached {
         }
         let Some(rejected) = rejected else { return check.ok(format!("accepts requests of {accepted} bytes")) };
         let message = format!("accepts requests of {accepted} bytes, but closes the connection at {rejected}");
-        let remedy = format!("set jute.maxbuffer to {FRAME_BYTES_MAX} or more, and do not lower largeRequestMaxBytes");
+        let remedy = format!(
+            "set jute.maxbuffer to {FRAME_BYTES_MAX} or more on every server, and do not lower largeRequestMaxBytes"
+        );
         if accepted >= SEGMENT_REQUEST_BYTES {
             return check.warning(message, remedy);
         }
