@@ -157,6 +157,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary folders can be made");
         let at = |name| Some(dir.path().join(name));
         let common = Common {
+            no_launcher: false,
             quick: true,
             seed: None,
             json: at("json"),

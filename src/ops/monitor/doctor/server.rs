@@ -169,7 +169,10 @@ impl Reached {
         let path = format!("/{}", "x".repeat(bytes - EXISTS_OVERHEAD - 1));
         // A single lost connection may have another cause.
         for _ in 0..2 {
+            let began = Instant::now();
             match self.connection.send(Request::Exists { path: path.clone(), watch: false }).await {
+                // A limit closes the connection at once, so this is a timeout.
+                Outcome::Unknown(_) if began.elapsed() >= Duration::from_secs(2) => return None,
                 Outcome::Unknown(_) => self.transact().await?,
                 Outcome::Ok(_) | Outcome::Refused(_) => return Some(true),
             };
