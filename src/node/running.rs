@@ -54,7 +54,7 @@ const DROP_LIMIT: Duration = Duration::from_secs(2);
 /// Dropping a node stops it immediately, like a crash: no acknowledged write is lost, and another node takes over. The
 /// drop blocks for up to 2 s while the node's threads exit. [`shutdown`](Self::shutdown) transfers leadership first.
 pub struct Node {
-    pub(crate) settings: Settings,
+    pub(crate) settings: Box<Settings>,
     peer_address: String,
     inbox: Inbox,
     calls: Calls,
@@ -101,7 +101,7 @@ impl Node {
                 settings.proposal_bytes_in_flight,
             )),
             join_budget: JoinBudget::new(settings.log_memory()),
-            settings,
+            settings: Box::new(settings),
             peer_address,
             inbox,
             calls,
