@@ -182,7 +182,7 @@ async fn sites_are_apart_and_each_row_loses_the_leaders_that_it_names() {
 async fn sites_are_filled_first_and_run_with_or_without_the_launcher() {
     let program = node_program();
     let usual =
-        ["sites", "--rows=latency-far,leader-site-far", "--only=bequest,etcd", "--fill=8MiB", "--program", &program];
+        ["sites", "--rows=latency-near,leader-site-near", "--only=bequest,etcd", "--fill=8MiB", "--program", &program];
     let (output, _) = bench(&[&usual[..], &["--overwrite", "--no-launcher"]].concat()).await;
     assert!(output.contains("without the launcher") && output.contains("ZooKeeper held"), "{output}");
     let (output, json) = bench(&[&usual[..], &["--snapshot-store"]].concat()).await;
