@@ -96,8 +96,8 @@ impl Admin {
     /// atomic and safe to repeat. An existing group must have these members and limits, or have been created with them.
     /// Without [`GroupBuilder::limits`], any limits up to the defaults are accepted.
     ///
-    /// A new group must fit a hard quota on its path, beside the other groups there. If the quota cannot be read, the
-    /// group is created and a warning is logged.
+    /// Default limits are lowered to fit a hard quota on the group's path, beside the other groups there. A warning is
+    /// logged if the limits do not fit, or the quota cannot be read.
     ///
     /// With credentials for ZooKeeper, the cluster's znodes are private to them, including an empty root that an
     /// operator created with the default ACL. Missing parents of the path get the ACL of the znode above them. The ACLs
@@ -203,20 +203,9 @@ impl Admin {
     /// 1 GiB, or 1 TiB with a snapshot store.
     ///
     /// # Errors
-    /// If the group is at level 1, a limit is out of range, or raised limits do not fit a hard quota in ZooKeeper.
+    /// If the group is at level 1, or a limit is out of range.
     pub async fn set_limits(&self, name: &str, limits: Limits) -> Result<bool, AdminError> {
-        let (zk, change) = (&*self.connection, Change::SetLimits(limits.clone()));
-        let view = admin::read(&zk.operation(), name).await?;
-        if change.is_needed(&view)? {
-            let old = Footprint::read(zk, &view).await;
-            let new = old.with_limits(&limits);
-            // A group that already exceeds its quota may approach it in steps.
-            let is_worse = |budget: &Budget| !new.peak().fits(budget.room().combine(old.peak(), u64::max));
-            if let Some(budget) = Box::pin(Budget::find(zk, &new)).await?.filter(is_worse) {
-                return Err(AdminError::Quota { cause: budget.report(&new), path: budget.quota.path });
-            }
-        }
-        self.change(name, change).await
+        self.grow(name, Change::SetLimits(limits)).await
     }
 
     /// Moves a group's snapshots and older WAL to a [snapshot store](GroupBuilder::snapshot_store), irreversibly.
@@ -305,7 +294,7 @@ impl Admin {
         Ok(Footprint::read(&self.connection, &admin::read(&self.connection.operation(), name).await?).await)
     }
 
-    /// Makes a change after which the group can need slightly more of its quota.
+    /// Makes a change after which the group can need more of its quota.
     async fn grow(&self, name: &str, change: Change) -> Result<bool, AdminError> {
         let is_changed = self.change(name, change).await?;
         // The change is durable, so the call must not fail any more.

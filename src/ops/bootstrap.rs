@@ -187,8 +187,12 @@ impl<'a> NewGroup<'a> {
         let group = Footprint { name, limits, members, has_store: self.store.is_some(), snapshot_bytes: 0 };
         let budget = Budget::find(zk, &group).await.map_err(|error| from_admin(zk, error))?;
         let Some(budget) = budget.filter(|budget| !budget.holds(&group)) else { return Ok(()) };
-        let refusal = || BootstrapError::Quota { path: budget.quota.path.clone(), cause: budget.report(&group) };
-        self.limits = budget.fit(&group, self.range.low()).ok_or_else(refusal)?;
+        // The peak is a worst case, and ZooKeeper may not enforce the quota, so the group is created anyway.
+        let Some(limits) = budget.fit(&group, self.range.low()) else {
+            tracing::warn!("writes can stop: {}", budget.report(&group));
+            return Ok(());
+        };
+        self.limits = limits;
         tracing::warn!("lowering the default limits: {}", budget.describe(&group));
         Ok(())
     }

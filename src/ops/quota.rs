@@ -165,7 +165,7 @@ impl Budget {
         Ok(None)
     }
 
-    pub(super) fn room(&self) -> Usage {
+    fn room(&self) -> Usage {
         self.quota.limit.minus(self.taken)
     }
 
@@ -226,7 +226,7 @@ pub(super) fn unchecked(group: &Footprint, cause: &Unreadable) -> (String, Strin
     )
 }
 
-/// Logs a warning if the group does not fit its quota. This is for repairs, which a worst case must not prevent.
+/// Logs a warning if the group does not fit its quota.
 pub(super) async fn warn_if_exceeded(zk: &Connection, group: &Footprint) {
     match Box::pin(Budget::find(zk, group)).await {
         Ok(Some(budget)) if !budget.holds(group) => tracing::warn!("writes can stop: {}", budget.report(group)),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use bequest::admin::{Admin, AdminError, BootstrapError, Bootstrapped, GroupBuilder};
+use bequest::admin::{Admin, Bootstrapped, GroupBuilder};
 use bequest::limits::default_limits;
 use bequest_harness::{Cluster, ZooKeeperServer};
 use futures::future::join_all;
@@ -58,7 +58,7 @@ fn number_after(text: &str, prefix: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn given_limits_are_refused_with_remedies_that_work() {
+async fn given_limits_that_do_not_fit_get_remedies_that_work() {
     let operator = Operator::start().await;
     for (quota, root) in [("/root", "/root"), ("/above", "/above/a/b")] {
         let zk = &operator.url(root);
@@ -66,19 +66,18 @@ async fn given_limits_are_refused_with_remedies_that_work() {
             command(zk, "init --voters 1,2 --state-bytes 8MiB --wal-bytes 8MiB --wal-segments 900")
                 .args(["--group", group])
         };
-        operator.set_quota(quota, 10, 1).await;
-        check(command(zk, "init --voters 1,2"), 1, "hard quota of 10 bytes and 1 znodes").await;
+        operator.set_quota(quota, 100_000, 100).await;
         for group in ["first", "second"] {
-            operator.grant(quota, &check(init(group), 1, "no group was created").await).await;
-            check(init(group), 0, "is created").await;
+            operator.grant(quota, &check(init(group), 0, "is created").await).await;
             Findings::of(zk, 0).await.has("ok", "quota", &[quota]);
         }
         let raise = || command(zk, "group limits --group first --state-bytes 64MiB");
-        let refusal = check(raise(), 1, "limits were not changed").await;
-        let fitting = refusal.split('`').find(|part| part.starts_with("--state-bytes")).expect(&refusal);
+        let warning = check(raise(), 0, "changed the limits").await;
+        let fitting = warning.split('`').find(|part| part.starts_with("--state-bytes")).expect(&warning);
         check(command(zk, &format!("group limits --group first {fitting}")), 0, "ZooKeeper quota").await;
-        operator.grant(quota, &refusal).await;
-        check(raise(), 0, "changed the limits").await;
+        Findings::of(zk, 0).await.has("ok", "quota", &[quota]);
+        operator.grant(quota, &warning).await;
+        assert!(!check(raise(), 0, "changed the limits").await.contains("setquota"));
     }
 }
 
@@ -92,7 +91,6 @@ async fn a_later_quota_on_one_group_allows_lower_limits_and_repairs() {
     check(command(zk, "init --voters 1,2 --group free"), 0, "--state-bytes 512MiB").await;
     check(command(zk, "member add 3").env("BEQUEST_LOG", "warn"), 0, "writes can stop").await;
     check(command(zk, "group limits --state-bytes 100MiB"), 0, "setquota -B").await;
-    check(command(zk, "group limits --state-bytes 101MiB"), 1, "setquota -B").await;
     let report = check(command(zk, "doctor"), 0, "warning   quota group=kv").await;
     let fitting = report.split('`').find(|part| part.starts_with("--state-bytes")).expect(&report);
     check(command(zk, &format!("group limits {fitting}")), 0, "changed the limits").await;
@@ -132,15 +130,16 @@ async fn the_library_lowers_only_default_limits() {
     let operator = Operator::start().await;
     operator.set_quota("/library", 12 << 20, 2000).await;
     let admin = Admin::connect(&operator.url("/library")).await.expect("an address");
-    let refused = admin.create(GroupBuilder::new("kv", &[1]).limits(default_limits())).await;
-    assert!(matches!(&refused, Err(BootstrapError::Quota { path, .. }) if path == "/library"), "{refused:?}");
+    admin.create(GroupBuilder::new("kv", &[1]).limits(default_limits())).await.expect("a group");
+    let given = admin.group("kv").await.expect("the group");
+    assert_eq!(given.limits, default_limits());
+    admin.delete_group("kv", given.uuid).await.expect("a deletion");
     for expected in [Bootstrapped::Created, Bootstrapped::AlreadyThere] {
         assert_eq!(admin.create(bequest::etcd::group_builder("kv", &[1])).await, Ok(expected));
     }
     let group = admin.group("kv").await.expect("the group");
     assert_eq!(group.limits.wal_bytes, bequest::etcd::WAL_BYTES_MIN);
-    let refused = admin.set_limits("kv", default_limits()).await;
-    assert!(matches!(refused, Err(AdminError::Quota { .. })), "{refused:?}");
+    assert_eq!(admin.set_limits("kv", default_limits()).await, Ok(true));
     admin.delete_group("kv", group.uuid).await.expect("a deletion");
     assert_eq!(admin.create(GroupBuilder::new("kv", &[1])).await, Ok(Bootstrapped::Created));
     assert!(admin.group("kv").await.expect("the group").limits.state_bytes < 2 << 20);

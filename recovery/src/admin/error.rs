@@ -193,14 +193,6 @@ pub enum AdminError {
         /// The last failure.
         last: String,
     },
-    /// The limits do not fit a hard quota in ZooKeeper. Nothing was changed.
-    #[error("limits were not changed: {cause}")]
-    Quota {
-        /// The znode that has the quota.
-        path: String,
-        /// The quota, what the limits need, and the remedy.
-        cause: String,
-    },
 }
 
 /// Returns the end of the message for a limit that is out of range. It is empty unless a snapshot store would help.

@@ -166,15 +166,6 @@ pub enum BootstrapError {
         /// The level.
         level: u32,
     },
-    /// The limits do not fit a hard quota in ZooKeeper. Nothing was created.
-    #[error("no group was created: {cause}")]
-    #[non_exhaustive]
-    Quota {
-        /// The znode that has the quota.
-        path: String,
-        /// The quota, what the limits need, and the remedy.
-        cause: String,
-    },
 }
 
 impl BootstrapError {
