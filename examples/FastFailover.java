@@ -103,13 +103,16 @@ public final class FastFailover {
             }
         }
 
-        /** Makes an isolated leader step down as quickly. Followers answer its pings without using their disks. */
+        /**
+         * Makes an isolated leader step down soon, but only after the others have elected a new one. If it can send but
+         * not receive, an earlier vote for itself would win. Followers answer its pings without using their disks.
+         */
         @Override
         protected Leader makeLeader(FileTxnSnapLog log) throws IOException {
             return new Leader(this, new LeaderZooKeeperServer(log, this, getZkDb())) {
                 @Override
                 public int getTickOfNextAckDeadline() {
-                    return getCurrentTick() + silenceLimit;
+                    return getCurrentTick() + 4 * silenceLimit;
                 }
             };
         }
