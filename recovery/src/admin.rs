@@ -10,6 +10,7 @@
 mod deletion;
 mod error;
 mod migration;
+mod notes;
 mod reconfigure;
 mod rules;
 pub(crate) mod transport;
@@ -21,6 +22,8 @@ pub(crate) use deletion::replace_deleted;
 pub use deletion::{release_store, reuse_name};
 pub use error::{limit_remedy, AdminError};
 pub use migration::{move_progress, MoveProgress};
+#[doc(hidden)]
+pub use notes::{hold_version, notes};
 pub use reconfigure::change;
 pub use rules::{check_limits, check_limits_with_store, BadLimit, Change};
 pub use transport::Transport;

@@ -5,6 +5,7 @@ pub mod catalog;
 pub mod entry;
 pub mod epoch;
 pub mod level;
+pub mod notes;
 pub mod pack;
 pub mod path;
 pub mod record;

@@ -32,7 +32,7 @@
 //! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
 //! | `store/` | `store` | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], `level`, `api`, [`segment`], [`entry`], `catalog`, `pack`, `replicas` | Names and contents of znodes and objects |
+//! | `format/` | [`path`], [`record`], `level`, `api`, [`segment`], [`entry`], `catalog`, `pack`, `replicas`, `notes` | Names and contents of znodes and objects |
 //!
 //! # Features
 //!
@@ -57,7 +57,7 @@ mod wal;
 mod zk;
 
 #[doc(hidden)]
-pub use format::{api, catalog, epoch, level, pack, replay, replicas};
+pub use format::{api, catalog, epoch, level, notes, pack, replay, replicas};
 pub use format::{entry, path, record, segment};
 pub use snapshot::archive;
 pub use wal::{reader, writer};

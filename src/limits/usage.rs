@@ -13,7 +13,7 @@ const SEGMENT_HEADER_BYTES: u64 = 128;
 const SNAPSHOTS: u64 = 4;
 /// The group's own records, a header and a bucket for each of 50 terms, and each snapshot's manifest and short chunks.
 /// A starting node also creates and deletes a znode of 520 KiB, to test the request size.
-const FIXED: Usage = Usage { bytes: 768 << 10, znodes: 140 };
+const FIXED: Usage = Usage { bytes: 768 << 10, znodes: 141 };
 /// A pair has a third member while it replaces a node.
 const MEMBERS_MIN: u64 = 3;
 

@@ -172,6 +172,12 @@ impl GroupPaths {
         format!("{}/pins", self.root)
     }
 
+    /// The group's notes. They are beside the pins, where every release ignores them and deletes them with the group.
+    #[doc(hidden)]
+    pub fn notes(&self) -> String {
+        format!("{}/pins/notes", self.root)
+    }
+
     /// A node's pin.
     pub fn pin(&self, node: u64) -> String {
         format!("{}/pins/{node:020}", self.root)

@@ -5,6 +5,7 @@ use bequest_recovery::api::decode_genesis;
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::genesis::cluster_record;
 use bequest_recovery::level::{decode_registration, encode_registration, Configuration, StoredBallot};
+use bequest_recovery::notes::Notes;
 use bequest_recovery::path::{self, WalName};
 use bequest_recovery::record::{
     self, Addresses, Answer, Ballot, Challenge, ChunkName, Cluster, Doubt, Genesis, Limits, Manifest, Pin, Pointer,
@@ -40,7 +41,7 @@ pub fn records(data: &[u8]) -> bool {
         7 => opens::<Segment>(&sealed, &body) && decodes(&sealed),
         8 => opens::<Manifest>(&sealed, &body),
         9 => opens::<Pointer>(&sealed, &body),
-        10 => opens::<Pin>(&sealed, &body),
+        10 => opens::<Pin>(&sealed, &body) | notes_decode(&sealed),
         _ => opens::<Cluster>(&body, &sealed),
     }
 }
@@ -51,6 +52,15 @@ fn report_decodes(sealed: &Bytes) -> bool {
     assert!(!report.stopped.iter().any(|cause| cause.contains(char::is_control)), "{report:?}");
     let again = replicas::encode(UUID, 7, vec![("kv".to_owned(), report)]);
     assert!(again.len() <= replicas::RECORD_BYTES_MAX && replicas::decode(&again, 7, "kv").is_ok());
+    true
+}
+
+/// Any notes that a node accepts can be changed and stored again.
+fn notes_decode(sealed: &Bytes) -> bool {
+    let Ok(mut notes) = Notes::decode_for(sealed, UUID) else { return false };
+    notes.diverged([1, 2], 5, false);
+    notes.rebuilt(2, 1, 9);
+    assert_eq!(Notes::decode_for(&notes.encode_for(UUID), UUID), Ok(notes));
     true
 }
 
@@ -188,6 +198,7 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
         ),
         (9, record::seal(&Pointer { format, uuid: uuid.clone(), newest: name(20), previous: name(10) })),
         (10, record::seal(&Pin { format, uuid, snapshot: name(10), incarnation: 7 })),
+        (10, Bytes::from_static(include_bytes!("../../../recovery/src/format/fixtures/notes-1.bin"))),
     ];
     let unsealed = records.iter().map(|(kind, bytes)| [&[*kind][..], &bytes[..bytes.len() - 5]].concat());
     let whole = [&[11][..], &cluster_record(UUID)].concat();

@@ -1,0 +1,50 @@
+//! Reads a group's [`Notes`], and changes the operator's part of them.
+
+use super::error::AdminError;
+use super::transport::{get, transact, Transport};
+use super::view::{read, GroupView, ATTEMPTS_MAX};
+use crate::format::notes::Notes;
+use crate::zk::keeper::Op;
+
+/// Returns notes that are at least as recent as `view`.
+///
+/// # Errors
+/// If they are corrupt, or ZooKeeper refuses or does not answer.
+pub async fn notes(zk: &impl Transport, view: &GroupView) -> Result<Notes, AdminError> {
+    Ok(with_version(zk, view).await?.0)
+}
+
+async fn with_version(zk: &impl Transport, view: &GroupView) -> Result<(Notes, Option<i32>), AdminError> {
+    let path = view.paths().notes();
+    let Some((bytes, stat)) = get(zk, &path).await? else { return Ok(Default::default()) };
+    let notes = Notes::decode_for(&bytes, view.uuid).map_err(|error| AdminError::Record { path, error })?;
+    Ok((notes, Some(stat.version)))
+}
+
+/// Sets the version above which the group must not rise. Returns whether that was another one before.
+///
+/// # Errors
+/// If the version is 0, the group or its notes cannot be read, or ZooKeeper refuses or does not answer.
+pub async fn hold_version(zk: &impl Transport, name: &str, hold: Option<u32>) -> Result<bool, AdminError> {
+    if hold == Some(0) {
+        return Err(AdminError::Limit { what: "version", given: 0, min: 1, max: u32::MAX.into() });
+    }
+    for attempt in 0..ATTEMPTS_MAX {
+        let view = read(zk, name).await?;
+        view.require_usable()?;
+        let (mut notes, version) = with_version(zk, &view).await?;
+        if std::mem::replace(&mut notes.version_hold, hold) == hold {
+            return Ok(attempt > 0);
+        }
+        let (path, data) = (view.paths().notes(), notes.encode_for(view.uuid));
+        let write = match version {
+            Some(version) => Op::Set { path, data, version },
+            None => Op::Create { path, data, ephemeral: false },
+        };
+        // The ballot changes if the group is deleted.
+        if transact(zk, &[view.check_ballot(), write]).await?.is_ok() {
+            return Ok(true);
+        }
+    }
+    Err(AdminError::Conflict { name: name.to_owned() })
+}
