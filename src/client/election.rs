@@ -1,7 +1,7 @@
 //! Leader election for services: the leader of a group is the active instance.
 
 use std::future::Future;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bequest_recovery::record::Addresses;
 use tokio::sync::{oneshot, watch};
@@ -18,6 +18,9 @@ use crate::replica::status::Role;
 use crate::replica::MemberLink;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a transfer waits for its target to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A member counts as alive for at least this long after its last message.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
 
@@ -73,6 +76,15 @@ pub enum ElectionError {
         /// Why its replica has stopped.
         cause: String,
     },
+    /// The transfer target runs, but could not serve at once. Nothing was done.
+    #[error("transfer target is not ready: node {node} {cause}")]
+    #[non_exhaustive]
+    TargetNotReady {
+        /// The target.
+        node: u64,
+        /// What it lacks.
+        cause: String,
+    },
 }
 
 /// A member of a group, as this node sees it.
@@ -92,6 +104,8 @@ pub struct Member {
     pub stopped: Option<String>,
     /// The highest [version](crate::StateMachine::supported_versions) that it supports, if this node knows it.
     pub version_max: Option<u32>,
+    /// How long it would need to apply what is committed, if this node knows it. It is zero while the member keeps up.
+    pub takeover_time: Option<Duration>,
 }
 
 /// This node's part in the election of a group's leader. Created by [`Client::election`](crate::Client::election).
@@ -165,14 +179,16 @@ impl Election {
         links.sort_by_key(|link| link.node);
         let leader = self.leader().map(|leader| leader.node);
         let silence_max = SILENCE_MIN.max(self.group.shared.election_timeout * 2);
-        let member = |MemberLink { node, addresses, silent_for, stopped, version_max, .. }| {
+        let member = |MemberLink { node, addresses, silent_for, stopped, version_max, takeover_time, .. }| {
             let is_alive = stopped.is_none() && silent_for.is_some_and(|silence| silence < silence_max);
-            Member { node, addresses, is_alive, is_leader: leader == Some(node), stopped, version_max }
+            Member { node, addresses, is_alive, is_leader: leader == Some(node), stopped, version_max, takeover_time }
         };
         Ok(links.into_iter().map(member).collect())
     }
 
     /// Transfers the leadership from this node to `node`, and waits until it serves. Does nothing if it leads already.
+    ///
+    /// It first waits for up to 5 s until the target is less than a second behind, and refuses otherwise.
     ///
     /// # Errors
     /// See [`ElectionError`]. A leader does not know which peers are candidates, so a transfer to one that is not
@@ -195,6 +211,7 @@ impl Election {
         } else if !target.is_alive {
             return Err(ElectionError::Unreachable { node });
         }
+        self.await_standby(|member| member == target.node).await?;
         let next_leader = |seen: &Observations| {
             let status = Status::new(seen);
             status.serving_leader().filter(|_| status.term > before.term).cloned()
@@ -214,16 +231,33 @@ impl Election {
     /// Returns once this node no longer leads, without waiting for the next leader.
     ///
     /// # Errors
-    /// `NotLeader`, `TimedOut` after 10 s, `Stopped` or `ShutDown`.
+    /// `NotLeader`, `TargetNotReady` if every running follower lags, `TimedOut` after 10 s, `Stopped` or `ShutDown`.
     pub async fn resign(&self) -> Result<(), ElectionError> {
         let before = self.status();
         if before.role != ReplicaRole::Leader {
             return Err(ElectionError::NotLeader { leader: before.serving_leader().cloned() });
         }
+        self.await_standby(|member| before.leader.as_ref().is_none_or(|own| own.node != member)).await?;
         if !self.group.shared.calls.send(Call::HandOver { group: self.group.shared.number }) {
             return Err(self.why_stopped());
         }
         with_timeout(self.wait_for(|seen| (seen.role() != Role::Leader).then_some(()))).await
+    }
+
+    /// Waits until one of the chosen members could serve at once, or none of them runs.
+    async fn await_standby(&self, is_chosen: impl Fn(NodeId) -> bool) -> Result<(), ElectionError> {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        loop {
+            let mut links = with_timeout(self.links()).await?;
+            links.retain(|link| is_chosen(link.node) && link.silent_for.is_some() && link.stopped.is_none());
+            let Some((Some(cause), node)) = links.iter().map(|link| (link.obstacle(), link.node.0)).min() else {
+                return Ok(());
+            };
+            if Instant::now() >= deadline {
+                return Err(ElectionError::TargetNotReady { node, cause });
+            }
+            runtime::sleep(POLL_INTERVAL).await;
+        }
     }
 
     fn status(&self) -> Status {

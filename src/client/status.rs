@@ -79,6 +79,8 @@ pub struct Status {
     /// The [version](crate::StateMachine::supported_versions) of the state machine at the applied index. Every member
     /// supported it when it was reached.
     pub version: u32,
+    /// The version above which an operator has forbidden a rise, if any.
+    pub version_hold: Option<u32>,
     /// The first difference between this replica and a peer, until one of them is [rebuilt](crate::Client::rebuild).
     pub divergence: Option<Divergence>,
     /// The group's limits, as this node last saw them in ZooKeeper.
@@ -128,6 +130,7 @@ impl Status {
             stopped: status.stopped,
             level: seen.level,
             version,
+            version_hold: seen.version_hold,
             divergence,
             limits: seen.limits.clone(),
             last_index: status.last,
@@ -163,7 +166,7 @@ impl Status {
         self.leader.as_ref().filter(|_| matches!(self.mode, Mode::Full | Mode::Solo))
     }
 
-    /// Returns whether a leader serves, and this node is linked to every other member.
+    /// Returns whether a leader serves, and every other member is linked to this node and could take over.
     pub fn is_fully_linked(&self) -> bool {
         self.mode == Mode::Full
     }

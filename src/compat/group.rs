@@ -98,6 +98,7 @@ impl Group {
         self.client().election().resign().await.map_err(|error| match error {
             ElectionError::NotLeader { .. } => HandOverError::NotLeader,
             ElectionError::TimedOut(limit) => HandOverError::StillLeading(limit),
+            ElectionError::TargetNotReady { .. } => HandOverError::NotReady(error.to_string()),
             _ => HandOverError::ShutDown,
         })
     }
@@ -124,4 +125,7 @@ pub enum HandOverError {
     /// The node has ended.
     #[error("node is shut down")]
     ShutDown,
+    /// No follower could serve at once, for this reason. Nothing was done.
+    #[error("{0}")]
+    NotReady(String),
 }

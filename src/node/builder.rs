@@ -232,6 +232,16 @@ impl NodeBuilder {
         self
     }
 
+    /// Slows writers down while no live standby could take over within this time. Off by default.
+    ///
+    /// A standby that is down, is recovering or has applied nothing for 2 s is not waited for. It applies to the groups
+    /// that this node leads. [`open`](Self::open) fails unless it is between 1 s and 1 h.
+    #[must_use]
+    pub fn takeover_bound(mut self, bound: impl Into<Option<Duration>>) -> Self {
+        self.settings.takeover_bound = bound.into();
+        self
+    }
+
     /// Sets whether replicas compare digests of their answers and states with their peers. Default: `true`.
     ///
     /// A difference is reported as a [divergence](crate::Status::divergence), and stops nothing. Turn this off if answers

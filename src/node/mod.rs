@@ -11,4 +11,5 @@ mod open;
 mod replicas;
 pub(crate) mod running;
 pub(crate) mod settings;
+mod standby;
 mod threads;

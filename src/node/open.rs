@@ -116,6 +116,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
         fast_timeout: settings.fast_failover,
         lead_near_zookeeper: settings.lead_near_zookeeper,
         compare_digests: settings.compare_digests,
+        takeover_bound: settings.takeover_bound,
         early_snapshots: settings.early_snapshots,
         log_memory: settings.log_memory(),
         rate_cap: RateCap { chroot_bytes: address.chroot.len(), ..settings.rate_cap },

@@ -57,6 +57,13 @@ pub(super) struct Reserved {
 }
 
 impl Replicas {
+    /// The statuses of all replicas, or of the one with this name.
+    pub(super) fn statuses(&self, only: Option<&str>) -> Vec<(String, watch::Receiver<Observations>)> {
+        let state = lock(&self.state);
+        let chosen = state.latest.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
+        chosen.filter_map(|(name, replica)| Some((name.clone(), replica.status.clone()?))).collect()
+    }
+
     /// Returns `None` if another call has the name.
     pub(super) fn try_reserve(self: &Arc<Self>, name: &str) -> Option<Reserved> {
         let is_free = lock(&self.state).reserved.insert(name.to_owned());

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use bequest_recovery::backup;
 use bequest_recovery::path::valid_group_name;
 use bequest_recovery::record::{Genesis, Uuid};
 use bequest_storage::GroupUuid;
@@ -16,7 +17,7 @@ use super::open::{open, Components};
 use super::replicas::{Replicas, Reserved};
 use super::settings::Settings;
 use super::threads::Threads;
-use super::{cluster, erase, history, local_store};
+use super::{cluster, erase, history, local_store, standby};
 use crate::client::gate::Gate;
 use crate::client::group::{Group, ReplicaCalls, Shared};
 use crate::client::quota::Quota;
@@ -29,7 +30,7 @@ use crate::state_machine::join_context::JoinContext;
 use crate::state_machine::kv::KeyValue;
 
 use crate::command::LARGE_PROPOSAL_BYTES_MAX;
-use crate::driver::apply::{Machine, Machines, Recovery, Started};
+use crate::driver::apply::{Machine, Machines, Recovery, Safekeeping, Started};
 use crate::driver::event_loop::call::{Call, Join};
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::event_loop::raft::NodeState;
@@ -151,7 +152,7 @@ impl Node {
         let reserved = self.reserve(name).await?;
         let metadata = self.genesis(name, None).await?;
         let bind_to = Some(metadata.0);
-        self.host(reserved, metadata, Box::new(machine), bind_to, LARGE_PROPOSAL_BYTES_MAX).await
+        self.host(reserved, metadata, None, Box::new(machine), bind_to, LARGE_PROPOSAL_BYTES_MAX).await
     }
 
     /// Joins a group that has this [API label](crate::admin::GroupBuilder::api), with the state machine that `open`
@@ -169,18 +170,18 @@ impl Node {
     ) -> Result<Group, JoinError> {
         let reserved = self.reserve(name).await?;
         let (uuid, genesis) = self.genesis(name, Some(api)).await?;
-        let (store, api) = (self.store.clone(), api.to_owned());
+        let (store, label) = (self.store.clone(), api.to_owned());
         let initial_limits = genesis.limits.clone().unwrap_or_else(default_limits);
         let opening = reserved.machine_opening();
         let opened = runtime::spawn_blocking(move || {
-            let dir = store.machine_dir(uuid.0, &api).map_err(|error| error.to_string())?;
+            let dir = store.machine_dir(uuid.0, &label).map_err(|error| error.to_string())?;
             let machine = open(&JoinContext { uuid, initial_limits, dir }).map_err(|error| error.to_string())?;
             Ok((machine, opening))
         });
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         let opened = opened.map_err(|message| GroupError::Failed { message });
         let (machine, _) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
-        self.host(reserved, (uuid, genesis), Box::new(machine), Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
+        self.host(reserved, (uuid, genesis), Some(api), Box::new(machine), Some(uuid), LARGE_PROPOSAL_BYTES_MAX).await
     }
 
     /// Returns a group's [API label](crate::admin::GroupBuilder::api), to choose how to join it.
@@ -249,6 +250,7 @@ impl Node {
         &self,
         reserved: Reserved,
         (uuid, genesis): (Uuid, Genesis),
+        api: Option<&str>,
         machine: Box<dyn StateMachine>,
         bind_to: Option<Uuid>,
         command_bytes_max: usize,
@@ -258,7 +260,17 @@ impl Node {
         let Prepared { number, machine, recovery, local, loaded } =
             prepared.inspect_err(|error| self.monitor.remove_group(&name, error.to_string()))?;
         let Recovery { applied, audit, uses_time } = recovery;
-        let publisher = Publisher::new(&name, genesis.limits.unwrap_or_else(default_limits).state_bytes);
+        let limits = genesis.limits.unwrap_or_else(default_limits);
+        let publisher = Publisher::new(&name, limits.state_bytes);
+        let description = backup::Metadata {
+            name: name.clone(),
+            uuid: uuid.to_bytes(),
+            api: api.map(str::to_owned),
+            members: genesis.voters,
+            initial_limits: limits.clone(),
+            limits,
+            ..backup::Metadata::default()
+        };
         let status = publisher.subscribe();
         reserved.replica_started(status.clone());
         self.groups().local.insert(name.clone(), uuid.0);
@@ -275,6 +287,7 @@ impl Node {
             audit,
             machine: machine.clone(),
             status: publisher,
+            safekeeping: Safekeeping::new(&self.settings.data_dir, self.id(), description),
             is_candidate: self.settings.is_candidate,
             uses_time,
         };
@@ -363,7 +376,7 @@ impl Node {
         let opened = opened.await.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         let (machine, _, genesis) = opened.inspect_err(|error| self.monitor.remove_group(name, error.to_string()))?;
         // The store keys each state by its group's UUID and always keeps rows, so it needs no binding.
-        self.host(reserved, (uuid, genesis), Box::new(machine), None, crate::limits::PROPOSAL_BYTES_MAX).await
+        self.host(reserved, (uuid, genesis), None, Box::new(machine), None, crate::limits::PROPOSAL_BYTES_MAX).await
     }
 
     /// Checks a durable state that is not bound to a group against this group's history.
@@ -412,7 +425,8 @@ impl Node {
 
     /// Stops this node's replica of a group. The node stays a member, keeps its data, and may join the group again.
     ///
-    /// The replica rejects new writes, completes those in flight and transfers its leadership. After five seconds it
+    /// A leader first waits for a lagging standby, as in [`shutdown`](Self::shutdown).
+    /// The replica then rejects new writes, completes those in flight and transfers its leadership. After five seconds it
     /// stops as in a crash. Its handles and its peers then report [`GroupError::Left`], unless it had already stopped.
     ///
     /// Returns once the state machine has been dropped, so it waits for a call into it that hangs. It also waits for a
@@ -422,6 +436,7 @@ impl Node {
     /// `NotJoined` if this node has never joined the group. Leaving twice is no error.
     pub async fn leave(&self, name: &str) -> Result<(), JoinError> {
         let reserved = self.replicas.reserve(name).await;
+        standby::wait_for_all(self.replicas.statuses(Some(name))).await;
         if !reserved.stop(&self.calls).await {
             return Err(JoinError::NotJoined { name: name.to_owned() });
         }
@@ -458,12 +473,14 @@ impl Node {
 
     /// Shuts down gracefully: rejects new proposals, drains those in flight and transfers every leadership.
     ///
-    /// Takes at most about seven seconds, after which the node stops as in a crash. On return the data directory is
+    /// It first keeps serving for up to 10 s while a group that it leads has only standbys that lag. The rest takes at
+    /// most about seven seconds, after which the node stops as in a crash. On return the data directory is
     /// released, unless a state machine is still busy or a join was in progress.
     ///
     /// # Errors
     /// The cause, if the node had already failed.
     pub async fn shutdown(self) -> Result<(), NodeError> {
+        standby::wait_for_all(self.replicas.statuses(None)).await;
         let began = Instant::now();
         // A node that is waiting for its cluster has no event loop yet.
         if self.groups().threads.waiting.is_none() {

@@ -65,6 +65,7 @@ pub(crate) struct Settings {
     pub(crate) is_candidate: bool,
     pub(crate) lead_near_zookeeper: bool,
     pub(crate) compare_digests: bool,
+    pub(crate) takeover_bound: Option<Duration>,
     pub(crate) early_snapshots: bool,
     pub(crate) segment_bytes: usize,
     pub(crate) segments_in_flight: usize,
@@ -100,6 +101,7 @@ impl Settings {
             is_candidate: true,
             lead_near_zookeeper: false,
             compare_digests: true,
+            takeover_bound: None,
             early_snapshots: true,
             segment_bytes: 256 * 1024,
             segments_in_flight: 8,
@@ -158,6 +160,9 @@ impl Settings {
             "20 ms to 1 min, and at least three heartbeat intervals",
         )?;
         require(millis(50..=60_000, *poll), "poll", debug(poll), "50 ms to 1 min")?;
+        if let Some(bound) = &self.takeover_bound {
+            require(millis(1000..=3_600_000, *bound), "takeover_bound", debug(bound), "1 s to 1 h")?;
+        }
         let Some(timeout) = self.fast_failover else { return Ok(()) };
         let value = format!("{timeout:?} (the election timeout is {election_timeout:?})");
         let what = "at least 15 ms, and less than the election timeout";

@@ -270,6 +270,7 @@ mod tests {
                 diverged_in_state: true,
                 restored: 5,
                 taken: vec![9, 8],
+                ..ReplicaReport::default()
             }),
             Body::Digests(EntryDigests { group: group.clone(), first: u64::MAX, digests: vec![0, 1 << 32 | 2] }),
             forward(ForwardBody::SnapshotRequest(9)),
@@ -281,6 +282,18 @@ mod tests {
             forward(ForwardBody::Attempts(Attempts { waits_ms: vec![0, 7_500], ..Attempts::default() })),
             forward(ForwardBody::Fragment(Fragment { wait_ms: Some(7_500), ..Fragment::default() })),
             forward(ForwardBody::Refused(Refused { is_capped: true, ..Refused::default() })),
+            Body::Report(ReplicaReport {
+                standing: Some(crate::replica::message::Standing {
+                    unready: Some(1),
+                    takeover_ms: 6_000,
+                    version_max: 3,
+                    notes_version: Some(0),
+                    wants_progress: true,
+                }),
+                commit: 9,
+                applied: 7,
+                ..ReplicaReport::default()
+            }),
         ];
         let seeds = bodies.map(|body| Envelope::new(Incarnation(3), Incarnation(4), body).encoded().to_vec());
         replay("envelopes", envelopes, &seeds);

@@ -46,6 +46,14 @@ pub enum MachineReport {
     Version(u32),
     /// The digests of entries that it has applied.
     Digests(Digests),
+    /// The entry of this index has raised the version.
+    Raised(u64),
+    /// The time that recent commands took beyond that of ordinary ones, and the size of the state after them.
+    Worked(Duration, Option<u64>),
+    /// The snapshot that it is taking has advanced, although it has no chunk yet.
+    SnapshotProgress,
+    /// A snapshot has shown that the state is corrupt, for this reason.
+    Corrupt(String),
 }
 
 /// A request to a snapshot store. It must be answered exactly once, by [`Input::Store`].

@@ -75,10 +75,10 @@ pub(crate) struct ReplicaReport {
     /// Why the replica has stopped.
     #[prost(string, optional, tag = "3")]
     pub(crate) stopped: Option<String>,
-    /// The highest version that its state machine supports.
+    /// The highest version that its state machine supports, and that no operator holds back.
     #[prost(uint32, tag = "4")]
     pub(crate) version_max: u32,
-    /// The first index at which it has seen the receiver's digest differ.
+    /// The first index at which it knows the receiver to differ.
     #[prost(uint64, optional, tag = "5")]
     pub(crate) diverged_at: Option<u64>,
     #[prost(bool, tag = "6")]
@@ -89,6 +89,32 @@ pub(crate) struct ReplicaReport {
     /// The indexes of the last snapshots that it has taken since.
     #[prost(uint64, repeated, tag = "8")]
     pub(crate) taken: Vec<u64>,
+    /// Release 0.1.1 sends none, and computes the digests of typed answers in another way.
+    #[prost(message, optional, tag = "9")]
+    pub(crate) standing: Option<Standing>,
+    /// Its commit index. A change of this or the next field alone is no reason to send a report.
+    #[prost(uint64, tag = "10")]
+    pub(crate) commit: u64,
+    #[prost(uint64, tag = "11")]
+    pub(crate) applied: u64,
+}
+
+/// Whether a replica could take over.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct Standing {
+    #[prost(enumeration = "super::status::Unready", optional, tag = "1")]
+    pub(crate) unready: Option<i32>,
+    #[prost(uint64, tag = "2")]
+    pub(crate) takeover_ms: u64,
+    /// The highest version that its state machine supports, even if that is held back.
+    #[prost(uint32, tag = "3")]
+    pub(crate) version_max: u32,
+    /// The version of the notes' znode that it has read.
+    #[prost(int32, optional, tag = "4")]
+    pub(crate) notes_version: Option<i32>,
+    /// It leads with a bound on the takeover time, and wants to hear of the receiver's progress.
+    #[prost(bool, tag = "5")]
+    pub(crate) wants_progress: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

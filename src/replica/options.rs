@@ -18,6 +18,8 @@ pub struct Options {
     /// Makes replicas tell their peers whether they have stopped, and what [their state machines](super::input::MachineReport)
     /// report.
     pub replica_reports: bool,
+    /// Makes leaders slow writers down while a live standby would need longer than this to take over. It needs reports.
+    pub takeover_bound: Option<Duration>,
     /// Makes leaders take a snapshot once replaying the WAL's tail would cost more than restoring the newest snapshot.
     ///
     /// This is the shortest time between two such snapshots of a group. It must not be zero.

@@ -7,7 +7,7 @@ use bequest_recovery::record::{Addresses, Limits};
 
 use super::event::{Effect, GroupNumber, NodeId, Now, Token};
 use super::input::StoreCall;
-use super::status::{Divergence, FailoverCause, ReasonCode, StoreStatus};
+use super::status::{Divergence, FailoverCause, ReasonCode, StoreStatus, Unready};
 pub use crate::error::RebuildError;
 
 /// The result of one step.
@@ -42,6 +42,10 @@ pub struct GroupDetails {
     pub level_and_limits: Option<(u32, Limits)>,
     /// The version of the state machine at the applied index.
     pub version: u32,
+    /// The lowest version that this node's state machine supports.
+    pub version_min: u32,
+    /// The version above which an operator has forbidden a rise.
+    pub version_hold: Option<u32>,
     /// The first difference between this replica and a peer.
     pub divergence: Option<Divergence>,
     /// The state of the group's snapshot store, if it has one.
@@ -66,4 +70,24 @@ pub struct MemberLink {
     pub stopped: Option<String>,
     /// The highest version that its state machine supports. It is `None` without a link, and for an older release.
     pub version_max: Option<u32>,
+    /// Why it could not take over now, although it is linked and has not stopped.
+    pub unready: Option<Unready>,
+    /// How long it would need to apply what is committed. It is `None` without a link, and for an older release.
+    pub takeover_time: Option<Duration>,
+}
+
+#[cfg(feature = "node-lite")]
+impl MemberLink {
+    /// Its takeover time, if that is too long for a planned transfer.
+    pub(crate) fn long_takeover(&self) -> Option<Duration> {
+        self.takeover_time.filter(|time| *time >= Duration::from_secs(1))
+    }
+
+    /// Why a planned transfer to this running member should wait. It continues a sentence that begins with the node.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        let needs = |time: Duration| {
+            format!("needs {} s or more to apply the log; check its state machine and its disk", time.as_secs())
+        };
+        self.long_takeover().map(needs).or(self.unready.map(|cause| cause.to_string()))
+    }
 }

@@ -21,7 +21,7 @@ use super::run::Run;
 use super::sessions::{Admission, SessionTable};
 use super::stamp::Stamp;
 use super::time::GroupTime;
-use super::traits::{MachineError, Restore, Snapshot, StateMachine};
+use super::traits::{MachineError, ProgressProbe, Restore, Snapshot, StateMachine};
 use super::version::{self, GroupVersion, FIRST_VERSION};
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
@@ -93,6 +93,8 @@ pub struct Applier {
     uses_time: bool,
     uses_stamps: bool,
     version: GroupVersion,
+    /// The entry that last raised the version, until that is reported.
+    raised_at: Option<u64>,
     /// The digests that nobody has taken yet, if they are recorded.
     digests: Option<Digests>,
     run: Run,
@@ -146,6 +148,7 @@ impl Applier {
             uses_time,
             uses_stamps,
             version,
+            raised_at: None,
             digests,
             run,
             applied,
@@ -182,6 +185,11 @@ impl Applier {
     /// Returns the group's version at the applied index.
     pub fn version(&self) -> u32 {
         self.version.current()
+    }
+
+    /// Takes the index of the entry that has raised the version since the last call.
+    pub fn take_raise(&mut self) -> Option<u64> {
+        self.raised_at.take()
     }
 
     /// Records a digest of every further entry, for [`take_digests`](Self::take_digests).
@@ -281,6 +289,10 @@ impl Applier {
         let Some(digests) = &mut self.digests else { return Ok(()) };
         let state = guard_with(|| format!("state_digest: index={index}"), || self.machine.state_digest(index))?;
         let answer = if let Answer::Machine(answer) = answer { Some(&answer[..]) } else { None };
+        #[cfg(feature = "node-lite")]
+        let typed = answer.and_then(super::typed::fingerprint::fingerprint);
+        #[cfg(feature = "node-lite")]
+        let answer = typed.as_ref().map(|hash| &hash[..]).or(answer);
         digests.push(index, EntryDigest::new(answer, state));
         Ok(())
     }
@@ -361,6 +373,7 @@ impl Applier {
             guard_with(place, || self.machine.upgrade_to(version))?
                 .map_err(|error| GroupError::Failed { message: format!("error in {}: {error}", place()) })?;
             self.version.set(version);
+            self.raised_at = Some(index);
         }
         Ok(())
     }
@@ -550,6 +563,10 @@ impl SnapshotStream {
     /// Index of the last entry whose effect is in it.
     pub fn applied(&self) -> u64 {
         self.header.applied
+    }
+
+    pub(crate) fn progress(&self) -> Option<ProgressProbe> {
+        self.machine.progress()
     }
 
     /// Writes it as chunks of 1 to [`CHUNK_BYTES_MAX`] bytes.

@@ -332,9 +332,19 @@ pub trait Snapshot: Send {
     /// are rejected as busy. Identical chunks are stored once across snapshots, so keep chunk boundaries stable.
     ///
     /// # Errors
-    /// If the state cannot be read. An error from `chunk` must be returned immediately.
+    /// If the state cannot be read. An error from `chunk` must be returned immediately. Return
+    /// [`MachineError::unreadable`] if the state is corrupt: this replica is then rebuilt from another.
     fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError>;
+
+    /// Returns a probe for a snapshot that works for long before its first chunk.
+    #[doc(hidden)]
+    fn progress(&self) -> Option<ProgressProbe> {
+        None
+    }
 }
+
+/// Returns a number that changes while a snapshot makes progress, and `None` once it has ended.
+pub(crate) type ProgressProbe = Box<dyn Fn() -> Option<u64> + Send>;
 
 /// Rebuilds a state machine's state from the chunks of a snapshot.
 pub trait Restore {

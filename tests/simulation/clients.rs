@@ -318,6 +318,10 @@ impl World {
         let Some(mut roll) = self.roll_of(pid, Organ::Machine(group)) else { return };
         let fails =
             self.hurts(&mut roll, "snapshot-fails", self.mix.snapshot_fails) || struck == Some(Outcome::Refused);
+        if self.mix.corrupt_states > 0 && self.hurts(&mut roll, "state-corrupt", self.mix.corrupt_states) {
+            self.counts.one("state found corrupt");
+            self.report_machine(pid, group, bequest::replica::input::MachineReport::Corrupt("bad page".to_owned()));
+        }
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let host = &mut process.replicas[group].host;
         let before = host.applied();

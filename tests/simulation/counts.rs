@@ -56,6 +56,7 @@ pub const IMPORTANT: &[&str] = &[
     "seal won",
     "session expired",
     "snapshot pointer moved",
+    "state found corrupt",
     "stopped: denied",
     "stale read by a lagging server",
     "transfer acknowledged",

@@ -174,6 +174,9 @@ pub struct Mix {
     pub uses_time: bool,
     /// Whether nodes restart with newer releases of the service, and replicas exchange reports and digests.
     pub has_releases: bool,
+    pub takeover_bound: Option<Micros>,
+    /// Per 10,000 jobs of a state machine: it finds its state corrupt.
+    pub corrupt_states: u32,
     /// If set, a third of the commands exceed this size and are logged in parts.
     pub entry_bytes_max: Option<usize>,
     /// Groups are created with this store, unless there are administrators, who move group 0 to it.
@@ -242,7 +245,7 @@ pub const BASE_SEEDS: u64 = 500;
 pub const EXTENSION_SEEDS: u64 = 150;
 pub const STORE_SEEDS: u64 = 110;
 pub const SITE_SEEDS: u64 = 60;
-pub const CAP_SEEDS: u64 = 40;
+pub const CAP_SEEDS: u64 = 60;
 pub const SEEDS: u64 = BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS + SITE_SEEDS + CAP_SEEDS;
 
 /// The mix of a seed. Within a block, each mix gets its share.

@@ -183,6 +183,7 @@ impl World {
         options.early_snapshot_interval = self.mix.early_snapshots.map(Duration::from_micros);
         options.early_snapshot_floor_bytes = 16 << 10;
         options.replica_reports = self.mix.has_releases;
+        options.takeover_bound = self.mix.takeover_bound.map(Duration::from_micros);
         options.log_memory = self.mix.log_memory;
         (options.rate_cap.bytes_per_second, options.rate_cap.transactions_per_second) = self.mix.rate_cap.unzip();
         options.has_store_client = self.mix.store.is_some();

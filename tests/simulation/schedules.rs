@@ -21,6 +21,7 @@ mod repair;
 mod seals;
 mod service;
 mod sessions;
+mod standby;
 mod store;
 mod store_failover;
 mod time;
@@ -123,8 +124,17 @@ schedules! {
     service::the_report_of_a_dead_process_raises_no_version,
     service::a_stop_is_reported_although_messages_are_lost,
     service::a_slow_replica_finds_the_first_divergence,
-    service::only_another_replicas_snapshot_ends_a_divergence,
-    service::a_replay_that_agrees_ends_a_divergence,
+    service::a_divergence_outlives_restores_restarts_and_wiped_disks,
+    service::the_version_waits_for_a_stopped_replica,
+    service::both_snapshots_follow_a_rise_whenever_the_leader_dies,
+    standby::a_standby_whose_machine_or_disk_hangs_is_reported,
+    standby::a_replica_that_replays_is_not_ready,
+    standby::a_transfer_prefers_the_standby_that_keeps_up,
+    standby::a_lagging_standby_returns_the_leadership_after_a_restart,
+    standby::a_bound_waits_only_briefly_for_a_hung_or_frozen_standby,
+    standby::a_corrupt_state_is_rebuilt_whenever_its_node_restarts,
+    standby::a_diverged_replica_never_rebuilds_itself,
+    standby::a_failure_is_stored_and_a_repeated_one_gets_one_new_state,
     time::a_tick_shares_its_segment_and_an_idle_group_writes_nothing,
     time::a_lease_expires_though_no_term_lasts_long,
     time::an_outage_does_not_expire_a_lease,

@@ -295,6 +295,7 @@ impl Work for Hosted {
             self.submit(MachineJob::Poll);
         } else if self.missed.fetch_add(1, Ordering::Relaxed) % POLLS_MISSED == POLLS_MISSED - 1 {
             self.inbox.event(Event::Machine(self.group, MachineEvent::Silent));
+            self.shared.was_silent.store(true, Ordering::Release);
         }
     }
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
+use super::safekeeping::StateCopy;
 use crate::error::{ProposeError, ReadError};
 use crate::replica::event::Apply;
 use crate::state_machine::applier::Answer;
@@ -42,6 +43,8 @@ pub(crate) enum MachineJob {
     SnapshotAbandon {
         upload: u64,
     },
+    /// Saves the state of a diverged replica.
+    Save(Box<StateCopy>),
     RestoreBegin {
         restore: u64,
     },

@@ -3,15 +3,18 @@
 //! Each has a queue of [jobs](job) and a [`worker`] that executes them in order. [`hosted`] schedules the workers on a
 //! shared thread [`pool`].
 
+mod activity;
 mod change_log;
 mod hosted;
 mod job;
 mod pool;
+mod safekeeping;
 mod worker;
 
 pub(crate) use change_log::{ChangeLog, Page};
 pub(crate) use hosted::{Ended, Machine, Machines, Recovery, Started};
 pub(crate) use job::{MachineJob, ProposeAnswer, ProposeResult, ReadAnswer};
+pub(crate) use safekeeping::{Occasion, Safekeeping};
 pub(crate) use worker::QUERIES_MAX;
 
 #[cfg(test)]

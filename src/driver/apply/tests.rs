@@ -40,7 +40,7 @@ impl StateMachine for Register {
     fn apply(&mut self, _index: u64, command: &Bytes) -> Bytes {
         assert_ne!(&command[..], b"poison", "cannot digest this");
         if &command[..] == b"slow" {
-            std::thread::sleep(BATCH_TIME_MAX / 7);
+            std::thread::sleep(BATCH_TIME_MAX);
         }
         std::mem::replace(&mut self.value, Bytes::copy_from_slice(command))
     }
@@ -149,6 +149,7 @@ impl Bench {
         let event = match self.inputs.recv_timeout(wait)? {
             Input::Event(Event::Machine(GROUP, event)) => event,
             Input::MachineFailed(GROUP, error) => return Some(format!("stop: {error}")),
+            Input::Machine(GROUP, crate::replica::input::MachineReport::Worked(..)) => return self.next_within(wait),
             _ => panic!("a machine tells nothing else"),
         };
         Some(match event {
@@ -281,7 +282,8 @@ fn a_slow_machine_tells_that_it_gets_on_before_it_has_applied_all() {
     let entries: Vec<Apply> = (1..=12).map(|index| entry(index, b"slow")).collect();
     let answers = entries.iter().map(|_| None).collect();
     bench.machine.submit(MachineJob::Apply { entries, answers });
-    assert_eq!([bench.next(), bench.next()], ["applied 8 ready=false", "applied 12 ready=false"]);
+    assert_eq!(bench.next(), "applied 1 ready=false");
+    while bench.next() != "applied 12 ready=false" {}
 }
 
 #[test]

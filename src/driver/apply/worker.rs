@@ -16,8 +16,10 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 use tokio::sync::watch;
 
+use super::activity::Activity;
 use super::change_log::{ChangeLog, Recorder};
 use super::job::{MachineJob, ProposeAnswer};
+use super::safekeeping::{Occasion, StateCopy};
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::sync::lock;
 use crate::error::{GroupError, ReadError};
@@ -32,10 +34,10 @@ use crate::state_machine::version::FIRST_VERSION;
 pub(super) const BATCH_ENTRIES_MAX: usize = 4096;
 // A long replay is split into batches of this size, so that the core sees progress.
 pub(super) const LIST_ENTRIES_MAX: usize = 4 * BATCH_ENTRIES_MAX;
-// Slow commands end a batch after this time, for the same reason.
-pub(super) const BATCH_TIME_MAX: Duration = Duration::from_secs(1);
-// Entries between two clock readings.
-pub(super) const TIMED_ENTRIES: usize = 8;
+// Slow commands end a batch after this time, so that those before them are answered.
+pub(super) const BATCH_TIME_MAX: Duration = Duration::from_millis(100);
+// A batch may also last as long as this many commits, up to a second, so that slow commits stay a small share of the work.
+const COMMITS_PER_BATCH: u32 = 10;
 // Jobs after which another group has its turn; each query counts as one.
 pub(super) const JOBS_MAX: usize = 64;
 /// Queries in one job at most.
@@ -79,6 +81,8 @@ pub(super) struct Worker {
     replaced_index: Option<u64>,
     // Snapshot threads, including abandoned ones. They still use the state machine's storage.
     writers: Vec<JoinHandle<()>>,
+    activity: Activity,
+    commit_time: Duration,
 }
 
 // A snapshot being uploaded. Dropping the credit sender cancels it.
@@ -95,6 +99,8 @@ pub(super) struct Shared {
     pub(super) upload: Mutex<Option<Upload>>,
     pub(super) state_bytes: Mutex<Option<u64>>,
     pub(super) changes: watch::Sender<ChangeLog>,
+    /// The core has been told that the state machine does not respond.
+    pub(super) was_silent: AtomicBool,
     pub(super) declared: OnceLock<Declared>,
 }
 
@@ -136,6 +142,8 @@ impl Worker {
             poll_deferred: false,
             replaced_index: None,
             writers,
+            activity: Activity::default(),
+            commit_time: Duration::ZERO,
         }
     }
 
@@ -157,7 +165,14 @@ impl Worker {
                 MachineJob::Poll => {
                     poll_pending.store(false, Ordering::Release);
                     self.report_ready(applier);
-                    self.report_digests(applier, 1);
+                    self.report_activity(applier);
+                }
+                MachineJob::Save(copy) => {
+                    // Nothing that is queued may replace a state without a copy.
+                    if let Err(message) = self.save(applier, *copy) {
+                        self.fail(GroupError::Failed { message });
+                        return Next::End;
+                    }
                 }
                 MachineJob::Apply { .. } if self.replaced_index.is_some() => {
                     let message =
@@ -223,7 +238,7 @@ impl Worker {
             MachineJob::CaughtUp { term, first_index } => {
                 self.inbox.put(Input::CaughtUp { group: self.group, term, first_index });
             }
-            MachineJob::RestoreBegin { .. } | MachineJob::Poll | MachineJob::Stop => {
+            MachineJob::RestoreBegin { .. } | MachineJob::Save(_) | MachineJob::Poll | MachineJob::Stop => {
                 unreachable!("ends or passes the loop before it comes here")
             }
         }
@@ -260,10 +275,11 @@ impl Worker {
         entries: &mut IntoIter<Apply>,
         answers: &mut IntoIter<Option<ProposeAnswer>>,
     ) -> bool {
-        let (began, mut count) = (Instant::now(), 0);
+        let (began, mut count, mut time) = (Instant::now(), 0, Duration::ZERO);
+        let time_max = (self.commit_time * COMMITS_PER_BATCH).clamp(BATCH_TIME_MAX, Duration::from_secs(1));
         let enough = || {
-            count += 1;
-            count == LIST_ENTRIES_MAX || (count % TIMED_ENTRIES == 0 && began.elapsed() >= BATCH_TIME_MAX)
+            (count, time) = (count + 1, began.elapsed());
+            count == LIST_ENTRIES_MAX || time >= time_max
         };
         let mut indexes = Vec::with_capacity(answers.len());
         let entries = entries.inspect(|apply| indexes.extend(apply.token.map(|_| apply.entry.index)));
@@ -272,6 +288,7 @@ impl Worker {
             .apply_observed(entries, enough, &mut |index, command, answer| changes.record(index, command, answer))
         {
             Ok(results) => {
+                self.commit_time = began.elapsed() - time;
                 changes.flush();
                 self.shared.record_size(applier);
                 for (index, (_, result)) in indexes.into_iter().zip(results) {
@@ -282,6 +299,10 @@ impl Worker {
                 }
                 self.report_applied(applier);
                 self.report_digests(applier, DIGESTS_MAX);
+                // A poll may be queued behind many more batches.
+                if self.activity.applied(began, time, count) {
+                    self.report_activity(applier);
+                }
                 true
             }
             Err(error) => {
@@ -293,6 +314,19 @@ impl Worker {
         }
     }
 
+    fn save(&mut self, applier: &mut Applier, copy: StateCopy) -> Result<(), String> {
+        let occasion = copy.occasion;
+        let Some(job) = copy.begin(applier) else { return Ok(()) };
+        if occasion != Occasion::Found {
+            return job();
+        }
+        match std::thread::Builder::new().name("snapshot".into()).spawn(|| drop(job())) {
+            Ok(writer) => self.writers.push(writer),
+            Err(error) => tracing::error!(%error, "cannot save a copy of the diverged state"),
+        }
+        Ok(())
+    }
+
     fn take_snapshot(&mut self, applier: &mut Applier, upload: u64, credit: u32) {
         *lock(&self.shared.upload) = None;
         let stream = match applier.snapshot() {
@@ -300,6 +334,7 @@ impl Worker {
             Err(error) => return self.report(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
         };
         self.report(MachineEvent::SnapshotTaken { upload, applied: stream.applied() });
+        self.activity.watch_snapshot(stream.progress());
         let (sender, credits) = crossbeam_channel::unbounded();
         let _ = sender.send(credit);
         // Set before the thread starts: more credit may come as soon as a chunk is out.
@@ -334,7 +369,7 @@ impl Worker {
             if std::mem::replace(&mut has_chunk, true) {
                 self.report(MachineEvent::RestoreTook { restore });
             }
-            self.next_piece(restore, &mut leading, &mut is_disturbed)
+            self.next_piece(restore, before, &mut leading, &mut is_disturbed)
         });
         if loaded.is_err() && applier.applied() != before {
             self.replaced_index.get_or_insert(before);
@@ -349,7 +384,10 @@ impl Worker {
             }
             Err(Interruption::Failed(error)) => self.report(failed(error.to_string())),
             Err(Interruption::Cancelled) if is_disturbed => {
-                self.report(failed("entries to apply in the middle of a restore".to_owned()));
+                self.report(failed(
+                    "entries to apply in the middle of a restore, or a divergence; restart the node or join again"
+                        .to_owned(),
+                ));
             }
             Err(Interruption::Cancelled) => {}
         }
@@ -362,7 +400,13 @@ impl Worker {
     }
 
     /// Waits for the next piece of a snapshot. Returns `None` if the restore cannot continue.
-    fn next_piece(&mut self, restore: u64, leading: &mut Option<bool>, is_disturbed: &mut bool) -> Option<Piece> {
+    fn next_piece(
+        &mut self,
+        restore: u64,
+        applied: u64,
+        leading: &mut Option<bool>,
+        is_disturbed: &mut bool,
+    ) -> Option<Piece> {
         loop {
             let job = match self.next.pop_front() {
                 Some(job) => job,
@@ -387,6 +431,13 @@ impl Worker {
                     self.refuse(job);
                 }
                 MachineJob::SnapshotAbandon { upload } => self.abandon(upload),
+                // The state machine is needed for the copy, and this restore was begun without one.
+                MachineJob::Save(copy) if copy.occasion == Occasion::Found && applied > 0 => {
+                    self.next.push_front(MachineJob::Save(copy));
+                    *is_disturbed = true;
+                    return None;
+                }
+                MachineJob::Save(_) => {}
                 // The core applies nothing during a restore. Continuing would silently lose the entries or the
                 // snapshot.
                 MachineJob::Apply { .. } => {
@@ -444,6 +495,9 @@ impl Worker {
         if std::mem::replace(&mut self.version, applier.version()) != self.version {
             self.inbox.put(Input::Machine(self.group, MachineReport::Version(self.version)));
         }
+        if let Some(index) = applier.take_raise() {
+            self.inbox.put(Input::Machine(self.group, MachineReport::Raised(index)));
+        }
         let ready_to_lead = applier.ready_to_lead();
         self.ready = Some(ready_to_lead);
         self.report(MachineEvent::Applied { index: self.replaced_index.unwrap_or(applier.applied()), ready_to_lead });
@@ -455,8 +509,17 @@ impl Worker {
         }
     }
 
+    fn report_activity(&mut self, applier: &mut Applier) {
+        self.report_digests(applier, 1);
+        let work = self.activity.take_work(*lock(&self.shared.state_bytes));
+        for report in work.into_iter().chain(self.activity.take_snapshot_progress()) {
+            self.inbox.put(Input::Machine(self.group, report));
+        }
+    }
+
     fn report_ready(&mut self, applier: &mut Applier) {
-        if self.joined && self.ready != Some(applier.ready_to_lead()) {
+        let was_silent = self.shared.was_silent.swap(false, Ordering::Acquire);
+        if self.joined && (was_silent || self.ready != Some(applier.ready_to_lead())) {
             self.report_applied(applier);
         }
     }
@@ -501,6 +564,11 @@ fn send_chunks(stream: SnapshotStream, upload: u64, group: GroupNumber, inbox: &
     match written {
         Ok(()) => report(MachineEvent::SnapshotEnd { upload }),
         Err(_) if abandoned => {}
-        Err(error) => report(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
+        Err(error) => {
+            if error.is_unreadable() {
+                inbox.put(Input::Machine(group, MachineReport::Corrupt(error.to_string())));
+            }
+            report(MachineEvent::SnapshotFailed { upload, message: error.to_string() });
+        }
     }
 }

@@ -6,7 +6,7 @@ use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
-use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer};
+use crate::driver::apply::{Machine, ProposeAnswer, ReadAnswer, Safekeeping};
 use crate::driver::monitor::publisher::Publisher;
 use crate::error::RebuildError;
 use crate::replica::event::{GroupNumber, LocalGroup};
@@ -88,6 +88,7 @@ pub(crate) struct Join {
     pub(crate) audit: Option<SessionAudit>,
     pub(crate) machine: Machine,
     pub(crate) status: Publisher,
+    pub(crate) safekeeping: Safekeeping,
     pub(crate) is_candidate: bool,
     pub(crate) uses_time: bool,
 }

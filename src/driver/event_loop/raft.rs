@@ -19,7 +19,7 @@ use super::alarm::Alarm;
 use super::call::{Call, Join, MembersAnswer, Permits, RebuildAnswer};
 use super::catch_up::CatchUp;
 use super::inputs::{Inputs, Received};
-use crate::driver::apply::{Machine, MachineJob, ProposeAnswer, ReadAnswer, QUERIES_MAX};
+use crate::driver::apply::{Machine, MachineJob, Occasion, ProposeAnswer, ReadAnswer, Safekeeping, QUERIES_MAX};
 use crate::driver::disk::{Disk, DiskJob};
 use crate::driver::inbox::Input;
 use crate::driver::monitor::log_relay;
@@ -75,6 +75,7 @@ pub(crate) struct Driver {
     pub(crate) early_snapshots: bool,
     pub(crate) log_memory: u64,
     pub(crate) rate_cap: RateCap,
+    pub(crate) takeover_bound: Option<Duration>,
     pub(crate) inbox: Inputs,
     pub(crate) keeper: Arc<dyn Keeper>,
     pub(crate) peers: Peers,
@@ -104,6 +105,9 @@ struct Group {
     /// Checks entries that the state machine has applied but the local log lacked at the join.
     audit: Option<SessionAudit>,
     catch_up: CatchUp,
+    safekeeping: Safekeeping,
+    /// The state was empty at the join, so it may exist in memory only.
+    may_be_volatile: bool,
 }
 
 impl Group {
@@ -113,6 +117,18 @@ impl Group {
         }
         self.machine.submit(job);
         self.mark_if_caught_up();
+    }
+
+    /// Has the state saved, if the replica has diverged.
+    fn save(&self, occasion: Occasion) {
+        self.safekeeping.copy(occasion).into_iter().for_each(|copy| self.machine.submit(MachineJob::Save(copy)));
+    }
+
+    fn stop_machine(&self) {
+        if self.may_be_volatile && self.failure.is_none() {
+            self.save(Occasion::Stopped);
+        }
+        self.machine.submit(MachineJob::Stop);
     }
 
     fn mark_if_caught_up(&mut self) {
@@ -134,6 +150,7 @@ pub(super) async fn run(driver: Driver) {
         fast_timeout,
         lead_near_zookeeper,
         compare_digests,
+        takeover_bound,
         early_snapshots,
         log_memory,
         rate_cap,
@@ -156,6 +173,7 @@ pub(super) async fn run(driver: Driver) {
         fast_timeout,
         lead_near_zookeeper,
         replica_reports: true,
+        takeover_bound,
         early_snapshot_interval: early_snapshots.then_some(EARLY_SNAPSHOT_INTERVAL),
         early_snapshot_floor_bytes: EARLY_SNAPSHOT_FLOOR_BYTES,
         log_memory: Some(log_memory),
@@ -243,7 +261,7 @@ struct EventLoop<'a> {
     query_group: GroupNumber,
     groups: HashMap<GroupNumber, Group>,
     waiters: HashMap<Token, Waiter, ahash::RandomState>,
-    rebuilds: HashMap<Token, RebuildAnswer>,
+    rebuilds: HashMap<Token, (GroupNumber, RebuildAnswer)>,
     tokens: u64,
     wake_at: Option<Now>,
 }
@@ -309,7 +327,10 @@ impl EventLoop<'_> {
         self.meter.set_cap_delays(output.cap_delays);
         // Details go first, so that whoever a status wakes finds those that belong to it.
         for (number, details) in &output.groups {
-            if let Some(group) = self.groups.get(number) {
+            if let Some(group) = self.groups.get_mut(number) {
+                if group.safekeeping.observe(details) {
+                    group.save(Occasion::Found);
+                }
                 group.status.set_details(details);
             }
         }
@@ -317,7 +338,7 @@ impl EventLoop<'_> {
         #[cfg(feature = "object-store")]
         output.store_calls.into_iter().for_each(|call| self.stores.submit(call));
         for (token, result) in output.rebuilds {
-            self.rebuilds.remove(&token).map(|answer| answer.send(result));
+            self.rebuilds.remove(&token).map(|(_, answer)| answer.send(result));
         }
         for (group, answer) in self.member_requests.drain(..) {
             let members = output.groups.get(&group).and_then(|details| details.members.clone());
@@ -416,7 +437,7 @@ impl EventLoop<'_> {
             }
             Call::Rebuild { group, answer } => {
                 self.tokens += 1;
-                self.rebuilds.insert(Token(self.tokens), answer);
+                self.rebuilds.insert(Token(self.tokens), (group, answer));
                 self.inputs.push(CoreInput::Group(group, GroupInput::Rebuild(Token(self.tokens))));
             }
             Call::Join(join) => self.join(*join),
@@ -447,7 +468,8 @@ impl EventLoop<'_> {
     }
 
     fn join(&mut self, join: Join) {
-        let Join { group, uuid, name, local, applied, audit, machine, status, is_candidate, uses_time } = join;
+        let Join { group, uuid, name, local, applied, audit, machine, status, safekeeping, is_candidate, uses_time } =
+            join;
         if let Some(local) = &local {
             self.writes.push(DiskJob::Attach(group, local.uuid));
         }
@@ -468,7 +490,15 @@ impl EventLoop<'_> {
         }
         let status = Arc::new(status);
         self.watchdog.add_group(&status);
-        let entry = Group { machine, status, failure: None, audit, catch_up: CatchUp::default() };
+        let entry = Group {
+            machine,
+            status,
+            failure: None,
+            audit,
+            catch_up: CatchUp::default(),
+            safekeeping,
+            may_be_volatile: applied == 0,
+        };
         self.groups.insert(group, entry);
     }
 
@@ -565,7 +595,13 @@ impl EventLoop<'_> {
                 return;
             }
             Effect::SnapshotAbandon { group, upload } => (group, MachineJob::SnapshotAbandon { upload }),
-            Effect::RestoreBegin { group, restore } => (group, MachineJob::RestoreBegin { restore }),
+            Effect::RestoreBegin { group, restore } => {
+                // An operator who rebuilds a replica has decided against its state, which may be too corrupt to copy.
+                if !self.rebuilds.values().any(|(rebuilt, _)| *rebuilt == group) {
+                    self.groups.get(&group).into_iter().for_each(|group| group.save(Occasion::Replaced));
+                }
+                (group, MachineJob::RestoreBegin { restore })
+            }
             Effect::RestoreChunk { group, restore, chunk } => (group, MachineJob::RestoreChunk { restore, chunk }),
             Effect::RestoreFinish { group, restore, applied } => {
                 (group, MachineJob::RestoreFinish { restore, applied })
@@ -619,6 +655,7 @@ impl EventLoop<'_> {
             (None, Some(_)) => return,
             (_, None) => {}
         }
+        group.safekeeping.saw_term(status.term);
         group.catch_up.status_changed(&status);
         group.mark_if_caught_up();
         group.status.set_state_bytes(group.machine.state_bytes());
@@ -631,7 +668,7 @@ impl EventLoop<'_> {
         let error = group.failure.clone().unwrap_or(error);
         // The status goes first: readers whose queries are dropped look there for the cause.
         group.status.group_stopped(&error);
-        group.machine.submit(MachineJob::Stop);
+        group.stop_machine();
         // Another node may still commit a pending proposal, so its outcome is unknown.
         let waiting: Vec<Token> =
             self.waiters.iter().filter(|(_, waiter)| waiter.group() == number).map(|(token, _)| *token).collect();
@@ -652,7 +689,7 @@ impl EventLoop<'_> {
         };
         for group in self.groups.values() {
             group.status.node_stopped(failure);
-            group.machine.submit(MachineJob::Stop);
+            group.stop_machine();
         }
         self.inbox.end().await;
     }

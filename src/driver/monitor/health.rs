@@ -65,6 +65,8 @@ pub(crate) struct Observations {
     pub(super) reported: Health,
     pub(crate) level: u32,
     pub(crate) limits: Limits,
+    pub(crate) version_min: u32,
+    pub(crate) version_hold: Option<u32>,
     pub(super) core_stalled: bool,
     /// How often the core has stalled.
     pub(super) stalls: u64,
@@ -76,7 +78,17 @@ pub(crate) struct Observations {
 impl Observations {
     pub(super) fn new(reported: Health) -> Self {
         let (limits, statistics) = (default_limits(), GroupStatistics::default());
-        Self { reported, level: 1, limits, core_stalled: false, stalls: 0, caught_up: None, statistics }
+        Self {
+            reported,
+            level: 1,
+            limits,
+            version_min: 1,
+            version_hold: None,
+            core_stalled: false,
+            stalls: 0,
+            caught_up: None,
+            statistics,
+        }
     }
 
     pub(crate) fn role(&self) -> Role {

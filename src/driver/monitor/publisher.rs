@@ -107,6 +107,7 @@ impl Publisher {
                 current.reported.state_bytes_limit = limits.state_bytes;
                 (current.level, current.limits) = (*level, limits.clone());
             }
+            (current.version_min, current.version_hold) = (details.version_min, details.version_hold);
             if let Some(members) = &details.members {
                 current.statistics.members.clone_from(members);
             }
@@ -207,6 +208,7 @@ fn degradation(status: &GroupStatus, code: ReasonCode) -> Option<&str> {
         | ReasonCode::AwaitingRepair
         | ReasonCode::PeerStopped
         | ReasonCode::Diverged
+        | ReasonCode::Lagging
         | ReasonCode::RateCapped
         | ReasonCode::StoreUnavailable => Some(&status.reason),
         _ => None,

@@ -84,8 +84,16 @@ pub(crate) struct GroupCall {
 pub(crate) enum Purpose {
     /// The outcome matters in every role.
     Ballot(BallotCall),
+    /// So does this one.
+    Notes(NotesCall),
     /// The outcome is dropped if the replica has changed its role or restarted its read pass since `epoch`.
     Role { epoch: u64, call: RoleCall },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NotesCall {
+    Read,
+    Write,
 }
 
 #[derive(Clone, Copy, Debug)]

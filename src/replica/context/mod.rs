@@ -27,7 +27,7 @@ use super::message::{Body, Envelope, REPORTS};
 use super::Options;
 use crate::error::RebuildError;
 use calls::Calls;
-pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, Owner, Purpose, RegistryCall, RoleCall};
+pub(crate) use calls::{BallotCall, ChallengeCall, GroupCall, NotesCall, Owner, Purpose, RegistryCall, RoleCall};
 use cap::Cap;
 pub(crate) use cap::Lane;
 pub(crate) use early_turns::EarlyRule;
@@ -81,6 +81,7 @@ impl Environment {
         }
         facts.sizes = options.entry_bytes_max.map_or(facts.sizes, Sizes::new);
         facts.sends_reports |= options.replica_reports;
+        facts.takeover_bound = options.takeover_bound.or(facts.takeover_bound);
         facts.store.has_client |= options.has_store_client;
         facts.store.pack_bytes = options.pack_bytes.unwrap_or(facts.store.pack_bytes).min(PACK_BYTES);
     }

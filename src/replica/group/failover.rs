@@ -30,6 +30,8 @@ pub(super) struct Failover {
     /// The transaction of the seal. Every retry must be identical.
     seal: Request,
     cause: Cause,
+    /// The replica has sealed before it ever followed.
+    is_cold: bool,
     step_started: Now,
     report: SuccessionReport,
 }
@@ -95,7 +97,7 @@ impl Failover {
         }
         shared.detector.end_challenges(&shared.info);
         shared.status.set_condition(Condition::TakingOver(cause));
-        Self { ballot, seal, cause, step_started: cx.now, report }
+        Self { ballot, seal, cause, is_cold: !shared.log.is_running(), step_started: cx.now, report }
     }
 
     /// Sends the seal. The candidate repeats this until the outcome is definite.
@@ -142,6 +144,9 @@ impl Failover {
         tail: &mut Tail,
     ) -> Result<(), GroupError> {
         catch_up::replay(shared, cx, self.authority(), tail);
+        if self.is_cold || tail.snapshot.is_some() {
+            shared.apply.set_replay_end(cx, tail.end.index);
+        }
         // An earlier pass may have found that out.
         tail.newest_is_damaged |= shared.snapshots.newest_is_unreadable();
         if planted!(ReadBeforeSeal) {

@@ -8,6 +8,7 @@ mod awaiting_repair;
 mod calls;
 mod candidate;
 mod catch_up;
+mod failing;
 mod failover;
 mod follower;
 mod leader;
@@ -16,6 +17,7 @@ mod peers;
 mod rebuilding;
 mod resigning;
 mod role;
+mod self_repair;
 mod shared;
 mod starting;
 mod stopped;
@@ -26,11 +28,13 @@ use std::ops::ControlFlow::Break;
 use bequest_recovery::entry::Entry;
 use bequest_recovery::keeper::{Outcome, Reason, SessionNumber};
 use bequest_recovery::record::Uuid;
-use bequest_recovery::store;
+use bequest_recovery::{planted, store};
 use bytes::Bytes;
 
 use super::context::plan::Plan;
-use super::context::{BallotCall, Context, Environment, GroupCall, Purpose, StoreOwner, StorePurpose, Usage};
+use super::context::{
+    BallotCall, Context, Environment, GroupCall, NotesCall, Purpose, StoreOwner, StorePurpose, Usage,
+};
 use super::event::{Effect, GroupNumber, Incarnation, LocalGroup, MachineEvent, NodeId, Now, Token, ENTRY_MEMORY};
 use super::input::{GroupInput, MachineReport};
 use super::liveness::{Claim, SuspicionChange, Verdict};
@@ -43,7 +47,7 @@ use role::{or_fail, RoleState, Step, Transition, STAY};
 pub use shared::proposal_bytes_max;
 #[cfg(any(test, fuzzing))]
 pub(crate) use shared::Report;
-use shared::{BallotNews, Caller, Condition, Fitness, Proposal, Shared, CAUGHT_UP_ENTRIES};
+use shared::{BallotNews, Caller, Change, Condition, Fitness, Proposal, Shared, CAUGHT_UP_ENTRIES};
 use transitions::CurrentRole;
 
 #[derive(Debug)]
@@ -139,6 +143,7 @@ impl Replica {
 
     pub(crate) fn connected(&mut self, cx: &mut Context<'_>) {
         self.shared.ballot.forget_pending_read();
+        self.shared.notes.refresh();
         self.run(cx, RoleState::connected);
     }
 
@@ -157,6 +162,7 @@ impl Replica {
         }
         match call.purpose {
             Purpose::Ballot(call) => self.ballot_outcome(cx, call, outcome),
+            Purpose::Notes(call) => self.notes_outcome(cx, call, outcome),
             Purpose::Role { epoch, call } if self.shared.info.is_current(epoch) => {
                 if matches!(&outcome, Outcome::Refused(refusal) if refusal.reason == Reason::NoAuth) {
                     self.shared.status.set_condition(Condition::BadCredentials);
@@ -165,6 +171,19 @@ impl Replica {
             }
             Purpose::Role { .. } => {}
         }
+    }
+
+    /// A starting replica waits for the notes as it does for the ballot.
+    fn notes_outcome(&mut self, cx: &mut Context<'_>, call: NotesCall, outcome: Outcome) {
+        let Shared { notes, info, .. } = &mut self.shared;
+        let (were_known, is_refused) = (notes.are_known(cx), matches!(outcome, Outcome::Refused(_)));
+        notes.outcome(cx, info, call, outcome);
+        self.run(cx, |role, shared, cx| match shared.notes.are_known(cx) {
+            false if is_refused => Break(Transition::Fail(GroupError::Denied { path: shared.info.paths().notes() })),
+            false => role.ballot_unreadable(shared, cx, false),
+            true if !were_known && shared.ballot.get().is_some() => role.ballot_changed(shared, cx),
+            true => STAY,
+        });
     }
 
     fn ballot_outcome(&mut self, cx: &mut Context<'_>, call: BallotCall, outcome: Outcome) {
@@ -235,8 +254,15 @@ impl Replica {
                 self.check_leader(cx);
             }
         }
-        if let MachineEvent::SnapshotTaken { applied, .. } = event {
-            self.shared.reports_mut().snapshot_taken(applied);
+        match event {
+            MachineEvent::Applied { .. } => self.shared.lag.set_silent(false),
+            MachineEvent::Silent => self.shared.lag.set_silent(cx.facts.sends_reports),
+            MachineEvent::SnapshotTaken { applied, .. } => {
+                self.shared.reports_mut().snapshot_taken(applied);
+                self.shared.apply.clear_work();
+            }
+            MachineEvent::SnapshotEnd { .. } => self.shared.rebuild.state_is_sound(),
+            _ => {}
         }
         self.run(cx, |role, shared, cx| match event {
             MachineEvent::Failed { message } => Break(Transition::Fail(GroupError::Failed { message })),
@@ -244,18 +270,28 @@ impl Replica {
         });
     }
 
-    pub(crate) fn machine_report(&mut self, cx: &Context<'_>, report: MachineReport) {
+    pub(crate) fn machine_report(&mut self, cx: &mut Context<'_>, report: MachineReport) {
         match report {
             MachineReport::Supports(versions) => self.shared.apply.set_supported_versions(versions),
             MachineReport::Version(version) => self.shared.apply.set_version(version),
             MachineReport::Digests(digests) => self.shared.reports_mut().applied(cx, &digests),
+            // The second entry sets the version of a new group, which has no older state.
+            MachineReport::Raised(..=2) => {}
+            MachineReport::Raised(_) if planted!(RiseNeedsNoSnapshot) => {}
+            MachineReport::Raised(index) => self.shared.note(cx, Change::ReplaceSnapshotsBelow(index)),
+            MachineReport::Worked(time, state_bytes) => {
+                self.shared.apply.worked(time, state_bytes);
+                self.shared.reports.progressed();
+            }
+            MachineReport::SnapshotProgress => self.role.snapshot_progressed(cx.now),
+            MachineReport::Corrupt(cause) => self_repair::state_is_corrupt(&mut self.shared, cx, &cause),
         }
     }
 
     // Peers.
 
     pub(crate) fn peer_report(&mut self, peer: NodeId, report: ReplicaReport) {
-        self.shared.reports_mut().received(peer, report);
+        self.shared.peer_report(peer, report);
     }
 
     pub(crate) fn peer_digests(&mut self, cx: &Context<'_>, peer: NodeId, digests: &EntryDigests) {
@@ -398,6 +434,7 @@ impl Replica {
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>) {
         let shared = &mut self.shared;
         if shared.ballot.poll(cx, &shared.info) {
+            shared.notes.refresh();
             self.role.poll(shared, cx);
         }
         shared.detector.decay(cx);
@@ -411,6 +448,7 @@ impl Replica {
             self.run(cx, RoleState::process_ready);
             calls::dispatch(&mut *self.role, &mut self.shared, cx);
         }
+        self.run(cx, operations::replace_corrupt_state);
         self.role.prepare(&mut self.shared, cx);
         if !self.role.accepts_proposals(&self.shared, cx) {
             self.shared.reject_batch(cx);
@@ -439,7 +477,7 @@ impl Replica {
             return rest(from, false);
         }
         let timers = self.role.timers(shared, cx);
-        let at = timers.at.map_or(poll, |at| at.min(poll));
+        let at = timers.at.into_iter().chain(shared.lag.check_at()).fold(poll, Now::min);
         if let Some(call) = shared.forwarder.wake_at(cx) {
             Plan::Tick { at: at.min(call), idle: timers.idle }
         } else if at <= cx.now && self.role.is_blocked(shared, cx) && shared.log.is_quiet() {
@@ -500,14 +538,16 @@ impl Replica {
     }
 
     /// The details without the members, which cost several allocations.
-    pub(crate) fn details(&self) -> GroupDetails {
-        let Shared { apply, ballot, info, reports, status, .. } = &self.shared;
+    pub(crate) fn details(&self, own: NodeId) -> GroupDetails {
+        let Shared { apply, ballot, info, notes, status, .. } = &self.shared;
         GroupDetails {
             reason_code: status.code(),
             failover_cause: status.failover_cause(),
             level_and_limits: ballot.get().map(|_| (info.level(), info.limits().clone())),
             version: apply.version(),
-            divergence: info.is_identified().then(|| reports.divergence(info)).flatten(),
+            version_min: *apply.supported_versions().start(),
+            version_hold: notes.get().version_hold,
+            divergence: info.is_identified().then(|| notes.divergence(own, info)).flatten(),
             store: self.store_status(),
             members: None,
         }
@@ -523,6 +563,8 @@ impl Replica {
                 lag: None,
                 stopped: self.role.error().map(ToString::to_string),
                 version_max: Some(*apply.supported_versions().end()),
+                unready: self.shared.unready(&env.facts, self.role.kind()).filter(|_| !self.is_stopped()),
+                takeover_time: Some(self.shared.lag.takeover_time()),
             };
         }
         let peer = env.facts.peers.get(&node);
@@ -533,6 +575,8 @@ impl Replica {
             lag: self.lag(node),
             stopped: reports.stopped(&env.facts, node).map(str::to_owned),
             version_max: reports.version_max(&env.facts, node),
+            unready: reports.unready(&env.facts, node),
+            takeover_time: reports.takeover_time(&env.facts, node),
         }
     }
 

@@ -7,6 +7,7 @@
 use std::ops::ControlFlow::Break;
 
 use super::role::{RoleState, Step, Transition, STAY};
+use super::self_repair;
 use super::shared::Shared;
 use super::transitions::CurrentRole;
 use crate::error::{GroupError, RebuildError};
@@ -41,6 +42,31 @@ pub(super) fn rebuild(role: &mut dyn RoleState, shared: &mut Shared, cx: &mut Co
             return STAY;
         }
     };
+    begin_rebuild(role, shared, cx, source, Some(token))
+}
+
+/// Rebuilds a corrupt state as soon as a peer can take over.
+pub(super) fn replace_corrupt_state(
+    role: &mut (dyn RoleState + 'static),
+    shared: &mut Shared,
+    cx: &mut Context<'_>,
+) -> Step {
+    if shared.rebuild.corruption().is_none() || !self_repair::is_allowed(shared, cx) {
+        return STAY;
+    }
+    match source(role, shared, cx) {
+        Ok(source) if shared.rebuild.take_retry(cx.now) => begin_rebuild(role, shared, cx, source, None),
+        _ => STAY,
+    }
+}
+
+fn begin_rebuild(
+    role: &mut dyn RoleState,
+    shared: &mut Shared,
+    cx: &Context<'_>,
+    source: NodeId,
+    token: Option<Token>,
+) -> Step {
     shared.rebuild.begin(cx, token);
     if role.leads() {
         role.transfer_to(shared, cx, source);
@@ -60,7 +86,8 @@ fn source(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Result<Nod
     if shared.rebuild.is_running() || shared.is_leaving || !role.is_steady() {
         return Err(RebuildError::Busy);
     }
-    let mut peers = shared.standbys(cx);
+    let mut peers =
+        shared.standbys(cx).filter(|peer| !role.leads() || shared.reports.unready(cx.facts, *peer).is_none());
     let engine = shared.log.engine();
     let source = match role.kind() {
         Role::Leader => engine.most_caught_up(peers).filter(|(_, sent)| *sent > 0).map(|(peer, _)| peer),

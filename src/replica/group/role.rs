@@ -58,6 +58,8 @@ pub(super) enum Transition {
     FinishRestore(Box<CatchUp>),
     /// Follow, or ask for the snapshot of a rebuild. This node does not hold the ballot.
     Follow,
+    /// Ask for the snapshot of a rebuild, instead of catching up.
+    Rebuild,
     /// Vacate the ballot, then follow.
     Resign(Condition),
     /// Vacate the ballot if this node holds it, then wait for a leader to replace the data that the error names.
@@ -289,6 +291,9 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         shared.batch.check_in_flight(cx, shared.backlog.size(), size)?;
         shared.check_wal_room(size)
     }
+
+    /// The state machine is still working on its snapshot.
+    fn snapshot_progressed(&mut self, now: Now) {}
 
     /// Starts a linearizable read.
     fn read(&mut self, shared: &mut Shared, cx: &mut Context<'_>, token: Token) -> Result<(), ReadError> {

@@ -14,9 +14,9 @@ use bequest_recovery::store;
 
 use super::catch_up::{self, Authority, CatchUp, Progress};
 use super::failover::Failover;
-use super::peers;
 use super::role::{or_await_repair, or_fail, HolderNews, RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Decision, Shared};
+use super::{peers, self_repair};
 use crate::error::GroupError;
 use crate::replica::context::anchor::{self, Install, Next};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage, RETRY};
@@ -73,6 +73,8 @@ impl Starting {
             (RoleCall::Metadata { is_original }, Outcome::Ok(Reply::Data(Some((bytes, stat))))) => {
                 shared.info.identify(cx, &bytes, stat.czxid, is_original, shared.log.stored())?;
                 peers::greet_all(shared, cx);
+                shared.notes.refresh();
+                shared.notes.advance(cx, &shared.info);
                 shared.read_ballot(cx);
                 return Ok(());
             }
@@ -102,7 +104,7 @@ impl Starting {
             return false;
         }
         // This replica has already failed to recover, however long its log is.
-        if shared.repair_wait.is_some() {
+        if shared.repair_wait.is_some() || self_repair::is_suspect(shared, cx) {
             return false;
         }
         let last = shared.log.last_index();
@@ -236,10 +238,12 @@ impl RoleState for Starting {
             peers::greet_all(shared, cx);
         }
         self.check_leader(shared, cx)?;
-        match self {
-            Self::Identifying { .. } if shared.info.is_member(cx) => Break(Transition::CatchUp),
-            Self::Identifying { .. } | Self::CatchingUp(_) => STAY,
+        let has_notes = shared.notes.are_known(cx);
+        if matches!(self, Self::CatchingUp(_)) || !shared.info.is_member(cx) || !has_notes {
+            return STAY;
         }
+        let rebuilds = self_repair::is_suspect(shared, cx) && self_repair::begin_once(shared, cx);
+        Break(if rebuilds { Transition::Rebuild } else { Transition::CatchUp })
     }
 
     fn ballot_unreadable(&mut self, shared: &mut Shared, cx: &mut Context<'_>, denied: bool) -> Step {
@@ -256,7 +260,7 @@ impl RoleState for Starting {
     }
 
     fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if !self.goes_first(shared, cx) {
+        if !self.goes_first(shared, cx) || !shared.notes.are_known(cx) {
             return STAY;
         }
         match Failover::detect(shared, cx) {
@@ -277,8 +281,11 @@ impl RoleState for Starting {
 
     fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
         let Self::CatchingUp(catch_up) = self else { return STAY };
-        let restored = or_fail(catch_up.machine_event(shared, cx, event))?;
-        restored.map_or(STAY, |tail| replay_and_follow(shared, cx, *tail))
+        let restored = catch_up.machine_event(shared, cx, event);
+        if matches!(restored, Err(GroupError::Failed { .. })) && self_repair::begin_once(shared, cx) {
+            return Break(Transition::Rebuild);
+        }
+        or_fail(restored)?.map_or(STAY, |tail| replay_and_follow(shared, cx, *tail))
     }
 
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {

@@ -14,7 +14,8 @@
 //!
 //! In a cold start, `Starting` can seal directly. A role that holds no ballot stops without resigning. If stored
 //! data is unreadable, `Starting` and `Candidate` go to `AwaitingRepair`, which returns to `Starting` or stops. During
-//! a rebuild, `Rebuilding` takes the place of `Follower`, and leads to `Starting`.
+//! a rebuild, `Rebuilding` takes the place of `Follower`, and leads to `Starting`. `Failing` precedes `Stopped` while
+//! the cause is stored.
 
 use std::ops::ControlFlow::Break;
 use std::ops::{Deref, DerefMut};
@@ -23,11 +24,13 @@ use bequest_recovery::planted;
 
 use super::awaiting_repair::AwaitingRepair;
 use super::candidate::Candidate;
+use super::failing::Failing;
 use super::follower::Follower;
 use super::leader::Leader;
 use super::rebuilding::Rebuilding;
 use super::resigning::Resigning;
 use super::role::{or_fail, RoleState, Step, Transition, STAY};
+use super::self_repair;
 use super::shared::{Condition, Shared};
 use super::starting::Starting;
 use super::stopped::Stopped;
@@ -57,6 +60,7 @@ impl CurrentRole {
                 self.enter(Starting::catching_up(), shared, cx);
             }
             Transition::CaughtUp(place) => {
+                shared.apply.set_replay_end(cx, shared.log.verified().index);
                 self.enter(Follower::new(Some(place)), shared, cx);
                 shared.read_ballot(cx);
                 // The ballot may be vacant, or name this node's previous incarnation.
@@ -86,6 +90,10 @@ impl CurrentRole {
                 self.0 = Box::new(Starting::CatchingUp(catch_up));
             }
             Transition::Follow => self.follow(shared, cx),
+            Transition::Rebuild => {
+                self.leave(shared, cx);
+                self.enter(Rebuilding::new(cx), shared, cx);
+            }
             Transition::Resign(why) => self.resign(shared, cx, why, None),
             Transition::AwaitRepair(error) if self.held_ballot().is_some() => {
                 self.resign(shared, cx, Condition::Failed(error.clone()), Some(Transition::AwaitRepair(error)));
@@ -100,7 +108,11 @@ impl CurrentRole {
             }
             Transition::Fail(error) | Transition::Stop(error) => {
                 shared.reject_batch(cx);
-                self.enter(Stopped::new(error), shared, cx);
+                if self_repair::note_stop(shared, cx, &error) {
+                    self.enter(Failing::new(cx, error), shared, cx);
+                } else {
+                    self.enter(Stopped::new(error), shared, cx);
+                }
             }
         }
         STAY

@@ -4,7 +4,7 @@ use crate::node_id::NodeId;
 
 /// The first entry at which this replica and a peer were seen to differ. It does not say which of them is wrong.
 ///
-/// Correct the state machine, then [rebuild](crate::Client::rebuild) one replica from the other.
+/// It is stored until one of the two is [rebuilt](crate::Client::rebuild) from the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Divergence {
@@ -22,8 +22,8 @@ impl std::fmt::Display for Divergence {
         let what = if *of_state { "state" } else { "answer" };
         write!(
             f,
-            "replicas have diverged: the {what} differs from node {}'s at index={index}; make the state machine \
-             deterministic, then rebuild one replica",
+            "replicas have diverged: the {what} differs from node {}'s at index={index}; rebuild the wrong \
+             replica, and make the state machine deterministic",
             peer.0
         )
     }

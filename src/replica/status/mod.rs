@@ -4,6 +4,7 @@ mod cause;
 mod divergence;
 mod reason;
 mod store;
+mod unready;
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ pub use cause::FailoverCause;
 pub use divergence::Divergence;
 pub use reason::ReasonCode;
 pub use store::{RestoreProgress, StoreContents, StoreStatus};
+pub use unready::Unready;
 
 /// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -7,7 +7,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ReasonCode {
-    /// A leader is serving, and this node is connected to all its peers.
+    /// A leader is serving, and every other member is connected and could take over.
     Ok,
     /// A leader is serving, but this node has no connection to at least one peer.
     PeerUnreachable,
@@ -15,7 +15,7 @@ pub enum ReasonCode {
     SnapshotFailing,
     /// The state is close to its size limit, at which writes that grow it are rejected.
     StateNearlyFull,
-    /// This replica is starting, or is catching up from ZooKeeper.
+    /// This replica is starting, is catching up from ZooKeeper, or is still replaying what it has read.
     Starting,
     /// No leader is serving. This is normal during a failover.
     NoLeader,
@@ -43,6 +43,10 @@ pub enum ReasonCode {
     Diverged,
     /// This node leads, and its cap on the bytes or transactions that it sends to ZooKeeper is delaying requests.
     RateCapped,
+    /// This replica would need five seconds or more to apply what is committed, so its callers wait.
+    Lagging,
+    /// A leader is serving, but a connected peer could not take over now.
+    PeerNotReady,
 }
 
 impl ReasonCode {
@@ -67,6 +71,8 @@ impl ReasonCode {
             Self::PeerStopped => "peer_stopped",
             Self::Diverged => "diverged",
             Self::RateCapped => "rate_capped",
+            Self::Lagging => "lagging",
+            Self::PeerNotReady => "peer_not_ready",
         }
     }
 
@@ -78,6 +84,8 @@ impl ReasonCode {
             | Self::PeerStopped
             | Self::Diverged
             | Self::RateCapped
+            | Self::Lagging
+            | Self::PeerNotReady
             | Self::SnapshotFailing
             | Self::StoreUnavailable
             | Self::SnapshotCorrupt

@@ -126,12 +126,13 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
 
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
         self.check_usable()?;
-        self.staging()?.snapshot(|to| self.machine.snapshot(to))
+        self.staging()?.verified_snapshot(|to| self.machine.snapshot(to), M::verify_copy)
     }
 
     fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
         self.staging()?.restore(move |copy, applied, rows| {
             let rows: Rows = rows.iter().cloned().chain([index_row(applied)]).collect();
+            M::verify_copy(copy.path())?;
             rows::replace(&mut self.machine.open_copy(copy.path())?, &rows)?;
             copy.sync()?;
             self.is_indeterminate = true;

@@ -72,6 +72,19 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// The snapshot is tried again later.
     fn snapshot(&mut self, to: PathBuf) -> Result<CopyJob>;
 
+    /// Checks a closed copy for corruption, such as by the engine's integrity check, and leaves it as it was.
+    ///
+    /// It is called before a snapshot is published, on that snapshot's thread, and before a received one is installed.
+    /// Without it, a bad page on the leader's disk reaches every later snapshot.
+    ///
+    /// # Errors
+    /// A leader publishes nothing, transfers its leadership and is rebuilt from the next leader. A replica that has
+    /// received the copy keeps its state, and asks the leader for a new snapshot.
+    fn verify_copy(path: &Path) -> Result<()> {
+        let _ = path;
+        Ok(())
+    }
+
     /// Opens a copy that [`snapshot`](Self::snapshot) made, as a separate instance that shares nothing with this one.
     ///
     /// The library commits the right rows to it and drops it, which must close its files.

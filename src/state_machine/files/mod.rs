@@ -17,13 +17,14 @@ mod unpack;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use bytes::Bytes;
 use rustix::fs::{renameat_with, RenameFlags, CWD};
 use tempfile::TempDir;
 
 use self::unpack::Unpacker;
-use super::traits::{MachineError, Restore, Snapshot};
+use super::traits::{MachineError, ProgressProbe, Restore, Snapshot};
 
 const MAGIC: &[u8] = b"bqfiles";
 const FORMAT: u8 = 1;
@@ -83,9 +84,18 @@ impl Staging {
     /// # Errors
     /// If `view` fails, or no temporary directory can be created.
     pub fn snapshot(&self, view: impl FnOnce(PathBuf) -> Result<CopyJob>) -> Result<Box<dyn Snapshot>, MachineError> {
+        self.verified_snapshot(view, |_| Ok(()))
+    }
+
+    /// Like [`snapshot`](Self::snapshot), but publishes the copy only if it passes `verify`.
+    pub(crate) fn verified_snapshot(
+        &self,
+        view: impl FnOnce(PathBuf) -> Result<CopyJob>,
+        verify: fn(&Path) -> Result<()>,
+    ) -> Result<Box<dyn Snapshot>, MachineError> {
         let dir = self.temporary("snapshot-")?;
         let job = view(dir.path().join(COPY_NAME)).map_err(machine_error)?;
-        Ok(Box::new(FileSnapshot { job, dir }))
+        Ok(Box::new(FileSnapshot { job, dir, verify }))
     }
 
     /// Starts receiving a snapshot that [`snapshot`](Self::snapshot) took.
@@ -149,13 +159,30 @@ struct FileSnapshot {
     /// Declared first, so that it closes its files before they are deleted.
     job: CopyJob,
     dir: TempDir,
+    verify: fn(&Path) -> Result<()>,
 }
 
 impl Snapshot for FileSnapshot {
     fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
-        let Self { job, dir } = *self;
+        let Self { job, dir, verify } = *self;
         job().and_then(|()| check_alone(dir.path())).map_err(machine_error)?;
-        pack::pack(&dir.path().join(COPY_NAME), chunk).map_err(machine_error)
+        let copy = dir.path().join(COPY_NAME);
+        verify(&copy).map_err(|error| MachineError::unreadable(describe(&*error)))?;
+        pack::pack(&copy, chunk).map_err(machine_error)
+    }
+
+    /// The copy makes progress while it grows. It also gets a second per MiB, for work that does not show in its size.
+    fn progress(&self) -> Option<ProgressProbe> {
+        let (dir, began) = (self.dir.path().to_owned(), Instant::now());
+        Some(Box::new(move || {
+            let mut bytes = 0;
+            // The job may remove files meanwhile.
+            drop(walk(&dir, "", &mut |path, _, _| {
+                bytes += fs::metadata(path)?.len();
+                Ok(())
+            }));
+            dir.exists().then(|| bytes + began.elapsed().as_secs().min(bytes >> 20))
+        }))
     }
 }
 

@@ -1,6 +1,7 @@
 //! State machines over serde types. [`Typed`] supplies the encoding and the snapshots.
 
 pub(crate) mod codec;
+pub(crate) mod fingerprint;
 mod shape;
 
 use std::ops::RangeInclusive;

@@ -96,6 +96,8 @@ const TWO: Mix = Mix {
     uses_released_calls: false,
     uses_time: false,
     has_releases: false,
+    takeover_bound: None,
+    corrupt_states: 0,
     entry_bytes_max: None,
     store: None,
     think: delay(0, 50 * MILLI),
@@ -573,6 +575,17 @@ pub const CAPS: &[Mix] = &[
     Mix { name: "caps", rate_cap: Some((16 << 10, 1_000)), calm: delay(5 * MILLI, 2 * SECOND), ..FORWARDING },
     Mix { name: "caps-groups", rate_cap: Some((1 << 20, 30)), share: 1, groups: 3, clients: 2, ..TWO },
     Mix { name: "caps-time", rate_cap: Some((24 << 10, 40)), nodes: 3, entry_bytes_max: Some(160), ..TIME },
+    // Here the limit is the standby, whose state machine is slow and often corrupt.
+    Mix {
+        name: "standby",
+        has_releases: true,
+        takeover_bound: Some(SECOND),
+        corrupt_states: 100,
+        machine: delay(10, 30 * MILLI),
+        calm: delay(5 * MILLI, 2 * SECOND),
+        ..FORWARDING
+    },
+    Mix { name: "standby-store", has_releases: true, corrupt_states: 50, nodes: 3, ..STORE },
     Mix { name: "caps-store", rate_cap: Some((24 << 10, 40)), steers_elections: true, ..STORE },
 ];
 

@@ -102,34 +102,49 @@ pub fn a_slow_replica_finds_the_first_divergence() {
     });
 }
 
-pub fn only_another_replicas_snapshot_ends_a_divergence() {
+pub fn a_divergence_outlives_restores_restarts_and_wiped_disks() {
     stage(&SNAPSHOTS, |stage| {
         stage.play(START);
         let first = stage.diverge(1);
+        stage.play("pass 100ms; kill n2");
         // Two snapshots, so that the WAL no longer has the entry.
         let mut snapshots = std::collections::BTreeSet::new();
-        while snapshots.range(first..).count() < 2 {
+        while snapshots.range(first + 2..).count() < 2 {
             stage.play("propose n1; until answered; pass 10ms");
             snapshots.insert(stage.status(1).snapshot);
         }
-        stage.play("kill n1; until n2 leads; wipe n1; start n1; until n1 follows; pass 3s");
-        assert_eq!(stage.diverged_at(), [Some(first); 2], "node 1 has restored its own snapshot");
-        let own = stage.status(2).snapshot;
-        while stage.status(2).snapshot == own {
-            stage.play("propose n2; until answered; pass 10ms");
-        }
-        stage.play("kill n1; wipe n1; start n1; until n1 follows; pass 3s");
-        assert_eq!(stage.diverged_at(), [None; 2]);
+        stage.play("kill n1; start n2");
+        stage.until("node 2 restores", |stage| stage.process(2).replicas[0].host.restoring());
+        assert!(stage.details(2).divergence.is_some(), "the driver must know that it has to save the state");
+        stage.play("start n1; pass 3s");
+        assert_eq!(stage.diverged_at(), [Some(first); 2]);
+        stage.play("kill n1; kill n2; wipe n1; wipe n2; start n1; start n2; pass 3s");
+        assert_eq!(stage.diverged_at(), [Some(first); 2]);
     });
 }
 
-pub fn a_replay_that_agrees_ends_a_divergence() {
+pub fn the_version_waits_for_a_stopped_replica() {
     stage(&RELEASES, |stage| {
+        stage.install(2, 2);
         stage.play(START);
-        let first = stage.diverge(2);
-        stage.play("pass 100ms");
-        assert_eq!(stage.diverged_at(), [Some(first); 2]);
-        stage.play("kill n2; wipe n2; start n2; until n2 follows; pass 3s");
-        assert_eq!(stage.diverged_at(), [None; 2]);
+        stage.fail(2);
+        stage.install(1, 2);
+        stage.play("kill n1; start n1; until n1 leads; pass 3s");
+        assert_eq!(stage.version(1), 1);
     });
+}
+
+pub fn both_snapshots_follow_a_rise_whenever_the_leader_dies() {
+    for millis in [1, 4, 8, 16, 32] {
+        stage(&RELEASES, |stage| {
+            stage.install(1, 2);
+            stage.play(&format!("{START}; propose n1; until answered"));
+            stage.install(2, 2);
+            stage.play("kill n2; start n2");
+            stage.until("the version rises", |stage| stage.version(1) == 2);
+            let rise = stage.0.groups[0].mirror.end().index;
+            stage.play(&format!("pass {millis}ms; kill n1; pass 3s"));
+            assert!(stage.status(2).snapshot > rise && stage.0.counts.get("snapshot pointer moved") == 2);
+        });
+    }
 }

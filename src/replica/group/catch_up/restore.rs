@@ -143,8 +143,7 @@ impl Restore {
 
     /// The state machine has installed the snapshot. Returns the tail to replay.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
-        shared.apply.restored(self.index());
-        shared.rebuild.restored(cx, self.index());
+        shared.restored(cx, self.index());
         self.pin.release(shared, cx);
         self.tail
     }

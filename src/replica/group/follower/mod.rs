@@ -71,7 +71,11 @@ impl RoleState for Follower {
         outcome: Outcome,
     ) -> Step {
         if call == RoleCall::Pointer {
+            let before = shared.snapshots.newest();
             pointer_outcome(shared, cx, outcome);
+            if shared.snapshots.newest() != before {
+                shared.apply.clear_work();
+            }
             return STAY;
         }
         self.tail.outcome(shared, cx, call, outcome)

@@ -3,6 +3,7 @@
 //! This bounds the time of a rebirth. It is only a trigger: the snapshot itself is an ordinary one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bequest_recovery::archive::Archive;
 
@@ -17,6 +18,17 @@ const ENTRY_COST: u64 = 512;
 const SEGMENT_COST: u64 = 3 << 10;
 /// The size of snapshot that even the smallest entry pays for: half of what it takes in ZooKeeper's log by itself.
 const ENTRY_ALLOWANCE: u64 = 320;
+
+/// A replay that takes less than this causes no snapshot by its time alone.
+const WORK_MIN: Duration = Duration::from_secs(2);
+/// Nor does one that takes less than restoring the state four times.
+const WORK_NANOS_PER_BYTE: u64 = 32;
+
+/// Whether the commands since the last snapshot were so slow that one is due, however small they are.
+pub(super) fn is_costly(shared: &Shared, archive: &Archive) -> bool {
+    let bytes = archive.newest_bytes().max(shared.apply.state_bytes());
+    shared.apply.work() > WORK_MIN.max(Duration::from_nanos(bytes.saturating_mul(WORK_NANOS_PER_BYTE)))
+}
 
 /// The WAL after the newest snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +76,10 @@ impl EarlySnapshot {
         (self.started_at, self.held_since, self.wake_at) = (Some(now), None, None);
     }
 
+    pub(super) fn make_required(&mut self) {
+        self.is_optional = false;
+    }
+
     /// The current snapshot has failed. Returns whether it was optional.
     pub(super) fn failed(&mut self) -> bool {
         self.has_failed = true;
@@ -84,7 +100,9 @@ impl EarlySnapshot {
         let not_before = self.pace(shared, cx, rule);
         (self.wake_at, self.is_optional) = (None, false);
         let is_affordable = archive.catalog().is_some() || archive.newest_bytes() <= growth.allowance();
-        if !can_start || !is_affordable || growth.replay_cost() <= archive.newest_bytes().max(rule.floor_bytes) {
+        let is_long = is_affordable && growth.replay_cost() > archive.newest_bytes().max(rule.floor_bytes);
+        // While replicas differ, the log is kept for as long as it fits, because it leads to the right state.
+        if !can_start || !(is_long || is_costly(shared, archive)) || shared.divergence(cx).is_some() {
             return false;
         }
         let mut at = not_before;

@@ -9,6 +9,7 @@ mod exit;
 mod forwarded;
 mod fragments;
 mod offload;
+mod pacing;
 mod proposals;
 mod reads;
 mod repair;
@@ -45,6 +46,7 @@ use clock::Clock;
 use exit::Exit;
 use forwarded::HighWaterMarks;
 use fragments::Fragments;
+use pacing::Pacing;
 use proposals::Proposals;
 use reads::{Reader, Reads};
 use repair::ReportReader;
@@ -82,6 +84,9 @@ pub(super) struct Leader {
     snapshotter: Snapshotter,
     reports: ReportReader,
     store_failover: StoreFailover,
+    pacing: Pacing,
+    /// Since when a standby has been ready while this node could not do all its work.
+    outdone_since: Option<Now>,
     transfer: Option<Transfer>,
 }
 
@@ -104,6 +109,8 @@ impl Leader {
             snapshotter: Snapshotter::new(shared, cx, failover.ballot(), tail),
             reports: ReportReader::default(),
             store_failover: StoreFailover::default(),
+            pacing: Pacing::default(),
+            outdone_since: None,
             transfer: None,
             failover,
         }
@@ -283,6 +290,26 @@ impl Leader {
             && shared.standbys(cx).all(|peer| engine.is_up_to_date(peer, acknowledged))
     }
 
+    /// Transfers the leadership to a ready standby if this node is too slow, or cannot take snapshots.
+    ///
+    /// The delay grows with each such transfer, in case the cause is the same on every node.
+    fn yield_if_outdone(&mut self, shared: &mut Shared, cx: &Context<'_>) {
+        let has_never_answered = shared.lag.is_excessive() && shared.apply.applied() < self.first_index;
+        let is_slow = shared.lag.is_excessive() && shared.lag.is_moving();
+        let is_unable = has_never_answered || is_slow || self.snapshotter.machine_fails(cx);
+        let may_yield = is_unable && self.serving && self.transfer.is_none() && cx.facts.sends_reports;
+        let Some(peer) = may_yield.then(|| shared.ready_standbys(cx).next()).flatten() else {
+            self.outdone_since = None;
+            return;
+        };
+        let waited = cx.now.since(*self.outdone_since.get_or_insert(cx.now));
+        if has_never_answered || waited >= shared.store_transfers.delay(cx.now) {
+            shared.store_transfers.record(cx.now);
+            shared.placement.stalled(cx.now);
+            self.transfer_to(shared, cx, peer);
+        }
+    }
+
     fn reason_to_resign(&self, shared: &Shared, cx: &Context<'_>) -> Option<Condition> {
         if self.transfer.is_some_and(|transfer| transfer.has_timed_out(cx)) {
             Some(Condition::TransferTimedOut)
@@ -380,6 +407,7 @@ impl RoleState for Leader {
             // A pause of the whole process is no stall of the disk or the state machine.
             shared.watchdog.advance(shared.log.engine(), &shared.apply, elapsed.min(interval * 2));
         }
+        self.yield_if_outdone(shared, cx);
         self.reason_to_resign(shared, cx).map_or(STAY, |why| Break(Transition::Resign(why)))
     }
 
@@ -515,7 +543,12 @@ impl RoleState for Leader {
     }
 
     fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
-        self.check_room(shared, cx, shared.backlog.size(), size)
+        self.check_room(shared, cx, shared.backlog.size(), size)?;
+        self.pacing.admits(shared, cx).then_some(()).ok_or(ProposeError::Busy { reason: "standby lags" })
+    }
+
+    fn snapshot_progressed(&mut self, now: Now) {
+        self.snapshotter.progressed(now);
     }
 
     fn read(&mut self, shared: &mut Shared, cx: &mut Context<'_>, token: Token) -> Result<(), ReadError> {

@@ -13,6 +13,7 @@ use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::store;
 
 use super::append::Appender;
+use super::early_snapshot;
 use super::exit::Exit;
 use super::offload::Offloader;
 use super::proposals::propose_no_op;
@@ -26,6 +27,12 @@ use crate::replica::status::{StoreContents, StoreStatus};
 
 /// How many chunks the state machine may send before the first is stored.
 const INITIAL_CREDIT: u32 = 8;
+/// A smaller snapshot does no harm, whatever the limit.
+const OVERSIZE_MIN: u64 = 4 << 20;
+/// A state of unknown size is found to be too large only by uploading it, so that is rarely repeated.
+const OVERSIZE_PAUSE: Duration = Duration::from_secs(300);
+/// The most that client sessions add to a snapshot.
+const SESSION_BYTES: u64 = 40 << 20;
 /// The time allowed for listing one group's snapshots and WALs.
 const LISTING_TIME: Duration = Duration::from_millis(3);
 
@@ -39,6 +46,10 @@ pub(super) struct Snapshotter {
     /// The archive's transactions that wait for the node's rate cap. To the archive, they are merely slow.
     capped: VecDeque<Ask>,
     elected_at: Now,
+    /// The state machine has been asked for a snapshot, and has not completed it.
+    is_incomplete: bool,
+    /// The size of the current snapshot so far.
+    chunk_bytes: u64,
 }
 
 impl Snapshotter {
@@ -48,7 +59,17 @@ impl Snapshotter {
         let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(shared, cx.now, ballot)));
         let schedule = Schedule::new(bytes_since_snapshot(shared));
         let (znode_repair, requests, capped) = Default::default();
-        Self { archive, schedule, offloader, znode_repair, requests, capped, elected_at: cx.now }
+        Self {
+            archive,
+            schedule,
+            offloader,
+            znode_repair,
+            requests,
+            capped,
+            elected_at: cx.now,
+            is_incomplete: false,
+            chunk_bytes: 0,
+        }
     }
 
     pub(super) fn wal_segments(&self) -> u64 {
@@ -60,6 +81,38 @@ impl Snapshotter {
             .as_ref()
             .and_then(|offloader| offloader.snapshot_problem(cx.now))
             .or(self.schedule.problem(cx.now))
+    }
+
+    /// Whether the problem is the state machine's, rather than ZooKeeper's or the store's.
+    pub(super) fn machine_fails(&self, cx: &Context<'_>) -> bool {
+        self.is_incomplete && self.problem(cx).is_some() && self.store_problem().is_none()
+    }
+
+    pub(super) fn progressed(&mut self, now: Now) {
+        self.schedule.progressed(now);
+        self.offloader.iter_mut().for_each(|offloader| offloader.snapshot_progressed(now));
+    }
+
+    /// Whether the newest snapshot or its fallback is one that the group's notes want replaced.
+    fn is_outdated(&self, shared: &Shared, index: u64) -> bool {
+        let (floor, previous) = (shared.notes.get().snapshot_floor, shared.snapshots.previous_index());
+        let oldest = self.archive.catalog().map_or(previous, |catalog| catalog.snapshots[0].end.index.min(previous));
+        oldest < floor && floor <= index + 1 && self.archive.idle()
+    }
+
+    /// Refuses a snapshot for which ZooKeeper's heap was not sized. One that is no larger than the last is allowed, so
+    /// that a state can shrink to a lowered limit.
+    fn check_size(&self, shared: &Shared, bytes: u64) -> Result<(), String> {
+        let limit = shared.info.limits().state_bytes;
+        if self.offloader.is_some()
+            || bytes <= limit.saturating_mul(2).max(OVERSIZE_MIN).max(self.archive.newest_bytes())
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "the state is too large for zookeeper: bytes={bytes} limit={limit}; delete data, raise the limit with \
+             `bequest group limits`, or add a snapshot store"
+        ))
     }
 
     pub(super) fn store_problem(&self) -> Option<&str> {
@@ -144,7 +197,7 @@ impl Snapshotter {
     /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
         let (group, is_full) = (shared.info.number(), self.schedule.wal_is_full(shared, &self.archive));
-        let is_requested = self.requests.floor().is_some_and(|floor| index >= floor);
+        let is_requested = self.requests.floor().is_some_and(|floor| index >= floor) || self.is_outdated(shared, index);
         let mut is_wanted = self.znode_repair.cause().is_some() || (is_requested && self.offloader.is_none());
         let mut floor = shared.snapshots.newest().index;
         if let Some(offloader) = &mut self.offloader {
@@ -157,6 +210,9 @@ impl Snapshotter {
         }
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
         let is_due = is_full || is_wanted || is_early || self.schedule.wal_has_grown(shared, &self.archive);
+        if is_early && early_snapshot::is_costly(shared, &self.archive) {
+            self.offloader.iter_mut().for_each(|offloader| offloader.require_snapshot());
+        }
         if is_due && self.may_start(cx) {
             if index > floor && (is_full || cx.calls.uploads.allow(group, cx.now)) {
                 self.start(shared, cx, index);
@@ -194,6 +250,11 @@ impl Snapshotter {
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) {
         let group = shared.info.number();
+        if let Err(cause) = self.check_size(shared, shared.apply.state_bytes()) {
+            self.is_incomplete = false;
+            self.schedule.started(cx.now);
+            return self.schedule.failed(cx.now, &cause);
+        }
         if let Some(offloader) = &mut self.offloader {
             if !offloader.begin(shared, cx, &self.archive, index) {
                 return;
@@ -262,10 +323,20 @@ impl Snapshotter {
         cx: &mut Context<'_>,
         event: MachineEvent,
     ) -> Result<(), Exit> {
+        match &event {
+            MachineEvent::SnapshotTaken { .. } => (self.is_incomplete, self.chunk_bytes) = (true, 0),
+            MachineEvent::SnapshotChunk { chunk, .. } => self.chunk_bytes += chunk.len() as u64,
+            MachineEvent::SnapshotEnd { .. } => self.is_incomplete = false,
+            _ => {}
+        }
+        let has_failed = matches!(event, MachineEvent::SnapshotFailed { .. });
+        self.is_incomplete |= has_failed;
         if let Some(offloader) = &mut self.offloader {
             offloader.machine_event(shared, cx, event);
             return Ok(());
         }
+        // A state machine need not report its size.
+        let fits = self.check_size(shared, self.chunk_bytes.saturating_sub(SESSION_BYTES));
         let (archive, current) = (&mut self.archive, shared.snapshots.upload_id());
         let output = match event {
             MachineEvent::SnapshotTaken { upload, applied } if upload == current && self.schedule.is_taking() => {
@@ -276,13 +347,22 @@ impl Snapshotter {
                 }
                 archive.abandon(format!("no snapshot can be made of index {applied}"))
             }
-            MachineEvent::SnapshotChunk { upload, chunk } if upload == current => archive.chunk(chunk),
+            MachineEvent::SnapshotChunk { upload, chunk } if upload == current => match fits {
+                Ok(()) => archive.chunk(chunk),
+                Err(_) if !self.schedule.is_taking() => return Ok(()),
+                Err(cause) => {
+                    self.schedule.pause(cx.now + OVERSIZE_PAUSE);
+                    archive.abandon(cause)
+                }
+            },
             MachineEvent::SnapshotEnd { upload } if upload == current => archive.end(),
             MachineEvent::SnapshotFailed { upload, message } if upload == current => archive.abandon(message),
             _ => return Ok(()),
         };
         self.schedule.progressed(cx.now);
-        self.handle(shared, cx, output)
+        self.handle(shared, cx, output)?;
+        self.is_incomplete |= has_failed;
+        Ok(())
     }
 
     fn handle(
@@ -313,7 +393,9 @@ impl Snapshotter {
                     self.offloader.iter_mut().for_each(|offloader| offloader.published(shared, cx.now));
                     self.znode_repair.published();
                     self.requests.published(shared, cx, self.state_index(shared));
-                    shared.store_transfers.clear();
+                    if !self.is_incomplete {
+                        shared.store_transfers.clear();
+                    }
                     shared.compact(cx);
                 }
                 ArchiveEvent::Failed(cause) => {
@@ -321,7 +403,10 @@ impl Snapshotter {
                     self.schedule.failed(cx.now, &cause);
                     match &mut self.offloader {
                         Some(offloader) => offloader.publication_failed(),
-                        None => cancel_upload(shared, cx),
+                        None => {
+                            self.is_incomplete = false;
+                            cancel_upload(shared, cx);
+                        }
                     }
                 }
                 ArchiveEvent::Fenced => return Err(Exit::Fenced),

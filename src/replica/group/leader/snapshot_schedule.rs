@@ -119,6 +119,12 @@ impl Schedule {
         self.segments_since_start += 1;
     }
 
+    /// The current snapshot is about to fail for a lasting cause, which is reported even if it was optional.
+    pub(super) fn pause(&mut self, until: Now) {
+        self.not_before = until;
+        self.early.make_required();
+    }
+
     pub(super) fn wal_overflowed(&mut self) {
         self.overflowed = true;
     }

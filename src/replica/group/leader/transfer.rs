@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bequest_recovery::planted;
+
 use super::exit::Exit;
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Now};
@@ -26,7 +28,8 @@ impl Transfer {
         Self { target, started_at: cx.now, asked_at: None }
     }
 
-    /// Asks the follower with the longest log, once it has been sent everything. Without a follower, the leader resigns.
+    /// Asks the ready follower with the longest log, or else any, once it has been sent everything. Without a follower,
+    /// the leader resigns.
     pub(super) fn advance(
         &mut self,
         shared: &Shared,
@@ -34,8 +37,13 @@ impl Transfer {
         ballot: &VersionedBallot,
     ) -> Result<(), Exit> {
         let engine = shared.log.engine();
-        let targets = shared.standbys(cx).filter(|peer| self.target.is_none_or(|target| target == *peer));
-        let (peer, sent) = engine.most_caught_up(targets).ok_or(Exit::Resign(Condition::HandedOver))?;
+        let is_target = |peer: &NodeId| self.target.is_none_or(|target| target == *peer);
+        let ready = engine.most_caught_up(shared.ready_standbys(cx).filter(is_target));
+        let any = || engine.most_caught_up(shared.standbys(cx).filter(is_target));
+        let (peer, sent) = ready
+            .filter(|_| !planted!(LaggingStandbyIsChosen))
+            .or_else(any)
+            .ok_or(Exit::Resign(Condition::HandedOver))?;
         // The request follows the entries on the same link, so it need not wait for their acknowledgement.
         if sent == engine.last() && self.asked_at.is_none() {
             self.asked_at = Some(cx.now);

@@ -23,16 +23,17 @@ impl VersionRaiser {
         }
     }
 
-    /// Adds a rise to the batch, once the running process of every member supports it.
+    /// Adds a rise to the batch, once the running process of every member supports it and no operator holds it back.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &Context<'_>) {
         let (current, own) = (self.logged.max(shared.apply.version()), *shared.apply.supported_versions().end());
-        if own <= current || shared.info.level() < Control::LEVEL {
+        let own = own.min(shared.notes.get().version_hold.unwrap_or(own));
+        if own <= current || shared.apply.is_replaying() || shared.info.level() < Control::LEVEL {
             return;
         }
         let unknown = if planted!(VersionIgnoresSilentPeers) { own } else { FIRST_VERSION };
         let peers = shared.info.peers(cx.config.node);
         let common =
-            peers.map(|peer| shared.reports.version_max(cx.facts, peer).unwrap_or(unknown)).fold(own, u32::min);
+            peers.map(|peer| shared.reports.version_allowed(cx.facts, peer).unwrap_or(unknown)).fold(own, u32::min);
         if common > current {
             self.logged = common;
             shared.batch.push(cx.facts.sizes, Caller::Nobody, Control::RaiseVersion(common).encode());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bequest_recovery::entry::Position;
 
+use crate::replica::context::Context;
 use crate::state_machine::version::FIRST_VERSION;
 
 #[derive(Debug)]
@@ -21,6 +22,13 @@ pub(crate) struct ApplyProgress {
     version: u32,
     /// The index of the last restored snapshot, or 0.
     last_restored: u64,
+    /// The state was not empty at the join.
+    was_recovered: bool,
+    /// The end of the log that the last catch-up has read.
+    replay_end: u64,
+    /// The time that a replay since the last snapshot would take, beyond that of ordinary entries.
+    work: Duration,
+    state_bytes: u64,
 }
 
 impl ApplyProgress {
@@ -36,6 +44,10 @@ impl ApplyProgress {
             supported_versions: FIRST_VERSION..=FIRST_VERSION,
             version: FIRST_VERSION,
             last_restored: 0,
+            was_recovered: recovered > 0,
+            replay_end: 0,
+            work: Duration::ZERO,
+            state_bytes: 0,
         }
     }
 
@@ -90,7 +102,41 @@ impl ApplyProgress {
         self.version = version;
     }
 
-    pub(super) fn last_restored(&self) -> u64 {
+    pub(super) fn machine_would_lead(&self) -> bool {
+        self.ready_to_lead
+    }
+
+    pub(crate) fn set_replay_end(&mut self, cx: &Context<'_>, index: u64) {
+        self.replay_end = if cx.facts.sends_reports { index } else { 0 };
+    }
+
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.applied < self.replay_end
+    }
+
+    pub(crate) fn worked(&mut self, time: Duration, state_bytes: Option<u64>) {
+        (self.work, self.state_bytes) = (self.work.saturating_add(time), state_bytes.unwrap_or(0));
+    }
+
+    pub(crate) fn work(&self) -> Duration {
+        self.work
+    }
+
+    /// A snapshot covers the work so far.
+    pub(crate) fn clear_work(&mut self) {
+        self.work = Duration::ZERO;
+    }
+
+    /// The size that the state machine reports, or 0.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.state_bytes
+    }
+
+    pub(crate) fn was_recovered(&self) -> bool {
+        self.was_recovered
+    }
+
+    pub(crate) fn last_restored(&self) -> u64 {
         self.last_restored
     }
 

@@ -4,8 +4,6 @@ use std::collections::VecDeque;
 
 use bequest_recovery::planted;
 
-use crate::replica::event::NodeId;
-use crate::replica::status::Divergence;
 use crate::state_machine::digest::EntryDigest;
 
 /// The digests of consecutive entries.
@@ -44,11 +42,10 @@ impl Window {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Mismatch {
-    index: u64,
-    own: EntryDigest,
-    of_state: bool,
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Mismatch {
+    pub(super) index: u64,
+    pub(super) of_state: bool,
 }
 
 /// The progress of the comparison with one peer.
@@ -59,8 +56,6 @@ pub(super) struct Comparison {
     /// The peer's digests of entries that this replica has not applied yet.
     ahead: Window,
     mismatch: Option<Mismatch>,
-    /// Entries up to here do not matter, because one of the two has since taken another replica's state.
-    settled: u64,
 }
 
 impl Comparison {
@@ -82,11 +77,6 @@ impl Comparison {
         if first.checked_add(digests.len() as u64).is_none() {
             return;
         }
-        // The peer has replayed the entry, perhaps with a corrected state machine.
-        self.mismatch.take_if(|mismatch| {
-            let theirs = mismatch.index.checked_sub(first).and_then(|at| digests.get(usize::try_from(at).ok()?));
-            theirs == Some(&mismatch.own.0)
-        });
         // A replica that lags far behind keeps the oldest digests, because it would never reach the newest.
         let is_full = self.ahead.digests.len() >= limit;
         if first < self.ahead.end() || self.ahead.digests.is_empty() || (first == self.ahead.end() && !is_full) {
@@ -100,29 +90,25 @@ impl Comparison {
 
     /// Compares the entries that both replicas have applied by now.
     pub(super) fn compare(&mut self, own: &Window) {
-        let from = own.first.max(self.ahead.first).max(self.settled.saturating_add(1));
+        let from = own.first.max(self.ahead.first);
         let ((_, ours), (_, theirs)) = (own.since(from), self.ahead.since(from));
         let found = ours.zip(theirs).zip(from..=u64::MAX).find_map(|((own, theirs), index)| {
             let (own, theirs) = (EntryDigest(own), EntryDigest(theirs));
             let of_state = !own.answer_differs(theirs);
-            (!of_state || own.state_differs(theirs)).then_some(Mismatch { index, own, of_state })
+            (!of_state || own.state_differs(theirs)).then_some(Mismatch { index, of_state })
         });
-        self.mismatch = self.mismatch.into_iter().chain(found).min_by_key(|mismatch| mismatch.index);
+        self.add(found);
         self.ahead.drop_before(own.end());
     }
 
-    pub(super) fn settle(&mut self, index: u64) {
-        self.settled = self.settled.max(index);
-        self.mismatch.take_if(|mismatch| mismatch.index <= self.settled);
+    /// Takes a mismatch, whichever of the two has found it.
+    pub(super) fn add(&mut self, found: Option<Mismatch>) {
+        self.mismatch = self.mismatch.into_iter().chain(found).min_by_key(|mismatch| mismatch.index);
     }
 
-    pub(super) fn is_settled(&self, index: u64) -> bool {
-        index <= self.settled
-    }
-
-    /// The first mismatch that this replica has found.
-    pub(super) fn divergence(&self, peer: NodeId) -> Option<Divergence> {
-        self.mismatch.map(|Mismatch { index, of_state, .. }| Divergence { index, peer, of_state })
+    /// The first mismatch since the last call.
+    pub(super) fn take_mismatch(&mut self) -> Option<Mismatch> {
+        self.mismatch.take()
     }
 }
 
@@ -155,7 +141,7 @@ mod tests {
                     comparison.receive(&own, range.start, &digests(range, wrong_from), 1000);
                 }
             }
-            let found = comparison.divergence(NodeId(2)).map(|divergence| divergence.index);
+            let found = comparison.take_mismatch().map(|mismatch| mismatch.index);
             assert_eq!(found, (wrong_from < 300).then_some(wrong_from), "seed {seed}");
         }
     }
@@ -171,7 +157,7 @@ mod tests {
                 comparison.compare(&own);
             }
         }
-        assert!(comparison.divergence(NodeId(2)).is_some_and(|divergence| divergence.index >= 700));
+        assert!(comparison.take_mismatch().is_some_and(|mismatch| mismatch.index >= 700));
     }
 
     #[test]
@@ -181,8 +167,7 @@ mod tests {
         for first in [0, u64::MAX - 3, u64::MAX - 2, u64::MAX, 1 << 63] {
             comparison.receive(&own, first, &[1, 2, 3], 50);
         }
-        comparison.settle(u64::MAX);
         comparison.compare(&own);
-        assert_eq!(comparison.divergence(NodeId(2)), None);
+        assert_eq!(comparison.take_mismatch(), None);
     }
 }

@@ -8,7 +8,9 @@ use bytes::Bytes;
 
 use crate::error::{GroupError, RECREATED};
 use crate::replica::context::anchor::Guard;
-use crate::replica::context::{BallotCall, Context, GroupCall, Owner, Purpose, RoleCall, StoreOwner, StorePurpose};
+use crate::replica::context::{
+    BallotCall, Context, GroupCall, NotesCall, Owner, Purpose, RoleCall, StoreOwner, StorePurpose,
+};
 use crate::replica::event::{default_limits, GroupNumber, LocalGroup, NodeId};
 use crate::replica::message::{Body, Forward, ForwardBody, GroupVersion};
 use crate::replica::raft::engine::NODES_MAX;
@@ -176,6 +178,10 @@ impl GroupInfo {
 
     pub(super) fn call_ballot(&self, cx: &mut Context<'_>, call: BallotCall, request: Request) {
         self.send(cx, Urgency::Normal, Purpose::Ballot(call), request);
+    }
+
+    pub(super) fn call_notes(&self, cx: &mut Context<'_>, call: NotesCall, request: Request) {
+        self.send(cx, Urgency::Normal, Purpose::Notes(call), request);
     }
 
     /// I2: every transaction checks the group's anchor, so it cannot reach another group at the same path.

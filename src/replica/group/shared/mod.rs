@@ -12,7 +12,9 @@ mod disk_compaction;
 mod forward;
 mod hints;
 mod info;
+mod lag;
 mod local_log;
+mod notes;
 mod peer_reports;
 mod placement;
 mod rebuild;
@@ -29,9 +31,10 @@ mod watchdog;
 use bequest_recovery::{planted, store};
 
 use crate::error::{GroupError, ProposeError};
-use crate::replica::context::{Context, StorePurpose};
+use crate::replica::context::{Context, Facts, StorePurpose};
 use crate::replica::event::{GroupNumber, LocalGroup, NodeId};
-use crate::replica::status::Role;
+use crate::replica::message::{ReplicaReport, Standing};
+use crate::replica::status::{Divergence, Role, Unready};
 use append_failures::AppendFailures;
 use apply::ApplyProgress;
 use backlog::Backlog;
@@ -48,9 +51,13 @@ use forward::Forwarder;
 pub(super) use forward::Tag;
 use hints::RecoveryHints;
 use info::GroupInfo;
+use lag::Lag;
 use local_log::LocalLog;
 pub(super) use local_log::{wal_rolled_back, Leading, LogParts, BACKLOG_BYTES_MAX};
-use peer_reports::PeerReports;
+pub(super) use notes::Change;
+use notes::NotesView;
+pub(super) use peer_reports::CAUSE_CHARS_MAX;
+use peer_reports::{OwnCondition, PeerReports};
 use placement::PlacementHistory;
 use rebuild::Rebuild;
 pub(super) use repair_wait::RepairWait;
@@ -87,6 +94,10 @@ pub(crate) struct Shared {
     pub(super) rebuild: Rebuild,
     /// The replica accepts no more writes, and stops as soon as it can.
     pub(super) is_leaving: bool,
+    /// The cause of its stop has been noted.
+    pub(super) has_failed: bool,
+    pub(super) notes: NotesView,
+    pub(super) lag: Lag,
     pub(super) store_probe: StoreProbe,
     pub(super) store_transfers: StoreTransfers,
     pub(super) placement: PlacementHistory,
@@ -116,6 +127,9 @@ impl Shared {
             repair_wait: None,
             rebuild: Rebuild::default(),
             is_leaving: false,
+            has_failed: false,
+            notes: NotesView::default(),
+            lag: Lag::default(),
             store_probe: StoreProbe::default(),
             store_transfers: StoreTransfers::default(),
             placement: PlacementHistory::default(),
@@ -331,7 +345,8 @@ impl Shared {
 
     /// Whether this replica could take over at once and serve.
     pub(super) fn is_fit_to_lead(&self, cx: &Context<'_>) -> bool {
-        self.may_lead(cx) && self.is_caught_up() && self.watchdog.stall(cx).is_none()
+        let keeps_up = self.is_caught_up() && self.lag.takeover_time().is_zero();
+        self.may_lead(cx) && keeps_up && self.rebuild.corruption().is_none() && self.watchdog.stall(cx).is_none()
     }
 
     /// Whether this replica may ask a healthy leader for the leadership.
@@ -358,6 +373,90 @@ impl Shared {
         self.info.linked_peers(cx).filter(|peer| self.reports.stopped(cx.facts, *peer).is_none())
     }
 
+    /// The standbys that could serve at once.
+    pub(super) fn ready_standbys<'a>(&'a self, cx: &'a Context<'_>) -> impl Iterator<Item = NodeId> + 'a {
+        let keeps_up = |peer| self.reports.takeover_time(cx.facts, peer).is_none_or(|time| time.is_zero());
+        self.standbys(cx).filter(move |peer| self.reports.unready(cx.facts, *peer).is_none() && keeps_up(*peer))
+    }
+
+    /// Why this replica could not take over now.
+    pub(super) fn unready(&self, facts: &Facts, role: Role) -> Option<Unready> {
+        let causes = [
+            (self.rebuild.corruption().is_some(), Unready::Corrupt),
+            (
+                role == Role::Birth || self.has_failed || !self.log.is_running() || self.is_replaying(facts),
+                Unready::Recovering,
+            ),
+            (self.lag.is_excessive(), Unready::Lagging),
+            (!facts.connected, Unready::Disconnected),
+            (!self.apply.machine_would_lead(), Unready::Declining),
+        ];
+        causes.into_iter().find(|(holds, _)| *holds && facts.sends_reports).map(|(_, cause)| cause)
+    }
+
+    /// A follower that is cut off from its leader cannot apply the end of what it has read, so that does not count.
+    fn is_replaying(&self, facts: &Facts) -> bool {
+        let has_leader = || self.ballot.holder().is_some_and(|holder| facts.is_linked(NodeId(holder.node)));
+        self.apply.is_replaying() && (self.apply.applied() < self.commit() || has_leader())
+    }
+
+    fn commit(&self) -> u64 {
+        self.log.running().map_or(0, |engine| engine.commit())
+    }
+
+    pub(super) fn divergence(&self, cx: &Context<'_>) -> Option<Divergence> {
+        self.notes.divergence(cx.config.node, &self.info)
+    }
+
+    pub(super) fn note(&mut self, cx: &mut Context<'_>, change: Change) {
+        self.notes.change(cx, &self.info, change);
+    }
+
+    /// The state machine has installed the snapshot of this index. Only an operator's rebuild resolves a divergence.
+    pub(super) fn restored(&mut self, cx: &mut Context<'_>, index: u64) {
+        self.apply.restored(index);
+        match self.rebuild.restored(cx, index).or(planted!(AnyRestoreEndsDivergence).then_some(true)) {
+            Some(true) => self.note(cx, Change::Rebuilt { source: NodeId(self.ballot.current().node), index }),
+            // The fallback snapshot may be what this replica failed on.
+            Some(false) => self.note(cx, Change::ReplaceSnapshotsBelow(index)),
+            None => {}
+        }
+    }
+
+    /// Tells the peers and the notes what this step has changed.
+    fn share_condition(&mut self, cx: &mut Context<'_>, role: &RoleStatus<'_>) {
+        let (applied, commit) = (self.apply.applied(), self.commit());
+        let applies = matches!(role.kind, Role::Follower | Role::Successor | Role::Leader);
+        self.lag.update(cx.now, applied, if applies { commit.max(self.reports.commit(cx.facts)) } else { 0 });
+        let unready = self.unready(cx.facts, role.kind);
+        let works = matches!(unready, None | Some(Unready::Declining)) && !self.apply.is_replaying();
+        if works && self.notes.get().failures.contains_key(&cx.config.node.0) && role.kind != Role::Successor {
+            self.note(cx, Change::Recovered);
+        }
+        while let Some(found) = self.reports_mut().take_divergence() {
+            self.note(cx, Change::Diverged(found));
+        }
+        if role.error.is_none() || !self.notes.are_stored() {
+            self.notes.advance(cx, &self.info);
+        }
+        let standing = Standing {
+            unready: unready.map(Into::into),
+            takeover_ms: self.lag.takeover_time().as_millis() as u64,
+            version_max: *self.apply.supported_versions().end(),
+            notes_version: self.notes.version(),
+            wants_progress: role.kind == Role::Leader && cx.facts.takeover_bound.is_some(),
+        };
+        self.reports.send(cx, &self.info, &self.notes, OwnCondition { standing, error: role.error, commit, applied });
+    }
+
+    /// Takes a peer's report.
+    pub(super) fn peer_report(&mut self, peer: NodeId, report: ReplicaReport) {
+        if report.standing.and_then(|standing| standing.notes_version) > self.notes.version() {
+            self.notes.refresh();
+        }
+        self.reports_mut().received(peer, report);
+    }
+
     /// The peers' reports, up to date with the last restore.
     pub(super) fn reports_mut(&mut self) -> &mut PeerReports {
         self.reports.set_restored(self.apply.last_restored());
@@ -372,15 +471,22 @@ impl Shared {
     }
 
     pub(super) fn publish_status(&mut self, cx: &mut Context<'_>, role: RoleStatus<'_>) {
-        self.reports.set_restored(self.apply.last_restored());
-        self.reports.send(cx, &self.info, *self.apply.supported_versions().end(), role.error);
+        if cx.facts.sends_reports {
+            self.share_condition(cx, &role);
+        }
         let follows_live_leader =
             || role.kind == Role::Follower && self.ballot.holder().is_some() && self.detector.holder_serves(cx);
         let observed = Observed {
-            role: RoleStatus { store_problem: role.store_problem.or(self.store_probe.problem()), ..role },
+            role: RoleStatus {
+                store_problem: role.store_problem.or(self.store_probe.problem()),
+                snapshot_problem: self.rebuild.corruption().or(role.snapshot_problem),
+                ..role
+            },
             info: &self.info,
             ballot: &self.ballot,
             reports: &self.reports,
+            divergence: self.divergence(cx),
+            unready: self.unready(cx.facts, role.kind),
             engine: self.log.running(),
             is_served: role.kind == Role::Leader || follows_live_leader(),
             stall: self.watchdog.stall(cx),

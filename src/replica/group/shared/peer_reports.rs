@@ -1,20 +1,22 @@
-//! What replicas tell each other about their state machines: whether they run, their versions and their digests.
+//! What replicas tell each other about their state machines: whether they run and keep up, their versions and their digests.
 //!
 //! A report holds the sender's whole condition, and is repeated, so a lost one does no harm. No report decides what is
 //! committed.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bequest_recovery::planted;
 
-use super::comparison::{Comparison, Window};
+use super::comparison::{Comparison, Mismatch, Window};
 use super::info::GroupInfo;
+use super::notes::NotesView;
 use crate::error::GroupError;
 use crate::replica::context::{Context, Facts};
 use crate::replica::event::{NodeId, Now};
-use crate::replica::message::{Body, EntryDigests, ReplicaReport, REPORTS};
-use crate::replica::status::Divergence;
-use crate::state_machine::digest::Digests;
+use crate::replica::message::{Body, EntryDigests, ReplicaReport, Standing, REPORTS};
+use crate::replica::status::{Divergence, Unready};
+use crate::state_machine::digest::{Digests, EntryDigest};
 
 /// The digests that a node retains over all groups, and the bounds for one group.
 const NODE_DIGESTS: usize = 1 << 20;
@@ -22,7 +24,7 @@ const GROUP_DIGESTS: (usize, usize) = (256, 1 << 18);
 const MESSAGE_DIGESTS: usize = 1 << 14;
 /// How many of its own snapshots a replica names. ZooKeeper keeps two, and uploads can fail.
 const SNAPSHOTS_NAMED: usize = 4;
-const CAUSE_CHARS_MAX: usize = 500;
+pub(crate) const CAUSE_CHARS_MAX: usize = 500;
 /// The polls of the ballot after which a linked peer without a report counts as not having joined.
 const POLLS_MISSED: u32 = 3;
 
@@ -42,6 +44,29 @@ struct Peer {
     comparison: Comparison,
 }
 
+impl Peer {
+    fn standing(&self) -> Option<Standing> {
+        self.report.as_ref()?.standing
+    }
+
+    /// Drops what cannot be compared with an older release.
+    fn comparable(&self, mut digests: Vec<u64>) -> Vec<u64> {
+        if self.standing().is_none() {
+            digests.iter_mut().for_each(|digest| *digest = EntryDigest(*digest).without_answer().0);
+        }
+        digests
+    }
+}
+
+/// This replica's side of a report.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnCondition<'a> {
+    pub(super) standing: Standing,
+    pub(super) error: Option<&'a GroupError>,
+    pub(super) commit: u64,
+    pub(super) applied: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports {
     peers: BTreeMap<NodeId, Peer>,
@@ -52,6 +77,7 @@ pub(crate) struct PeerReports {
     taken: VecDeque<u64>,
     /// A report may have changed, or there are digests to send.
     has_news: bool,
+    standing: Standing,
     repeat_at: Now,
 }
 
@@ -71,13 +97,15 @@ impl PeerReports {
         if report.wants_report || peer.report.is_none() {
             peer.comparison.resend();
         }
+        peer.comparison.add(report.diverged_at.map(|index| Mismatch { index, of_state: report.diverged_in_state }));
         peer.report = Some(report);
-        self.settle();
+        self.has_news = true;
     }
 
     pub(crate) fn received_digests(&mut self, cx: &Context<'_>, from: NodeId, message: &EntryDigests) {
-        let comparison = &mut self.peers.entry(from).or_default().comparison;
-        comparison.receive(&self.digests, message.first, &message.digests, digests_max(cx));
+        let peer = self.peers.entry(from).or_default();
+        let digests = peer.comparable(message.digests.clone());
+        peer.comparison.receive(&self.digests, message.first, &digests, digests_max(cx));
         self.has_news = true;
     }
 
@@ -95,33 +123,31 @@ impl PeerReports {
     pub(crate) fn snapshot_taken(&mut self, index: u64) {
         self.taken.truncate(SNAPSHOTS_NAMED - 1);
         self.taken.push_front(index);
-        self.settle();
+        self.has_news = true;
+    }
+
+    /// The newest snapshot that this process has taken of the current state.
+    pub(crate) fn last_taken(&self) -> Option<u64> {
+        self.taken.front().copied()
+    }
+
+    pub(crate) fn progressed(&mut self) {
+        self.has_news = true;
     }
 
     /// Records which snapshot the state derives from.
     pub(super) fn set_restored(&mut self, index: u64) {
         if std::mem::replace(&mut self.restored, index) != index {
             (self.digests, self.taken) = Default::default();
-            self.settle();
+            self.has_news = true;
         }
     }
 
-    /// Ends the divergences that a restore has repaired. Restoring one's own snapshot repairs nothing.
-    fn settle(&mut self) {
-        let own = ReplicaReport { restored: self.restored, taken: self.taken.clone().into(), ..Default::default() };
-        let reports = || self.peers.iter().filter_map(|(node, peer)| Some((Some(*node), peer.report.as_ref()?)));
-        let all = || reports().chain([(None, &own)]);
-        let adopted = |node, report: &ReplicaReport| {
-            let has_state =
-                |other: &ReplicaReport| other.restored == report.restored || other.taken.contains(&report.restored);
-            let is_foreign = all().any(|(other, theirs)| other != node && has_state(theirs));
-            Some(report.restored).filter(|_| is_foreign || planted!(OwnSnapshotEndsDivergence))
-        };
-        let adopted: BTreeMap<_, _> = all().filter_map(|(node, report)| Some((node, adopted(node, report)?))).collect();
-        for (node, peer) in &mut self.peers {
-            peer.comparison.settle(adopted.get(&None).max(adopted.get(&Some(*node))).copied().unwrap_or(0));
-        }
-        self.has_news = true;
+    /// Returns a difference that has been found since the last call.
+    pub(super) fn take_divergence(&mut self) -> Option<Divergence> {
+        self.peers.iter_mut().find_map(|(&peer, Peer { comparison, .. })| {
+            comparison.take_mismatch().map(|Mismatch { index, of_state }| Divergence { index, peer, of_state })
+        })
     }
 
     /// Sends the reports that have changed or are due, and then the digests that the peers lack.
@@ -129,9 +155,10 @@ impl PeerReports {
         &mut self,
         cx: &mut Context<'_>,
         info: &GroupInfo,
-        version_max: u32,
-        error: Option<&GroupError>,
+        notes: &NotesView,
+        OwnCondition { standing, error, commit, applied }: OwnCondition<'_>,
     ) {
+        self.has_news |= std::mem::replace(&mut self.standing, standing) != standing;
         let is_due = std::mem::take(&mut self.has_news) || cx.now >= self.repeat_at || error.is_some();
         if !is_due || !cx.facts.sends_reports || !info.is_identified() {
             return;
@@ -145,24 +172,30 @@ impl PeerReports {
             let features = cx.facts.peers.get(&node).and_then(|peer| peer.features).unwrap_or(0);
             let waited = cx.now.since(*peer.asked_at.get_or_insert(cx.now));
             peer.is_overdue = features & REPORTS != 0 && waited >= poll * POLLS_MISSED;
-            let divergence = peer.comparison.divergence(node);
+            let divergence = notes.divergences(cx.config.node).find(|found| found.peer == node);
+            let wants_progress = peer.standing().is_some_and(|theirs| theirs.wants_progress);
             let report = ReplicaReport {
                 group: info.uuid().to_bytes(),
                 wants_report: peer.report.is_none(),
                 stopped: error.map(|error| error.to_string().chars().take(CAUSE_CHARS_MAX).collect()),
-                version_max,
+                // The leader may have read the notes earlier than this node, or run a release that ignores them.
+                version_max: standing.version_max.min(notes.get().version_hold.unwrap_or(u32::MAX)),
                 diverged_at: divergence.map(|divergence| divergence.index),
                 diverged_in_state: divergence.is_some_and(|divergence| divergence.of_state),
                 restored: self.restored,
                 taken: self.taken.clone().into(),
+                standing: Some(standing),
+                commit: 0,
+                applied: if wants_progress { applied } else { 0 },
             };
             let is_repeated = |at: Now| cx.now >= at + interval && !planted!(ReportsSentOnce);
             if peer.sent.as_ref().is_none_or(|(sent, at)| *sent != report || is_repeated(*at)) {
                 peer.sent = Some((report.clone(), cx.now));
-                cx.send(node, Body::Report(report));
+                cx.send(node, Body::Report(ReplicaReport { commit, applied, ..report }));
             }
             while peer.report.as_ref().is_some_and(|report| report.stopped.is_none()) {
                 let Some((first, digests)) = peer.comparison.take_unsent(&self.digests, MESSAGE_DIGESTS) else { break };
+                let digests = peer.comparable(digests);
                 cx.send(node, Body::Digests(EntryDigests { group: info.uuid().to_bytes(), first, digests }));
             }
         }
@@ -174,23 +207,49 @@ impl PeerReports {
         peer.report.as_ref().map_or(peer.is_overdue.then_some(NOT_JOINED), |report| report.stopped.as_deref())
     }
 
-    /// The highest version that a peer's running process supports.
-    pub(crate) fn version_max(&self, facts: &Facts, node: NodeId) -> Option<u32> {
+    fn report(&self, facts: &Facts, node: NodeId) -> Option<&ReplicaReport> {
         let is_current = facts.is_linked(node) || planted!(VersionOfAnAbsentPeer);
-        Some(self.peers.get(&node).filter(|_| is_current)?.report.as_ref()?.version_max)
+        self.peers.get(&node).filter(|_| is_current)?.report.as_ref()
     }
 
-    /// The earliest divergence from a member, whichever of the two has found it.
-    pub(crate) fn divergence(&self, info: &GroupInfo) -> Option<Divergence> {
-        let members = self.peers.iter().filter(|(node, _)| info.voters().contains(node));
-        let divergences = members.flat_map(|(&node, Peer { report, comparison, .. })| {
-            let reported = report.as_ref().and_then(|report| {
-                let index = report.diverged_at.filter(|index| !comparison.is_settled(*index))?;
-                Some(Divergence { index, peer: node, of_state: report.diverged_in_state })
-            });
-            comparison.divergence(node).into_iter().chain(reported)
-        });
-        divergences.min_by_key(|divergence| divergence.index)
+    /// Why a linked peer that has not stopped could not take over. An older release always seems able to.
+    pub(crate) fn unready(&self, facts: &Facts, node: NodeId) -> Option<Unready> {
+        if !facts.sends_reports || !facts.is_linked(node) || self.stopped(facts, node).is_some() {
+            return None;
+        }
+        let Some(report) = self.report(facts, node) else {
+            let will_report = facts.peers[&node].features.is_none_or(|features| features & REPORTS != 0);
+            return will_report.then_some(Unready::Recovering);
+        };
+        report.standing?.unready.map(|cause| cause.try_into().unwrap_or(Unready::Recovering))
+    }
+
+    pub(crate) fn takeover_time(&self, facts: &Facts, node: NodeId) -> Option<Duration> {
+        Some(Duration::from_millis(self.report(facts, node)?.standing?.takeover_ms))
+    }
+
+    /// The applied index of a peer that nothing but its lag keeps from taking over.
+    pub(crate) fn applied_by(&self, node: NodeId) -> Option<u64> {
+        let report = self.peers.get(&node)?.report.as_ref()?;
+        report.standing?.unready.is_none_or(|cause| cause == Unready::Lagging as i32).then_some(report.applied)
+    }
+
+    /// The highest commit index of a linked peer.
+    pub(super) fn commit(&self, facts: &Facts) -> u64 {
+        self.peers.keys().filter_map(|node| Some(self.report(facts, *node)?.commit)).max().unwrap_or(0)
+    }
+
+    /// The highest version that a peer's running process supports.
+    pub(crate) fn version_max(&self, facts: &Facts, node: NodeId) -> Option<u32> {
+        let report = self.report(facts, node)?;
+        Some(report.standing.map_or(report.version_max, |standing| standing.version_max))
+    }
+
+    /// The highest version to which a peer lets the group rise. It must first show that its release works.
+    pub(crate) fn version_allowed(&self, facts: &Facts, node: NodeId) -> Option<u32> {
+        let report = self.report(facts, node)?;
+        let works = report.stopped.is_none() && matches!(self.unready(facts, node), None | Some(Unready::Declining));
+        Some(if works || planted!(VersionIgnoresStops) { report.version_max } else { 0 })
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct PlacementHistory {
 
 impl PlacementHistory {
     /// Records that this node's leadership has ended while its disk or state machine hung.
-    pub(super) fn stalled(&mut self, now: Now) {
+    pub(crate) fn stalled(&mut self, now: Now) {
         self.stalled_at = Some(now);
     }
 

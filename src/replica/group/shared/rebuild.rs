@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use super::repair_wait::RepairWait;
 use crate::error::RebuildError;
 use crate::replica::context::Context;
 use crate::replica::event::{Now, Token};
@@ -19,46 +20,82 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 struct Attempt {
-    token: Token,
+    /// The call of an operator. An automatic rebuild has none.
+    token: Option<Token>,
     /// The index of the fresh snapshot, once it is published.
     snapshot: Option<u64>,
     gives_up_at: Now,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Rebuild(Option<Attempt>);
+pub(crate) struct Rebuild {
+    attempt: Option<Attempt>,
+    /// The term in which the last automatic rebuild began.
+    automatic_term: u64,
+    /// Why the state must be replaced, and when to try again.
+    corruption: Option<(String, RepairWait)>,
+}
 
 impl Rebuild {
-    pub(crate) fn begin(&mut self, cx: &Context<'_>, token: Token) {
-        self.0 = Some(Attempt { token, snapshot: None, gives_up_at: cx.now + PATIENCE });
+    pub(crate) fn begin(&mut self, cx: &Context<'_>, token: Option<Token>) {
+        self.attempt = Some(Attempt { token, snapshot: None, gives_up_at: cx.now + PATIENCE });
+    }
+
+    pub(crate) fn begin_automatic(&mut self, cx: &Context<'_>, term: u64) {
+        self.automatic_term = term;
+        self.begin(cx, None);
+    }
+
+    pub(crate) fn automatic_term(&self) -> u64 {
+        self.automatic_term
+    }
+
+    pub(crate) fn state_is_corrupt(&mut self, cx: &Context<'_>, cause: String) {
+        self.corruption.get_or_insert((cause, RepairWait::due(cx.now)));
+    }
+
+    /// The state has passed its check after all.
+    pub(crate) fn state_is_sound(&mut self) {
+        self.corruption = None;
+    }
+
+    pub(crate) fn corruption(&self) -> Option<&str> {
+        self.corruption.as_ref().map(|(cause, _)| cause.as_str())
+    }
+
+    /// Returns whether to try to replace a corrupt state now.
+    pub(crate) fn take_retry(&mut self, now: Now) -> bool {
+        self.corruption.as_mut().is_some_and(|(_, wait)| wait.take_retry(now))
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.0.is_some()
+        self.attempt.is_some()
     }
 
     pub(crate) fn progressed(&mut self, cx: &Context<'_>) {
-        self.0.iter_mut().for_each(|attempt| attempt.gives_up_at = cx.now + PATIENCE);
+        self.attempt.iter_mut().for_each(|attempt| attempt.gives_up_at = cx.now + PATIENCE);
     }
 
     pub(crate) fn is_overdue(&self, cx: &Context<'_>) -> bool {
-        self.0.as_ref().is_some_and(|attempt| cx.now >= attempt.gives_up_at)
+        self.attempt.as_ref().is_some_and(|attempt| cx.now >= attempt.gives_up_at)
     }
 
     pub(crate) fn published(&mut self, index: u64) {
-        self.0.iter_mut().for_each(|attempt| attempt.snapshot = Some(index));
+        self.attempt.iter_mut().for_each(|attempt| attempt.snapshot = Some(index));
     }
 
     /// The lowest index of a snapshot that completes the rebuild, once one is published.
     pub(crate) fn floor(&self) -> Option<u64> {
-        self.0.as_ref()?.snapshot
+        self.attempt.as_ref()?.snapshot
     }
 
-    /// The state machine has installed the snapshot of this index.
-    pub(crate) fn restored(&mut self, cx: &mut Context<'_>, index: u64) {
-        if self.floor().is_some() {
-            self.end(cx, Ok(index));
-        }
+    /// The state machine has installed the snapshot of this index. If that ends a rebuild, returns whether an operator
+    /// had asked for it.
+    pub(super) fn restored(&mut self, cx: &mut Context<'_>, index: u64) -> Option<bool> {
+        self.corruption = None;
+        let is_requested = self.floor().and(self.attempt.as_ref())?.token.is_some();
+        self.end(cx, Ok(index));
+        Some(is_requested)
     }
 
     pub(crate) fn interrupt(&mut self, cx: &mut Context<'_>, cause: &str) {
@@ -68,8 +105,8 @@ impl Rebuild {
     }
 
     pub(crate) fn end(&mut self, cx: &mut Context<'_>, result: Result<u64, RebuildError>) {
-        if let Some(attempt) = self.0.take() {
-            cx.rebuild_ended(attempt.token, result);
+        if let Some(token) = self.attempt.take().and_then(|attempt| attempt.token) {
+            cx.rebuild_ended(token, result);
         }
     }
 }

@@ -23,6 +23,11 @@ impl RepairWait {
         Self { retry_at: now + RETRY_DELAY, delay: RETRY_DELAY, pointer_version: None }
     }
 
+    /// The first attempt does not wait.
+    pub(super) fn due(now: Now) -> Self {
+        Self { retry_at: now, ..Self::new(now) }
+    }
+
     pub(crate) fn retry_at(&self) -> Now {
         self.retry_at
     }

@@ -11,7 +11,9 @@ use crate::error::{GroupError, Leader, ProposeError};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, NodeId, Now};
 use crate::replica::raft::engine::Engine;
-use crate::replica::status::{FailoverCause, GroupStatus, Mode, ReasonCode, Role, SuccessionReport};
+use crate::replica::status::{
+    Divergence, FailoverCause, GroupStatus, Mode, ReasonCode, Role, SuccessionReport, Unready,
+};
 
 /// The shortest interval between two statuses that differ only in counters.
 const COUNTER_INTERVAL: Duration = Duration::from_millis(50);
@@ -41,6 +43,8 @@ pub(super) struct Observed<'a> {
     pub(super) info: &'a GroupInfo,
     pub(super) ballot: &'a BallotView,
     pub(super) reports: &'a PeerReports,
+    pub(super) divergence: Option<Divergence>,
+    pub(super) unready: Option<Unready>,
     pub(super) engine: Option<&'a Engine>,
     pub(super) is_served: bool,
     pub(super) stall: Option<Stall>,
@@ -183,6 +187,9 @@ impl StatusReporter {
             };
             return Health { mode, code, reason: self.condition.to_string().into() };
         }
+        if observed.unready == Some(Unready::Recovering) && observed.stall.is_none() {
+            return Health { mode, code: ReasonCode::Starting, reason: "replaying the log".into() };
+        }
         health_while_served(cx, observed)
     }
 }
@@ -197,11 +204,18 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         let reason = format!("no link to node {}", unlinked.join(", "));
         Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
     };
-    if let Some(reason) = stopped_peers(cx, observed, unlinked.len()) {
-        let reason = if unlinked.is_empty() { reason } else { format!("{reason}; {}", health.reason) };
-        health = Health { mode: Mode::Solo, code: ReasonCode::PeerStopped, reason: reason.into() };
+    let lagging = observed.unready.filter(|cause| *cause == Unready::Lagging);
+    let unable = [
+        (ReasonCode::PeerNotReady, unready_peers(cx, observed)),
+        (ReasonCode::Lagging, lagging.map(|cause| format!("this node {cause}"))),
+        (ReasonCode::PeerStopped, stopped_peers(cx, observed, unlinked.len())),
+    ];
+    for (code, reason) in unable {
+        let Some(reason) = reason else { continue };
+        let reason = if health.code == ReasonCode::Ok { reason } else { format!("{reason}; {}", health.reason) };
+        health = Health { mode: Mode::Solo, code, reason: reason.into() };
     }
-    if let Some(divergence) = observed.reports.divergence(observed.info) {
+    if let Some(divergence) = observed.divergence {
         health.code = ReasonCode::Diverged;
         health.reason = format!("{}; {divergence}", health.reason).into();
     }
@@ -231,6 +245,17 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
             format!("{}; at the cap of {rate} {unit} per second to zookeeper: {remedy}", health.reason).into();
     }
     health
+}
+
+fn unready_peers(cx: &Context<'_>, observed: &Observed<'_>) -> Option<String> {
+    let describe = |peer: NodeId| {
+        // A leader need not be willing to take over.
+        let leads = observed.ballot.holder().is_some_and(|holder| holder.node == peer.0);
+        let cause = observed.reports.unready(cx.facts, peer).filter(|cause| !leads || *cause != Unready::Declining)?;
+        Some(format!("node {} {cause}", peer.0))
+    };
+    let unready = Vec::from_iter(observed.info.peers(cx.config.node).filter_map(describe));
+    (!unready.is_empty()).then(|| unready.join("; "))
 }
 
 /// Describes the linked peers that have no working replica. `unlinked` is the number of peers without a link.

@@ -1,16 +1,16 @@
-//! Slows down repeated leadership transfers for a store that accepts probes but no uploads.
+//! Slows down repeated leadership transfers that do not help, as with a store that accepts probes but no uploads.
 
 use std::time::Duration;
 
 use crate::replica::event::Now;
 
-/// How long a follower must be able to write to the store while the leader cannot.
+/// How long a follower must be able to do what the leader cannot.
 const DELAY: Duration = Duration::from_secs(3);
 const DOUBLINGS_MAX: u32 = 7;
 /// Transfers are forgotten after this time. It exceeds the longest turn of two nodes.
 const MEMORY: Duration = Duration::from_secs(1_800);
 
-/// The transfers that this node has made since it last published a manifest.
+/// The transfers that this node has made since it last published a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct StoreTransfers {
     count: u32,

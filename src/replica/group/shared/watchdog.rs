@@ -18,6 +18,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fitness {
     ready_to_lead: bool,
+    is_replaying: bool,
     disk_overdue: bool,
     apply_overdue: bool,
 }
@@ -62,6 +63,7 @@ impl Watchdog {
     pub(crate) fn fitness(&self, apply: &ApplyProgress) -> Fitness {
         Fitness {
             ready_to_lead: apply.ready_to_lead(),
+            is_replaying: apply.is_replaying(),
             disk_overdue: self.disk.is_overdue(),
             apply_overdue: self.apply.is_overdue(),
         }

@@ -137,9 +137,8 @@ impl StoreRestore {
                 self.queued.retain(|chunks| *chunks > 0);
             }
             (MachineEvent::Restored { restore }, Stage::Installing { id, end }) if restore == id => {
-                shared.apply.restored(end.index);
+                shared.restored(cx, end.index);
                 shared.apply.replayed_to(end);
-                shared.rebuild.restored(cx, end.index);
                 self.stage = Stage::Replaying { position: end, is_verified: true };
             }
             (

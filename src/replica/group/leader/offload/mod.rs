@@ -245,6 +245,10 @@ impl Offloader {
         }
     }
 
+    pub(super) fn snapshot_progressed(&mut self, now: Now) {
+        self.snapshot.iter_mut().for_each(|snapshot| snapshot.progressed_at = now);
+    }
+
     /// Takes a reply of the store. Returns whether a pack has been stored.
     pub(super) fn store_reply(
         &mut self,

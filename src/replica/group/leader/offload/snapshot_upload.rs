@@ -34,7 +34,7 @@ pub(super) struct SnapshotUpload {
     /// Credit that the state machine has used up.
     spent: u32,
     has_ended: bool,
-    progressed_at: Now,
+    pub(super) progressed_at: Now,
 }
 
 impl SnapshotUpload {

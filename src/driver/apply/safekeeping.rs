@@ -1,0 +1,117 @@
+//! Saves the state of a diverged replica as a backup file, because it may be the only right one.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use bequest_recovery::backup::{FileWriter, Metadata, Survivor};
+
+use crate::replica::output::GroupDetails;
+use crate::state_machine::applier::{Applier, SnapshotStream};
+use crate::state_machine::traits::MachineError;
+
+/// When a copy is made. Each is made once per divergence, so a state that has been replaced never overwrites it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// The divergence has been found. The copy is written beside further commands.
+    Found,
+    /// The replica stops, which discards a state in memory.
+    Stopped,
+    /// A snapshot is about to replace the state.
+    Replaced,
+}
+
+/// Where a replica's copies go, and the group that they describe.
+#[derive(Debug)]
+pub(crate) struct Safekeeping {
+    dir: PathBuf,
+    node: u64,
+    metadata: Metadata,
+    diverged_at: Option<u64>,
+}
+
+impl Safekeeping {
+    pub(crate) fn new(data_dir: &Path, node: u64, metadata: Metadata) -> Self {
+        Self { dir: data_dir.join("diverged"), node, metadata, diverged_at: None }
+    }
+
+    /// Returns whether the details show a new divergence.
+    pub(crate) fn observe(&mut self, details: &GroupDetails) -> bool {
+        if let Some(members) = details.members.as_ref().filter(|members| !members.is_empty()) {
+            self.metadata.members = members.iter().map(|member| member.node.0).collect();
+        }
+        if let Some((_, limits)) = &details.level_and_limits {
+            self.metadata.limits = limits.clone();
+        }
+        let index = details.divergence.map(|divergence| divergence.index);
+        std::mem::replace(&mut self.diverged_at, index) != index && index.is_some()
+    }
+
+    pub(crate) fn saw_term(&mut self, term: u64) {
+        self.metadata.last_term = self.metadata.last_term.max(term);
+    }
+
+    /// Describes a copy, if the replica has diverged.
+    pub(crate) fn copy(&self, occasion: Occasion) -> Option<Box<StateCopy>> {
+        let (diverged_at, metadata) = (self.diverged_at?, self.metadata.clone());
+        // A name can be reused by another group, whose indexes begin again.
+        let uuid = String::from_iter(metadata.uuid.iter().take(4).map(|byte| format!("{byte:02x}")));
+        let suffix = match occasion {
+            Occasion::Found => "found",
+            Occasion::Stopped => "stopped",
+            Occasion::Replaced => "replaced",
+        };
+        let path = self.dir.join(format!("{}.{uuid}.{diverged_at}.{suffix}.backup", metadata.name));
+        Some(Box::new(StateCopy { path, node: self.node, metadata, occasion }))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct StateCopy {
+    path: PathBuf,
+    node: u64,
+    metadata: Metadata,
+    pub(super) occasion: Occasion,
+}
+
+impl StateCopy {
+    /// Takes a view of the state, and returns the job that saves it. There is none if nothing needs to be saved.
+    pub(super) fn begin(mut self, applier: &mut Applier) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
+        if applier.applied() == 0 || self.path.exists() {
+            return None;
+        }
+        self.metadata.members.sort_unstable();
+        self.metadata.logs_state_limit = applier.state_limit().is_some();
+        self.metadata.limits.state_bytes = applier.state_limit().unwrap_or(self.metadata.initial_limits.state_bytes);
+        let view = applier.snapshot().map_err(io::Error::other);
+        Some(move || {
+            let (group, path, partial) =
+                (&self.metadata.name, self.path.display(), self.path.with_extension("partial"));
+            let Err(error) = view.and_then(|view| self.write(view, &partial)) else {
+                tracing::warn!(group, %path, "saved a copy of the diverged state; delete it once that is resolved");
+                return Ok(());
+            };
+            drop(fs::remove_file(&partial));
+            tracing::error!(group, %path, %error, "cannot save a copy of the diverged state");
+            Err(format!(
+                "cannot save the diverged state before it is replaced: path={path} cause={error}; make room there, or \
+                 move this replica's state away"
+            ))
+        })
+    }
+
+    fn write(&self, view: SnapshotStream, partial: &Path) -> io::Result<()> {
+        let dir = self.path.parent().expect("the path has a directory");
+        fs::create_dir_all(dir)?;
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(partial)?;
+        let survivor = Some(Survivor { node: self.node, committed: view.applied() });
+        let mut writer = FileWriter::new(BufWriter::new(file.try_clone()?), view.applied())?;
+        view.write_to(&mut |chunk| writer.chunk(&chunk).map_err(|error| MachineError::new(error.to_string())))
+            .map_err(io::Error::other)?;
+        writer.finish(&Metadata { survivor, ..self.metadata.clone() })?;
+        file.sync_all()?;
+        fs::rename(partial, &self.path)?;
+        [dir, &dir.join("..")].iter().try_for_each(|dir| File::open(dir)?.sync_all())
+    }
+}

@@ -1,0 +1,38 @@
+//! Before a leader stops, it gives a lagging standby time to catch up.
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use crate::driver::monitor::health::Observations;
+use crate::driver::runtime;
+use crate::replica::status::Role;
+use crate::replica::MemberLink;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A stop cannot be refused, so this only warns after the timeout. The leadership returns once this node is back.
+pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observations>)>) {
+    let deadline = Instant::now() + TIMEOUT;
+    for (group, status) in groups {
+        let lag = || shortest_lag(&status.borrow());
+        while lag().is_some() && Instant::now() < deadline {
+            runtime::sleep(POLL_INTERVAL).await;
+        }
+        if let Some(takeover_time) = lag() {
+            tracing::warn!(
+                group,
+                ?takeover_time,
+                "stopping although the standby lags; writes wait for it or for this node"
+            );
+        }
+    }
+}
+
+/// The takeover time of the best standby, if this node leads and all of them lag.
+fn shortest_lag(seen: &Observations) -> Option<Duration> {
+    let own = seen.health().status.leader.filter(|_| seen.role() == Role::Leader)?.node;
+    let is_standby = |link: &&MemberLink| link.node != own && link.silent_for.is_some() && link.stopped.is_none();
+    seen.statistics.members.iter().filter(is_standby).map(MemberLink::long_takeover).min()?
+}

@@ -1,0 +1,79 @@
+//! Decides when a replica rebuilds its state (`shared/rebuild.rs`) without an operator.
+//!
+//! It does so if its state is corrupt, if it cannot restore a snapshot, and at the start after a failure that its state
+//! may have caused. It never does while the replicas have diverged, because its state may then be the right one.
+
+use bequest_recovery::notes::Failure;
+use bequest_recovery::planted;
+
+use super::shared::{Change, Shared, CAUSE_CHARS_MAX};
+use crate::error::GroupError;
+use crate::replica::context::Context;
+
+/// Notes why the replica stops. Returns whether there is something to store.
+pub(super) fn note_stop(shared: &mut Shared, cx: &mut Context<'_>, error: &GroupError) -> bool {
+    let is_local = matches!(error, GroupError::Failed { .. });
+    // The other errors are about the group's identity or members, so its notes may not be this node's to change.
+    let is_noted = is_local
+        || matches!(
+            error,
+            GroupError::UnknownEntry { .. } | GroupError::Damaged { .. } | GroupError::ObjectUnreadable { .. }
+        );
+    if !is_noted
+        || !cx.facts.sends_reports
+        || !shared.notes.are_known(cx)
+        || std::mem::replace(&mut shared.has_failed, true)
+    {
+        return false;
+    }
+    // Whatever is wrong with this state may also be in the snapshots that were taken of it.
+    if let Some(taken) = shared.reports.last_taken().filter(|_| is_local && shared.divergence(cx).is_none()) {
+        shared.note(cx, Change::ReplaceSnapshotsBelow(taken + 1));
+    }
+    // A first failure on its own state is more likely a full disk, which needs no new state. Nor does a state that
+    // this process has built from the log alone.
+    let fails_again = failure(shared, cx).is_some() && shared.apply.was_recovered();
+    let is_suspect = is_local && (shared.apply.last_restored() > 0 || fails_again);
+    note_failure(shared, cx, &error.to_string(), is_suspect);
+    true
+}
+
+/// A copy of the state has failed the state machine's check.
+pub(super) fn state_is_corrupt(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
+    let cause = format!("the state is corrupt: {cause}");
+    note_failure(shared, cx, &cause, true);
+    shared.rebuild.state_is_corrupt(cx, format!("{cause}; it is rebuilt once another node can lead"));
+}
+
+fn note_failure(shared: &mut Shared, cx: &mut Context<'_>, cause: &str, is_suspect: bool) {
+    let mut noted = failure(shared, cx).cloned().unwrap_or_default();
+    noted.cause = cause.replace(char::is_control, " ").chars().take(CAUSE_CHARS_MAX).collect();
+    (noted.is_suspect, noted.rebuild_term) = (is_suspect, noted.rebuild_term.max(shared.rebuild.automatic_term()));
+    shared.note(cx, Change::Failed(noted));
+}
+
+fn failure<'a>(shared: &'a Shared, cx: &Context<'_>) -> Option<&'a Failure> {
+    shared.notes.get().failures.get(&cx.config.node.0)
+}
+
+pub(super) fn is_suspect(shared: &Shared, cx: &Context<'_>) -> bool {
+    failure(shared, cx).is_some_and(|failure| failure.is_suspect)
+}
+
+pub(super) fn is_allowed(shared: &Shared, cx: &Context<'_>) -> bool {
+    let is_safe = shared.divergence(cx).is_none() || planted!(DivergedStateIsRepaired);
+    cx.facts.sends_reports && is_safe && !shared.rebuild.is_running()
+}
+
+/// Begins a rebuild for a starting replica, and returns whether it did. Each leader is asked once, so that a node in a
+/// crash loop does not cause one snapshot after another.
+pub(super) fn begin_once(shared: &mut Shared, cx: &Context<'_>) -> bool {
+    let term = shared.ballot.current().term;
+    let tried = failure(shared, cx).map_or(0, |failure| failure.rebuild_term).max(shared.rebuild.automatic_term());
+    let begins = is_allowed(shared, cx) && tried < term && shared.ballot.other_leader(cx).is_some();
+    if begins {
+        shared.rebuild.begin_automatic(cx, term);
+        shared.detector.start_listening(cx);
+    }
+    begins
+}

@@ -1,0 +1,141 @@
+//! This replica's view of the group's [`Notes`]: the stored ones, with its own changes that are not stored yet.
+//!
+//! Every change is idempotent. It is applied to each version that is read, and written, until a version contains it.
+
+use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
+use bequest_recovery::notes::{Failure, Notes};
+use bequest_recovery::planted;
+
+use super::info::GroupInfo;
+use crate::replica::context::{Context, NotesCall};
+use crate::replica::event::NodeId;
+use crate::replica::status::Divergence;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Change {
+    Diverged(Divergence),
+    /// An operator has rebuilt this replica.
+    Rebuilt {
+        source: NodeId,
+        index: u64,
+    },
+    ReplaceSnapshotsBelow(u64),
+    Failed(Failure),
+    Recovered,
+}
+
+impl Change {
+    fn apply(&self, own: NodeId, notes: &mut Notes) {
+        match self {
+            Self::Diverged(found) => notes.diverged([own.0, found.peer.0], found.index, found.of_state),
+            Self::Rebuilt { source, index } => notes.rebuilt(own.0, source.0, *index),
+            Self::ReplaceSnapshotsBelow(index) => notes.snapshot_floor = notes.snapshot_floor.max(*index),
+            Self::Failed(failure) => drop(notes.failures.insert(own.0, failure.clone())),
+            Self::Recovered => drop(notes.failures.remove(&own.0)),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct NotesView {
+    view: Notes,
+    unstored: Vec<Change>,
+    /// The version of the znode, if it exists.
+    version: Option<i32>,
+    has_read: bool,
+    needs_read: bool,
+    /// The last request failed, so the next waits for a poll.
+    is_paused: bool,
+    in_flight: bool,
+}
+
+impl NotesView {
+    pub(crate) fn get(&self) -> &Notes {
+        &self.view
+    }
+
+    pub(super) fn version(&self) -> Option<i32> {
+        self.version
+    }
+
+    /// A replica restores nothing before this, because its state may be the only right one.
+    pub(crate) fn are_known(&self, cx: &Context<'_>) -> bool {
+        self.has_read || !cx.facts.sends_reports
+    }
+
+    pub(crate) fn are_stored(&self) -> bool {
+        self.unstored.is_empty()
+    }
+
+    /// The earliest divergence of `own` from another member.
+    pub(crate) fn divergence(&self, own: NodeId, info: &GroupInfo) -> Option<Divergence> {
+        self.divergences(own).filter(|found| info.voters().contains(&found.peer)).min_by_key(|found| found.index)
+    }
+
+    pub(super) fn divergences(&self, own: NodeId) -> impl Iterator<Item = Divergence> + '_ {
+        self.view.divergences.iter().filter_map(move |known| {
+            Some(Divergence { index: known.index, peer: NodeId(known.peer_of(own.0)?), of_state: known.of_state })
+        })
+    }
+
+    pub(super) fn change(&mut self, cx: &mut Context<'_>, info: &GroupInfo, change: Change) {
+        let before = self.view.clone();
+        change.apply(cx.config.node, &mut self.view);
+        if self.view != before {
+            self.unstored.push(change);
+            cx.add_details(info.number(), false);
+        }
+    }
+
+    pub(crate) fn refresh(&mut self) {
+        (self.needs_read, self.is_paused) = (true, false);
+    }
+
+    /// Reads or writes the znode, if that is due.
+    pub(crate) fn advance(&mut self, cx: &mut Context<'_>, info: &GroupInfo) {
+        if self.in_flight || self.is_paused || !cx.facts.sends_reports || !cx.facts.usable() || !info.is_identified() {
+            return;
+        }
+        if std::mem::take(&mut self.needs_read) {
+            self.in_flight = true;
+            info.call_notes(cx, NotesCall::Read, Request::Get { path: info.paths().notes(), watch: false });
+        } else if self.has_read && !self.are_stored() && !planted!(NotesStayInMemory) {
+            let (path, data) = (info.paths().notes(), self.view.encode_for(info.uuid()));
+            let write = match self.version {
+                Some(version) => Op::Set { path, data, version },
+                None => Op::Create { path, data, ephemeral: false },
+            };
+            self.in_flight = true;
+            info.call_notes(cx, NotesCall::Write, Request::Multi(vec![write]));
+        }
+    }
+
+    pub(crate) fn outcome(&mut self, cx: &mut Context<'_>, info: &GroupInfo, call: NotesCall, outcome: Outcome) {
+        self.in_flight = false;
+        match (call, outcome) {
+            (NotesCall::Read, Outcome::Ok(Reply::Data(found))) => {
+                (self.has_read, self.version) = (true, found.as_ref().map(|(_, stat)| stat.version));
+                // Corrupt notes erase nothing that this replica knows. Its next change overwrites them.
+                if let Ok(stored) = found.map(|(bytes, _)| Notes::decode_for(&bytes, info.uuid())).transpose() {
+                    self.merge(cx, info, &stored.unwrap_or_default());
+                }
+            }
+            (
+                NotesCall::Write,
+                Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion | Reason::NodeExists, .. }),
+            ) => self.needs_read = true,
+            _ => self.is_paused = !self.needs_read,
+        }
+    }
+
+    fn merge(&mut self, cx: &mut Context<'_>, info: &GroupInfo, stored: &Notes) {
+        let before = std::mem::replace(&mut self.view, stored.clone());
+        self.unstored.iter().for_each(|change| change.apply(cx.config.node, &mut self.view));
+        if self.view == *stored {
+            self.unstored.clear();
+        }
+        if self.view != before {
+            cx.add_details(info.number(), false);
+        }
+    }
+}
