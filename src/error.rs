@@ -159,7 +159,7 @@ pub enum GroupError {
         path: String,
     },
     /// The local disk belongs to another group of the same name.
-    #[error("other group: name={name} local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if the group was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`")]
+    #[error("other group: name={name} local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if every group in it was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`")]
     OtherGroup {
         /// The name.
         name: String,
@@ -324,7 +324,7 @@ pub enum NodeError {
     },
     /// The data directory belongs to another cluster.
     #[error(
-        "other cluster: local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if the group was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`"
+        "other cluster: local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if every group in it was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`"
     )]
     OtherCluster {
         /// What the disk says.

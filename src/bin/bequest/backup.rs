@@ -120,8 +120,9 @@ pub(crate) async fn restore(options: Restore) -> Result<()> {
         print(&format!("restored: {}", row.text()));
         limits::report(&restored.limits, Snapshots::of(restored.snapshot_store.as_deref()));
         print(
-            "Empty each node's data directory before starting it: `mv DIR/rocksdb DIR/old-1`. Never start the source \
-             group's nodes again.",
+            "If the nodes stay in their cluster, keep their data directories: they erase a deleted group by themselves. \
+             A node that moves here from another cluster needs a new directory, so restore its other groups first. \
+             Never serve the source group again.",
         );
     }
     if restored.snapshot_store.is_none() {

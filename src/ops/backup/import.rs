@@ -72,8 +72,8 @@ impl ImportJob {
             };
             let acknowledged = caller.block_on(revision(&client))??;
             let mut saved = caller.block_on(download(&client, &output, &mut reporter))??;
-            // The snapshot is usable even if etcd has just stopped.
-            let latest = caller.block_on(revision(&client))?.unwrap_or(0);
+            // The snapshot is usable even if etcd has just stopped, or the login has expired.
+            let latest = caller.block_on(revision(&client))?.ok();
             let mut conversion = Conversion::new(&mut saved, &mut reporter).map_err(unusable)?;
             conversion.metadata.name = name.unwrap_or(conversion.metadata.name);
             let writer = output.start(conversion.index).map_err(unusable)?;
@@ -82,7 +82,8 @@ impl ImportJob {
                 let behind = format!("the member is behind: revision={} expected={acknowledged}", imported.revision);
                 return Err(interrupted(&behind));
             }
-            imported.missed_revisions = latest.saturating_sub(imported.revision).try_into().unwrap_or(0);
+            imported.may_miss_revisions = latest.is_none();
+            imported.missed_revisions = latest.unwrap_or(0).saturating_sub(imported.revision).try_into().unwrap_or(0);
             let info = BackupInfo::new(conversion.metadata, conversion.index, output.commit(&caller)?);
             Ok(BackupInfo { imported: Some(imported), ..info })
         })

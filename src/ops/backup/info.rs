@@ -62,6 +62,8 @@ pub struct Imported {
     pub leases: u64,
     /// The revisions that etcd made while it was copied, and that the backup lacks.
     pub missed_revisions: u64,
+    /// etcd did not answer after the copy, so the backup may lack revisions although none was counted.
+    pub may_miss_revisions: bool,
     /// Release 0.1.0 saved the snapshot, without a checksum and without leases. Each key's lease gets a TTL of 60 s.
     pub is_unchecked: bool,
     /// etcd had authentication enabled. Its users and roles are not in the backup.

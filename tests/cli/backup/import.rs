@@ -160,3 +160,23 @@ async fn an_import_logs_in_with_a_password_or_a_certificate() {
         assert!(!check(command, code, output).await.contains("secret"));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_says_if_it_could_not_check_for_later_writes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let etcd = Etcd::builder(1, dir.path()).start().await.expect("etcd starts");
+    let endpoint = etcd.members()[0].address().to_string();
+    check(etcdctl(&endpoint, "user add root:word"), 0, "created").await;
+    let client = bequest::etcd::client::Client::builder().build([endpoint.as_str()]).expect("an endpoint");
+    // The client loses its access during the download, as when its token expires.
+    let mut lock_out = Some(["--endpoints".to_owned(), endpoint, "auth".to_owned(), "enable".to_owned()]);
+    let job = bequest::backup::ImportJob::new(client, dir.path().join("file")).on_progress(move |_| {
+        if let Some(arguments) = lock_out.take() {
+            assert!(std::process::Command::new("etcdctl")
+                .args(arguments)
+                .output()
+                .is_ok_and(|ran| ran.status.success()));
+        }
+    });
+    assert!(job.run().await.expect("a backup").imported.is_some_and(|imported| imported.may_miss_revisions));
+}

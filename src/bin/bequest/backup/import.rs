@@ -42,17 +42,25 @@ async fn read_password(path: PathBuf) -> Result<String> {
 }
 
 pub(super) fn caveats(imported: Imported) -> impl Iterator<Item = String> {
-    let Imported { revision, missed_revisions, is_unchecked, had_authentication, .. } = imported;
+    let Imported { revision, missed_revisions, may_miss_revisions, is_unchecked, had_authentication, .. } = imported;
     let missed = format!(
         "etcd is still being written to: the backup lacks the {missed_revisions} revisions after {revision}. To move \
          without losing writes, stop etcd's clients and repeat the command."
+    );
+    let unknown = format!(
+        "The backup may lack writes: could not check etcd's revision after the copy, because etcd was unreachable or \
+         the login had expired. It is complete if `etcdctl endpoint status -w json` still shows revision {revision}."
     );
     let unchecked =
         "Release 0.1.0 saved this snapshot without a checksum, so a corrupt key or value goes unnoticed. It \
                      has no leases either: the lease of each key gets a TTL of 60 s.";
     let authentication =
         "etcd's users and roles are not copied. Protect the nodes with --http-tokens or --http-client-ca.";
-    let lines =
-        [(missed_revisions > 0, missed), (is_unchecked, unchecked.into()), (had_authentication, authentication.into())];
+    let lines = [
+        (missed_revisions > 0, missed),
+        (may_miss_revisions, unknown),
+        (is_unchecked, unchecked.into()),
+        (had_authentication, authentication.into()),
+    ];
     lines.into_iter().filter_map(|(applies, line)| applies.then_some(line))
 }
