@@ -25,5 +25,6 @@ pub use bequest_recovery::replicas::ReplicaReport;
 pub use crate::compat::creation::{create_group, create_group_with_api};
 pub use crate::error::RebuildError;
 pub use crate::ops::admin::{Admin, GroupInfo};
+pub use crate::ops::backup::adopt::create_from;
 pub use crate::ops::bootstrap::{BootstrapError, Bootstrapped};
 pub use crate::ops::group_builder::GroupBuilder;

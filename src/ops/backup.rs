@@ -31,6 +31,7 @@
 //!
 //! Each job works on a blocking thread of the Tokio runtime, in bounded memory. Dropping its future cancels it.
 
+pub(crate) mod adopt;
 mod background;
 #[cfg(feature = "etcd")]
 mod convert;

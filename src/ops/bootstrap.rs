@@ -9,6 +9,7 @@ use std::time::Duration;
 use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, AdminError, BadLimit, GroupView};
 use bequest_recovery::api::{decode_genesis, is_valid_api};
+use bequest_recovery::backup::Metadata;
 use bequest_recovery::genesis::{
     cluster_parents, cluster_record, found_group, found_group_with_store, found_labelled_group,
 };
@@ -148,6 +149,23 @@ impl<'a> NewGroup<'a> {
         // With a store, the WAL is the buffer for its outages, whatever the size of the state.
         let limits = if store.is_some() { limits } else { range.scaled_to_state() };
         Ok(Self { name, uuid: random_uuid(), voters, limits, range, level, api, store })
+    }
+
+    /// Describes the group as a backup would. Equal requests give equal descriptions, so a restore can be repeated.
+    pub(super) fn into_metadata(self) -> Result<Metadata, BootstrapError> {
+        if self.level < 2 {
+            return Err(BootstrapError::Level { level: self.level });
+        }
+        Ok(Metadata {
+            name: self.name.to_owned(),
+            uuid: Uuid([0; 16]).to_bytes(),
+            api: self.api.map(str::to_owned),
+            members: self.voters,
+            initial_limits: self.limits.clone(),
+            limits: self.limits,
+            snapshot_store: self.store.as_ref().map(Location::to_string),
+            ..Metadata::default()
+        })
     }
 
     /// Creates the group, and the cluster if its `address` is given.

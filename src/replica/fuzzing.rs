@@ -289,6 +289,7 @@ mod tests {
                     version_max: 3,
                     notes_version: Some(0),
                     wants_progress: true,
+                    is_answering: true,
                 }),
                 commit: 9,
                 applied: 7,

@@ -46,8 +46,8 @@ pub enum MachineReport {
     Version(u32),
     /// The digests of entries that it has applied.
     Digests(Digests),
-    /// The entry of this index has raised the version.
-    Raised(u64),
+    /// A rebirth should not begin below this index, because the version rose there or the state began with data.
+    SnapshotFloor(u64),
     /// The time that recent commands took beyond that of ordinary ones, and the size of the state after them.
     Worked(Duration, Option<u64>),
     /// The snapshot that it is taking has advanced, although it has no chunk yet.

@@ -115,6 +115,9 @@ pub(crate) struct Standing {
     /// It leads with a bound on the takeover time, and wants to hear of the receiver's progress.
     #[prost(bool, tag = "5")]
     pub(crate) wants_progress: bool,
+    /// It leads, and its state machine has committed an entry of this term.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_answering: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

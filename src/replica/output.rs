@@ -74,6 +74,8 @@ pub struct MemberLink {
     pub unready: Option<Unready>,
     /// How long it would need to apply what is committed. It is `None` without a link, and for an older release.
     pub takeover_time: Option<Duration>,
+    /// Whether this peer leads, and its state machine has committed an entry of its term. An older release does not say.
+    pub is_answering: Option<bool>,
 }
 
 #[cfg(feature = "node-lite")]

@@ -93,8 +93,8 @@ pub struct Applier {
     uses_time: bool,
     uses_stamps: bool,
     version: GroupVersion,
-    /// The entry that last raised the version, until that is reported.
-    raised_at: Option<u64>,
+    /// A rebirth should not begin below this index. It is kept until it is reported.
+    snapshot_floor: Option<u64>,
     /// The digests that nobody has taken yet, if they are recorded.
     digests: Option<Digests>,
     run: Run,
@@ -139,6 +139,8 @@ impl Applier {
         let audit = bind_to.map_or(Ok(None), |group| binding::verify(stored, group, applied, &sessions))?;
         let (audit, run) =
             (audit.map(|audit| audit.with_rows(time.now().is_some(), version.current())), Run::default());
+        let has_found_data = bind_to.is_some()
+            && guard("has_data", || machine.secure_found_data(applied))?.map_err(|error| failure(&error))?;
         let (digests, failed) = (None, None);
         let applier = Self {
             machine,
@@ -148,7 +150,7 @@ impl Applier {
             uses_time,
             uses_stamps,
             version,
-            raised_at: None,
+            snapshot_floor: has_found_data.then_some(1),
             digests,
             run,
             applied,
@@ -187,9 +189,10 @@ impl Applier {
         self.version.current()
     }
 
-    /// Takes the index of the entry that has raised the version since the last call.
-    pub fn take_raise(&mut self) -> Option<u64> {
-        self.raised_at.take()
+    /// Takes the index below which the group's snapshots have become outdated since the last call.
+    #[doc(hidden)]
+    pub fn take_snapshot_floor(&mut self) -> Option<u64> {
+        self.snapshot_floor.take()
     }
 
     /// Records a digest of every further entry, for [`take_digests`](Self::take_digests).
@@ -373,7 +376,8 @@ impl Applier {
             guard_with(place, || self.machine.upgrade_to(version))?
                 .map_err(|error| GroupError::Failed { message: format!("error in {}: {error}", place()) })?;
             self.version.set(version);
-            self.raised_at = Some(index);
+            // The second entry sets the version of a new group, which has no older state.
+            self.snapshot_floor = self.snapshot_floor.max((index > 2).then_some(index));
         }
         Ok(())
     }

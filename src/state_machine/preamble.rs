@@ -83,6 +83,12 @@ pub(crate) enum Preamble {
 }
 
 impl Preamble {
+    /// Returns the state machine's version, if the chunk is a header.
+    #[cfg(feature = "node-lite")]
+    pub(crate) fn version(chunk: &[u8]) -> Option<u32> {
+        Some(verify_crc(chunk).and_then(Header::decode).ok()?.0.version)
+    }
+
     /// Reads the next chunk. Does nothing once the preamble is complete.
     pub(crate) fn read(&mut self, chunk: &[u8]) -> Result<(), MachineError> {
         *self = match std::mem::replace(self, Self::Header) {

@@ -243,10 +243,21 @@ pub trait StateMachine: Send + 'static {
     fn state_size_bytes(&self) -> Option<u64> {
         None
     }
+
+    /// Called at a join, after `recover`. Returns whether the state may have begun with data that is in no log.
+    #[doc(hidden)]
+    fn secure_found_data(&mut self, applied: u64) -> Result<bool, MachineError> {
+        let _ = applied;
+        Ok(false)
+    }
 }
 
 /// Lets nodes run different types, such as two releases of a service.
 impl StateMachine for Box<dyn StateMachine> {
+    fn secure_found_data(&mut self, applied: u64) -> Result<bool, MachineError> {
+        (**self).secure_found_data(applied)
+    }
+
     fn recover(&mut self) -> Result<Recovered, MachineError> {
         (**self).recover()
     }

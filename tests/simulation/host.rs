@@ -188,7 +188,7 @@ impl Host {
         if std::mem::replace(&mut self.version, self.applier.version()) != self.version {
             all.push(Output::Report(MachineReport::Version(self.version)));
         }
-        all.extend(self.applier.take_raise().map(|index| Output::Report(MachineReport::Raised(index))));
+        all.extend(self.applier.take_snapshot_floor().map(|index| Output::Report(MachineReport::SnapshotFloor(index))));
         all.extend(self.applier.take_digests(1).map(|digests| Output::Report(MachineReport::Digests(digests))));
         all
     }

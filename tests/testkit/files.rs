@@ -258,3 +258,22 @@ fn a_file_of_2_gib_fits_the_limit_on_chunks() -> TestResult {
     assert_eq!((chunks, fixture.target().metadata()?.len()), (8194, size));
     Ok(())
 }
+
+#[test]
+fn a_restore_replaces_what_a_link_points_to_on_any_file_system() -> TestResult {
+    for volume in [TempDir::new()?, TempDir::new_in("/dev/shm")?] {
+        let (fixture, real) = (Fixture::new(), volume.path().join("real"));
+        std::os::unix::fs::symlink(&real, fixture.target())?;
+        let error = fixture.restore([FORMAT_1]).expect_err("the volume may not be mounted").to_string();
+        assert!(error.contains("symbolic link"), "{error}");
+        fs::write(&real, "old")?;
+        for tree in [tree([("", Some(b"new"))]), small_tree(), small_tree()] {
+            fixture.restore(fixture.chunks(&tree))?;
+            assert!(
+                fixture.target().is_symlink() && read_tree(&real) == tree && volume.path().read_dir()?.count() == 1
+            );
+            fixture.assert_clean();
+        }
+    }
+    Ok(())
+}

@@ -495,8 +495,8 @@ impl Worker {
         if std::mem::replace(&mut self.version, applier.version()) != self.version {
             self.inbox.put(Input::Machine(self.group, MachineReport::Version(self.version)));
         }
-        if let Some(index) = applier.take_raise() {
-            self.inbox.put(Input::Machine(self.group, MachineReport::Raised(index)));
+        if let Some(index) = applier.take_snapshot_floor() {
+            self.inbox.put(Input::Machine(self.group, MachineReport::SnapshotFloor(index)));
         }
         let ready_to_lead = applier.ready_to_lead();
         self.ready = Some(ready_to_lead);

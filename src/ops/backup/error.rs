@@ -62,6 +62,13 @@ pub enum BackupError {
     /// A rate cap is too low.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// A group cannot be created from this state. Nothing was changed.
+    #[error("cannot create a group from the state: {cause}")]
+    #[non_exhaustive]
+    State {
+        /// What is wrong, and the remedy.
+        cause: String,
+    },
 }
 
 impl BackupError {

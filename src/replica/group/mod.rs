@@ -275,10 +275,8 @@ impl Replica {
             MachineReport::Supports(versions) => self.shared.apply.set_supported_versions(versions),
             MachineReport::Version(version) => self.shared.apply.set_version(version),
             MachineReport::Digests(digests) => self.shared.reports_mut().applied(cx, &digests),
-            // The second entry sets the version of a new group, which has no older state.
-            MachineReport::Raised(..=2) => {}
-            MachineReport::Raised(_) if planted!(RiseNeedsNoSnapshot) => {}
-            MachineReport::Raised(index) => self.shared.note(cx, Change::ReplaceSnapshotsBelow(index)),
+            MachineReport::SnapshotFloor(_) if planted!(RiseNeedsNoSnapshot) => {}
+            MachineReport::SnapshotFloor(index) => self.shared.note(cx, Change::ReplaceSnapshotsBelow(index)),
             MachineReport::Worked(time, state_bytes) => {
                 self.shared.apply.worked(time, state_bytes);
                 self.shared.reports.progressed();
@@ -565,6 +563,7 @@ impl Replica {
                 version_max: Some(*apply.supported_versions().end()),
                 unready: self.shared.unready(&env.facts, self.role.kind()).filter(|_| !self.is_stopped()),
                 takeover_time: Some(self.shared.lag.takeover_time()),
+                is_answering: None,
             };
         }
         let peer = env.facts.peers.get(&node);
@@ -577,6 +576,7 @@ impl Replica {
             version_max: reports.version_max(&env.facts, node),
             unready: reports.unready(&env.facts, node),
             takeover_time: reports.takeover_time(&env.facts, node),
+            is_answering: reports.is_answering(&env.facts, node),
         }
     }
 

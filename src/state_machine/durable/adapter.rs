@@ -4,6 +4,7 @@
 //! step that changes the state, so a crash leaves either the old state with its rows or the new state with its rows.
 
 use std::ops::RangeInclusive;
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -95,6 +96,28 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
         // Removes what a crash left behind.
         self.staging()?;
         rows::recover(&self.machine).map_err(machine_error)
+    }
+
+    fn secure_found_data(&mut self, applied: u64) -> Result<bool, MachineError> {
+        let kept = self.dir.join("bequest-found");
+        match if applied == 0 { self.machine.has_data().map_err(machine_error)? } else { Some(false) } {
+            Some(true) => {
+                return Err(MachineError::new(
+                    "the state has data that the group does not know; move it away. To start from it, create the \
+                     group with `admin::create_from`, as `bequest-sqlite init --from FILE` does",
+                ));
+            }
+            None if !kept.exists() => {
+                // Some state machines cannot take a snapshot before their first commit, and have nothing to keep.
+                let staging = self.staging()?;
+                let keep = AssertUnwindSafe(|| staging.keep(|to| self.machine.snapshot(to), &kept));
+                if let Err(error) = catch_unwind(keep).unwrap_or_else(|_| Err("it panicked".into())) {
+                    tracing::warn!(%error, "cannot copy the first state, so any data in it is unsafe; implement has_data");
+                }
+            }
+            _ => {}
+        }
+        Ok(kept.exists())
     }
 
     fn try_apply(&mut self, index: u64, command: &Bytes) -> Result<Bytes, MachineError> {

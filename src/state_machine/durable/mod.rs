@@ -57,6 +57,18 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// The join, commit or restore that needs them fails.
     fn rows(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
 
+    /// Returns whether the state has more than opening a new one creates, if that is known.
+    ///
+    /// It is called at a join if nothing has been committed yet. Such data is in no log, so `Some(true)` fails the
+    /// join: use [`create_from`](crate::admin::create_from) instead. After `None`, the library keeps a copy of the state
+    /// in `bequest-found` beside its temporary files, and a new group takes its first snapshots at once.
+    ///
+    /// # Errors
+    /// The join fails.
+    fn has_data(&self) -> Result<Option<bool>> {
+        Ok(None)
+    }
+
     /// Runs a read-only query. Commands wait meanwhile, so run long reads on your own threads after a barrier.
     ///
     /// # Errors

@@ -11,6 +11,7 @@
 //! Integers are little-endian. The first entry is the root, whose name is empty. Other names are UTF-8 paths below it,
 //! each after its directory. There are no links, so no name can lead out of the root.
 
+mod install;
 mod pack;
 mod unpack;
 
@@ -20,7 +21,6 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use bytes::Bytes;
-use rustix::fs::{renameat_with, RenameFlags, CWD};
 use tempfile::TempDir;
 
 use self::unpack::Unpacker;
@@ -114,6 +114,14 @@ impl Staging {
         Ok(Box::new(FileRestore { unpacker: Unpacker::new(path.clone()), copy: Received { path, _dir: dir }, install }))
     }
 
+    /// Keeps a copy of the state at `to`, which appears only once it is complete.
+    pub(crate) fn keep(&self, view: impl FnOnce(PathBuf) -> Result<CopyJob>, to: &Path) -> Result<()> {
+        let dir = self.temporary("snapshot-")?;
+        let copy = Received { path: dir.path().join(COPY_NAME), _dir: dir };
+        view(copy.path.clone())?()?;
+        copy.move_to(to)
+    }
+
     fn temporary(&self, prefix: &str) -> Result<TempDir, MachineError> {
         TempDir::with_prefix_in(prefix, &self.dir).map_err(|error| machine_error(failed("write to", &self.dir)(error)))
     }
@@ -135,19 +143,13 @@ impl Received {
     /// Syncs the copy, atomically and durably puts it in the place of `target`, and deletes what was there.
     ///
     /// Close an engine that uses `target` first, so that it leaves no journal of the old state beside the new one.
+    /// If `target` is a symbolic link, what it points to is replaced. On another file system, that takes one more copy.
     ///
     /// # Errors
-    /// If `target` is on another file system, or on one that cannot exchange directories, such as NFS.
+    /// If `target` is a dangling link or a mount point, or its file system cannot exchange directories, like NFS.
     pub fn move_to(self, target: &Path) -> Result<()> {
         self.sync()?;
-        let target = &std::path::absolute(target)?;
-        // A plain rename can only replace a file with a file.
-        match target.exists() && (target.is_dir() || self.path.is_dir()) {
-            true => renameat_with(CWD, &self.path, CWD, target, RenameFlags::EXCHANGE).map_err(io::Error::from),
-            false => fs::rename(&self.path, target),
-        }
-        .map_err(failed("move a received snapshot to", target))?;
-        target.parent().map_or(Ok(()), sync)
+        install::install(&self.path, target)
     }
 
     pub(crate) fn sync(&self) -> Result<()> {

@@ -93,6 +93,7 @@ pub(super) struct Leader {
 impl Leader {
     pub(super) fn new(shared: &mut Shared, cx: &Context<'_>, failover: Failover, tail: &Tail) -> Self {
         let has_clock = shared.apply.uses_time() && failover.ballot().level() >= Control::LEVEL;
+        shared.led_from = shared.log.last_index();
         Self {
             elected_at: cx.now,
             first_index: shared.log.last_index(),

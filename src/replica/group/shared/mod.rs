@@ -98,6 +98,8 @@ pub(crate) struct Shared {
     pub(super) has_failed: bool,
     pub(super) notes: NotesView,
     pub(super) lag: Lag,
+    /// The first index of the last term in which this replica led.
+    pub(super) led_from: u64,
     pub(super) store_probe: StoreProbe,
     pub(super) store_transfers: StoreTransfers,
     pub(super) placement: PlacementHistory,
@@ -130,6 +132,7 @@ impl Shared {
             has_failed: false,
             notes: NotesView::default(),
             lag: Lag::default(),
+            led_from: 0,
             store_probe: StoreProbe::default(),
             store_transfers: StoreTransfers::default(),
             placement: PlacementHistory::default(),
@@ -436,6 +439,11 @@ impl Shared {
         while let Some(found) = self.reports_mut().take_divergence() {
             self.note(cx, Change::Diverged(found));
         }
+        // Under release 0.1.1, the version may have risen without a snapshot.
+        let lacks_old_versions = (2..=self.apply.version()).contains(self.apply.supported_versions().start());
+        if lacks_old_versions && self.led_from > 2 && self.notes.get().snapshot_floor <= 1 && works {
+            self.note(cx, Change::ReplaceSnapshotsBelow(self.led_from));
+        }
         if role.error.is_none() || !self.notes.are_stored() {
             self.notes.advance(cx, &self.info);
         }
@@ -445,6 +453,7 @@ impl Shared {
             version_max: *self.apply.supported_versions().end(),
             notes_version: self.notes.version(),
             wants_progress: role.kind == Role::Leader && cx.facts.takeover_bound.is_some(),
+            is_answering: role.kind == Role::Leader && applied >= self.led_from,
         };
         self.reports.send(cx, &self.info, &self.notes, OwnCondition { standing, error: role.error, commit, applied });
     }

@@ -10,6 +10,7 @@ use super::info::GroupInfo;
 use crate::replica::context::{Context, NotesCall};
 use crate::replica::event::NodeId;
 use crate::replica::status::Divergence;
+use crate::state_machine::version::FIRST_VERSION;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
@@ -114,10 +115,14 @@ impl NotesView {
         self.in_flight = false;
         match (call, outcome) {
             (NotesCall::Read, Outcome::Ok(Reply::Data(found))) => {
-                (self.has_read, self.version) = (true, found.as_ref().map(|(_, stat)| stat.version));
+                let had_read = std::mem::replace(&mut self.has_read, true);
+                self.version = found.as_ref().map(|(_, stat)| stat.version);
                 // Corrupt notes erase nothing that this replica knows. Its next change overwrites them.
                 if let Ok(stored) = found.map(|(bytes, _)| Notes::decode_for(&bytes, info.uuid())).transpose() {
                     self.merge(cx, info, &stored.unwrap_or_default());
+                } else if !had_read {
+                    // They may have held the version.
+                    self.view.version_hold = Some(FIRST_VERSION);
                 }
             }
             (

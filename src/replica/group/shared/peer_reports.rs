@@ -228,6 +228,11 @@ impl PeerReports {
         Some(Duration::from_millis(self.report(facts, node)?.standing?.takeover_ms))
     }
 
+    pub(crate) fn is_answering(&self, facts: &Facts, node: NodeId) -> Option<bool> {
+        self.report(facts, node)
+            .map_or((!facts.is_linked(node)).then_some(false), |report| Some(report.standing?.is_answering))
+    }
+
     /// The applied index of a peer that nothing but its lag keeps from taking over.
     pub(crate) fn applied_by(&self, node: NodeId) -> Option<u64> {
         let report = self.peers.get(&node)?.report.as_ref()?;
