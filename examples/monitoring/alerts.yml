@@ -59,12 +59,20 @@ groups:
           description: Run `bequest doctor` for the cause. Fix it, then restart the node or join the group again.
 
       - alert: BequestNoStandby
-        expr: bequest_peer_stopped == 1 and ignoring (peer) bequest_standbys == 0
+        expr: (bequest_peer_stopped == 1 or bequest_peer_connected == 1) and ignoring (peer) bequest_standbys == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No node could take over group {{ $labels.group }}: the replica on node {{ $labels.peer }} has stopped."
-          description: Run `bequest doctor` for the cause. Fix it, then restart that node or join the group again.
+          summary: "No node could take over group {{ $labels.group }}: node {{ $labels.peer }} runs, but cannot serve."
+          description: Run `bequest doctor` for the cause and the remedy.
+
+      - alert: BequestSlowTakeover
+        expr: max by (job, group, member) (bequest_member_takeover_seconds) >= 5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.member }} would need {{ $value }} s to take over group {{ $labels.group }}."
+          description: Check its state machine and its disk, or set --takeover-bound.
 
       - alert: BequestReplicasDiverged
         expr: bequest_diverged == 1

@@ -164,8 +164,18 @@ pub async fn verify_fallback(
     store: Option<&impl ObjectStore>,
     name: &str,
 ) -> Result<Summary, ExportError> {
-    let mut sink = |_: Part<'_>| Ok(());
-    let export = Export::new(zk, store, &mut sink, read_group(zk, name).await?, None);
+    export_fallback(zk, store, name, &mut |_| Ok(())).await
+}
+
+/// Like [`verify_fallback`], with a sink.
+#[doc(hidden)]
+pub async fn export_fallback(
+    zk: &impl Session,
+    store: Option<&impl ObjectStore>,
+    name: &str,
+    sink: &mut impl FnMut(Part<'_>) -> io::Result<()>,
+) -> Result<Summary, ExportError> {
+    let export = Export::new(zk, store, sink, read_group(zk, name).await?, None);
     Export { skips_newest: true, ..export }.run().await
 }
 

@@ -184,6 +184,14 @@ fn the_rolling_hash_is_xxh3_of_the_fields_whatever_their_length() {
 }
 
 #[test]
+fn the_later_fields_of_a_replica_report_are_stable() {
+    let mut report = ReplicaReport::default();
+    (report.unready, report.snapshot_problem) = (Some("lags".to_owned()), Some("full".to_owned()));
+    (report.version_min, report.oversize_bytes) = (2, Some(9));
+    assert_eq!(prost::Message::encode_to_vec(&report), b"\x38\x02\x42\x04lags\x4a\x04full\x50\x09");
+}
+
+#[test]
 fn replica_reports_of_format_1_are_read_and_written_unchanged() {
     const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/replica-reports-1.bin");
     let [mut stopped, mut diverged, usual] = [(); 3].map(|()| ReplicaReport::default());

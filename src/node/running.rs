@@ -1,7 +1,7 @@
 //! [`Node`]: joins and leaves groups, and shuts down.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use bequest_recovery::backup;
@@ -67,6 +67,7 @@ pub struct Node {
     replicas: Arc<Replicas>,
     groups: Mutex<Groups>,
     store: bequest_storage::Store,
+    stopping_since: OnceLock<Instant>,
 }
 
 struct Groups {
@@ -112,6 +113,7 @@ impl Node {
             replicas: Arc::default(),
             groups: Mutex::new(Groups { local, threads }),
             store,
+            stopping_since: OnceLock::new(),
         };
         if running {
             let registered = state.wait_for(|state| *state != NodeState::Starting).await.map(|state| state.clone());
@@ -436,7 +438,7 @@ impl Node {
     /// `NotJoined` if this node has never joined the group. Leaving twice is no error.
     pub async fn leave(&self, name: &str) -> Result<(), JoinError> {
         let reserved = self.replicas.reserve(name).await;
-        standby::wait_for_all(self.replicas.statuses(Some(name))).await;
+        standby::wait_for_all(self.replicas.statuses(Some(name)), Instant::now()).await;
         if !reserved.stop(&self.calls).await {
             return Err(JoinError::NotJoined { name: name.to_owned() });
         }
@@ -471,6 +473,12 @@ impl Node {
         }
     }
 
+    /// The first step of [`shutdown`](Self::shutdown), for a server that must close its port after it.
+    #[doc(hidden)]
+    pub async fn wait_for_standbys(&self) {
+        standby::wait_for_all(self.replicas.statuses(None), *self.stopping_since.get_or_init(Instant::now)).await;
+    }
+
     /// Shuts down gracefully: rejects new proposals, drains those in flight and transfers every leadership.
     ///
     /// It first keeps serving for up to 10 s while a group that it leads has only standbys that lag. The rest takes at
@@ -480,7 +488,7 @@ impl Node {
     /// # Errors
     /// The cause, if the node had already failed.
     pub async fn shutdown(self) -> Result<(), NodeError> {
-        standby::wait_for_all(self.replicas.statuses(None)).await;
+        self.wait_for_standbys().await;
         let began = Instant::now();
         // A node that is waiting for its cluster has no event loop yet.
         if self.groups().threads.waiting.is_none() {

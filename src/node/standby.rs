@@ -13,8 +13,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A stop cannot be refused, so this only warns after the timeout. The leadership returns once this node is back.
-pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observations>)>) {
-    let deadline = Instant::now() + TIMEOUT;
+pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observations>)>, since: Instant) {
+    let deadline = since + TIMEOUT;
     for (group, status) in groups {
         let lag = || shortest_lag(&status.borrow());
         while lag().is_some() && Instant::now() < deadline {

@@ -240,6 +240,18 @@ impl Admin {
         admin::move_progress(&zk, &view).await.map(Some)
     }
 
+    /// Keeps the [version](crate::StateMachine::supported_versions) of a group from rising above `version`.
+    ///
+    /// Call it before you deploy a release, so that you can go back. To let the version rise, pass a higher one or
+    /// `None`. It never lowers the version, and causes no failover. Nodes learn of it when they start, and otherwise
+    /// within a few seconds.
+    ///
+    /// # Errors
+    /// If the version is 0, or the group has been deleted.
+    pub async fn hold_version(&self, name: &str, version: impl Into<Option<u32>>) -> Result<bool, AdminError> {
+        admin::hold_version(&self.connection.operation(), name, version.into()).await
+    }
+
     /// Raises a group to level 2. This is irreversible: older releases can no longer join it.
     ///
     /// # Errors

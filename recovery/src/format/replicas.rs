@@ -42,6 +42,24 @@ pub struct ReplicaReport {
     /// The peers that it is connected to, and that have no working replica.
     #[prost(uint64, repeated, tag = "6")]
     pub stopped_peers: Vec<u64>,
+    /// The lowest version that its state machine supports.
+    #[prost(uint32, tag = "7", default = "1")]
+    pub version_min: u32,
+    /// Why it could not serve now, although it has not stopped. This continues a sentence that begins with the node.
+    #[prost(string, optional, tag = "8")]
+    pub unready: Option<String>,
+    /// Why its snapshots fail.
+    #[prost(string, optional, tag = "9")]
+    pub snapshot_problem: Option<String>,
+    /// The approximate size of its state, if that exceeds the limit.
+    #[prost(uint64, optional, tag = "10")]
+    pub oversize_bytes: Option<u64>,
+}
+
+impl ReplicaReport {
+    fn causes(&mut self) -> impl Iterator<Item = &mut String> {
+        [&mut self.stopped, &mut self.unready, &mut self.snapshot_problem].into_iter().flatten()
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -78,12 +96,12 @@ pub fn encode(cluster: Uuid, incarnation: u64, mut reports: Vec<(String, Replica
         return Bytes::new();
     }
     reports.sort_by_key(|(_, report)| report.stopped.is_none() && report.diverged_index.is_none());
-    let causes = reports.iter().filter(|(_, report)| report.stopped.is_some()).count();
+    let causes = reports.iter_mut().flat_map(|(_, report)| report.causes()).count();
     let cause_bytes = (RECORD_BYTES_MAX / 2 / causes.max(1)).clamp(CAUSE_BYTES_MIN, CAUSE_BYTES_MAX);
     let mut record = Reports { format: FORMAT, uuid: cluster.to_bytes(), incarnation, ..Reports::default() };
     let mut bytes = RECORD_OVERHEAD;
     for (group, mut report) in reports {
-        report.stopped.iter_mut().for_each(|cause| shorten(cause, cause_bytes));
+        report.causes().for_each(|cause| shorten(cause, cause_bytes));
         bytes += REPORT_OVERHEAD + group.len() + report.encoded_len();
         if bytes > RECORD_BYTES_MAX {
             record.is_incomplete = true;
@@ -111,9 +129,7 @@ pub fn decode(data: &Bytes, incarnation: u64, group: &str) -> Result<Option<Repl
     }
     let mut record: Reports = record::open(data, None)?;
     let listed = record.by_group.remove(group).or_else(|| record.by_group.remove(OTHER_GROUPS));
-    let report = listed.or_else(|| (!record.is_incomplete).then(ReplicaReport::default));
-    Ok(report.filter(|_| record.incarnation == incarnation).map(|report| ReplicaReport {
-        stopped: report.stopped.map(|cause| cause.replace(char::is_control, " ")),
-        ..report
-    }))
+    let mut report = listed.or_else(|| (!record.is_incomplete).then(ReplicaReport::default));
+    report.iter_mut().flat_map(ReplicaReport::causes).for_each(|cause| *cause = cause.replace(char::is_control, " "));
+    Ok(report.filter(|_| record.incarnation == incarnation))
 }

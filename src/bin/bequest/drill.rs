@@ -18,7 +18,7 @@ use crate::options::Drill;
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the timeouts of a transfer's steps together, so that the node's own error arrives.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(45);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Deserialize, Serialize)]

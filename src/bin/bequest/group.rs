@@ -2,6 +2,7 @@
 
 use anyhow::{bail, ensure, Result};
 use bequest::admin::{Admin, GroupInfo};
+use bequest::monitor::inspect;
 
 use crate::limits::{self, Snapshots};
 use crate::logging::print;
@@ -13,6 +14,7 @@ pub(crate) async fn group(command: Group) -> Result<()> {
     match command {
         Group::List { cluster, format } => list(cluster, format).await,
         Group::Limits { place, limits } => set_limits(place, limits).await,
+        Group::Version { place, hold, release } => version(place, hold, release).await,
         Group::Store(options) => store::store(options).await,
         Group::Delete(options) => delete(options).await,
     }
@@ -67,6 +69,24 @@ async fn set_limits(Place { cluster, group }: Place, options: LimitOptions) -> R
     if snapshots.heap_mib(&new) < snapshots.heap_mib(&old) {
         print("Lower limits delete no data. Keep the current heap until the group has shrunk to them.");
     }
+    Ok(())
+}
+
+async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bool) -> Result<()> {
+    let admin = Admin::connect(&cluster.zk).await?;
+    if release || hold.is_some() {
+        admin.hold_version(&group, hold).await?;
+    }
+    let found = inspect(&admin, &group).await?;
+    let current =
+        found.version().map_or("has no running node".to_owned(), |version| format!("is at version {version}"));
+    print(&match found.version_hold {
+        Some(hold) if found.version() > Some(hold) => {
+            format!("group {group} {current} and stays there; the hold at version {hold} does not lower it")
+        }
+        Some(hold) => format!("group {group} {current}; it does not rise above version {hold}"),
+        None => format!("group {group} {current}; it rises once every member supports a higher version"),
+    });
     Ok(())
 }
 

@@ -160,6 +160,9 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_EARLY_SNAPSHOTS")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
     pub(crate) early_snapshots: bool,
+    /// Slow writers down while a live standby would need longer than this to take over. From 1s to 1h, or `off`.
+    #[arg(long, value_name = "TIME", default_value = "off", value_parser = time::or_off, env = "BEQUEST_TAKEOVER_BOUND")]
+    pub(crate) takeover_bound: TimeOrOff,
     /// Memory budget for log entries: cached, in flight, or waiting for the disk or the state machine.
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = values::size, env = "BEQUEST_LOG_MEMORY")]
     pub(crate) log_memory: u64,

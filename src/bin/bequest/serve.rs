@@ -123,6 +123,7 @@ async fn start(options: &Serve, security: &Security, http: &str, service: &Servi
     let node = builder
         .lead_near_zookeeper(options.lead_near_zookeeper)
         .early_snapshots(options.early_snapshots)
+        .takeover_bound(options.takeover_bound)
         .log_memory(options.log_memory)
         .zk_bytes_per_second(options.cap.zk_bytes_per_second)
         .zk_transactions_per_second(options.cap.zk_transactions_per_second)
@@ -186,6 +187,7 @@ async fn announce_readiness(service: &Service, port: &PortServer) -> Infallible 
 
 async fn shut_down(node: Node, service: &Service, port: &PortServer) -> Result<()> {
     tracing::info!("shutting down");
+    node.wait_for_standbys().await;
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
     // gRPC clients do not repeat a failed write, so they must have moved to another node before this one stops.
     if let Some(etcd) = service.etcd() {

@@ -50,7 +50,12 @@ fn problems(found: &Inspection) -> Vec<String> {
         };
         problems.push(format!("{effect}nodes {stopped:?} have stopped"));
     }
-    if let Some(index) = members().filter_map(|member| member.replica.as_ref()?.diverged_index).min() {
+    problems.extend(found.failures.iter().map(|(node, cause)| format!("node {node} has failed: {cause}")));
+    for (node, report) in members().filter_map(|member| Some((member.node, member.replica.as_ref()?))) {
+        problems.extend(report.unready.iter().map(|cause| format!("node {node} {cause}")));
+        problems.extend(report.snapshot_problem.iter().map(|cause| format!("node {node} reports: {cause}")));
+    }
+    if let Some(index) = found.diverged_index {
         problems.push(format!("replicas have diverged: first index={index}; {DIVERGED_REMEDY}"));
     }
     let behind = found.version_held_back_by();
@@ -75,7 +80,7 @@ impl Report {
 
     fn new(found: Inspection) -> Self {
         let (leader, version, problems) = (found.leader(), found.version(), problems(&found));
-        let Inspection { group, term, mut members, wal, snapshots, .. } = found;
+        let Inspection { group, term, mut members, wal, snapshots, version_hold, .. } = found;
         // A dead node keeps the ballot until another takes it.
         members.iter_mut().for_each(|member| member.is_leader &= member.is_running());
         let wal = Row(vec![
@@ -96,6 +101,7 @@ impl Report {
             ("snapshot_store", group.snapshot_store.into()),
             ("restoring", group.is_restoring.then_some(true).into()),
             ("version", version.into()),
+            ("version_hold", version_hold.into()),
         ]);
         let (members, snapshots) = (members.into_iter().map(member::row), snapshots.iter().map(snapshot));
         Self { group, members: members.collect(), wal: Some(wal), snapshots: snapshots.collect(), problems }

@@ -6,8 +6,12 @@ pub(crate) const STOPPED_REMEDY: &str =
 
 /// What to do about diverged replicas.
 #[doc(hidden)]
-pub const DIVERGED_REMEDY: &str = "make the state machine deterministic, decide which replica is wrong, and rebuild \
-    that one with `bequest rebuild ID` or Client::rebuild";
+pub const DIVERGED_REMEDY: &str = "decide which replica is wrong, and rebuild that one with `bequest rebuild ID` or \
+    Client::rebuild before you restart the other. Then make the state machine deterministic";
+
+/// What to do about a replica that runs, but could not serve.
+pub(crate) const UNREADY_REMEDY: &str =
+    "do not stop another node until this has ended; if it lasts, read that node's log";
 
 /// What to do about members that hold the group's version back.
 #[doc(hidden)]

@@ -13,6 +13,9 @@ use crate::replica::status::{ReasonCode, Role};
 
 /// The time in which a follower must acknowledge a new entry to count as healthy.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A report on the new leader's state machine can take this long without any delay for its callers.
+const REPORT_DELAY: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A completed transfer of leadership.
@@ -23,7 +26,8 @@ pub struct Transfer {
     pub from: u64,
     /// The new leader.
     pub to: u64,
-    /// The longest time that a write on the old leader waited, including forwarding to the new one.
+    /// The longest time that a write on the old leader waited, including forwarding, plus any wait for the new
+    /// leader's state machine.
     pub downtime: Duration,
     /// The time of a write before the transfer, for comparison.
     pub baseline: Duration,
@@ -56,6 +60,15 @@ pub enum DrillError {
     /// A write failed during the transfer, so the leader may have changed.
     #[error("writes did not resume: {0}; check the group's health")]
     NotResumed(ProposeError),
+    /// The leadership has moved, but the new leader's own callers get no answers.
+    #[error(
+        "node {node} took over, but has not answered within {ANSWER_TIMEOUT:?}; check its state machine and its disk"
+    )]
+    #[non_exhaustive]
+    NoAnswer {
+        /// The new leader.
+        node: u64,
+    },
 }
 
 /// Transfers leadership from this node to `to`, or to any healthy follower, and measures how long writes wait.
@@ -88,9 +101,22 @@ pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillErro
         };
         downtime = downtime.max(written.map_err(DrillError::NotResumed)?.1);
         if is_last {
+            downtime += await_answer(group, to).await?.saturating_sub(REPORT_DELAY);
             return Ok(Transfer { from, to, downtime, baseline });
         }
     }
+}
+
+/// A forwarded write is answered by its own node's state machine, so it shows nothing about the new leader's.
+async fn await_answer(group: &Group, node: u64) -> Result<Duration, DrillError> {
+    let (election, began) = (group.client().election(), Instant::now());
+    while election.links().await?.iter().any(|link| link.node.0 == node && link.is_answering == Some(false)) {
+        if began.elapsed() >= ANSWER_TIMEOUT {
+            return Err(DrillError::NoAnswer { node });
+        }
+        runtime::sleep(POLL_INTERVAL).await;
+    }
+    Ok(began.elapsed())
 }
 
 /// Commits an empty entry. Returns its index and the time that this took.
@@ -102,7 +128,7 @@ async fn write(group: &Group) -> Result<(u64, Duration), ProposeError> {
     ))
 }
 
-/// Waits for a connected follower that has acknowledged `index`.
+/// Waits for a connected follower that has acknowledged `index`, and could serve at once.
 async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u64) -> Result<u64, DrillError> {
     let (election, deadline) = (group.client().election(), Instant::now() + CATCH_UP_TIMEOUT);
     loop {
@@ -112,8 +138,9 @@ async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u
         followers.retain(|link| link.node.0 != own && wanted.is_none_or(|wanted| wanted == link.node.0));
         let mut found = Vec::new();
         for link in &followers {
-            if let Some(cause) = &link.stopped {
-                found.push(format!("node {} has stopped: {cause}", link.node.0));
+            if let Some(cause) = link.stopped.as_ref().map(|cause| format!("has stopped: {cause}")).or(link.obstacle())
+            {
+                found.push(format!("node {} {cause}", link.node.0));
                 continue;
             }
             found.push(match (link.silent_for, link.lag) {

@@ -1,6 +1,9 @@
 //! Describes a cluster's groups from ZooKeeper alone.
 
+use std::collections::BTreeSet;
+
 use bequest_recovery::admin::{self, SnapshotInfo, WalUsage};
+use bequest_recovery::notes::Notes;
 
 use super::advice::holding_back;
 use crate::ops::admin::{Admin, AdminError, GroupInfo, MemberInfo};
@@ -19,6 +22,12 @@ pub struct Inspection {
     pub wal: WalUsage,
     /// Its newest snapshot and the one before it, as far as they exist.
     pub snapshots: Vec<SnapshotInfo>,
+    /// The first index at which two members are known to differ, whether they run or not.
+    pub diverged_index: Option<u64>,
+    /// The members that have failed and not recovered since, with the causes, unless they report a stop themselves.
+    pub failures: Vec<(u64, String)>,
+    /// The version above which an operator has [forbidden a rise](Admin::hold_version).
+    pub version_hold: Option<u32>,
 }
 
 impl Inspection {
@@ -47,6 +56,21 @@ pub(super) fn version_held_back_by(members: &[MemberInfo]) -> Vec<u64> {
     holding_back(version(members).unwrap_or(1), highest)
 }
 
+/// Returns each difference between two members, earliest first. Nodes of release 0.1.1 report theirs, but store none.
+pub(super) fn divergences(notes: &Notes, members: &[MemberInfo]) -> BTreeSet<(u64, [u64; 2])> {
+    let reported = members.iter().filter_map(|MemberInfo { node, replica, .. }| {
+        let (index, peer) = replica.as_ref().and_then(|report| report.diverged_index.zip(report.diverged_peer))?;
+        Some((index, [peer.min(*node), peer.max(*node)]))
+    });
+    let all = notes.divergences.iter().map(|known| (known.index, [known.low, known.high])).chain(reported);
+    all.filter(|(_, pair)| pair.iter().all(|node| members.iter().any(|member| member.node == *node))).collect()
+}
+
+pub(super) fn failures(notes: &Notes, members: &[MemberInfo]) -> Vec<(u64, String)> {
+    let silent = members.iter().filter(|member| member.stopped().is_none());
+    silent.filter_map(|member| Some((member.node, notes.failures.get(&member.node)?.cause.clone()))).collect()
+}
+
 /// Describes one group. No node has to be running. The data is not verified;
 /// [`doctor`](crate::monitor::doctor()) does that.
 ///
@@ -57,7 +81,10 @@ pub async fn inspect(admin: &Admin, name: &str) -> Result<Inspection, AdminError
     let zk = admin.connection.operation();
     let view = admin::read(&zk, name).await?;
     let (wal, snapshots) = (admin::wal_usage(&zk, &view).await?, admin::snapshots(&zk, &view).await?);
-    Ok(Inspection { group, term: view.ballot.term, members, wal, snapshots })
+    let (notes, term) = (admin::notes(&zk, &view).await?, view.ballot.term);
+    let diverged_index = divergences(&notes, &members).first().map(|(index, _)| *index);
+    let (failures, version_hold) = (failures(&notes, &members), notes.version_hold);
+    Ok(Inspection { group, term, members, wal, snapshots, diverged_index, failures, version_hold })
 }
 
 /// Describes every group that has not been deleted, sorted by name. A corrupt group does not hide the others.

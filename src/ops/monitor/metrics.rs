@@ -176,6 +176,11 @@ impl Encoder<'_> {
             Some((labels(g, [("member", &member.node.to_string())]), gauge(member.version_max?.into())))
         });
         self.family("member_version_max", "The highest version that the member's state machine supports.", versions)?;
+        let takeovers = members().filter_map(|(g, member)| {
+            let seconds = ConstGauge::new(member.takeover_time?.as_secs_f64());
+            Some((labels(g, [("member", &member.node.to_string())]), seconds))
+        });
+        self.family("member_takeover_seconds", "Time that the member needs to apply what is committed.", takeovers)?;
         let peers = || {
             members()
                 .filter(|(_, peer)| !peer.is_local)

@@ -89,6 +89,8 @@ impl GroupOverview {
             silent_for: link.silent_for,
             stopped: link.stopped.clone(),
             version_max: link.version_max,
+            unready: link.unready.and(link.obstacle()),
+            takeover_time: link.takeover_time,
             // The sample may be from before this node stepped down.
             lag: link.lag.filter(|_| status.role == ReplicaRole::Leader),
         };
@@ -110,12 +112,13 @@ impl GroupOverview {
         (self.status.role == ReplicaRole::Leader).then_some(self.status.wal_segments)
     }
 
-    /// Returns the number of other members that are connected and have not stopped, if this node leads.
+    /// Returns the number of other members that are connected and ready to take over, if this node leads.
     ///
     /// With none, no node could take over. A leader does not know which of them are candidates.
     pub fn standbys(&self) -> Option<usize> {
-        let is_standby =
-            |member: &&MemberOverview| !member.is_local && member.silent_for.is_some() && member.stopped.is_none();
+        let is_standby = |member: &&MemberOverview| {
+            !member.is_local && member.silent_for.is_some() && member.stopped.is_none() && member.unready.is_none()
+        };
         let is_known = self.status.role == ReplicaRole::Leader && !self.members.is_empty();
         is_known.then(|| self.members.iter().filter(is_standby).count())
     }
@@ -144,4 +147,8 @@ pub struct MemberOverview {
     pub stopped: Option<String>,
     /// The highest version that its state machine supports, if this node knows it.
     pub version_max: Option<u32>,
+    /// Why it could not take over now, although it runs. This continues a sentence that begins with the node.
+    pub unready: Option<String>,
+    /// How long it would need to apply what is committed, if this node knows it. It is zero while the member keeps up.
+    pub takeover_time: Option<Duration>,
 }

@@ -14,6 +14,8 @@ use super::handle::Monitor;
 use crate::driver::event_loop::raft::NodeState;
 use crate::driver::monitor::health::Observations;
 use crate::driver::requester::Requester;
+use crate::replica::status::{ReasonCode, Unready};
+use crate::replica::MemberLink;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often unchanged reports are compared with the znode. A new session empties it, and a write whose outcome was
@@ -31,6 +33,20 @@ pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
     let own = seen.statistics.members.iter().find(|member| member.node.0 == node);
     (report.version, report.version_max) =
         (health.version, own.and_then(|own| own.version_max).unwrap_or(health.version));
+    report.version_min = seen.version_min;
+    // The members are sampled less often than the health.
+    let lasts = |cause| cause != Unready::Recovering && !(cause == Unready::Declining && health.is_serving_leader());
+    report.unready = match health.reason_code {
+        ReasonCode::Stopped => None,
+        ReasonCode::Starting | ReasonCode::AwaitingRepair => Some(Unready::Recovering.to_string()),
+        code @ (ReasonCode::CoreStalled | ReasonCode::DiskStalled) => Some(format!("reports {code}")),
+        _ => own.filter(|own| own.unready.is_some_and(lasts)).and_then(MemberLink::obstacle),
+    };
+    // Rounded, so that not every write changes the report.
+    let oversize = health.state_bytes.filter(|bytes| *bytes > health.state_bytes_limit);
+    report.oversize_bytes =
+        oversize.and_then(|bytes| bytes.checked_next_multiple_of(1 << bytes.ilog2().saturating_sub(6)));
+    report.snapshot_problem = (health.reason_code == ReasonCode::SnapshotFailing).then_some(health.status.reason);
     report
 }
 

@@ -89,6 +89,10 @@ tests:
       - {series: 'bequest_standbys{job="bequest",instance="a",group="pair"}', values: 0x370}
       - {series: 'bequest_peer_stopped{job="bequest",instance="a",group="three",peer="2"}', values: 1x370}
       - {series: 'bequest_standbys{job="bequest",instance="a",group="three"}', values: 1x370}
+      - {series: 'bequest_peer_connected{job="bequest",instance="a",group="slow",peer="2"}', values: 1x370}
+      - {series: 'bequest_standbys{job="bequest",instance="a",group="slow"}', values: 0x370}
+      - {series: 'bequest_member_takeover_seconds{job="bequest",instance="a",group="slow",member="1"}', values: 0x370}
+      - {series: 'bequest_member_takeover_seconds{job="bequest",instance="a",group="slow",member="2"}', values: 9x370}
       - {series: 'bequest_diverged{job="bequest",instance="a",group="three"}', values: 1x370}
       - {series: 'bequest_member_version_max{job="bequest",instance="a",group="three",member="1"}', values: 2x370}
       - {series: 'bequest_member_version_max{job="bequest",instance="a",group="three",member="3"}', values: 1x370}
@@ -98,5 +102,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="BequestReplicaStopped",group="pair"}', value: 1}
           - {labels: '{alertname="BequestNoStandby",group="pair",peer="2"}', value: 1}
+          - {labels: '{alertname="BequestNoStandby",group="slow",peer="2"}', value: 1}
+          - {labels: '{alertname="BequestSlowTakeover",group="slow",member="2"}', value: 1}
           - {labels: '{alertname="BequestReplicasDiverged",group="three"}', value: 1}
           - {labels: '{alertname="BequestVersionHeldBack",group="three",member="3"}', value: 1}

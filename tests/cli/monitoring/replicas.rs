@@ -3,13 +3,13 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bequest::admin::{Admin, GroupBuilder};
 use bequest::election::ElectionError;
 use bequest::monitor::{drill, DrillError};
-use bequest::{Bytes, Group, MachineError, Node, ReasonCode, Restore, Snapshot, StateMachine};
+use bequest::{Bytes, Group, MachineError, Node, ReasonCode, Recovered, Restore, RowChange, Snapshot, StateMachine};
 use bequest_storage::{KvCommand, KvMachine, KvOptions, Options, Store};
 use serde_json::json;
 
@@ -27,12 +27,28 @@ const SHOWN: &str = "disk <b>full</b>  [2J";
 #[derive(Clone, Default)]
 struct Fragile {
     is_newer: bool,
+    /// It no longer supports version 1, and begins with what it had committed.
+    is_newest: bool,
+    committed: Arc<Mutex<Recovered>>,
     is_broken: Arc<AtomicBool>,
+    is_full: Arc<AtomicBool>,
 }
 
 impl StateMachine for Fragile {
     fn supported_versions(&self) -> RangeInclusive<u32> {
-        1..=1 + u32::from(self.is_newer)
+        1 + u32::from(self.is_newest)..=1 + u32::from(self.is_newer)
+    }
+
+    fn recover(&mut self) -> Result<Recovered, MachineError> {
+        Ok(if self.is_newest { self.committed.lock().expect("no panic").clone() } else { Recovered::default() })
+    }
+
+    fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
+        let mut committed = self.committed.lock().expect("no panic");
+        committed.applied = applied;
+        committed.rows.retain(|(key, _)| rows.iter().all(|(changed, _)| changed != key));
+        committed.rows.extend(rows.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))));
+        Ok(())
     }
 
     fn try_apply(&mut self, _: u64, _: &Bytes) -> Result<Bytes, MachineError> {
@@ -47,11 +63,30 @@ impl StateMachine for Fragile {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
-        Err(MachineError::new("these tests write too little for a snapshot"))
+        if self.is_full.load(Ordering::Relaxed) {
+            return Err(MachineError::new("no room for a snapshot"));
+        }
+        Ok(Box::new(self.clone()))
     }
 
     fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
-        Err(MachineError::new("these tests write too little for a snapshot"))
+        Ok(Box::new(self.clone()))
+    }
+}
+
+impl Snapshot for Fragile {
+    fn write_to(self: Box<Self>, _: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
+        Ok(())
+    }
+}
+
+impl Restore for Fragile {
+    fn write(&mut self, _: Bytes) -> Result<(), MachineError> {
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, _: u64, _: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
+        Ok(())
     }
 }
 
@@ -180,6 +215,48 @@ async fn the_leader_s_routes_show_who_holds_the_version_back_and_why_no_node_cou
     check(command(zk, "drill"), 1, "node 2: it has stopped").await;
     check(command(zk, "rebuild 2"), 1, "an embedded node calls Client::rebuild").await;
     check(command(zk, "rebuild 1"), 1, "409 Conflict").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_knows_which_versions_are_stored_and_why_an_exited_node_failed() {
+    let server = zookeeper().await;
+    for place in ["log", "chunks", "store"] {
+        let (dir, zk) = (tempfile::tempdir().expect("a directory"), &format!("zk://{}/{place}", server.address()));
+        let store = (place == "store").then(|| format!("--snapshot-store=file://{}", dir.path().display()));
+        check(command(zk, "init --voters 1 --wal-bytes 64KiB").args(store), 0, "is created").await;
+        check(command(zk, "group version --hold 0"), 2, "1 to 65535").await;
+        check(command(zk, "group version --hold 1"), 0, "does not rise above version 1").await;
+        let (node, machine) = (open(1, zk, dir.path()).await, Fragile { is_newer: true, ..Fragile::default() });
+        let client = join(&node, &machine).await.client().with_timeout(PATIENCE);
+        for _ in 0..if place == "log" { 1 } else { 25 } {
+            client.propose(vec![0; 4000]).await.expect("a write");
+        }
+        check(command(zk, "status"), 0, "version=1 version_hold=1").await;
+
+        machine.is_full.store(true, Ordering::Relaxed);
+        check(command(zk, "group version --release"), 0, "rises once").await;
+        output_until(zk, "group version", |output| output.contains("is at version 2")).await;
+        node.leave("kv").await.expect("the node has joined");
+        let client = join(&node, &Fragile { is_newest: true, ..machine.clone() }).await.client();
+        let is_found = |output: &str| output.contains("would fail: the stored state begins at version 1");
+        output_until(zk, "doctor", |output| is_found(output) && output.contains("no room for a snapshot")).await;
+        machine.is_full.store(false, Ordering::Relaxed);
+        output_until(zk, "doctor", |output| output.contains("supports the stored") && output.contains("error=0")).await;
+
+        machine.is_broken.store(true, Ordering::Relaxed);
+        client.propose("x").await.expect_err("the replica fails");
+        client.ended().await.expect("a cause");
+        node.shutdown().await.expect("the node itself works");
+        output_until(zk, "status", |output| output.contains("node 1 has failed")).await;
+        check(command(zk, "doctor"), 1, SHOWN).await;
+
+        let session = zookeeper_client::Client::connect(&server.address().to_string()).await.expect("a session");
+        let notes = &format!("/{place}/groups/kv/pins/notes");
+        session.set_data(notes, b"corrupt", None).await.expect("the notes exist");
+        check(command(zk, "doctor"), 1, "delete that znode").await;
+        session.delete(notes, None).await.expect("the notes exist");
+        check(command(zk, "doctor"), 0, "error=0").await;
+    }
 }
 
 /// Changes a value in a stopped node's state, without an entry in the log.

@@ -47,6 +47,10 @@ impl Check {
             _ if code == ReasonCode::PeerUnreachable && service.monitoring.awaits_older_peer() => Ok(()),
             _ if !service.has_caught_up.load(Ordering::Relaxed) => Err(ReasonCode::Starting),
             Self::LocalRead => Ok(()),
+            // A rolling restart must not go on to the leader meanwhile.
+            Self::GroupRead if code == ReasonCode::Lagging && health.iter().all(|own| !own.is_serving_leader()) => {
+                Err(code)
+            }
             Self::GroupRead if !code.can_serve() => Err(code),
             Self::GroupRead => match service.etcd() {
                 Some(etcd) => {

@@ -143,6 +143,7 @@ fn details(status: &Status) -> Value {
         "succession": report(&status.last_failover),
         "stopped": status.stopped.as_ref().map(ToString::to_string),
         "version": status.version,
+        "version_hold": status.version_hold,
         "divergence": status.divergence.map(|found| json!({
             "index": found.index.to_string(),
             "peer": found.peer.0,
@@ -159,6 +160,8 @@ fn add_members(body: &mut Value, group: &GroupOverview) {
             "connected": member.silent_for.is_some(),
             "stopped": member.stopped,
             "version_max": member.version_max,
+            "unready": member.unready,
+            "takeover_us": member.takeover_time.map(micros),
         })
     });
     let behind = group.version_held_back_by();

@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
+use bequest::election::ElectionError;
 use bequest::monitor::{drill, DrillError};
 use serde::Deserialize;
 use serde_json::json;
@@ -42,7 +43,10 @@ pub(super) async fn transfer(State(service): State<Arc<Service>>, headers: Heade
                 .into_response()
         }
         Err(
-            error @ (DrillError::NotLeader { .. } | DrillError::NotWritable(_) | DrillError::NoHealthyFollower { .. }),
+            error @ (DrillError::NotLeader { .. }
+            | DrillError::NotWritable(_)
+            | DrillError::NoHealthyFollower { .. }
+            | DrillError::Transfer(ElectionError::TargetNotReady { .. })),
         ) => failure(StatusCode::CONFLICT, "unsafe", error),
         Err(error) => failure(StatusCode::GATEWAY_TIMEOUT, "unknown", error),
     }

@@ -123,6 +123,17 @@ pub(crate) enum Group {
         #[command(flatten)]
         limits: LimitOptions,
     },
+    /// Hold or release the version of the group's state machine, if asked, then print it. Safe to repeat.
+    Version {
+        #[command(flatten)]
+        place: Place,
+        /// Do not let it rise above this version, so that a release can be rolled back. A higher hold lets it rise.
+        #[arg(long, value_name = "VERSION", value_parser = version)]
+        hold: Option<u32>,
+        /// Let it rise as soon as every member supports a higher one.
+        #[arg(long, conflicts_with = "hold")]
+        release: bool,
+    },
     /// Move the group to a snapshot store, if one is given, then print where its snapshots are. Safe to repeat.
     #[command(
         after_help = "A move causes one failover and cannot be undone. Give every node access to the store first."
@@ -196,6 +207,11 @@ pub(super) fn api(text: &str) -> Result<Api, String> {
     let text = values::text(text)?;
     let named = [Api::KeyValue, Api::Etcd].into_iter().find(|api| text.eq_ignore_ascii_case(api.name()));
     named.ok_or_else(|| "expected kv or etcd".to_owned())
+}
+
+fn version(text: &str) -> Result<u32, String> {
+    let version = u16::try_from(values::count(text)?).ok().filter(|version| *version > 0);
+    version.map(u32::from).ok_or_else(|| format!("expected 1 to {}", u16::MAX))
 }
 
 fn level(text: &str) -> Result<Level, String> {

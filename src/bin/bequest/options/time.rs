@@ -25,3 +25,7 @@ pub(super) fn fast_failover_default(election_timeout: Duration) -> TimeOrOff {
 pub(super) fn fast_failover(text: &str) -> Result<TimeOrOff, String> {
     values::boolean(text).map(|on| on.then_some(FAST_FAILOVER_ON)).or_else(|_| duration(text).map(Some))
 }
+
+pub(super) fn or_off(text: &str) -> Result<TimeOrOff, String> {
+    (!values::text(text)?.eq_ignore_ascii_case("off")).then(|| duration(text)).transpose()
+}

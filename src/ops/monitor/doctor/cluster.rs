@@ -118,7 +118,10 @@ pub(super) async fn anchor(server: &Reached, view: &GroupView) -> Option<Finding
     let paths = GroupPaths::new(&view.name);
     let (parent, anchor) = (paths.anchor_parent(), paths.anchor(view.uuid));
     let checks = [&parent, &anchor].map(|path| Op::Check { path: path.clone(), version: 0 });
-    let checked = timeout(TIMEOUT, server.connection.multi(server.connection.below_root(checks.into()))).await.ok()?;
+    let checked = timeout(TIMEOUT, server.connection.multi(server.connection.below_root(checks.into()))).await;
+    let Ok(checked) = checked else {
+        return Some(Check::new("rebirth").group(&view.name).unchecked("timed out checking the anchor", RETRY));
+    };
     (checked == Err(Refusal { op: 1, reason: Reason::NoNode })).then(|| {
         let (message, remedy) = (format!("nodes cannot join: {anchor} is missing"), format!("delete {parent} too"));
         Check::new("rebirth").group(&view.name).error(message, format!("{remedy}, and restart the nodes"))

@@ -3,7 +3,7 @@
 use bequest_recovery::admin::MemberInfo;
 
 use super::report::{Check, Finding};
-use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, STOPPED_REMEDY};
+use crate::ops::monitor::advice::{HELD_BACK_REMEDY, STOPPED_REMEDY, UNREADY_REMEDY};
 use crate::ops::monitor::inspect::{version, version_held_back_by};
 
 pub(super) fn check(group: &str, members: &[MemberInfo]) -> Vec<Finding> {
@@ -16,9 +16,15 @@ pub(super) fn check(group: &str, members: &[MemberInfo]) -> Vec<Finding> {
             findings.push(check("members").unchecked(message, "read that node's status"));
             continue;
         };
-        if let Some((index, peer)) = report.diverged_index.zip(report.diverged_peer) {
-            let message = format!("node {} has diverged from node {peer}: first index={index}", member.node);
-            findings.push(check("divergence").error(message, DIVERGED_REMEDY));
+        if let Some(cause) = &report.unready {
+            let (cause, remedy) = cause.split_once("; ").unwrap_or((cause, UNREADY_REMEDY));
+            findings.push(
+                check("standby").warning(format!("node {} could not serve now: it {cause}", member.node), remedy),
+            );
+        }
+        if let Some(problem) = &report.snapshot_problem {
+            let remedy = "fix that cause before the WAL is full and writes stop";
+            findings.push(check("snapshots").error(format!("node {} reports: {problem}", member.node), remedy));
         }
     }
     findings.extend(group_version(&check("group_version"), members));

@@ -13,8 +13,10 @@ mod rebirth;
 mod report;
 mod rules;
 mod server;
+mod state;
 mod store;
 mod timers;
+mod versions;
 
 use std::time::Duration;
 
@@ -198,7 +200,11 @@ async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Find
     findings.extend(cluster::anchor(server, view).await);
     let members = admin::members(&server.connection.operation(), &view.name).await;
     match &members {
-        Ok(members) => findings.extend(members::check(&view.name, members)),
+        Ok(members) => {
+            findings.extend(members::check(&view.name, members));
+            findings.extend(Box::pin(state::check(server, view, members)).await);
+            findings.extend(Box::pin(versions::check(server, view, members)).await);
+        }
         Err(error) => findings.push(Check::new("members").group(&view.name).failed(error)),
     }
     members.is_ok_and(|members| members.iter().any(|member| member.level == Some(1)))

@@ -16,9 +16,13 @@ const RESCUE: &str = "keep the nodes and their data directories, rescue the grou
 pub(super) async fn check(servers: &[Reached], view: &GroupView, store_read_bytes: u64) -> Vec<Finding> {
     // A server that lacks the end of the WAL looks consistent by itself. Each read begins with a transaction, so it must
     // include whatever any server has listed before.
-    let mut listed = 0;
+    let (mut listed, mut unlisted) = (0, Vec::new());
     for server in servers {
-        listed = listed.max(admin::last_listed_index(&server.connection.operation(), view).await.unwrap_or(0));
+        let check = Check::new("rebirth").server(&server.server).group(&view.name);
+        match admin::last_listed_index(&server.connection.operation(), view).await {
+            Ok(index) => listed = listed.max(index),
+            Err(error) => unlisted.push(check.unchecked(format!("cannot list the WAL: {error}"), "run this again")),
+        }
     }
     // One server at a time, to limit the load on the ensemble.
     let mut reads = Vec::new();
@@ -41,7 +45,7 @@ pub(super) async fn check(servers: &[Reached], view: &GroupView, store_read_byte
     let judge = |(server, read): (&Reached, _)| {
         judge(&Check::new("rebirth").server(&server.server).group(&view.name), read, listed, good_copy.is_some())
     };
-    servers.iter().zip(reads).map(judge).chain(fallbacks).chain(in_store).collect()
+    servers.iter().zip(reads).map(judge).chain(unlisted).chain(fallbacks).chain(in_store).collect()
 }
 
 /// Reads the previous snapshot or manifest, if there is one, and the WAL from there.

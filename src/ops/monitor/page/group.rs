@@ -4,7 +4,7 @@ use std::fmt::{Result, Write};
 
 use super::text::{age, count, latency, size, Escaped};
 use crate::driver::monitor::failovers::{Failover, Takeover};
-use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, STOPPED_REMEDY};
+use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, STOPPED_REMEDY, UNREADY_REMEDY};
 use crate::ops::monitor::overview::{GroupOverview, MemberOverview};
 use crate::replica::status::{ReasonCode, StoreStatus};
 
@@ -51,6 +51,9 @@ fn problems(html: &mut String, group: &GroupOverview) -> Result {
     let effect = if group.standbys() == Some(0) { "No node could take over. " } else { "" };
     for (node, cause) in group.members.iter().filter_map(|member| Some((member.node, member.stopped.as_ref()?))) {
         problem("bad", format!("{effect}Node {node} has stopped: {cause}"), STOPPED_REMEDY)?;
+    }
+    for (node, cause) in group.members.iter().filter_map(|member| Some((member.node, member.unready.as_ref()?))) {
+        problem("warn", format!("{effect}Node {node} {cause}."), UNREADY_REMEDY)?;
     }
     if let Some(found) = &group.status.divergence {
         let what = format!("This replica has diverged from node {}, first at index {}.", found.peer.0, found.index);

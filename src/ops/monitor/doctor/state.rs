@@ -1,0 +1,50 @@
+//! Checks a group's state: whether its replicas agree, why they have failed, and whether it fits its limit.
+
+use bequest_recovery::admin::{self, AdminError, GroupView, MemberInfo};
+
+use super::report::{Check, Finding};
+use super::server::Reached;
+use crate::ops::monitor::advice::{DIVERGED_REMEDY, STOPPED_REMEDY};
+use crate::ops::monitor::inspect::{divergences, failures};
+
+const OVERSIZE_REMEDY: &str = "delete data, raise the limit with `bequest group limits`, or add a snapshot store";
+
+pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberInfo]) -> Vec<Finding> {
+    let (check, zk) = (|name| Check::new(name).group(&view.name), server.connection.operation());
+    let mut findings = Vec::new();
+    let notes = admin::notes(&zk, view).await.unwrap_or_else(|error| {
+        let remedy = "delete that znode, compare the replicas yourself, and hold the version again if it was held";
+        findings.push(match error {
+            AdminError::Record { .. } => check("divergence").error(error, remedy),
+            _ => check("divergence").failed(error),
+        });
+        Default::default()
+    });
+    for (index, [low, high]) in divergences(&notes, members) {
+        let message = format!("node {low} has diverged from node {high}: first index={index}");
+        findings.push(check("divergence").error(message, DIVERGED_REMEDY));
+    }
+    let is_served = members.iter().any(|member| member.is_running() && !notes.failures.contains_key(&member.node));
+    for (node, cause) in failures(&notes, members) {
+        let judge = if is_served { Check::warning } else { Check::error };
+        findings.push(judge(&check("members"), format!("node {node} has failed: {cause}"), STOPPED_REMEDY));
+    }
+    let held = |hold| check("group_version").ok(format!("an operator has forbidden a rise above version {hold}"));
+    findings.extend(notes.version_hold.map(held));
+    // The check `rebirth` reports an unreadable pointer.
+    let stored = admin::snapshots(&zk, view).await.unwrap_or_default().into_iter().next();
+    let stored = stored.filter(|newest| newest.store.is_none()).and_then(|newest| newest.bytes);
+    findings.extend(size(&check("state_size"), view, members, stored.unwrap_or(0)));
+    findings
+}
+
+fn size(check: &Check, view: &GroupView, members: &[MemberInfo], snapshot_bytes: u64) -> Option<Finding> {
+    let (limits, reports) = (view.limits(), members.iter().filter_map(|member| member.replica.as_ref()));
+    // The first snapshot of a restored group includes a WAL.
+    let stored = snapshot_bytes.saturating_sub(limits.wal_bytes);
+    let (bytes, limit) =
+        (reports.filter_map(|report| report.oversize_bytes).fold(stored, u64::max), limits.state_bytes);
+    let judge = if bytes / 2 > limit && view.snapshot_store().is_none() { Check::error } else { Check::warning };
+    (bytes > limit)
+        .then(|| judge(check, format!("the state exceeds its limit: bytes={bytes} limit={limit}"), OVERSIZE_REMEDY))
+}
