@@ -6,6 +6,7 @@ mod cluster;
 mod conformance;
 mod durable;
 mod executors;
+mod faulty;
 mod files;
 mod large;
 mod leases;

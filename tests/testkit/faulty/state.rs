@@ -1,0 +1,123 @@
+//! The right state survives a divergence, corruption and upgrades.
+
+use bequest::durable::Result;
+use bequest::{Limits, ReasonCode};
+
+use super::{Pair, SECOND};
+
+#[tokio::test]
+async fn the_right_state_can_be_restored_after_the_wrong_leader_has_replaced_it() -> Result<()> {
+    let mut pair = Pair::start().await?;
+    pair.diverge(1, 7).await?;
+    pair.push(2, 8).await?;
+    pair.cluster.kill(2).await;
+    pair.fill(1).await?;
+    for node in [2, 1] {
+        pair.cluster.restart(node).await?;
+        pair.codes_become([ReasonCode::Diverged; 2]).await;
+    }
+    assert_eq!(pair.read(2).await?, Some(vec![8]));
+    assert_eq!(pair.restore(&pair.saved(2, "replaced").await?).await?, Some(vec![7, 8]));
+    pair.codes_become([ReasonCode::Ok; 2]).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_diverged_state_that_cannot_be_saved_is_not_replaced() -> Result<()> {
+    let mut pair = Pair::start().await?;
+    pair.diverge(1, 7).await?;
+    pair.cluster.kill(2).await;
+    pair.fill(1).await?;
+    pair.host(2).cannot_copy = true;
+    let error = pair.cluster.restart(2).await.expect_err("no room for the copy").to_string();
+    assert!(error.contains("make room"), "{error}");
+    pair.host(2).cannot_copy = false;
+    pair.cluster.restart(2).await?;
+    assert_eq!(pair.restore(&pair.saved(2, "replaced").await?).await?, Some(vec![7]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_corrupt_leader_publishes_nothing_and_is_rebuilt() -> Result<()> {
+    let mut pair = Pair::start().await?;
+    pair.host(1).corrupts_next = true;
+    pair.push(1, 7).await?;
+    pair.fill(2).await?;
+    pair.codes_become([ReasonCode::Ok; 2]).await;
+    assert_eq!(pair.read(1).await?, Some(vec![7]));
+    assert_eq!(pair.rebirth().await?, Some(vec![7]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_state_far_above_its_limit_is_not_uploaded_until_the_limit_is_raised() -> Result<()> {
+    let mut pair = Pair::start().await?;
+    let (admin, limits) = (pair.cluster.admin(), pair.status(1).limits);
+    admin.set_limits("test", Limits { state_bytes: 1 << 20, ..limits.clone() }).await?;
+    pair.push(1, 20 << 20).await?;
+    let is_reported = async || {
+        pair.stored().await.is_ok_and(|found| {
+            found
+                .members
+                .iter()
+                .all(|member| member.replica.as_ref().is_some_and(|it| it.oversize_bytes == Some(20 << 20)))
+        })
+    };
+    pair.until("the size is reported", is_reported).await;
+    let raise = async {
+        pair.until("it is refused", async || [1, 2].iter().any(|id| pair.status(*id).reason.contains("too large")))
+            .await;
+        assert_eq!(pair.stored().await?.snapshots, []);
+        Ok(admin.set_limits("test", limits).await?)
+    };
+    tokio::try_join!(pair.fill(1), raise)?;
+    assert_eq!(pair.rebirth().await?, Some(vec![20 << 20]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_held_version_allows_a_rollback_and_its_rise_replaces_the_snapshots() -> Result<()> {
+    let mut pair = Pair::start().await?;
+    let admin = pair.cluster.admin();
+    assert!(admin.hold_version("test", 1).await? && !admin.hold_version("test", 1).await?);
+    pair.push(1, 7).await?;
+    for (node, upgrades) in [(2, 2), (1, 2), (1, 0), (2, 0), (2, 2), (1, 2)] {
+        pair.host(node).upgrades = upgrades;
+        pair.cluster.restart(node).await?;
+        pair.codes_become([ReasonCode::Ok; 2]).await;
+        pair.fill(node).await?;
+        assert_eq!((pair.status(node).version, pair.status(node).version_hold), (1, Some(1)));
+    }
+    for (hold, version) in [(Some(2), 2), (None, 3)] {
+        pair.rebirth().await?;
+        let before = pair.push(1, 0).await?;
+        admin.hold_version("test", hold).await?;
+        pair.until("the version rises", async || pair.status(1).version == version).await;
+        let are_new = async || pair.stored().await.is_ok_and(|found| found.snapshots[1].index > before);
+        pair.until("both snapshots are new", are_new).await;
+        [1, 2].into_iter().for_each(|node| pair.host(node).dropped_versions = version - 1);
+    }
+    assert_eq!(pair.rebirth().await?, Some(vec![7]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_few_slow_commands_cause_a_snapshot() -> Result<()> {
+    let pair = Pair::start().await?;
+    pair.host(1).apply_time = SECOND;
+    for number in 1..=3 {
+        pair.push(1, number).await?;
+    }
+    pair.until("a snapshot", async || pair.status(1).snapshot_index > 0).await;
+    Ok(())
+}
+
+#[tokio::test]
+#[ignore = "the copy takes 80 s"]
+async fn a_rebuild_waits_for_a_slow_copy() -> Result<()> {
+    let pair = Pair::start().await?;
+    let index = pair.push(1, 7).await?;
+    pair.host(1).copy_seconds = 80;
+    assert!(pair.client(2).client().rebuild().await? > index);
+    Ok(())
+}
