@@ -7,7 +7,7 @@ use bequest::{RowChange, Stamp};
 use rusqlite::backup::{Backup, Progress};
 use rusqlite::{Connection, MAIN_DB};
 
-use crate::{digest, readers, Database, Outcome, Statement};
+use crate::{digest, readers, verify, Database, Outcome, Statement};
 
 impl DurableStateMachine for Database {
     type Command = Vec<Statement>;
@@ -47,13 +47,17 @@ impl DurableStateMachine for Database {
             Ok(backup.run_to_completion(i32::MAX, Default::default(), None)?)
         }))
     }
+    fn verify_copy(path: &Path) -> durable::Result<()> {
+        verify::copy(path)
+    }
     fn open_copy(&self, path: &Path) -> durable::Result<Self> {
         Ok(Self::open(path, self.settings)?)
     }
     fn restore(&mut self, copy: Received) -> durable::Result<()> {
         // This is one SQLite transaction, so open readers see either the old database or the new one.
         self.connection.restore(MAIN_DB, copy.path(), None::<fn(Progress)>)?;
-        Ok(self.load_version()?)
+        drop(copy);
+        Ok(self.finish_restore()?)
     }
     fn supported_versions(&self) -> std::ops::RangeInclusive<u32> {
         1..=self.settings.version_max

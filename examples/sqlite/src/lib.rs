@@ -3,13 +3,19 @@
 mod adapter;
 mod database;
 mod digest;
-
+mod foreign_keys;
 mod http;
+mod import;
+mod limits;
 mod readers;
 mod sandbox;
 mod sql;
+mod transaction;
+mod verify;
+mod wal;
 
 pub use database::{Database, Settings};
 pub use http::routes;
+pub use import::import;
 pub use readers::Readers;
 pub use sql::{Error, Outcome, Statement};

@@ -75,7 +75,7 @@ struct Serve {
     #[arg(long)]
     http: String,
     /// The newest version of the service to run. The group upgrades once every node allows it.
-    #[arg(long, default_value_t = 2, value_parser = value_parser!(u32).range(1..=2))]
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..=3))]
     max_version: u32,
 }
 

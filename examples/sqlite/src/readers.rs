@@ -1,49 +1,99 @@
 //! Queries on their own connections and threads. In SQLite's WAL mode they never block the writer.
+//!
+//! Overlapping queries would let the WAL grow forever. Once it is oversized, new long queries wait for the running ones
+//! to end. Short ones continue, except while the file is truncated.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
-use tokio::sync::{oneshot, Semaphore};
+use tokio::sync::{oneshot, RwLock, Semaphore};
 
-use crate::sql::{self, Error, Outcome, Room, Statement};
+use crate::sql::{self, has_code, Error, Outcome, Room, Statement};
+use crate::wal;
 
 const RESULT_BYTES_MAX: usize = 8 << 20;
+const SHORT_QUERY_TIMEOUT: Duration = Duration::from_millis(50);
+const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(10);
+const TRUNCATE_INTERVAL: Duration = Duration::from_millis(20);
+const TRUNCATE_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A pool of read-only connections to the local database.
 pub struct Readers {
     path: PathBuf,
     timeout: Duration,
+    threads: u32,
     permits: Arc<Semaphore>,
+    /// Shared by the queries that may run for the whole timeout.
+    long_queries: RwLock<()>,
+    truncation: Semaphore,
     idle: Mutex<Vec<Connection>>,
 }
 
 impl Readers {
     /// Creates a pool that runs up to `threads` queries at once, each for at most `timeout`.
     pub fn new(path: PathBuf, threads: usize, timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { path, timeout, permits: Arc::new(Semaphore::new(threads)), idle: Mutex::default() })
+        Arc::new(Self {
+            path,
+            timeout,
+            threads: threads as u32,
+            permits: Arc::new(Semaphore::new(threads)),
+            long_queries: RwLock::default(),
+            truncation: Semaphore::new(1),
+            idle: Mutex::default(),
+        })
     }
 
     /// Runs a query on everything that this replica has committed. Dropping the future interrupts the query.
     pub async fn query(self: Arc<Self>, statement: Statement) -> Result<Outcome, Error> {
+        let timeout = self.timeout;
+        let is_oversized = wal::is_oversized(&self.path);
+        if is_oversized {
+            tokio::spawn(self.clone().truncate_wal());
+        }
+        if is_oversized || self.long_queries.try_read().is_err() {
+            let result = self.clone().query_within(statement.clone(), timeout.min(SHORT_QUERY_TIMEOUT)).await;
+            if !has_code(&result, ErrorCode::OperationInterrupted) {
+                return result;
+            }
+        }
+        let _running = self.long_queries.read().await;
+        let result = self.clone().query_within(statement, timeout).await;
+        let is_in_time = !has_code(&result, ErrorCode::OperationInterrupted);
+        sql::require(is_in_time, format_args!("query ran for over {timeout:?}; narrow it or add an index"))?;
+        result
+    }
+
+    async fn truncate_wal(self: Arc<Self>) {
+        let Ok(_only_one) = self.truncation.try_acquire() else { return };
+        let paused = (self.long_queries.write().await, self.permits.acquire_many(self.threads).await);
+        let started = Instant::now();
+        // A busy writer holds the lock that this needs, but then shrinks the file itself.
+        while wal::is_oversized(&self.path) {
+            let path = self.path.clone();
+            let attempt = tokio::task::spawn_blocking(move || wal::try_truncate(&path)).await;
+            if !matches!(attempt, Ok(Ok(true))) || started.elapsed() > TRUNCATE_TIMEOUT {
+                drop(paused);
+                return tokio::time::sleep(TRUNCATE_BACKOFF).await;
+            }
+            tokio::time::sleep(TRUNCATE_INTERVAL).await;
+        }
+    }
+
+    async fn query_within(self: Arc<Self>, statement: Statement, timeout: Duration) -> Result<Outcome, Error> {
         let permit = self.permits.clone().acquire_owned().await;
         let (abandoned, _waiting) = oneshot::channel::<()>();
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            let (started, timeout) = (Instant::now(), self.timeout);
+            let started = Instant::now();
             let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
             let connection = idle().pop();
             let connection = connection.map_or_else(|| open(&self.path), Ok).map_err(Error::Local)?;
             connection.progress_handler(1000, Some(move || abandoned.is_closed() || started.elapsed() > timeout))?;
             let result = run(&connection, &statement);
             idle().push(connection);
-            match result {
-                Err(Error::Local(error)) if error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) => {
-                    Err(Error::Rejected(format!("query ran for over {timeout:?}; narrow it or add an index")))
-                }
-                result => result,
-            }
+            result
         });
         task.await.unwrap_or_else(|error| Err(Error::Local(rusqlite::Error::UserFunctionError(error.into()))))
     }

@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use bequest::Stamp;
 use rusqlite::functions::{Context, FunctionFlags};
-use rusqlite::hooks::{Action, AuthContext, Authorization};
+use rusqlite::hooks::{Action, AuthAction, AuthContext, Authorization};
 use rusqlite::types::{ToSqlOutput, Value, ValueRef};
 use rusqlite::{params_from_iter, Connection};
 use twox_hash::XxHash3_128;
@@ -41,6 +41,14 @@ struct Run {
     blob_bytes: usize,
     steps_left: i64,
     used_last_rowid: bool,
+    plan: Plan,
+}
+
+/// What SQLite has compiled for a statement, including its views and triggers.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Plan {
+    pub(crate) selects: bool,
+    pub(crate) is_recursive: bool,
 }
 
 impl Sandbox {
@@ -89,14 +97,28 @@ impl Sandbox {
         })
     }
 
-    /// Interrupts the running transaction after roughly this many further steps.
-    pub(crate) fn interrupt_after(&self, steps: i64) {
-        self.lock().iter_mut().for_each(|run| run.steps_left = steps);
+    /// Starts preparing or running a statement, which is interrupted after roughly this many steps.
+    pub(crate) fn start(&self, steps: i64) {
+        self.lock().iter_mut().for_each(|run| (run.steps_left, run.plan) = (steps, Plan::default()));
+    }
+
+    /// Returns what has been compiled since [`start`](Self::start).
+    pub(crate) fn plan(&self) -> Plan {
+        self.lock().as_ref().map(|run| run.plan).unwrap_or_default()
+    }
+
+    /// Runs the service's own SQL in the middle of a caller's transaction.
+    pub(crate) fn suspend<T>(&self, sql: impl FnOnce() -> T) -> T {
+        let run = self.lock().take();
+        let result = sql();
+        *self.lock() = run;
+        result
     }
 
     /// Runs a caller's transaction.
     pub(crate) fn run<T>(&self, stamp: Stamp, sql: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-        *self.lock() = Some(Run { stamp, draws: 0, blob_bytes: 0, steps_left: 0, used_last_rowid: false });
+        *self.lock() =
+            Some(Run { stamp, draws: 0, blob_bytes: 0, steps_left: 0, used_last_rowid: false, plan: Plan::default() });
         let result = sql();
         // Once a table has this rowid, SQLite picks the following ones at random.
         let used_last_rowid = self.lock().take().is_some_and(|run| run.used_last_rowid);
@@ -106,8 +128,12 @@ impl Sandbox {
 
     fn install_hooks(&self, connection: &Connection) -> rusqlite::Result<()> {
         let sandbox = self.share();
-        connection.authorizer(Some(move |context: AuthContext<'_>| match *sandbox.lock() {
-            Some(_) => sql::authorize(context),
+        connection.authorizer(Some(move |context: AuthContext<'_>| match &mut *sandbox.lock() {
+            Some(run) => {
+                run.plan.selects |= context.action == AuthAction::Select;
+                run.plan.is_recursive |= context.action == AuthAction::Recursive;
+                sql::authorize(context)
+            }
             None => Authorization::Allow,
         }))?;
         let sandbox = self.share();

@@ -5,7 +5,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::limits::Limit;
 use rusqlite::types::{Value, ValueRef};
-use rusqlite::{ffi, params_from_iter, Connection};
+use rusqlite::{ffi, params_from_iter, Connection, ErrorCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Number, Value as Json};
 
@@ -85,6 +85,10 @@ pub(crate) fn answer<T>(result: Result<T, Error>) -> rusqlite::Result<Result<T, 
     }
 }
 
+pub(crate) fn has_code<T>(result: &Result<T, Error>, code: ErrorCode) -> bool {
+    matches!(result, Err(Error::Local(error)) if error.sqlite_error_code() == Some(code))
+}
+
 /// Fails with `message` unless `condition` holds.
 pub(crate) fn require(condition: bool, message: std::fmt::Arguments<'_>) -> Result<(), Error> {
     condition.then_some(()).ok_or_else(|| Error::Rejected(message.to_string()))
@@ -141,6 +145,14 @@ impl Statement {
         Ok(changes_schema)
     }
 
+    pub(crate) fn starts_with(&self, keyword: &str) -> bool {
+        first_keyword(&self.sql).eq_ignore_ascii_case(keyword)
+    }
+
+    pub(crate) fn changes_schema(&self) -> bool {
+        SCHEMA_KEYWORDS.iter().any(|keyword| self.starts_with(keyword))
+    }
+
     /// The size of its text and parameters, as an estimate of its largest row.
     pub(crate) fn bytes(&self) -> usize {
         let text = |param: &Json| param.as_str().or(param["base64"].as_str()).map_or(0, str::len);
@@ -185,13 +197,17 @@ impl Room {
     }
 }
 
-fn first_keyword(mut sql: &str) -> &str {
+fn first_keyword(sql: &str) -> &str {
+    skip_comments(sql).split(|letter: char| !letter.is_ascii_alphabetic()).next().unwrap_or_default()
+}
+
+pub(crate) fn skip_comments(mut sql: &str) -> &str {
     loop {
         sql = sql.trim_ascii_start();
         let end_of_comment = match sql.get(..2) {
             Some("--") => "\n",
             Some("/*") => "*/",
-            _ => return sql.split(|letter: char| !letter.is_ascii_alphabetic()).next().unwrap_or_default(),
+            _ => return sql,
         };
         sql = sql[2..].split_once(end_of_comment).unwrap_or_default().1;
     }

@@ -1,73 +1,15 @@
 //! The state machine and the readers, without a node.
 
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::path::Path;
+use std::time::Duration;
 
-use bequest::durable::{self, Durable, DurableStateMachine};
+use bequest::durable::{Durable, DurableStateMachine};
 use bequest::testkit::check_state_machine;
-use bequest::Stamp;
-use bequest_sqlite::{Database, Error, Outcome, Readers, Settings, Statement};
+use bequest_sqlite::{Database, Error, Readers, Statement};
 use serde_json::{json, Value};
-use tempfile::TempDir;
 
-const FILE: &str = "database.sqlite";
-const NUMBERS: &str = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n)";
-
-fn settings() -> Settings {
-    Settings { steps_max: 100_000, ..Settings::new(4 << 20) }
-}
-
-fn statement(sql: &str) -> Statement {
-    Statement { sql: sql.into(), params: Vec::new() }
-}
-
-/// 2001-02-03 04:05:06.789 UTC.
-fn stamp(seed: u64) -> Stamp {
-    Stamp::new(UNIX_EPOCH + Duration::from_millis(981_173_106_789), seed)
-}
-
-struct Replica {
-    database: Database,
-    dir: TempDir,
-}
-
-impl Replica {
-    fn new(schema: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let mut replica = Self { database: Database::open(&dir.path().join(FILE), settings()).unwrap(), dir };
-        replica.execute(schema).unwrap();
-        replica.commit();
-        replica
-    }
-
-    fn path(&self) -> PathBuf {
-        self.dir.path().join(FILE)
-    }
-
-    fn try_execute(&mut self, sql: &[&str]) -> durable::Result<Result<Vec<Outcome>, String>> {
-        self.database.apply(1, sql.iter().copied().map(statement).collect(), stamp(7))
-    }
-
-    fn execute(&mut self, sql: &[&str]) -> Result<Vec<Outcome>, String> {
-        self.try_execute(sql).unwrap_or_else(|error| panic!("{sql:?} stopped the replica: {error}"))
-    }
-
-    /// Returns the rows of a statement that runs as a command.
-    fn rows(&mut self, sql: &str) -> Value {
-        json!(self.execute(&[sql]).unwrap()[0].rows)
-    }
-
-    fn commit(&mut self) {
-        self.database.commit(&[]).unwrap();
-    }
-
-    fn reopen(self) -> Self {
-        let path = self.path();
-        drop(self.database);
-        Self { database: Database::open(&path, settings()).unwrap(), dir: self.dir }
-    }
-}
+use crate::replica::{settings, stamp, statement, Replica, FILE, NUMBERS};
 
 #[test]
 fn the_state_machine_conforms() {
@@ -111,14 +53,22 @@ fn parameters_and_results_keep_their_types() {
 
 #[test]
 fn bad_sql_is_rejected_whole_and_keeps_the_rest_of_its_batch() {
-    let mut replica = Replica::new(&[
-        "CREATE TABLE t (id INTEGER PRIMARY KEY, v)",
-        "CREATE TABLE child (parent REFERENCES t, n CHECK (n > 0))",
-        "CREATE TABLE counted (id INTEGER PRIMARY KEY AUTOINCREMENT, v NOT NULL)",
-        "CREATE TRIGGER veto BEFORE INSERT ON t WHEN new.v = 'veto' BEGIN SELECT RAISE(ROLLBACK, 'vetoed'); END",
-        "CREATE TABLE leaky (v DEFAULT (total_changes()))",
-        "INSERT INTO t VALUES (1, 'first')",
-    ]);
+    [1, 3].into_iter().for_each(reject_bad_sql);
+}
+
+fn reject_bad_sql(version: u32) {
+    let mut replica = Replica::at(
+        version,
+        settings(),
+        &[
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, v)",
+            "CREATE TABLE child (parent REFERENCES t, n CHECK (n > 0))",
+            "CREATE TABLE counted (id INTEGER PRIMARY KEY AUTOINCREMENT, v NOT NULL)",
+            "CREATE TRIGGER veto BEFORE INSERT ON t WHEN new.v = 'veto' BEGIN SELECT RAISE(ROLLBACK, 'vetoed'); END",
+            "CREATE TABLE leaky (v DEFAULT (total_changes()))",
+            "INSERT INTO t VALUES (1, 'first')",
+        ],
+    );
     let endless = [
         format!("{NUMBERS} SELECT count(*) FROM n"),
         format!("{NUMBERS} UPDATE t SET v = (SELECT count(*) FROM n)"),
@@ -128,7 +78,9 @@ fn bad_sql_is_rejected_whole_and_keeps_the_rest_of_its_batch() {
         format!("{NUMBERS} INSERT INTO t (v) SELECT zeroblob(500000) FROM n LIMIT 1000"),
     ];
     let (many, long) = ("SELECT 1;".repeat(5000), format!("SELECT '{}'", "x".repeat(70_000)));
+    let blobs = format!("SELECT max(length(zeroblob(1000000))) FROM json_each('{:?}')", [0; 100]);
     let deep = format!("SELECT {}1", "1 + ".repeat(5000));
+    let too_long = if version < 3 { "exceeds 100000 steps" } else { "exceeds 500000 steps" };
     let cases = [
         ("SELECT FROM", "syntax error"),
         ("", "not supported"),
@@ -181,11 +133,12 @@ fn bad_sql_is_rejected_whole_and_keeps_the_rest_of_its_batch() {
         ("SELECT hex(zeroblob(1000000))", "exceeds 1048576 bytes"),
         ("SELECT randomblob(2000000000)", "at most 1048576"),
         ("SELECT zeroblob(1000000)", "result exceeds"),
-        (&endless[0], "exceeds 100000 steps"),
-        (&endless[1], "exceeds 100000 steps"),
+        (&endless[0], too_long),
+        (&endless[1], too_long),
         (&endless[2], "result exceeds"),
         (&endless[3], "beyond 4194304 bytes"),
-        (&endless[4], "bytes of blobs"),
+        (&endless[4], if version < 3 { "bytes of blobs" } else { too_long }),
+        (&blobs, "bytes of blobs"),
         (&many, "semicolons"),
         (&long, "over 65536 bytes"),
         (&deep, "too large"),
@@ -208,16 +161,24 @@ fn bad_sql_is_rejected_whole_and_keeps_the_rest_of_its_batch() {
 }
 
 #[test]
-fn large_values_work_but_get_fewer_steps() {
-    let mut replica = Replica::new(&["CREATE TABLE t (v)", "INSERT INTO t VALUES (printf('%.*c', 300000, 'x'))"]);
+fn large_values_work_but_endless_recursion_on_them_ends() {
+    [1, 3].into_iter().for_each(recurse_with_large_values);
+}
+
+fn recurse_with_large_values(version: u32) {
+    let mut replica =
+        Replica::at(version, settings(), &["CREATE TABLE t (v)", "INSERT INTO t VALUES (printf('%.*c', 300000, 'x'))"]);
     let lengths = "SELECT length(v || 'y'), length(format('%s%s', v, v)), printf('%d', 7), printf(NULL) FROM t";
     assert_eq!(replica.rows(lengths), json!([[300_001, 600_000, "7", null]]));
     for (sql, expected) in [
         ("SELECT printf('%.*c', 2000000, 'x')".to_owned(), "exceeds 1048576 bytes"),
-        (format!("{NUMBERS} SELECT max(v || i) FROM n, t"), "exceeds 20000 steps"),
+        (
+            format!("{NUMBERS} SELECT max(v || i) FROM n, t"),
+            if version < 3 { "exceeds 20000 steps" } else { "exceeds 500000 steps" },
+        ),
         (
             "WITH RECURSIVE s(x) AS (VALUES ('') UNION SELECT x || 'x' FROM s) SELECT count(*) FROM s".into(),
-            "exceeds 25000 steps",
+            if version < 3 { "exceeds 25000 steps" } else { "exceeds 500000 steps" },
         ),
     ] {
         let error = replica.execute(&[&sql]).unwrap_err();
@@ -242,7 +203,11 @@ fn ordinary_schema_changes_are_allowed() {
 
 #[test]
 fn the_step_limit_is_the_same_with_a_warm_cache_and_after_a_restart() {
-    let mut replica = Replica::new(&["CREATE TABLE t (v CHECK (v < date('2100-01-01')))"]);
+    [1, 3].into_iter().for_each(find_the_step_limit);
+}
+
+fn find_the_step_limit(version: u32) {
+    let mut replica = Replica::at(version, settings(), &["CREATE TABLE t (v CHECK (v < date('2100-01-01')))"]);
     let fits = |replica: &mut Replica, rows: u32| {
         let sql = format!("{NUMBERS} INSERT INTO t SELECT i FROM n LIMIT ?");
         let transaction = vec![Statement { sql, params: vec![rows.into()] }, statement("DELETE FROM t")];
@@ -297,7 +262,8 @@ fn the_time_and_random_values_come_from_the_stamp() {
 
 #[test]
 fn version_2_adds_uuid_and_survives_a_rollback_and_a_restart() {
-    let mut replica = Replica::new(&["CREATE TABLE t (id INTEGER PRIMARY KEY)", "INSERT INTO t VALUES (1)"]);
+    let mut replica =
+        Replica::at(1, settings(), &["CREATE TABLE t (id INTEGER PRIMARY KEY)", "INSERT INTO t VALUES (1)"]);
     assert!(replica.execute(&["SELECT uuid()"]).unwrap_err().contains("no such function"));
     replica.database.upgrade_to(2).unwrap();
     assert!(replica.execute(&["INSERT OR ROLLBACK INTO t VALUES (1)"]).unwrap_err().contains("UNIQUE"));
@@ -364,4 +330,27 @@ async fn an_endless_query_blocks_no_write_and_ends_when_abandoned_or_timed_out()
 
     let error = Readers::new(replica.path(), 1, Duration::from_millis(10)).query(endless).await.unwrap_err();
     assert!(matches!(&error, Error::Rejected(message) if message.contains("ran for over 10ms")), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_wal_stays_bounded_under_overlapping_readers() {
+    let mut replica = Replica::new(&["CREATE TABLE t (v)", "INSERT INTO t VALUES (1)"]);
+    let readers = Readers::new(replica.path(), 8, Duration::MAX);
+    let endless = statement(&format!("{NUMBERS} SELECT count(*) FROM t, n"));
+    let (mut running, mut peak) = (std::collections::VecDeque::new(), 0);
+    // Each round writes 1 MB, and each long query lasts for three rounds.
+    for round in 0..150 {
+        running.push_back(tokio::spawn(readers.clone().query(endless.clone())));
+        replica.execute(&[&format!("UPDATE t SET v = printf('%.*c', 1000000, {})", round % 10)]).unwrap();
+        replica.commit();
+        peak = peak.max(replica.wal_bytes());
+        let short = readers.clone().query(statement("SELECT 0 + substr(v, 1, 1) FROM t")).await;
+        assert_eq!(json!(short.unwrap().rows), json!([[round % 10]]));
+        if running.len() == 3 {
+            let oldest = running.pop_front().unwrap();
+            oldest.abort();
+            assert!(oldest.await.unwrap_err().is_cancelled());
+        }
+    }
+    assert!(peak < 64 << 20, "the WAL reached {peak} bytes");
 }

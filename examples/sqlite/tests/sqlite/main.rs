@@ -1,9 +1,13 @@
 //! Tests of the SQLite example.
 
 mod deployment;
+mod files;
 mod machine;
+mod migrations;
 mod proof;
+mod replica;
 mod service;
+mod versions;
 
 #[test]
 fn the_adapter_has_at_most_80_lines() {

@@ -62,7 +62,7 @@ async fn prove(plan: Plan) {
     report(format!("{} leader kills; the next write took {median:.0?} (median), {longest:.0?} (most)", plan.kills));
     load.slow_after.store(bytes, Relaxed);
     upgrade(&mut deployment, &load).await;
-    report(format!("upgraded to version 2 at {} MiB", load.bytes() / MIB));
+    report(format!("upgraded to version 3 at {} MiB", load.bytes() / MIB));
 
     // ZooKeeper can hold the newest writes, so this puts at least `bytes` in the store.
     let total = bytes + 2 * u64::from(plan.wal_mib) * MIB;
@@ -88,10 +88,10 @@ async fn prove(plan: Plan) {
     report(format!("killed both nodes and erased their disks; the store has {} MiB", stored / MIB));
 
     let erased = Instant::now();
-    (0..2).for_each(|node| deployment.spawn(node, 2));
+    (0..2).for_each(|node| deployment.spawn(node, 3));
     deployment.leader().await;
     for node in 0..2 {
-        api.execute(node, "SELECT uuid()").await.expect("the group is still at version 2");
+        api.execute(node, "SELECT uuid()").await.expect("the group is still at version 3");
     }
     report(format!("both nodes serve again after {:.1?}", erased.elapsed()));
     let (first, second) = tokio::join!(load.verify(&api, 0), load.verify(&api, 1));
@@ -130,13 +130,13 @@ async fn upgrade(deployment: &mut Deployment, load: &Load) {
         assert!(deployment.exit(node).await, "a graceful shutdown succeeds");
         // The other node serves alone.
         load.reach(0).await;
-        deployment.spawn(node, 2);
+        deployment.spawn(node, 3);
         deployment.leader().await;
     }
     for node in 0..2 {
-        until("version 2", || async {
+        until("version 3", || async {
             let health = api.health(node).await;
-            (health["version"] == 2).then_some(()).ok_or(health)
+            (health["version"] == 3).then_some(()).ok_or(health)
         })
         .await;
         api.execute(node, "SELECT uuid()").await.unwrap();

@@ -11,14 +11,15 @@ use crate::deployment::{until, Api, Deployment};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
-    let mut deployment = Deployment::start(StoreKind::File, 1, 2).await;
+    let mut deployment = Deployment::start(StoreKind::File, 1, 3).await;
     deployment.api.execute(0, "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v)").await.unwrap();
     each_node_reads_what_the_other_wrote(&deployment).await;
+    floats_come_back_unchanged(&deployment).await;
     bad_requests_stop_nothing(&deployment).await;
     endless_queries_block_no_write_and_end_with_their_callers(&deployment).await;
     a_rebuild_repairs_a_divergence(&deployment).await;
 
-    // The group is at version 2, so a node that is capped at version 1 exits.
+    // The group is at version 3, so a node that is capped at version 1 exits.
     deployment.process(0).terminate().unwrap();
     assert!(deployment.exit(0).await);
     deployment.spawn(0, 1);
@@ -39,6 +40,15 @@ async fn each_node_reads_what_the_other_wrote(deployment: &Deployment) {
         let written = deployment.api.execute(round % 2, &write).await.unwrap();
         assert_eq!(deployment.api.query(1 - round % 2, "SELECT v FROM t WHERE id = ?", json!([1])).await, written);
     }
+}
+
+async fn floats_come_back_unchanged(deployment: &Deployment) {
+    let floats = (1..190).map(|number| f64::from(number).sqrt() * 7.0).chain([f64::MAX, 5e-324, 1e23]);
+    let floats: Vec<_> = floats.collect();
+    let sql = format!("SELECT {}", vec!["?"; floats.len()].join(","));
+    let (_, written) = deployment.api.settled(1, "/execute", json!([{ "sql": sql, "params": floats }])).await;
+    assert_eq!(written["results"][0]["rows"], json!([floats]));
+    assert_eq!(deployment.api.query(0, &sql, json!(floats)).await, json!([floats]));
 }
 
 async fn bad_requests_stop_nothing(deployment: &Deployment) {

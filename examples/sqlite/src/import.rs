@@ -1,0 +1,126 @@
+//! Turns an existing SQLite file into a state of this service.
+//!
+//! It copies rows rather than pages. The result then has the page size and the encoding of every other replica, and
+//! neither auto-vacuum nor planner statistics, whose effects depend on when a replica commits or restarts.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use anyhow::{anyhow, ensure, Context, Error, Result};
+use bequest::durable::DurableStateMachine;
+use bequest::Stamp;
+use rusqlite::config::DbConfig;
+use rusqlite::limits::Limit;
+use rusqlite::types::ToSqlOutput;
+use rusqlite::Connection;
+
+use crate::sql::{self, VALUE_BYTES_MAX};
+use crate::wal::beside;
+use crate::{verify, Database, Settings, Statement};
+
+/// Copies the SQLite database at `source` to the new file `target`, which [`Database::open`] can open.
+///
+/// `source` and its journal are only read. The directory of `target` needs room for two copies.
+///
+/// # Errors
+/// If `source` is missing, corrupt, not a database or being written, or has a definition or a row that a transaction
+/// could not create. `target` is then not created.
+pub fn import(source: &Path, target: &Path) -> Result<()> {
+    convert(source, target).with_context(|| format!("cannot import {}", source.display()))
+}
+
+fn convert(source: &Path, target: &Path) -> Result<()> {
+    ensure!(!target.exists(), "{} already exists; choose a new path", target.display());
+    let scratch = tempfile::tempdir_in(std::path::absolute(target)?.with_file_name(""))?;
+    let (old_path, new_path) = (scratch.path().join("old"), scratch.path().join("new"));
+    copy_files(&source.canonicalize()?, &old_path)?;
+    let old = Connection::open(old_path)?;
+    let pages: u32 = old.query_row("PRAGMA page_count", [], |row| row.get(0))?;
+    ensure!(pages > 0, "file is not a database");
+    old.execute_batch("PRAGMA ignore_check_constraints = ON")?;
+    verify::structure(&old).map_err(Error::from_boxed)?;
+    copy_schema(&old, &new_path)?;
+    copy_tables(&old, &new_path)?;
+    File::open(&new_path)?.sync_all()?;
+    Ok(fs::rename(new_path, target)?)
+}
+
+/// SQLite itself would write to the source, or beside it, to recover its journal.
+fn copy_files(source: &Path, copy: &Path) -> Result<()> {
+    ensure!(source.is_file(), "not a regular file");
+    let suffixes = ["", "-wal", "-journal"];
+    let state = |suffix| beside(source, suffix).metadata().ok().map(|file| (file.len(), file.modified().ok()));
+    let before = suffixes.map(state);
+    for suffix in suffixes {
+        if beside(source, suffix).try_exists()? {
+            std::io::copy(&mut File::open(beside(source, suffix))?, &mut File::create(beside(copy, suffix))?)?;
+        }
+    }
+    ensure!(before == suffixes.map(state), "the file changed while it was read; stop the program that writes it");
+    Ok(())
+}
+
+/// Runs each definition as a caller's transaction, so that the same rules apply.
+fn copy_schema(old: &Connection, path: &Path) -> Result<()> {
+    let settings = Settings::new(u64::MAX);
+    let mut database = Database::open(path, settings)?;
+    database.set_version(settings.version_max)?;
+    let mut definitions = old.prepare(
+        "SELECT type, name, sql FROM sqlite_schema
+         WHERE name NOT GLOB 'sqlite_*' AND name NOT IN ('_bequest_rows', '_bequest_version') ORDER BY rowid",
+    )?;
+    for definition in definitions.query_map([], |row| row.try_into())? {
+        let (kind, name, sql): (String, String, String) = definition?;
+        ensure!(!sql.starts_with("CREATE VIRTUAL"), "{name} is a virtual table, which is not supported; drop it");
+        let answer = database.execute(vec![Statement { sql, params: Vec::new() }], Stamp::new(UNIX_EPOCH, 0));
+        answer.map_err(Error::from_boxed)?.map_err(|cause| anyhow!("change or drop the {kind} {name}: {cause}"))?;
+    }
+    // A new group starts at version 1.
+    database.set_version(1)?;
+    database.commit(&[]).map_err(Error::from_boxed)
+}
+
+fn copy_tables(old: &Connection, path: &Path) -> Result<()> {
+    let new = Connection::open(path)?;
+    new.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
+    new.set_limit(Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)?;
+    new.execute_batch(
+        "PRAGMA journal_mode = MEMORY; PRAGMA cache_size = -262144;
+         PRAGMA foreign_keys = OFF; PRAGMA ignore_check_constraints = ON; BEGIN",
+    )?;
+    // Inserts into the other tables change `sqlite_sequence`, so it comes last.
+    let tables = "SELECT name, NOT wr FROM pragma_table_list WHERE schema = 'main' AND type = 'table'
+                  AND name != 'sqlite_schema' AND name NOT GLOB '_bequest*' ORDER BY name = 'sqlite_sequence', name";
+    let tables: Vec<(String, bool)> =
+        new.prepare(tables)?.query_map([], |row| row.try_into())?.collect::<Result<_, _>>()?;
+    for (table, has_rowid) in tables {
+        copy_rows(old, &new, &table, has_rowid).with_context(|| format!("table {table}"))?;
+    }
+    new.execute_batch("COMMIT; PRAGMA journal_mode = WAL")?;
+    Ok(new.close().map_err(|(_, error)| error)?)
+}
+
+fn copy_rows(old: &Connection, new: &Connection, table: &str, has_rowid: bool) -> Result<(), sql::Error> {
+    let quote = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+    let mut columns = new.prepare("SELECT lower(name), hidden = 0 FROM pragma_table_xinfo(?)")?;
+    let columns: Vec<(String, bool)> = columns.query_map([table], |row| row.try_into())?.collect::<Result<_, _>>()?;
+    let is_rowid = |alias: &&str| has_rowid && columns.iter().all(|(name, _)| name != alias);
+    let rowid = ["rowid", "_rowid_", "oid"].into_iter().find(is_rowid);
+    let writable = columns.iter().filter(|(_, is_writable)| *is_writable).map(|(name, _)| name.as_str());
+    let names: Vec<_> = rowid.into_iter().chain(writable).map(quote).collect();
+    let (table, list, values) = (quote(table), names.join(","), vec!["?"; names.len()].join(","));
+
+    new.execute(&format!("DELETE FROM {table}"), [])?;
+    let mut insert = new.prepare(&format!("INSERT OR ABORT INTO {table} ({list}) VALUES ({values})"))?;
+    let mut select = old.prepare(&format!("SELECT {list} FROM {table} NOT INDEXED"))?;
+    let mut rows = select.query([])?;
+    while let Some(row) = rows.next()? {
+        for column in 0..names.len() {
+            insert.raw_bind_parameter(column + 1, ToSqlOutput::Borrowed(row.get_ref(column)?))?;
+        }
+        insert.raw_execute()?;
+        sql::require(new.last_insert_rowid() < i64::MAX, format_args!("a rowid must be less than {}", i64::MAX))?;
+    }
+    Ok(())
+}

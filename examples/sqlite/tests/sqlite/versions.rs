@@ -1,0 +1,47 @@
+//! Logs of earlier versions.
+
+use bequest::durable::DurableStateMachine;
+use bequest_sqlite::Settings;
+use serde_json::{json, Value};
+
+use crate::replica::{settings, Replica, NUMBERS};
+
+/// Each line has a transaction, and the answer that release a15843c gave at version 2. A `~` stands for 100 letters.
+const LOG: &str = include_str!("../fixtures/a15843c.jsonl");
+
+#[test]
+fn a_released_log_replays_to_the_answers_that_its_callers_saw() {
+    assert!(LOG.contains("too big") && LOG.contains("20000 steps"), "the log has outcomes that version 3 changes");
+    for restarts in [false, true] {
+        let mut replica = Replica::at(2, Settings::new(512 << 20), &[]);
+        for line in LOG.lines() {
+            let (sql, expected): (Vec<String>, Value) =
+                serde_json::from_str(&line.replace('~', &"x".repeat(100))).unwrap();
+            assert_eq!(json!(replica.execute(&Vec::from_iter(sql.iter().map(String::as_str)))), expected, "{line}");
+            if restarts {
+                replica.commit();
+                replica = replica.reopen();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_long_default_stops_no_version() {
+    for (version, bytes) in (1..=3).flat_map(|version| [1500, 5000, 60_000].map(|bytes| (version, bytes))) {
+        let create = format!("CREATE TABLE t (a, b DEFAULT '{}')", "x".repeat(bytes));
+        let mut replica = Replica::at(version, settings(), &[&create, "INSERT INTO t (a) VALUES (1)"]).reopen();
+        assert_eq!(replica.rows("UPDATE t SET a = 2 RETURNING a, length(b)"), json!([[2, bytes]]));
+        assert_eq!(replica.rows(&format!("{NUMBERS} SELECT length(b) FROM n, t LIMIT 1")), json!([[bytes]]));
+    }
+}
+
+#[test]
+fn a_batch_that_runs_again_after_an_upgrade_keeps_its_earlier_outcomes() {
+    let schema = ["CREATE TABLE p (id PRIMARY KEY)", "CREATE TABLE c (p NOT NULL REFERENCES p ON DELETE CASCADE)"];
+    let mut replica = Replica::at(2, settings(), &schema);
+    replica.execute(&["INSERT INTO p VALUES (1)", "INSERT INTO c VALUES (1)", "DROP TABLE p", schema[0]]).unwrap();
+    replica.database.upgrade_to(3).unwrap();
+    assert!(replica.execute(&["INSERT OR ROLLBACK INTO c VALUES (NULL)"]).unwrap_err().contains("NOT NULL"));
+    assert_eq!(replica.rows("SELECT count(*) FROM c"), json!([[0]]));
+}
