@@ -1,6 +1,7 @@
 //! Tests of the SQLite example.
 
 mod deployment;
+mod differential;
 mod files;
 mod machine;
 mod migrations;
