@@ -33,6 +33,9 @@ impl DurableStateMachine for Database {
         let rows = select.query_map([], |row| row.try_into())?;
         Ok(rows.collect::<Result<_, _>>()?)
     }
+    fn has_data(&self) -> durable::Result<Option<bool>> {
+        Ok(Some(self.schema_has("name NOT GLOB '_bequest_*'")?))
+    }
     fn query(&self, query: Statement) -> durable::Result<Self::QueryAnswer> {
         Ok(readers::query_once(&self.path, &query)?)
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bequest::{durable, Stamp};
-use rusqlite::{Connection, ErrorCode};
+use rusqlite::{ffi, Connection, ErrorCode};
 
 use crate::limits::Limits;
 use crate::sandbox::Sandbox;
@@ -100,6 +100,10 @@ impl Database {
         Ok(u64::from(pages) * PAGE_BYTES)
     }
 
+    pub(crate) fn schema_has(&self, condition: &str) -> rusqlite::Result<bool> {
+        self.connection.prepare(&format!("SELECT 1 FROM sqlite_schema WHERE {condition}"))?.exists([])
+    }
+
     /// Adds a transaction to the batch, or rejects it without any effect. Only a local fault is an error.
     pub(crate) fn execute(
         &mut self,
@@ -186,7 +190,17 @@ impl Database {
         // These set `last_insert_rowid()` and `changes()` to 0, which is what a restarted replica has.
         self.store_version()?;
         self.internal("DELETE FROM _bequest_version WHERE false")?;
-        transaction.run(&self.connection, &self.sandbox)
+        match transaction.run(&self.connection, &self.sandbox) {
+            // A JSON function can give one row two keys, on every replica. Real corruption then shows as a divergence.
+            Err(Error::Local(rusqlite::Error::SqliteFailure(error, _)))
+                if error.extended_code == ffi::SQLITE_CORRUPT_INDEX
+                    && (transaction.statements.iter().any(Statement::changes_schema)
+                        || self.schema_has("sql LIKE '%json%'")?) =>
+            {
+                Err(Error::Rejected("an index on an expression does not match its table; drop that index".into()))
+            }
+            result => result,
+        }
     }
 
     fn store_version(&self) -> rusqlite::Result<()> {

@@ -76,8 +76,6 @@ fn copy_schema(old: &Connection, path: &Path) -> Result<()> {
         let answer = database.execute(vec![Statement { sql, params: Vec::new() }], Stamp::new(UNIX_EPOCH, 0));
         answer.map_err(Error::from_boxed)?.map_err(|cause| anyhow!("change or drop the {kind} {name}: {cause}"))?;
     }
-    // A new group starts at version 1.
-    database.set_version(1)?;
     database.commit(&[]).map_err(Error::from_boxed)
 }
 

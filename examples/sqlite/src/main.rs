@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{anyhow, Context, Result};
-use bequest::admin::GroupBuilder;
+use bequest::admin::{create_from, GroupBuilder};
 use bequest::{durable, limits, Admin, Node};
-use bequest_sqlite::{routes, Database, Readers, Settings};
+use bequest_sqlite::{import, routes, Database, Readers, Settings};
 use clap::{value_parser, Args, Parser};
 use tokio::signal::unix::{signal, SignalKind};
 use tokio::sync::oneshot;
@@ -56,6 +56,9 @@ struct Init {
     /// The maximum size of the WAL in ZooKeeper: 256 MiB by default.
     #[arg(long)]
     wal_limit_mib: Option<u32>,
+    /// Starts the group with a copy of this SQLite database.
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
 }
 
 #[derive(Args)]
@@ -101,7 +104,16 @@ async fn init(options: Init) -> Result<()> {
     let bytes = |mib| u64::from(mib) << 20;
     limits.state_bytes = options.state_limit_mib.map_or(limits.state_bytes, bytes);
     limits.wal_bytes = options.wal_limit_mib.map_or(limits.wal_bytes, bytes);
-    Admin::connect(&options.group.zk).await?.create(group.limits(limits)).await?;
+    let (admin, settings) = (Admin::connect(&options.group.zk).await?, Settings::new(limits.state_bytes));
+    if let Some(source) = &options.from {
+        let dir = tempfile::tempdir()?;
+        let copy = dir.path().join("database.sqlite");
+        import(source, &copy)?;
+        let state = durable::Durable::new(Database::open(&copy, settings)?, dir.path());
+        create_from(&admin, group.limits(limits), state).await?;
+    } else {
+        admin.create(group.limits(limits)).await?;
+    }
     println!("group {} is ready", options.group.name);
     Ok(())
 }

@@ -89,6 +89,11 @@ pub(crate) struct Deployment {
 impl Deployment {
     /// Creates the group, and starts both nodes with this `--max-version`.
     pub(crate) async fn start(store: StoreKind, wal_mib: u32, version: u32) -> Self {
+        Self::start_with(store, wal_mib, version, &[]).await
+    }
+
+    /// Passes further arguments to `init`.
+    pub(crate) async fn start_with(store: StoreKind, wal_mib: u32, version: u32, arguments: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         // The heap that the manual gives for a group with a store.
         let zookeeper = ZooKeeperServer::builder().heap_mb(750 + 3 * wal_mib).start();
@@ -99,7 +104,7 @@ impl Deployment {
         let mut this =
             Self { api, peak_bytes: [0; 2], processes: [None, None], peers: addresses(), store, zookeeper, dir };
         let init = this.command("init").args(["--store", &this.store.url(), "--wal-limit-mib", &wal_mib.to_string()]);
-        let (status, output) = init.run(TIMEOUT).await.unwrap();
+        let (status, output) = init.args(arguments).run(TIMEOUT).await.unwrap();
         assert!(status.success(), "{output}");
         (0..2).for_each(|node| this.spawn(node, version));
         this.leader().await;

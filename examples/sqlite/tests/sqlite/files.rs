@@ -52,6 +52,21 @@ fn verification_finds_every_bad_page_and_accepts_what_valid_sql_produces() {
 }
 
 #[test]
+fn an_index_that_sqlite_computes_in_two_ways_stops_no_replica() {
+    let mut replica = filled();
+    let steps = [
+        "CREATE INDEX quoted ON t (json_quote(v))",
+        "INSERT INTO t VALUES (json('[1]'))",
+        "DELETE FROM t WHERE v = '[1]'",
+    ];
+    assert!(replica.execute(&steps).unwrap_err().contains("drop that index"));
+    replica.execute(&steps[..2]).unwrap();
+    assert!(replica.execute(&steps[2..]).unwrap_err().contains("drop that index"));
+    assert_eq!(replica.execute(&["DROP INDEX quoted", steps[2]]).unwrap()[1].changes, 1);
+    replica.commit();
+}
+
+#[test]
 fn a_restore_frees_the_wal() {
     let mut replica = Replica::new(&[]);
     replica.restore(&mut filled());

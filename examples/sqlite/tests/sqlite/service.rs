@@ -34,6 +34,28 @@ async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
     assert!(exit_message(&deployment, 1).contains("no such table: _bequest_rows"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_existing_database_is_imported_by_init_and_refused_by_a_node() {
+    let old = tempfile::NamedTempFile::new().unwrap();
+    rusqlite::Connection::open(old.path()).unwrap().execute_batch("CREATE TABLE t AS SELECT 7 AS v").unwrap();
+    let mut deployment = Deployment::start_with(StoreKind::File, 1, 3, &["--from", old.path().to_str().unwrap()]).await;
+    deployment.api.execute(1, "REPLACE INTO t (rowid, v) VALUES (2, length(uuid()))").await.unwrap();
+    for node in 0..2 {
+        deployment.process(node).terminate().unwrap();
+        assert!(deployment.exit(node).await);
+    }
+    let place = find_database(&deployment.data_dir(0)).unwrap();
+    drop(std::fs::remove_file(place.with_extension("sqlite-wal")));
+    std::fs::copy(old.path(), place).unwrap();
+    deployment.spawn(0, 3);
+    assert!(!deployment.exit(0).await && exit_message(&deployment, 0).contains("init --from"));
+    for node in 0..2 {
+        std::fs::remove_dir_all(deployment.data_dir(node)).unwrap();
+        deployment.spawn(node, 3);
+        assert_eq!(deployment.api.query(node, "SELECT v FROM t", json!([])).await, json!([[7], [36]]));
+    }
+}
+
 async fn each_node_reads_what_the_other_wrote(deployment: &Deployment) {
     for round in 0..20 {
         let write = format!("REPLACE INTO t VALUES (1, random()) RETURNING v -- {round}");
