@@ -35,7 +35,7 @@ pub fn handle(core: &mut Core, now: Now, inputs: Vec<Input>, groups: usize) -> O
         details.level_and_limits = core.level(group).zip(core.limits(group));
         (details.store, details.members) = (core.store_status(group), Some(core.members(group)));
         // The released calls know no other version.
-        details.version = 1;
+        (details.version, details.version_min) = (1, 1);
         output.groups.insert(group, details);
     }
     output

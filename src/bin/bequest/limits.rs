@@ -105,7 +105,7 @@ pub(crate) fn report(limits: &Limits, snapshots: Snapshots) {
     if snapshots == Snapshots::InZooKeeper && limits.state_bytes > STORE_ADVISED_BYTES {
         print(&format!(
             "Use --snapshot-store or `bequest group store` if the state will exceed {}. ZooKeeper's \
-             elections grow with its data, from about 1 s to 2-4 s with 280 MiB of state: see \
+             elections grow with its data: see \
              docs/reference/performance.md#losing-a-site.",
             format_size(STORE_ADVISED_BYTES)
         ));

@@ -7,7 +7,8 @@ use super::server::Reached;
 use crate::ops::monitor::advice::{DIVERGED_REMEDY, STOPPED_REMEDY};
 use crate::ops::monitor::inspect::{divergences, failures};
 
-const OVERSIZE_REMEDY: &str = "delete data, raise the limit with `bequest group limits`, or add a snapshot store";
+const OVERSIZE_REMEDY: &str = "raise the limit with `bequest group limits`, with a snapshot store if necessary, or \
+    delete data while writes still succeed";
 
 pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberInfo]) -> Vec<Finding> {
     let (check, zk) = (|name| Check::new(name).group(&view.name), server.connection.operation());

@@ -110,7 +110,7 @@ impl Snapshotter {
             return Ok(());
         }
         Err(format!(
-            "the state is too large for zookeeper: bytes={bytes} limit={limit}; delete data, raise the limit with \
+            "the state is too large for zookeeper: bytes={bytes} limit={limit}; raise the limit with \
              `bequest group limits`, or add a snapshot store"
         ))
     }
