@@ -244,7 +244,7 @@ impl Admin {
     ///
     /// Call it before you deploy a release, so that you can go back. To let the version rise, pass a higher one or
     /// `None`. It never lowers the version, and causes no failover. Nodes learn of it when they start, and otherwise
-    /// within a few seconds.
+    /// at their next poll, which takes seconds, or longer with hundreds of groups.
     ///
     /// # Errors
     /// If the version is 0, or the group has been deleted.
