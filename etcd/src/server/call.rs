@@ -75,7 +75,9 @@ fn dispatch(path: &str, call: Call) -> Outcome {
         path::LEADER => call.unary(election::leader),
         path::OBSERVE => call.server_streaming(election::observe),
         path::RESIGN => call.unary(election::resign),
-        path::HEALTH_CHECK => call.unary(health::check),
+        path::HEALTH_CHECK => {
+            call.unary(|caller: Caller, request| async move { health::check(&caller.replica.health, &request) })
+        }
         path::HEALTH_WATCH => call.health_watch(),
         _ => ready(Err(Status::unimplemented(format!("bequest does not implement {path:.200}")))).boxed(),
     }
@@ -211,7 +213,8 @@ impl Call {
             let Self { caller, wire, body } = self;
             let (request, _request_memory) = receive(&caller, wire, body).await?;
             let (slot, outlet) = (caller.admit_stream()?, Outlet::new(caller.account.clone(), Class::Small));
-            wire.stream(supervise(&caller, slot, pending(), health::watch(caller.clone(), request)), outlet).await
+            wire.stream(supervise(&caller, slot, pending(), health::watch(&caller.replica.health, &request)), outlet)
+                .await
         })
     }
 }

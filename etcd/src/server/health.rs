@@ -10,7 +10,6 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, Instant};
 use tonic::Status;
 
-use super::caller::Caller;
 use super::errors;
 use super::wire::Messages;
 use crate::proto::health::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
@@ -131,19 +130,19 @@ async fn poll(backend: Arc<dyn Backend>, reader: Reader, state: watch::Sender<St
 }
 
 /// As in etcd, only the server as a whole has a status, under the empty name.
-pub(super) async fn check(caller: Caller, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
+pub(super) fn check(health: &Health, request: &HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
     if !request.service.is_empty() {
         return Err(Status::not_found("unknown service; use the empty name for the whole server"));
     }
-    let status = caller.replica.health.state.borrow().serving_status();
+    let status = health.state.borrow().serving_status();
     Ok(HealthCheckResponse { status: status.into() })
 }
 
 /// Reports the status and each change of it. At shutdown, it reports that and then ends.
-pub(super) fn watch(caller: Caller, request: HealthCheckRequest) -> Messages<HealthCheckResponse> {
+pub(super) fn watch(health: &Health, request: &HealthCheckRequest) -> Messages<HealthCheckResponse> {
     let is_known = request.service.is_empty();
     let status = move |state: &State| if is_known { state.serving_status() } else { ServingStatus::ServiceUnknown };
-    Box::pin(stream::try_unfold((caller.replica.health.state.subscribe(), None), move |(mut state, last)| async move {
+    Box::pin(stream::try_unfold((health.state.subscribe(), None), move |(mut state, last)| async move {
         let next = state.wait_for(|state| state.is_stopping || Some(status(state)) != last).await;
         let next = next.ok().map(|state| status(&state)).filter(|next| Some(*next) != last);
         let response = HealthCheckResponse { status: next.ok_or_else(errors::stopped)?.into() };

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::TlsAcceptor;
 
-use crate::refusal::Cause;
+use crate::cause::Cause;
 
 /// The content type of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 22;

@@ -11,6 +11,7 @@
 //! about a second of a change. If the new content is invalid, the old content stays in use and a warning is logged. A
 //! reload affects new connections; established ones stay open.
 
+mod cause;
 mod certificate;
 mod client;
 mod error;
@@ -26,11 +27,12 @@ mod reload;
 mod server;
 mod tokens;
 
+pub use cause::Cause;
 pub use client::{ClientCredentials, ClientTls, Stream};
 pub use error::SecurityError;
 pub use peer::PeerTls;
 pub use port::{Accepted, Caller, ClientPort};
-pub use refusal::{Cause, Refusal, Refusals};
+pub use refusal::{Refusal, Refusals};
 pub use reload::FileStatus;
 pub use server::ServerTls;
 pub use tokens::{Access, Tokens};

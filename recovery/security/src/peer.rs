@@ -15,9 +15,10 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, TlsStream};
 
+use crate::cause::Cause;
 use crate::files::Files;
 use crate::material::{check_name, provider, IdentityPaths, Material};
-use crate::refusal::{Cause, Refusal, Refusals};
+use crate::refusal::{Refusal, Refusals};
 use crate::reload::{FileStatus, Reloading};
 use crate::{handshake, SecurityError};
 

@@ -13,9 +13,10 @@ use http::HeaderMap;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
+use crate::cause::Cause;
 use crate::client::Stream;
 use crate::handshake::{self, is_tls, Handshakes};
-use crate::refusal::{Cause, Refusal, Refusals};
+use crate::refusal::{Refusal, Refusals};
 use crate::server::{access_of, ServerTls};
 use crate::tokens::{Access, Tokens};
 

@@ -23,6 +23,7 @@ mod connection;
 mod credentials;
 mod diagnostics;
 mod kerberos;
+mod learned;
 mod log_limit;
 mod names;
 mod reconfig;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::metrics::{encode_text, Encoder, GroupCounts};
 use super::overview::{GroupOverview, Overview, ZooKeeperOverview};
-use super::reports;
+use super::replica_report;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
@@ -86,8 +86,9 @@ impl Monitor {
 
     pub(super) fn reports(&self) -> Vec<(String, ReplicaReport)> {
         let groups = lock(&self.groups);
-        let joined = groups.joined.iter().map(|(name, seen)| (name.clone(), reports::of(self.node, &seen.borrow())));
-        joined.chain(groups.absent.iter().map(|(name, cause)| (name.clone(), reports::absent(cause)))).collect()
+        let joined =
+            groups.joined.iter().map(|(name, seen)| (name.clone(), replica_report::of(self.node, &seen.borrow())));
+        joined.chain(groups.absent.iter().map(|(name, cause)| (name.clone(), replica_report::absent(cause)))).collect()
     }
 
     /// Returns all metrics in Prometheus's text format, to be served as

@@ -8,4 +8,5 @@ pub(crate) mod inspect;
 pub(crate) mod metrics;
 pub(crate) mod overview;
 pub(crate) mod page;
+mod replica_report;
 pub(crate) mod reports;

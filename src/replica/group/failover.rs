@@ -4,7 +4,6 @@
 //! the next seal supersedes a ballot that was never used, and everything acknowledged is in WALs and snapshots, which
 //! only the holder of the newest ballot can change.
 
-use std::ops::ControlFlow::Break;
 use std::time::Duration;
 
 use bequest_recovery::ballot::{self, StoredBallot};
@@ -14,10 +13,8 @@ use bequest_recovery::reader::{Reader, Tail};
 use bequest_recovery::record::{Ballot, FORMAT};
 
 use super::catch_up::{self, Authority, CatchUp};
-use super::role::{Step, Timers, Transition, STAY};
 use super::shared::{Cause, Condition, Decision, Shared, VersionedBallot};
 use crate::error::GroupError;
-use crate::replica::context::plan::Again;
 use crate::replica::context::{Context, RoleCall};
 use crate::replica::event::{Effect, Now};
 use crate::replica::status::SuccessionReport;
@@ -46,27 +43,6 @@ impl Failover {
             Decision::Seal(_) if !shared.may_lead(cx) || shared.reason_to_yield(cx).is_some() => Decision::Wait,
             Decision::Seal(_) if shared.append_failures.delays_campaign(cx.now) => Decision::Wait,
             decision => decision,
-        }
-    }
-
-    /// Acts on the decision of [`Self::detect`].
-    pub(super) fn watch(shared: &mut Shared, cx: &Context<'_>) -> Step {
-        match Self::detect(shared, cx) {
-            Decision::Wait => STAY,
-            Decision::Challenge(holder) => {
-                shared.detector.challenge(cx, &shared.info, holder, shared.ballot.current());
-                STAY
-            }
-            Decision::Seal(cause) => Break(Transition::Seal(cause)),
-            Decision::Vacate => Break(Transition::Resign(Condition::LateSeal)),
-        }
-    }
-
-    /// When to [watch](Self::watch) again, or `other` if that is earlier.
-    pub(super) fn timers(shared: &Shared, cx: &Context<'_>, other: Option<Now>) -> Timers {
-        match shared.detector.next_check(cx, shared.ballot.current()) {
-            Again::At(check) => Timers::at(Some(other.map_or(check, |at| at.min(check)))),
-            Again::Idle(timeout) => Timers { at: other, idle: Some(timeout) },
         }
     }
 

@@ -12,6 +12,7 @@ mod failing;
 mod failover;
 mod follower;
 mod leader;
+mod leader_watch;
 mod operations;
 mod peers;
 mod rebuilding;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bequest_recovery::planted;
 
-use super::failover::Failover;
+use super::leader_watch;
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Shared};
 use crate::replica::context::Context;
@@ -53,7 +53,7 @@ impl RoleState for Rebuilding {
     }
 
     fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
-        Failover::timers(shared, cx, Some(self.request_at))
+        leader_watch::timers(shared, cx, Some(self.request_at))
     }
 
     fn is_blocked(&self, _: &Shared, _: &Context<'_>) -> bool {
@@ -79,7 +79,7 @@ impl RoleState for Rebuilding {
     }
 
     fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        Failover::watch(shared, cx)
+        leader_watch::check(shared, cx)
     }
 
     fn snapshot_reply(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, reply: FreshSnapshot) -> Step {

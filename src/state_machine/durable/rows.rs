@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::DurableStateMachine;
-use crate::state_machine::files::Result;
+use crate::state_machine::files::{Error, Result};
 use crate::{Recovered, RowChange};
 
 const KEY: &[u8] = b"index";
@@ -67,7 +67,7 @@ pub(super) fn replace(machine: &mut impl DurableStateMachine, new: &Rows) -> Res
     check_all(machine, new, "commit")
 }
 
-fn mismatch(method: &str, key: &[u8]) -> crate::durable::Error {
+fn mismatch(method: &str, key: &[u8]) -> Error {
     format!(
         "`rows` does not return what `{method}` was given: key=\"{}\"; fix these methods, then delete the state \
          machine's data to rebuild it",

@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use zookeeper_client::Error;
 
 use super::log_limit::LogLimit;
-use super::request::{reason, Answer};
+use super::request::{Answer, Cause};
 use crate::zk::keeper::{Op, Outcome, Reason, Request};
 
 /// A ZooKeeper election can cost two attempts.
@@ -19,48 +18,30 @@ const ATTEMPTS_MIN: u32 = 3;
 const ATTEMPT: Duration = Duration::from_millis(250);
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Cause {
-    Refused(Reason),
-    Throttled,
-    Unsupported,
-    ConnectionLost,
-}
-
-impl Cause {
-    pub(super) fn of(error: &Error) -> Option<Self> {
-        match error {
-            Error::Throttled => Some(Self::Throttled),
-            Error::Unimplemented | Error::MarshallingError | Error::UnexpectedErrorCode(_) => Some(Self::Unsupported),
-            error => reason(error).map(Self::Refused),
-        }
-    }
-
-    /// `None` for the answers that the protocol expects.
-    fn advice(self, operation: &str) -> Option<&'static str> {
-        Some(match self {
-            Self::Refused(Reason::QuotaExceeded) => "a hard quota is exhausted; raise or remove it",
-            Self::Refused(Reason::NoAuth) => {
-                "the ACL of the znode or its parent denies access; correct it, and give every node and command the \
+/// `None` for the answers that the protocol expects.
+fn advice(cause: Cause, operation: &str) -> Option<&'static str> {
+    Some(match cause {
+        Cause::Refused(Reason::QuotaExceeded) => "a hard quota is exhausted; raise or remove it",
+        Cause::Refused(Reason::NoAuth) => {
+            "the ACL of the znode or its parent denies access; correct it, and give every node and command the \
                  same credentials or Kerberos identity"
-            }
-            Self::Refused(Reason::InvalidAcl) => {
-                "the session has no identity for the ACL; check the credentials and the servers' authProvider"
-            }
-            Self::Refused(Reason::NotReadOnly) => "the server is read-only; restore its quorum",
-            Self::Refused(Reason::NotEmpty) => "the znode has children; delete those of other applications",
-            Self::Refused(Reason::NoChildrenForEphemerals) => "the parent is ephemeral; use a persistent path",
-            Self::Refused(Reason::BadArguments) => "the path or size is invalid; check the path in the address",
-            Self::Refused(Reason::NoNode) if operation == "create" => "the parent is missing; run `bequest doctor`",
-            Self::Refused(Reason::NoNode | Reason::NodeExists | Reason::BadVersion) => return None,
-            Self::Throttled => "the server is throttling; reduce its load, or raise its throttled_op_wait_time",
-            Self::Unsupported => "the server cannot process it; check its log, and use ZooKeeper 3.6 or later",
-            Self::ConnectionLost => {
-                "the connection ends before the answer; check the servers' jute.maxbuffer, largeRequestMaxBytes and \
+        }
+        Cause::Refused(Reason::InvalidAcl) => {
+            "the session has no identity for the ACL; check the credentials and the servers' authProvider"
+        }
+        Cause::Refused(Reason::NotReadOnly) => "the server is read-only; restore its quorum",
+        Cause::Refused(Reason::NotEmpty) => "the znode has children; delete those of other applications",
+        Cause::Refused(Reason::NoChildrenForEphemerals) => "the parent is ephemeral; use a persistent path",
+        Cause::Refused(Reason::BadArguments) => "the path or size is invalid; check the path in the address",
+        Cause::Refused(Reason::NoNode) if operation == "create" => "the parent is missing; run `bequest doctor`",
+        Cause::Refused(Reason::NoNode | Reason::NodeExists | Reason::BadVersion) => return None,
+        Cause::Throttled => "the server is throttling; reduce its load, or raise its throttled_op_wait_time",
+        Cause::Unsupported => "the server cannot process it; check its log, and use ZooKeeper 3.6 or later",
+        Cause::ConnectionLost => {
+            "the connection ends before the answer; check the servers' jute.maxbuffer, largeRequestMaxBytes and \
                  request throttling, then the network and the session timeout"
-            }
-        })
-    }
+        }
+    })
 }
 
 /// Recent failures with one cause.
@@ -105,7 +86,7 @@ impl Refusals {
         }
         let Some((cause, index)) = failure(answer) else { return };
         let (operation, path) = subject(answer, index);
-        let Some(advice) = cause.advice(operation) else { return };
+        let Some(advice) = advice(cause, operation) else { return };
         let streak = streaks.entry(cause).or_default();
         if streak.failed(cause, path, bytes, Instant::now()) {
             let (root, attempts) = (root.trim_end_matches('/'), streak.attempts);

@@ -1,7 +1,6 @@
 //! One request as the client library takes it, and what its answer means.
 
 use super::diagnostics::AUTH_FAILED;
-use super::refusals::Cause;
 use super::watches::Watched;
 use crate::format::segment::REQUEST_BYTES_MAX;
 use crate::zk::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, Stat, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
@@ -9,6 +8,25 @@ use std::sync::Arc;
 use zookeeper_client::{
     Acls, Client, CreateMode, Error, MultiReadResult, MultiWriteError, MultiWriteResult, MultiWriter, OneshotWatcher,
 };
+
+/// Why a request failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    Refused(Reason),
+    Throttled,
+    Unsupported,
+    ConnectionLost,
+}
+
+impl Cause {
+    pub(super) fn of(error: &Error) -> Option<Self> {
+        match error {
+            Error::Throttled => Some(Self::Throttled),
+            Error::Unimplemented | Error::MarshallingError | Error::UnexpectedErrorCode(_) => Some(Self::Unsupported),
+            error => reason(error).map(Self::Refused),
+        }
+    }
+}
 
 /// The largest request a server with default settings takes (`jute.maxbuffer`). To a larger one it does not answer
 /// but hangs up, which looks like a broken connection.

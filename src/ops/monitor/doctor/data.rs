@@ -3,8 +3,7 @@
 use bequest_recovery::path::{GroupPaths, NODES};
 
 use super::facts::Facts;
-use super::report::{Check, Finding};
-use super::rules::not_allowed;
+use super::report::{not_allowed, Check, Finding};
 use super::server::Reached;
 use crate::limits::usage::Usage;
 use crate::ops::admin::AdminError;

@@ -132,3 +132,7 @@ impl Check {
         self.error(message, remedy)
     }
 }
+
+pub(super) fn not_allowed(check: &Check, what: &str, command: &str) -> Finding {
+    check.unchecked(format!("cannot see {what}"), format!("add {command} to 4lw.commands.whitelist"))
+}

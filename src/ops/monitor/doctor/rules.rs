@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::facts::Version;
-use super::report::{Check, Finding};
+use super::report::{not_allowed, Check, Finding};
 use super::server::Answers;
 use super::timers::{elections, timers};
 
@@ -33,10 +33,6 @@ pub(super) fn server(name: &str, answers: &Answers, demands: Demands, tick_max: 
     findings.extend(elections(&check("elections"), answers));
     findings.extend(counters(&check("counters"), answers));
     findings
-}
-
-pub(super) fn not_allowed(check: &Check, what: &str, command: &str) -> Finding {
-    check.unchecked(format!("cannot see {what}"), format!("add {command} to 4lw.commands.whitelist"))
 }
 
 fn version(check: &Check, answers: &Answers) -> Finding {

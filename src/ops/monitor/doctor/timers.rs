@@ -2,8 +2,7 @@
 //!
 //! Shorter timeouts and other session limits affect every client, so they are advised only for a dedicated ensemble.
 
-use super::report::{Check, Finding};
-use super::rules::not_allowed;
+use super::report::{not_allowed, Check, Finding};
 use super::server::Answers;
 
 /// The longest wait for a silent leader without a warning. `examples/zoo.cfg` has 4 s without its launcher.

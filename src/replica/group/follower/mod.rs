@@ -11,7 +11,7 @@ use bequest_recovery::reader::Place;
 use bequest_recovery::record::{self, Pointer};
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::failover::Failover;
+use super::leader_watch;
 use super::peers;
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Shared, BACKLOG_BYTES_MAX};
@@ -48,7 +48,7 @@ impl RoleState for Follower {
     }
 
     fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
-        Failover::timers(shared, cx, self.tail.retry_at())
+        leader_watch::timers(shared, cx, self.tail.retry_at())
     }
 
     fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -100,7 +100,7 @@ impl RoleState for Follower {
     }
 
     fn check_leader(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        Failover::watch(shared, cx)
+        leader_watch::check(shared, cx)
     }
 
     /// If the leader is alive but unreachable, tailing the WAL starts now rather than at the next timer.

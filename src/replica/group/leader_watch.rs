@@ -1,0 +1,31 @@
+//! How a replica that could take over watches the leader.
+
+use std::ops::ControlFlow::Break;
+
+use super::failover::Failover;
+use super::role::{Step, Timers, Transition, STAY};
+use super::shared::{Condition, Decision, Shared};
+use crate::replica::context::plan::Again;
+use crate::replica::context::Context;
+use crate::replica::event::Now;
+
+/// Acts on the decision of [`Failover::detect`].
+pub(super) fn check(shared: &mut Shared, cx: &Context<'_>) -> Step {
+    match Failover::detect(shared, cx) {
+        Decision::Wait => STAY,
+        Decision::Challenge(holder) => {
+            shared.detector.challenge(cx, &shared.info, holder, shared.ballot.current());
+            STAY
+        }
+        Decision::Seal(cause) => Break(Transition::Seal(cause)),
+        Decision::Vacate => Break(Transition::Resign(Condition::LateSeal)),
+    }
+}
+
+/// When to [`check`] again, or `other` if that is earlier.
+pub(super) fn timers(shared: &Shared, cx: &Context<'_>, other: Option<Now>) -> Timers {
+    match shared.detector.next_check(cx, shared.ballot.current()) {
+        Again::At(check) => Timers::at(Some(other.map_or(check, |at| at.min(check)))),
+        Again::Idle(timeout) => Timers { at: other, idle: Some(timeout) },
+    }
+}
