@@ -8,7 +8,7 @@ use std::time::Duration;
 use bequest::{default_limits, Group, Node, OpenError};
 use bequest_harness::{free_port, ZooKeeperServer};
 
-#[path = "node/counter.rs"]
+#[path = "system/support/counter.rs"]
 mod counter;
 use counter::Counter;
 

@@ -1,0 +1,28 @@
+//! The programs, as a user meets them: real processes on a real ZooKeeper.
+
+mod admin;
+mod backup;
+mod command;
+mod conditional;
+mod dev;
+mod differential;
+mod etcd;
+mod forward;
+mod health;
+mod hosts;
+mod interface;
+mod leader;
+mod logging;
+mod monitoring;
+mod pair;
+mod placement;
+mod quota;
+mod rate_cap;
+mod recipes;
+mod refusals;
+mod runbook;
+mod security;
+mod settings;
+mod single;
+mod store_admin;
+mod tutorial;

@@ -1,0 +1,84 @@
+//! `serve --forward` and `serve --fast-failover`.
+
+use bequest_harness::{Close, Framing, Proxy};
+use serde_json::json;
+
+use crate::support::http::{get_until, send};
+use crate::cli::pair::{init, run, zookeeper, NodeProcess, Pair};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forwarding_follower_answers_every_kind_of_request() {
+    let pair = Pair::start_with(&["--forward"]).await;
+    let (leader, follower) = pair.settled().await;
+    let (leader, follower) = (pair.nodes[leader].http, pair.nodes[follower].http);
+    let created = send(follower, "PUT", "/kv/x", &["If-None-Match: *"], b"a").await;
+    assert_eq!(created.status, 200, "{}", created.text());
+    let if_match = format!("If-Match: {}", created.header("etag").expect("a tag"));
+    for (method, path, headers, body, status, stored) in [
+        ("PUT", "/kv/x", &[if_match.as_str()][..], "b", 200, Some("b")),
+        ("PUT", "/kv/x", &[if_match.as_str()], "c", 412, Some("b")),
+        ("PUT", "/kv/x?expect=b", &[], "d", 200, Some("d")),
+        ("DELETE", "/kv/x?expect=b", &[], "", 412, Some("d")),
+        ("DELETE", "/kv/x", &[], "", 200, None),
+        ("GET", "/kv/x", &[], "", 404, None),
+    ] {
+        let response = send(follower, method, path, headers, body.as_bytes()).await;
+        assert_eq!(response.status, status, "{method} {path}: {}", response.text());
+        let read = send(leader, "GET", "/kv/x", &[], b"").await;
+        assert_eq!((read.status != 404).then(|| read.text()).as_deref(), stored, "{method} {path}");
+    }
+    for value in (0..20).map(|number| number.to_string()) {
+        assert_eq!(send(leader, "PUT", "/kv/y", &[], value.as_bytes()).await.status, 200);
+        assert_eq!(send(follower, "GET", "/kv/y", &[], b"").await.text(), value);
+    }
+    let listing = send(follower, "GET", "/kv", &[], b"").await.json();
+    assert_eq!(listing["entries"], json!([{ "key": "y", "value": "19" }]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_on_the_surviving_node_sees_no_failover() {
+    let mut pair = Pair::start_with(&["--forward", "--fast-failover"]).await;
+    for key in ["frozen", "killed"] {
+        let (leader, follower) = pair.settled().await;
+        let (http, process) = (pair.nodes[follower].http, pair.nodes[leader].process().expect("the leader runs"));
+        assert_eq!(send(http, "PUT", &format!("/kv/{key}"), &[], b"0").await.status, 200);
+        for count in 0..10 {
+            match (count, key) {
+                (5, "frozen") => process.pause().await.expect("the leader is paused"),
+                (5, _) => process.kill_now().expect("the leader is killed"),
+                _ => {}
+            }
+            let (path, next) = (format!("/kv/{key}?expect={count}"), (count + 1).to_string());
+            let response = send(http, "PUT", &path, &[], next.as_bytes()).await;
+            assert_eq!(response.status, 200, "{path}: {}", response.text());
+        }
+        pair.nodes[leader].kill().await.expect("the leader exits");
+        pair.nodes[leader].start(&pair.zk);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forwarding_follower_without_a_link_redirects() {
+    let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
+    let zk = format!("zk://{}/unlinked", zookeeper.address());
+    assert_eq!(run(init(&zk, "1,2")).await.0, Some(0));
+    let mut nodes = [1, 2].map(|id| NodeProcess::new(id, dir.path()));
+    let mut proxies = Vec::new();
+    for node in &mut nodes {
+        let proxy = Proxy::start(node.listen, Framing::Raw).await.expect("a proxy");
+        let address = proxy.address().to_string();
+        node.options.extend(["--forward", "--election-timeout=1s", "--advertise", &address].map(String::from));
+        node.start(&zk);
+        get_until(node.http, "/kv", |response| response.status == 200).await;
+        proxies.push(proxy);
+    }
+    for proxy in &proxies {
+        proxy.silence();
+        proxy.cut(Close::Reset);
+    }
+    get_until(nodes[1].http, "/status", |status| status.json()["reason_code"] == "peer_unreachable").await;
+    let response = send(nodes[1].http, "PUT", "/kv/x", &[], b"1").await;
+    let location = format!("http://{}/kv/x", nodes[0].http);
+    assert_eq!((response.status, response.header("location")), (307, Some(location.as_str())), "{}", response.text());
+    assert_eq!(send(nodes[0].http, "GET", "/kv/x", &[], b"").await.status, 404);
+}

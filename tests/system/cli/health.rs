@@ -1,0 +1,98 @@
+//! `/status`, `/health`, `/leader` and the probes.
+
+mod port;
+
+use serde_json::json;
+
+use crate::support::http::{ask, get_until, send};
+use crate::cli::pair::PATIENCE;
+use crate::cli::single::Single;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_leader_passes_the_leader_check() {
+    let mut node = Single::start(&[]).await;
+    node.cluster.nodes[1].start().expect("the node starts");
+    let leader = node.cluster.wait_until_settled(PATIENCE).await.expect("a leader and a follower");
+    let (leader, follower) = (&node.cluster.nodes[leader], &node.cluster.nodes[1 - leader]);
+    for method in ["GET", "HEAD", "OPTIONS"] {
+        assert_eq!(send(leader.http, method, "/leader", &[], b"").await.status, 200, "{method}");
+        assert_eq!(send(follower.http, method, "/leader", &[], b"").await.status, 503, "{method}");
+    }
+    get_until(follower.http, "/health", |health| health.status == 200 && health.json()["reason_code"] == "ok").await;
+
+    // The old leader resumes without any way to learn that it was replaced.
+    let [old, new] = [leader, follower].map(|node| node.process.as_ref().expect("a process"));
+    old.pause().await.expect("the leader pauses");
+    get_until(follower.http, "/leader", |response| response.status == 200).await;
+    new.pause().await.expect("the new leader pauses");
+    node.zookeeper.pause().await.expect("ZooKeeper pauses");
+    old.resume().expect("the old leader resumes");
+    let response = send(leader.http, "GET", "/leader", &[], b"").await;
+    assert_eq!((response.status, &response.json()["is_leader"]), (503, &json!(false)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_status_warns_before_the_state_is_full() {
+    let node = Single::start(&["--state-bytes", "10kB"]).await;
+    for (bytes, nearly_full) in [(1000, false), (9000, true), (500, false)] {
+        assert_eq!(send(node.http, "PUT", "/kv/x", &[], &vec![0; bytes - 1]).await.status, 200);
+        let state = json!({ "bytes": bytes, "limit": 10_000, "nearly_full": nearly_full });
+        let status = get_until(node.http, "/status", |status| status.json()["state"] == state).await.json();
+        assert_eq!(status["log_lines_dropped"], 0);
+        assert_eq!(send(node.http, "GET", "/health", &[], b"").await.status, 200);
+        if nearly_full {
+            let process = node.cluster.nodes[0].process.as_ref().expect("a process");
+            process.wait_for_log("nearly full", PATIENCE).await.expect("a warning");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_appends_fail_passes_neither_check() {
+    let mut node = Single::start(&[]).await;
+    let http = node.http;
+    node.zookeeper.kill().await.expect("ZooKeeper stops");
+    get_until(http, "/health", |health| health.json()["reason_code"] == "zookeeper_unavailable").await;
+    node.zookeeper.add_jvm_opts(["-Dzookeeper.largeRequestThreshold=10000", "-Dzookeeper.largeRequestMaxBytes=20000"]);
+    node.zookeeper.restart().await.expect("ZooKeeper restarts");
+    get_until(http, "/leader", |response| response.status == 200).await;
+    let writer = tokio::spawn(async move {
+        loop {
+            ask(http, "PUT", "/kv/x", &vec![0; 100_000]).await;
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    });
+    for path in ["/health", "/leader"] {
+        let response = get_until(http, path, |response| response.json()["reason_code"] == "appends_failing").await;
+        assert_eq!(response.status, 503, "{path}: {}", response.text());
+    }
+    writer.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_answer_as_etcds_and_liveness_outlasts_an_outage() {
+    let mut node = Single::start(&["--api", "etcd"]).await;
+    let http = node.http;
+    let probe = async |path| {
+        let response = send(http, "GET", path, &[], b"").await;
+        (response.status, response.text())
+    };
+    assert_eq!(get_until(http, "/readyz", |response| response.status == 200).await.text(), "ok\n");
+    assert_eq!(probe("/livez?verbose").await, (200, "[+]serializable_read ok\nok\n".to_owned()));
+    assert_eq!(probe("/readyz/data_corruption").await, (200, "ok\n".to_owned()));
+    assert_eq!(probe("/livez/linearizable_read").await.0, 404);
+
+    node.zookeeper.kill().await.expect("ZooKeeper stops");
+    get_until(http, "/health", |health| health.json()["reason_code"] == "zookeeper_unavailable").await;
+    for (path, status, text) in [
+        ("/livez", 200, "ok\n"),
+        ("/readyz", 503, "[+]serializable_read ok\n[-]linearizable_read failed: "),
+        ("/readyz/linearizable_read", 503, "[-]linearizable_read failed: "),
+        ("/readyz?exclude=unknown&exclude=linearizable_read", 200, "ok\n"),
+        ("/health?exclude=NOSPACE&serializable=true", 200, r#""health":"true""#),
+        ("/health?serializable=false", 503, r#""health":"false""#),
+    ] {
+        let response = probe(path).await;
+        assert!(response.0 == status && response.1.contains(text), "{path}: {response:?}");
+    }
+}

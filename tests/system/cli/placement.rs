@@ -1,0 +1,30 @@
+//! `serve --lead-near-zookeeper`.
+
+use std::time::Duration;
+
+use bequest_harness::{Close, Framing, Proxy};
+
+use crate::support::http::{get_until, send};
+use crate::cli::pair::{init, run, zookeeper, NodeProcess};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leadership_moves_to_the_node_that_is_nearer_to_zookeeper() {
+    let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
+    let proxy = Proxy::start(zookeeper.address(), Framing::ZooKeeper).await.expect("a proxy");
+    let [far, near] = [proxy.address(), zookeeper.address()].map(|server| format!("zk://{server}/placed"));
+    assert_eq!(run(init(&near, "1,2")).await.0, Some(0));
+    let mut nodes = [1, 2].map(|id| NodeProcess::new(id, dir.path()));
+    for (node, zk) in nodes.iter_mut().zip([far, near]) {
+        node.options.extend(["--lead-near-zookeeper", "--forward", "--election-timeout=5s"].map(String::from));
+        node.start(&zk);
+        get_until(node.http, "/kv", |response| response.status == 200).await;
+    }
+    assert_eq!(send(nodes[0].http, "PUT", "/kv/x", &[], b"1").await.status, 200);
+    // The delay exceeds what a loaded machine adds for both nodes. A new connection discards the earlier measurements.
+    proxy.delay_replies(Duration::from_millis(300));
+    proxy.cut(Close::Reset);
+    let is_counted =
+        |line: &str| line.starts_with("bequest_failovers_total{") && line.ends_with("\"near_zookeeper\"} 1");
+    get_until(nodes[1].http, "/metrics", |metrics| metrics.text().lines().any(is_counted)).await;
+    assert_eq!(send(nodes[1].http, "GET", "/kv/x", &[], b"").await.text(), "1");
+}

@@ -1,0 +1,157 @@
+//! Nodes and commands against MIT's KDC on loopback.
+
+use std::path::PathBuf;
+
+use bequest_harness::{free_address, Installation, Process, ProcessBuilder, ZooKeeperServerBuilder};
+use tempfile::TempDir;
+
+use super::super::world::{eventually, logged, set, status, World};
+use crate::cli::command::{check, command};
+use crate::cli::pair::run;
+
+struct Realm(TempDir);
+
+impl Realm {
+    /// Creates the database, and a keytab for each principal. The nodes' tickets last 20 s.
+    async fn create() -> Self {
+        let realm = Self(tempfile::tempdir().expect("a directory"));
+        let (dir, kdc) = (realm.0.path().display(), free_address().expect("a free port"));
+        let config = format!(
+            "[libdefaults]\ndefault_realm = BEQUEST.TEST\nclockskew = 10\nudp_preference_limit = 1\n\
+             dns_lookup_kdc = false\ndns_uri_lookup = false\ndns_canonicalize_hostname = false\n\
+             qualify_shortname = \"\"\n\
+             [realms]\nBEQUEST.TEST = {{\nkdc = {kdc}\nkdc_listen = {kdc}\nkdc_tcp_listen = {kdc}\n\
+             database_name = {dir}/database\nkey_stash_file = {dir}/stash\n}}\n[logging]\ndefault = STDERR\n"
+        );
+        std::fs::write(realm.path("krb5.conf"), config).expect("a writable directory");
+        check(realm.tool("kdb5_util create -s -P master"), 0, "").await;
+        for (keytab, principal, lifetime) in [
+            ("server", "zookeeper/localhost", "1h"),
+            ("operator", "bequest", "1h"),
+            ("node-1", "bequest/one", "20s"),
+            ("node-2", "bequest/two", "20s"),
+            ("stranger", "stranger", "1h"),
+        ] {
+            check(realm.tool(&format!("kadmin.local addprinc -randkey -maxlife {lifetime} {principal}")), 0, "").await;
+            check(realm.tool(&format!("kadmin.local ktadd -k {keytab}.keytab {principal}")), 0, "").await;
+        }
+        realm
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// The ticket cache and keytab of `user`. Neither need exist.
+    fn environment(&self, user: &str) -> [(String, String); 4] {
+        let files = [
+            ("KRB5_CONFIG", "krb5.conf"),
+            ("KRB5_KDC_PROFILE", "krb5.conf"),
+            ("KRB5CCNAME", &format!("{user}.cache")),
+            ("KRB5_CLIENT_KTNAME", &format!("{user}.keytab")),
+        ];
+        files.map(|(name, file)| (name.to_owned(), self.path(file).display().to_string()))
+    }
+
+    fn run_as(&self, user: &str, command: ProcessBuilder) -> ProcessBuilder {
+        self.environment(user)
+            .iter()
+            .fold(command.dir(self.0.path()), |command, (name, value)| command.env(name, value))
+    }
+
+    fn tool(&self, line: &str) -> ProcessBuilder {
+        let path = format!("PATH={}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
+        self.run_as("cached", Process::builder("env").arg(path).args(line.split(' ')))
+    }
+
+    async fn until(&self, line: &str, code: i32) {
+        eventually(async || match run(self.tool(line)).await {
+            (actual, _) if actual == Some(code) => Ok(()),
+            (_, output) => Err(format!("{line}: {output}")),
+        })
+        .await;
+    }
+
+    fn protect(&self, server: ZooKeeperServerBuilder) -> ZooKeeperServerBuilder {
+        let dir = self.0.path().display();
+        let jaas = format!(
+            "Server {{ com.sun.security.auth.module.Krb5LoginModule required isInitiator=false useKeyTab=true \
+             storeKey=true keyTab=\"{dir}/server.keytab\" principal=\"zookeeper/localhost\"; }};\n"
+        );
+        std::fs::write(self.path("jaas.conf"), jaas).expect("a writable directory");
+        server
+            .jvm_opts([format!("-Djava.security.krb5.conf={dir}/krb5.conf")])
+            .jvm_opts([format!("-Djava.security.auth.login.config={dir}/jaas.conf")])
+            .setting("authProvider.sasl", "org.apache.zookeeper.server.auth.SASLAuthenticationProvider")
+            .setting("sessionRequireClientSASLAuth", true)
+            .setting("kerberos.removeHostFromPrincipal", true)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs MIT's KDC, and waits for tickets to expire"]
+async fn nodes_and_commands_use_kerberos_across_expired_tickets_a_silent_kdc_and_a_rebirth() {
+    for installation in Installation::every().expect("ZooKeeper is installed") {
+        let realm = Realm::create().await;
+        let kdc = realm.tool("krb5kdc -n").log(realm.path("kdc.log")).spawn().expect("the KDC starts");
+        realm.until("kinit -kt operator.keytab bequest", 0).await;
+        let mut world = World::with_zookeeper(|server, _, _| realm.protect(server.installation(installation))).await;
+        let zk = format!("zk://localhost:{}/secure", world.zookeeper.address().port());
+        for (node, service) in world.cluster.nodes.iter_mut().zip(["zookeeper", "zookeeper/_HOST@BEQUEST.TEST"]) {
+            node.zk.clone_from(&zk);
+            node.environment.extend(realm.environment(&format!("node-{}", node.id)));
+            set(node, "ZK_KERBEROS", service);
+        }
+        world.cluster.nodes[0].environment.push(("KRB5CCNAME".to_owned(), "MEMORY:bequest".to_owned()));
+        world.start(&[]).await;
+        world.put("a").await;
+        Box::pin(commands(&realm, &world, &zk)).await;
+
+        // Node 1's ticket is in memory. It expires before one that is issued after it.
+        realm.until("kinit -c clock.cache -l 30s -kt operator.keytab bequest", 0).await;
+        kdc.pause().await.expect("a running KDC");
+        realm.until("klist -s clock.cache", 1).await;
+        world.put("b").await;
+        world.zookeeper.restart().await.expect("ZooKeeper starts");
+        for node in &world.cluster.nodes {
+            // The raft thread logs this while a GSSAPI call is still waiting.
+            logged(node, "no Kerberos ticket in time", 1).await;
+            status(node).await;
+        }
+        kdc.resume().expect("a running KDC");
+        world.put("c").await;
+        world.leader().await;
+
+        world.cluster.kill().await.expect("running nodes");
+        world.cluster.nodes.iter().for_each(|node| node.wipe().expect("a data directory"));
+        world.cluster.start().expect("the nodes start");
+        assert_eq!(world.keys().await, ["a", "b", "c"]);
+    }
+}
+
+async fn commands(realm: &Realm, world: &World, zk: &str) {
+    let as_user = |user, line| realm.run_as(user, command(zk, line).env("BEQUEST_ZK_KERBEROS", "zookeeper"));
+    for (line, output) in [
+        ("leader", "node="),
+        ("status", "kv"),
+        ("doctor", "ok        acl"),
+        ("backup --output file", "epoch=0"),
+        ("restore --input file --epoch 1 --group copy", "restored"),
+        ("secure", "changed=0"),
+    ] {
+        check(as_user("cached", line), 0, output).await;
+    }
+    check(as_user("stranger", "secure"), 1, "access denied").await;
+    check(as_user("nobody", "secure"), 1, "run kinit").await;
+    check(as_user("cached", "secure --zk-kerberos other"), 1, "not found in Kerberos database").await;
+    check(as_user("cached", "secure --zk-kerberos stranger@BEQUEST.TEST"), 1, "did not accept the ticket").await;
+    let password = world.file("password", "sasl bequest:s3cr3t\n");
+    check(as_user("cached", "secure").arg("--zk-credentials").arg(password), 1, "remove the `sasl` line").await;
+
+    // Without the flag, the ticket opens the session, and the cluster is open until it is secured.
+    let open = |user, line| realm.run_as(user, command(&format!("{zk}-open"), line).env("BEQUEST_LOG", "warn"));
+    check(open("cached", "init --voters 1,2"), 0, "new znodes are open").await;
+    check(open("stranger", "group list"), 0, "kv").await;
+    check(open("cached", "secure --zk-kerberos zookeeper"), 0, "secured").await;
+    check(open("stranger", "secure --zk-kerberos zookeeper"), 1, "access denied").await;
+}

@@ -1,0 +1,178 @@
+//! Calls that work on every node.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bequest::{
+    default_limits, Client, ConfigError, Limits, Node, OpenError, ProposeError, ReadError, SessionRequest,
+    PROPOSAL_BYTES_MAX,
+};
+use tokio::task::JoinSet;
+
+use crate::node::pair::{block_raft_thread, pair, stays_pending, within, Replica, ELECTION_TIMEOUT, SHORT};
+use crate::node::world::{TestResult, World};
+
+fn number(answer: &[u8]) -> u64 {
+    String::from_utf8_lossy(answer).parse().expect("a number")
+}
+
+/// Increments and reads concurrently during `fault`. No call may fail, and each must take effect exactly once.
+async fn call_through(client: &Client, fault: impl AsyncFnOnce() -> TestResult) -> TestResult {
+    let (before, stop) = (number(&client.read("").await?), Arc::<AtomicBool>::default());
+    let mut callers = JoinSet::new();
+    for _ in 0..16 {
+        let (client, stop) = (client.clone(), stop.clone());
+        callers.spawn(async move {
+            let mut sums = Vec::new();
+            while sums.is_empty() || !stop.load(Ordering::Relaxed) {
+                let written = client.propose("x").await.expect("a write");
+                assert!(number(&client.read("").await.expect("a read")) >= number(&written.answer));
+                sums.push((written.index, number(&written.answer)));
+            }
+            sums
+        });
+    }
+    while number(&client.read("").await?) < before + 16 {}
+    fault().await?;
+    client.propose("").await?;
+    stop.store(true, Ordering::Relaxed);
+    let mut sums = callers.join_all().await.concat();
+    sums.sort_unstable();
+    assert!(sums.iter().map(|(_, sum)| *sum).eq(before + 1..=number(&client.read("").await?)), "{sums:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_take_effect_once_through_crashes_transfers_and_a_zookeeper_restart() -> TestResult {
+    let mut world = World::start().await?;
+    world.bootstrap().await?;
+    let (mut one, two) = pair(&world).await?;
+    let client = two.client();
+    for is_graceful in [false, true, false] {
+        let stop = async || {
+            match is_graceful {
+                true => one.node.shutdown().await?,
+                false => drop(one.node),
+            }
+            Ok(())
+        };
+        call_through(&client, stop).await?;
+        one = Replica::start(world.builder(1)).await?;
+        assert_eq!(one.client().read("").await?, client.read("").await?);
+        call_through(&client, async || Ok(two.group.election().transfer_to(1).await?)).await?;
+    }
+    call_through(&client, async || {
+        world.server.kill().await?;
+        Ok(world.server.restart().await?)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_serves_writes_reads_and_sessions() -> TestResult {
+    let world = World::start().await?;
+    world.bootstrap().await?;
+    let (one, two) = pair(&world).await?;
+    let client = two.client().with_timeout(Duration::MAX);
+    assert!(matches!(two.group.propose("x").await, Err(ProposeError::NotLeader { .. })));
+    for _ in 0..20 {
+        assert_eq!(one.group.propose("x").await?, client.read("").await?);
+        let written = one.client().propose("x").await?;
+        assert_eq!(client.read_at(written.index, "").await?, written.answer);
+    }
+    let request = client.open_session().await?.request("xx")?;
+    assert_eq!([request.send().await?, request.send().await?, request.send_to(&one.group).await?], ["42"; 3]);
+
+    let invalid = client.propose_in_session(SessionRequest { sequence: 0, ..request.numbers() }, "x").await;
+    assert_eq!(invalid, Err(ProposeError::BadSessionRequest { field: "sequence" }));
+    let (size, limit) = (PROPOSAL_BYTES_MAX + 1, PROPOSAL_BYTES_MAX);
+    assert_eq!(client.propose(vec![0; size]).await, Err(ProposeError::ProposalTooLarge { size, limit }));
+    assert!(matches!(two.client().with_timeout(Duration::ZERO).propose("x").await, Err(ProposeError::Busy { .. })));
+    assert_eq!(number(&client.propose(vec![0; limit]).await?.answer), 42 + limit as u64);
+
+    let mut waiting = Box::pin(client.read_at(u64::MAX, ""));
+    assert!(stays_pending(&mut waiting).await);
+    two.node.shutdown().await?;
+    assert_eq!(within(waiting).await, Err(ReadError::ShuttingDown));
+    assert_eq!(client.propose("x").await, Err(ProposeError::ShuttingDown));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn callers_wait_out_a_full_queue_and_a_full_wal() -> TestResult {
+    let world = World::start().await?;
+    bequest::bootstrap(&world.address(), "orders", &[1, 2], Limits { wal_bytes: 64 << 10, ..default_limits() }).await?;
+    let one = Replica::start(world.builder(1).configure(|config| config.proposals_in_flight = 16)).await?;
+    let mut callers = JoinSet::new();
+    for client in vec![one.client(); 64] {
+        callers.spawn(async move { client.propose(vec![0; 8 << 10]).await.expect("a write") });
+    }
+    callers.join_all().await;
+    assert_eq!(number(&one.client().read("").await?), 64 * (8 << 10));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_timeout_covers_a_missing_leader_a_full_queue_and_a_stuck_state_machine() -> TestResult {
+    let world = World::start().await?;
+    world.bootstrap().await?;
+    let builder = world.builder(1).candidate(false).configure(|config| config.proposal_bytes_in_flight = 1 << 20);
+    let one = Replica::start(builder).await?;
+    let (patient, hasty) = (one.client(), one.client().with_timeout(SHORT));
+    // On a busy host, the core's precise error can arrive too late for a single call.
+    within(async {
+        while hasty.propose("x").await.expect_err("no leader") != (ProposeError::NotLeader { leader: None }) {}
+        while hasty.read("").await.expect_err("no leader") != (ReadError::NotLeader { leader: None }) {}
+    })
+    .await;
+
+    // The bytes of cancelled calls still count.
+    let (large, reason) = (|| vec![0; 400_000], "no room in the forwarding queue before the deadline");
+    for _ in 0..2 {
+        assert!(stays_pending(async { tokio::join!(patient.propose(large()), patient.read(large())) }).await);
+    }
+    assert_eq!(within(hasty.propose(large())).await, Err(ProposeError::Busy { reason }));
+    assert_eq!(within(hasty.read(large())).await, Err(ReadError::Busy { reason }));
+    one.group.election().enter().await?;
+    assert_eq!(patient.propose(large()).await?.answer, "1200000");
+    assert!(matches!(within(hasty.read_at(u64::MAX, "")).await, Err(ReadError::Busy { .. })));
+
+    let blocked = one.block_state_machine();
+    let (applied, _) = one.group.read_stale("").await?;
+    assert_eq!(within(hasty.propose("x")).await, Err(ProposeError::Unknown));
+    assert!(matches!(within(hasty.read_at(applied + 1, "")).await, Err(ReadError::Busy { .. })));
+    drop(blocked);
+    assert_eq!(patient.read_at(applied + 1, large()).await?, "1200001");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fast_failover_replaces_a_frozen_leader_before_the_normal_timeouts() -> TestResult {
+    let world = World::start().await?;
+    world.bootstrap().await?;
+    let start = |id| Replica::start(world.builder(id).fast_failover(Duration::from_millis(100)).candidate(id == 1));
+    let (one, two) = (start(1).await?, start(2).await?);
+    two.client().propose("x").await?;
+    // The fast timeout does not apply for this long after a connection to ZooKeeper.
+    tokio::time::sleep(ELECTION_TIMEOUT * 2).await;
+    let _frozen = block_raft_thread(&one.group);
+    two.group.election().enter().await?;
+    assert_eq!(two.client().propose("x").await?.answer, "2");
+    within(two.group.election().leadership()).await?;
+    let detect = two.group.status().succession.detect;
+    assert!(detect < ELECTION_TIMEOUT * 2, "the normal timeouts were used: {detect:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_fast_failover_timeout_out_of_range_is_rejected() -> TestResult {
+    let (dir, unused) = (tempfile::tempdir()?, std::net::TcpListener::bind("127.0.0.1:0")?);
+    let address = unused.local_addr()?.to_string();
+    let builder = Node::builder(1).keeper(format!("zk://{address}/x")).listen(address).data_dir(dir.path());
+    for timeout in [Duration::ZERO, Duration::from_millis(14), Duration::from_millis(150), Duration::MAX] {
+        let error = within(builder.clone().fast_failover(timeout).open()).await.expect_err("out of range");
+        assert!(matches!(error, OpenError::Config(ConfigError::Field { field: "fast_failover", .. })), "{error}");
+    }
+    Ok(())
+}

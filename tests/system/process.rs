@@ -1,0 +1,29 @@
+//! Bad inputs and broken networks, as real node processes on a real ZooKeeper meet them.
+//!
+//! Every test says what must be refused, by which name, and then looks whether anything acknowledged was lost.
+
+mod acl;
+mod append_failures;
+mod audit;
+mod backwards;
+mod callers;
+mod disk;
+mod ensemble;
+mod forwarding;
+mod identity;
+mod large;
+mod legacy_path;
+mod missing;
+mod names;
+mod namespaces;
+mod network;
+mod object_store;
+mod operator;
+mod peer_port;
+mod proposal;
+mod recreated;
+mod replacement;
+mod shortage;
+mod snapshots;
+mod wal;
+mod zookeeper_disk;

@@ -1,0 +1,50 @@
+//! Large values that are written together outlive whatever dies meanwhile.
+
+use std::collections::BTreeMap;
+
+use tokio::task::JoinSet;
+
+use crate::support::http::ask;
+use crate::process::world::{Member, World};
+
+const BYTES: usize = 200_000;
+const TOGETHER: usize = 24;
+
+/// What was acknowledged: a letter that the value repeats.
+type Acknowledged = BTreeMap<String, u8>;
+
+/// Begins to write so many values at once; each write gives its key if it was acknowledged.
+fn begin(node: &Member, round: u8) -> JoinSet<Option<(String, u8)>> {
+    let http = node.http;
+    let write = move |at| async move {
+        let (key, letter) = (format!("large/{round}/{at}"), b'a' + round % 26);
+        let answer = ask(http, "PUT", &format!("/kv/{key}"), &vec![letter; BYTES]).await;
+        answer.filter(|answer| answer.status == 200).map(|_| (key, letter))
+    };
+    (0..TOGETHER).map(write).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_values_written_together_outlive_both_nodes() {
+    let mut world = World::start().await;
+    let mut acknowledged = Acknowledged::new();
+    for round in 0..5 {
+        let (leader, _) = world.settled().await;
+        let mut writes = begin(&world.nodes[leader], round);
+        acknowledged.extend(writes.join_next().await.expect("there are some").expect("no panic"));
+        world.kill_nodes().await;
+        acknowledged.extend(writes.join_all().await.into_iter().flatten());
+        world.start_nodes().await;
+    }
+    let (leader, _) = world.settled().await;
+    for (key, letter) in acknowledged {
+        let answer = world.nodes[leader].ask("GET", &format!("/kv/{key}"), b"").await.expect("an answer");
+        assert!(answer.status == 200 && answer.body == [letter; BYTES], "{key}: {}", answer.head);
+    }
+    world.write(1, 10).await;
+    world.nothing_is_lost().await;
+    for node in &world.nodes {
+        let log = node.log();
+        assert!(!log.contains("moved aside"), "{log}");
+    }
+}

@@ -1,0 +1,68 @@
+//! Names that take long to look up.
+
+use std::net::{Ipv4Addr, UdpSocket};
+
+use crate::process::world::{left_out, refusal, World, CHROOT};
+
+const NAME: &str = "zoo.test";
+/// Never answers, so that the system asks the second one after five seconds, each time anew.
+const DEAD: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+const ALIVE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
+/// Runs a program where the system asks other name servers.
+const ELSEWHERE: &str = r#"mount --bind "$0/resolv.conf" /etc/resolv.conf &&
+    { [ ! -e /etc/nsswitch.conf ] || mount --bind "$0/nsswitch.conf" /etc/nsswitch.conf; } && exec "$@""#;
+
+/// Says that whatever is asked for is on the loopback.
+fn answer(query: &[u8]) -> Option<Vec<u8>> {
+    let name = query.get(12..)?.iter().position(|byte| *byte == 0)?;
+    let end = 12 + name + 1 + 4;
+    let mut answer = query.get(..end)?.to_vec();
+    let asks_for_ipv4 = answer[end - 4..end - 2] == [0, 1];
+    (answer[2], answer[3]) = (0x81, 0x80);
+    answer[6..12].copy_from_slice(&[0, u8::from(asks_for_ipv4), 0, 0, 0, 0]);
+    if asks_for_ipv4 {
+        answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 127, 0, 0, 1]);
+    }
+    Some(answer)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_name_server_keeps_nobody_from_zookeeper() {
+    let sockets = [DEAD, ALIVE].map(|address| UdpSocket::bind((address, 53)));
+    let [Ok(_dead), Ok(alive)] = sockets else {
+        return left_out("there can be no name server, whose port only root may use");
+    };
+    let probe = ["--mount", "--propagation", "private", "mount", "--bind", "/etc/hosts", "/etc/resolv.conf"];
+    if let Some(refusal) = refusal("unshare", &probe).await {
+        return left_out(&format!("no other name servers can be set: {refusal}"));
+    }
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((length, from)) = alive.recv_from(&mut query) {
+            if let Some(answer) = answer(&query[..length]) {
+                let _ = alive.send_to(&answer, from);
+            }
+        }
+    });
+    let mut world = World::prepare(&[]).await;
+    let dir = tempfile::tempdir().expect("temporary folders can be made");
+    let files = [
+        ("resolv.conf", format!("nameserver {DEAD}\nnameserver {ALIVE}\n")),
+        // No service of this machine's own is asked instead.
+        ("nsswitch.conf", "hosts: files dns\n".to_owned()),
+    ];
+    for (name, content) in files {
+        std::fs::write(dir.path().join(name), content).expect("it can be written");
+    }
+    let prefix = ["unshare", "--mount", "--propagation", "private", "sh", "-c", ELSEWHERE];
+    let prefix: Vec<String> = prefix.into_iter().map(str::to_owned).chain([dir.path().display().to_string()]).collect();
+    for node in &mut world.nodes {
+        node.zk = format!("zk://{NAME}:{}{CHROOT}", world.zookeeper.address().port());
+        node.prefix.clone_from(&prefix);
+    }
+    world.start_nodes().await;
+    world.write(3, 10).await;
+    world.zookeeper.restart().await.expect("it starts");
+    world.write(3, 10).await;
+    world.nothing_is_lost().await;
+}

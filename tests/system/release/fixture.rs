@@ -1,0 +1,113 @@
+//! Reads `e0cc4cf.tar.gz`, which that commit wrote with ZooKeeper 3.8.0 (see `workload.rs`). Never rewrite it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use bequest::storage::{kv_answer, KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, Opened, Options, Store};
+use bequest_harness::{Installation, ZooKeeperServer};
+use bytes::{Buf, Bytes};
+use prost::Message;
+use tempfile::TempDir;
+
+use crate::release::workload::{changes, eventually, run, send_in_session, Pair, TestResult, GROUP, SESSIONS, ZOOKEEPER_DIRS};
+
+fn unpack() -> TestResult<(TempDir, [PathBuf; 2])> {
+    let dir = tempfile::tempdir()?;
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/release/e0cc4cf.tar.gz");
+    run(Command::new("tar").args(["-xzf", archive]).current_dir(&dir))?;
+    let nodes = ["node-1", "node-2"].map(|name| dir.path().join(name));
+    Ok((dir, nodes))
+}
+
+fn scan() -> Vec<u8> {
+    KvQuery::scan("", None, 0).encode_to_vec()
+}
+
+fn assert_complete(scanned: Bytes, sessions: &[&'static str]) -> TestResult {
+    let sessions = sessions.iter().map(|&name| (name.into(), Some(name.into())));
+    let mut expected = BTreeMap::new();
+    expected.extend(changes().chain(sessions));
+    expected.retain(|_, value| value.is_some());
+    let Some(kv_answer::Answer::Pairs(page)) = KvAnswer::decode(scanned)?.answer else { panic!("not a scan's answer") };
+    assert!(!page.more);
+    assert_eq!(page.pairs.into_iter().map(|pair| (pair.key, Some(pair.value))).collect::<BTreeMap<_, _>>(), expected);
+    Ok(())
+}
+
+/// Starts ZooKeeper and both nodes on an unpacked fixture. Each node must serve every key and session, and a new write.
+async fn assert_served(installation: Installation, dir: &Path) -> TestResult {
+    let mut server = ZooKeeperServer::builder().installation(installation).prepare()?;
+    for (to, name) in server.data_dirs().into_iter().zip(ZOOKEEPER_DIRS) {
+        run(Command::new("cp").arg("-R").arg(dir.join(name).join(".")).arg(to))?;
+    }
+    server.restart().await?;
+    let pair = Pair::start(&server, dir).await?;
+    let [one, two] = &pair.groups;
+    for (group, other) in [(one, two), (two, one)] {
+        let scanned = eventually("leadership", async || {
+            pair.leader().await;
+            let transfer = other.hand_over().await;
+            group.read(scan()).await.map_err(|error| format!("{error}; transfer={transfer:?}"))
+        });
+        assert_complete(scanned.await, &SESSIONS)?;
+        for name in SESSIONS {
+            let mut recorded = Bytes::from(fs::read(dir.join(name))?);
+            let id = recorded.get_u64_le();
+            assert_eq!(send_in_session(group, id, name).await?, recorded, "{name}: a retry returns the first response");
+        }
+        group.propose(KvCommand::put(SESSIONS[0], SESSIONS[0]).encode_to_vec()).await?;
+    }
+    pair.shutdown().await
+}
+
+#[test]
+fn released_data_directories_open_whole_without_zookeeper() -> TestResult {
+    let (_dir, nodes) = unpack()?;
+    // Node 1 was a follower, and shut down before the last write reached it.
+    for (id, node, sessions) in [(1, &nodes[0], &SESSIONS[..1]), (2, &nodes[1], &SESSIONS[..])] {
+        let (store, opened) = Store::open(node, Options::default())?;
+        assert_eq!((opened, store.identity()?.map(|identity| identity.node)), (Opened::Existing, Some(id)));
+        let group = store.groups()?.into_iter().find(|group| group.name == GROUP).ok_or("no group")?.uuid;
+        let log = store.load(group, 0)?.ok_or("no log")?;
+        let machine = KvMachine::open(&store, group, KvOptions::default())?;
+        assert!(log.base.index > 0, "the log was compacted behind a snapshot");
+        assert!(log.known.is_some_and(|known| known.index > changes().count() as u64), "{:?}", log.known);
+        assert_eq!(log.base.index + log.entries.len() as u64, machine.applied());
+        assert!(machine.recover()?.rows.len() >= sessions.len());
+        assert_complete(machine.query(&scan())?, sessions)?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_cluster_restarts_from_its_disks() -> TestResult {
+    for installation in Installation::every()? {
+        let (dir, nodes) = unpack()?;
+        Box::pin(assert_served(installation, dir.path())).await?;
+        assert!(!nodes.iter().any(|node| node.join("damaged-1").exists()), "a directory was quarantined");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_cluster_is_reborn_from_zookeeper_alone() -> TestResult {
+    for installation in Installation::every()? {
+        let (dir, nodes) = unpack()?;
+        nodes.iter().try_for_each(fs::remove_dir_all)?;
+        Box::pin(assert_served(installation, dir.path())).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_released_state_is_restored_beside_its_compacted_log() -> TestResult {
+    let (dir, nodes) = unpack()?;
+    nodes.iter().try_for_each(|node| fs::write(node.join("rocksdb/CURRENT"), "corrupt"))?;
+    Box::pin(assert_served(Installation::every()?.remove(0), dir.path())).await?;
+    for quarantine in nodes.map(|node| node.join("damaged-1")) {
+        assert!(quarantine.join("CURRENT").exists() && !quarantine.join("raft").exists());
+    }
+    Ok(())
+}

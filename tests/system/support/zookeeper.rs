@@ -1,0 +1,76 @@
+//! A test's part of a ZooKeeper: a chroot on the shared server, or a server of its own.
+
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use bequest_harness::{ZooKeeperServer, ZooKeeperServerBuilder};
+use tokio::sync::OnceCell;
+
+pub(crate) struct ZooKeeper {
+    address: SocketAddr,
+    chroot: String,
+    own: Option<Box<ZooKeeperServer>>,
+}
+
+impl ZooKeeper {
+    /// An unused chroot on the server that all tests share. Its znode does not exist yet.
+    pub(crate) async fn shared() -> Self {
+        static SERVER: OnceCell<ZooKeeperServer> = OnceCell::const_new();
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let server = SERVER.get_or_init(async || {
+            let server = ZooKeeperServer::builder().heap_mb(2048).start().await.expect("ZooKeeper starts");
+            remove_at_exit(server.dir());
+            server
+        });
+        let chroot = format!("/test-{:03}", NEXT.fetch_add(1, Ordering::Relaxed));
+        Self { address: server.await.address(), chroot, own: None }
+    }
+
+    /// A server for a test that stops it, fills it, or looks at more than its chroot.
+    pub(crate) async fn own() -> Self {
+        Self::configured(ZooKeeperServer::builder()).await
+    }
+
+    /// Like [`Self::own`], with other settings.
+    pub(crate) async fn configured(builder: ZooKeeperServerBuilder) -> Self {
+        builder.start().await.expect("ZooKeeper starts").into()
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub(crate) fn chroot(&self) -> &str {
+        &self.chroot
+    }
+
+    /// The address with the chroot, as `--zk` takes it.
+    pub(crate) fn url(&self) -> String {
+        format!("zk://{}{}", self.address, self.chroot)
+    }
+
+    pub(crate) fn server(&self) -> &ZooKeeperServer {
+        self.own.as_ref().expect("this test needs ZooKeeper::own")
+    }
+
+    pub(crate) fn server_mut(&mut self) -> &mut ZooKeeperServer {
+        self.own.as_mut().expect("this test needs ZooKeeper::own")
+    }
+}
+
+impl From<ZooKeeperServer> for ZooKeeper {
+    fn from(server: ZooKeeperServer) -> Self {
+        Self { address: server.address(), chroot: "/test".to_owned(), own: Some(Box::new(server)) }
+    }
+}
+
+/// Statics are never dropped, so a child removes the directory when our exit closes its input.
+fn remove_at_exit(dir: &Path) {
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"read -r _; sleep 1; rm -rf "$0""#]).arg(dir).process_group(0);
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    std::mem::forget(command.spawn().expect("sh starts"));
+}
