@@ -143,9 +143,9 @@ pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Sna
 #[doc(inline)]
 pub use {
     bequest_recovery::record::Limits,
-    client::status::{ReplicaRole, Status},
     client::typed_client::{TypedClient, TypedError},
     client::{changes, forward::Committed, group::Group, handle::Client, session},
+    driver::monitor::status::{ReplicaRole, Status},
     node::error::{JoinError, OpenError},
     node::{builder::NodeBuilder, running::Node},
     ops::{admin::Admin, backup},

@@ -5,8 +5,8 @@ use tokio::sync::watch;
 
 use super::group::Group;
 use crate::driver::apply::{ChangeLog, Page};
+use crate::driver::monitor::status::ReplicaRole;
 use crate::error::GroupError;
-use crate::replica::status::Role;
 
 /// A command that the state machine has applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Changes {
 
     async fn wait(&mut self) -> Result<(), ChangesError> {
         let mut status = self.group.shared.status.clone();
-        let stopped = async { drop(status.wait_for(|seen| seen.role() == Role::Stopped).await) };
+        let stopped = async { drop(status.wait_for(|seen| seen.role() == ReplicaRole::Stopped).await) };
         tokio::select! {
             biased;
             Ok(()) = self.log.changed() => Ok(()),

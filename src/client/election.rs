@@ -7,14 +7,13 @@ use bequest_recovery::record::Addresses;
 use tokio::sync::{oneshot, watch};
 
 use super::group::Group;
-use super::status::{ReplicaRole, Status};
 use crate::driver::event_loop::call::Call;
 use crate::driver::monitor::health::{Observations, Tenure};
+use crate::driver::monitor::status::{ReplicaRole, Status};
 use crate::driver::runtime;
 use crate::error::{GroupError, Leader};
 use crate::replica::event::NodeId;
 use crate::replica::input::GroupInput;
-use crate::replica::status::Role;
 use crate::replica::MemberLink;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -165,7 +164,8 @@ impl Election {
     pub async fn leave(&self) -> Result<(), ElectionError> {
         with_timeout(async {
             self.send(GroupInput::SetCandidate(false)).await?;
-            self.wait_for(|seen| (!matches!(seen.role(), Role::Leader | Role::Successor)).then_some(())).await
+            self.wait_for(|seen| (!matches!(seen.role(), ReplicaRole::Leader | ReplicaRole::Candidate)).then_some(()))
+                .await
         })
         .await
     }
@@ -213,7 +213,7 @@ impl Election {
         }
         self.await_standby(|member| member == target.node).await?;
         let next_leader = |seen: &Observations| {
-            let status = Status::new(seen);
+            let status = seen.status();
             status.serving_leader().filter(|_| status.term > before.term).cloned()
         };
         let transfer = async {
@@ -241,7 +241,7 @@ impl Election {
         if !self.group.shared.calls.send(Call::HandOver { group: self.group.shared.number }) {
             return Err(self.why_stopped());
         }
-        with_timeout(self.wait_for(|seen| (seen.role() != Role::Leader).then_some(()))).await
+        with_timeout(self.wait_for(|seen| (seen.role() != ReplicaRole::Leader).then_some(()))).await
     }
 
     /// Waits until one of the chosen members could serve at once, or none of them runs.
@@ -261,7 +261,7 @@ impl Election {
     }
 
     fn status(&self) -> Status {
-        Status::new(&self.group.shared.status.borrow())
+        self.group.shared.status.borrow().status()
     }
 
     /// Passes an input to the core, and waits until the status reflects it.
@@ -281,7 +281,7 @@ impl Election {
         let (mut status, mut found) = (self.group.shared.status.clone(), None);
         let is_over = |seen: &Observations| {
             found = find(seen);
-            found.is_some() || seen.role() == Role::Stopped
+            found.is_some() || seen.role() == ReplicaRole::Stopped
         };
         drop(status.wait_for(is_over).await);
         found.ok_or_else(|| self.why_stopped())

@@ -15,10 +15,10 @@ use crate::driver::apply::{Machine, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
+use crate::driver::monitor::status::ReplicaRole;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::event::GroupNumber;
-use crate::replica::status::Role;
 use crate::state_machine::applier::Answer;
 use crate::state_machine::stamp::Stamp;
 use crate::state_machine::version::FIRST_VERSION;
@@ -107,7 +107,7 @@ impl Group {
     /// Other groups of the node keep running, unless the cause is [`GroupError::Node`]. The state machine may not have
     /// been dropped yet; [`Node::leave`](crate::Node::leave) waits for that. Cancel safe.
     pub async fn ended(&self) -> Option<GroupError> {
-        drop(self.shared.status.clone().wait_for(|seen| seen.role() == Role::Stopped).await);
+        drop(self.shared.status.clone().wait_for(|seen| seen.role() == ReplicaRole::Stopped).await);
         self.stopped()
     }
 
@@ -121,8 +121,11 @@ impl Group {
             Ok(result) => result?,
         };
         let mut status = self.shared.status.clone();
-        let role = status.wait_for(|seen| seen.role() != Role::Birth).await.map_or(Role::Stopped, |seen| seen.role());
-        if role == Role::Stopped {
+        let role = status
+            .wait_for(|seen| seen.role() != ReplicaRole::Starting)
+            .await
+            .map_or(ReplicaRole::Stopped, |seen| seen.role());
+        if role == ReplicaRole::Stopped {
             return Err(stopped());
         }
         Ok(index)
@@ -130,7 +133,7 @@ impl Group {
 
     pub(super) fn command_bytes_max(&self) -> usize {
         let status = self.shared.status.borrow();
-        let encoded = crate::replica::proposal_bytes_max(status.level, status.limits.wal_bytes);
+        let encoded = crate::replica::proposal_bytes_max(status.level(), status.limits().wal_bytes);
         encoded.saturating_sub(COMMAND_OVERHEAD_BYTES_MAX).min(self.shared.command_bytes_max)
     }
 
@@ -197,7 +200,7 @@ impl Group {
 
     /// A level never decreases, and raising it fences the leader. So a later proposal cannot commit at a lower level.
     pub(super) fn require_level(&self, required: u32) -> Result<(), ProposeError> {
-        match self.shared.status.borrow().level {
+        match self.shared.status.borrow().level() {
             level if level < required => Err(ProposeError::LevelTooLow { level, required }),
             _ => Ok(()),
         }
@@ -247,6 +250,6 @@ impl Group {
 
     /// Why the replica has stopped, if it has. A failed node records the cause here too.
     pub(super) fn stopped(&self) -> Option<GroupError> {
-        self.shared.status.borrow().health().status.stopped
+        self.shared.status.borrow().status().stopped
     }
 }

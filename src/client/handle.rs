@@ -10,9 +10,9 @@ use super::election::Election;
 use super::forward::{self, Committed};
 use super::group::Group;
 use super::session::Session;
-use super::status::Status;
 use crate::command::{Command, SessionRequest};
 use crate::driver::apply::{Machine, MachineJob};
+use crate::driver::monitor::status::Status;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 
 /// Longer timeouts are cut to this, so that a deadline cannot overflow.
@@ -191,7 +191,7 @@ impl Client {
 
     /// Returns the status of this node's replica. Never waits for the Raft thread.
     pub fn status(&self) -> Status {
-        Status::new(&self.group.shared.status.borrow())
+        self.group.shared.status.borrow().status()
     }
 
     /// Waits, without a timeout, for a status that satisfies `wanted`. Returns `None` once it cannot change any more.
@@ -202,7 +202,7 @@ impl Client {
         let mut seen = self.group.shared.status.clone();
         loop {
             // `wanted` may block, so it must not run under the lock that the Raft thread takes to publish.
-            let status = Status::new(&seen.borrow_and_update());
+            let status = seen.borrow_and_update().status();
             if wanted(&status) {
                 return Some(status);
             }

@@ -6,10 +6,10 @@ pub(crate) mod forward;
 pub(crate) mod gate;
 pub(crate) mod group;
 pub(crate) mod handle;
+pub(crate) mod health;
 #[cfg(feature = "node")]
 pub(crate) mod kv_client;
 pub(crate) mod quota;
 mod sequence;
 pub mod session;
-pub(crate) mod status;
 pub(crate) mod typed_client;

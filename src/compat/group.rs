@@ -9,10 +9,10 @@ use super::status_watch::StatusWatch;
 use crate::client::changes::Changes;
 use crate::client::election::{Election, ElectionError};
 use crate::client::group::Group;
+use crate::client::health::Health;
 use crate::client::session::Session;
 use crate::client::typed_client::TypedClient;
 use crate::command::{Command, SessionRequest};
-use crate::driver::monitor::health::Health;
 use crate::error::{ProposeError, ReadError};
 use crate::replica::status::{GroupStatus, StoreStatus};
 use crate::state_machine::applier::Answer;
@@ -70,22 +70,22 @@ impl Group {
 
     /// Superseded by [`Client::status`](crate::Client::status).
     pub fn health(&self) -> Health {
-        self.shared.status.borrow().health()
+        Health::new(self.client().status())
     }
 
     /// Superseded by [`Status::level`](crate::Status::level).
     pub fn level(&self) -> u32 {
-        self.shared.status.borrow().level
+        self.shared.status.borrow().level()
     }
 
     /// Superseded by [`Status::limits`](crate::Status::limits).
     pub fn limits(&self) -> Limits {
-        self.shared.status.borrow().limits.clone()
+        self.client().status().limits
     }
 
     /// Superseded by [`Status::store`](crate::Status::store).
     pub fn store_status(&self) -> Option<StoreStatus> {
-        self.shared.status.borrow().store().cloned()
+        self.client().status().store
     }
 
     /// Superseded by [`Client::wait_for_status`](crate::Client::wait_for_status).

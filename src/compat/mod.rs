@@ -19,7 +19,7 @@ pub use crate::replica::status::{GroupStatus, Mode, Role};
 #[cfg(feature = "node-lite")]
 pub use {
     self::config::NodeConfig, self::creation::bootstrap, self::group::HandOverError, self::status_watch::StatusWatch,
-    crate::driver::monitor::health::Health,
+    crate::client::health::Health,
 };
 
 // Former paths of items that are documented in a module now.

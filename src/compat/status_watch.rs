@@ -2,6 +2,7 @@
 
 use tokio::sync::watch;
 
+use crate::client::health::Health;
 use crate::driver::monitor::health::Observations;
 use crate::replica::status::GroupStatus;
 
@@ -14,7 +15,7 @@ pub struct StatusWatch {
 impl StatusWatch {
     /// The newest status.
     pub fn get(&mut self) -> GroupStatus {
-        self.status.borrow_and_update().health().status
+        Health::new(self.status.borrow_and_update().status()).status
     }
 
     /// Waits for a new status. Returns `None` once the node has stopped. Cancel safe.

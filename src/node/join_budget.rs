@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::sync::{watch, Mutex, OwnedSemaphorePermit, Semaphore};
 
 use crate::driver::monitor::health::Observations;
+use crate::driver::monitor::status::Status;
 use crate::driver::runtime;
 use crate::replica::event::LocalGroup;
-use crate::replica::status::GroupStatus;
 
 /// Bytes per semaphore permit.
 const UNIT_BYTES: u64 = 1024;
@@ -58,8 +58,8 @@ impl Loaded {
     pub(super) fn release_when_applied(self, mut status: watch::Receiver<Observations>) {
         let Self { permit, commit } = self;
         runtime::spawn(async move {
-            let is_done = |GroupStatus { applied, stopped, .. }| applied >= commit || stopped.is_some();
-            let applied = async { drop(status.wait_for(|seen| is_done(seen.health().status)).await) };
+            let is_done = |Status { applied_index, stopped, .. }| applied_index >= commit || stopped.is_some();
+            let applied = async { drop(status.wait_for(|seen| is_done(seen.status())).await) };
             drop(runtime::timeout(HOLD_MAX, applied).await);
             drop(permit);
         });

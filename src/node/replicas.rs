@@ -12,12 +12,12 @@ use crate::driver::apply::Ended;
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
+use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
 use crate::driver::sync::lock;
 use crate::error::GroupError;
 use crate::replica::event::GroupNumber;
 use crate::replica::input::GroupInput;
-use crate::replica::status::Role;
 
 /// Time allowed for a leadership transfer. After it the replica stops as in a crash.
 const LEAVE_LIMIT: Duration = Duration::from_secs(5);
@@ -97,14 +97,14 @@ impl Replicas {
 
 impl Replica {
     fn cause(&self) -> Option<GroupError> {
-        self.status.as_ref()?.borrow().health().status.stopped
+        self.status.as_ref()?.borrow().status().stopped
     }
 }
 
 impl Reserved {
     /// Whether the name has a replica that runs, and that a caller has a handle to.
     pub(super) fn is_in_use(&self) -> bool {
-        let runs = |status: &watch::Receiver<Observations>| status.borrow().role() != Role::Stopped;
+        let runs = |status: &watch::Receiver<Observations>| status.borrow().role() != ReplicaRole::Stopped;
         self.update(|replica| replica.is_joined && replica.status.as_ref().is_some_and(runs)).unwrap_or(false)
     }
 
@@ -159,7 +159,7 @@ impl Reserved {
         let Some(Replica { number: group, machine, status, .. }) = leaving else { return false };
         // If the event loop has ended, the sends fail and the channels are closed.
         if let Some(mut status) = status {
-            let is_stopped = |seen: &Observations| seen.role() == Role::Stopped;
+            let is_stopped = |seen: &Observations| seen.role() == ReplicaRole::Stopped;
             calls.send(Call::Control { group, input: GroupInput::Leave });
             if runtime::timeout(LEAVE_LIMIT, status.wait_for(is_stopped)).await.is_err() {
                 tracing::warn!(group = self.name, limit = ?LEAVE_LIMIT, "graceful leave timed out, stopping immediately");

@@ -36,11 +36,11 @@ use crate::driver::event_loop::inputs::Calls;
 use crate::driver::event_loop::raft::NodeState;
 use crate::driver::inbox::Inbox;
 use crate::driver::monitor::publisher::Publisher;
+use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::requester::Requester;
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
 use crate::replica::event::{default_limits, GroupNumber, LocalGroup};
-use crate::replica::status::Role;
 use crate::state_machine::audit::SessionAudit;
 use crate::state_machine::traits::{MachineError, StateMachine};
 use crate::state_machine::typed::{Typed, TypedStateMachine};
@@ -297,8 +297,10 @@ impl Node {
             return Err(self.why_ended().await);
         }
         // A candidate may not have read the WAL yet.
-        let started = |seen: &Observations| matches!(seen.role(), Role::Follower | Role::Leader | Role::Stopped);
-        let stopped = status.clone().wait_for(started).await.map(|seen| seen.health().status.stopped);
+        let started = |seen: &Observations| {
+            matches!(seen.role(), ReplicaRole::Follower | ReplicaRole::Leader | ReplicaRole::Stopped)
+        };
+        let stopped = status.clone().wait_for(started).await.map(|seen| seen.status().stopped);
         let Ok(stopped) = stopped else { return Err(self.why_ended().await) };
         match stopped {
             None => {}

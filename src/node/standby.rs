@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use crate::driver::monitor::health::Observations;
+use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
-use crate::replica::status::Role;
 use crate::replica::MemberLink;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observatio
 
 /// The takeover time of the best standby, if this node leads and all of them lag.
 fn shortest_lag(seen: &Observations) -> Option<Duration> {
-    let own = seen.health().status.leader.filter(|_| seen.role() == Role::Leader)?.node;
+    let own = seen.status().leader.filter(|_| seen.role() == ReplicaRole::Leader)?.node;
     let is_standby = |link: &&MemberLink| link.node != own && link.silent_for.is_some() && link.stopped.is_none();
     seen.statistics.members.iter().filter(is_standby).map(MemberLink::long_takeover).min()?
 }

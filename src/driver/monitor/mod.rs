@@ -7,6 +7,7 @@ pub(crate) mod log_relay;
 pub(crate) mod publisher;
 mod restore_log;
 pub(crate) mod statistics;
+pub(crate) mod status;
 pub(crate) mod store;
 pub(crate) mod watchdog;
 pub(crate) mod zookeeper;

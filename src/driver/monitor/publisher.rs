@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
 
-use super::health::{is_nearly_full, Health, Observations};
+use super::health::Observations;
 use super::restore_log::RestoreLog;
+use super::status::{is_nearly_full, ReplicaRole, Status};
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
 use crate::replica::output::GroupDetails;
 use crate::replica::status::{FailoverCause, GroupStatus, Mode, ReasonCode, Role, StoreStatus};
-use crate::state_machine::version::FIRST_VERSION;
 
 /// The sending side of a group's status. Dropping it ends all watches.
 pub(crate) struct Publisher {
@@ -29,17 +29,7 @@ pub(crate) struct Publisher {
 
 impl Publisher {
     pub(crate) fn new(name: &str, state_bytes_limit: u64) -> Self {
-        let status = GroupStatus { role: Role::Birth, mode: Mode::Recovering, ..GroupStatus::unknown() };
-        let reported = Health {
-            status,
-            reason_code: ReasonCode::Starting,
-            state_bytes: None,
-            state_bytes_limit,
-            store: None,
-            version: FIRST_VERSION,
-            divergence: None,
-        };
-        let observations = Observations::new(reported);
+        let observations = Observations::new(Status::starting(state_bytes_limit));
         Self {
             name: name.to_owned(),
             size_warned: AtomicBool::new(false),
@@ -57,10 +47,10 @@ impl Publisher {
     pub(crate) fn set_status(&self, status: GroupStatus, code: ReasonCode) {
         let previous = self.sender.borrow().reported.clone();
         let group = self.name.as_str();
-        if previous.status.role != status.role {
+        if previous.role != ReplicaRole::of(status.role) {
             log_role(group, &status);
         }
-        match (degradation(&previous.status, previous.reason_code), degradation(&status, code)) {
+        match (degradation(&previous.reason, previous.reason_code), degradation(&status.reason, code)) {
             (before, Some(cause)) if before != Some(cause) => match code.can_serve() {
                 true => tracing::warn!(group, %code, cause, "group degraded, still serving"),
                 false => tracing::warn!(group, %code, cause, "group cannot serve on this node"),
@@ -68,17 +58,14 @@ impl Publisher {
             (Some(_), None) if code.can_serve() => tracing::info!(group, "group recovered"),
             _ => {}
         }
-        self.sender.send_modify(|current| {
-            current.reported.status = status;
-            current.reported.reason_code = code;
-        });
+        self.sender.send_modify(|current| current.reported.update(status, code));
     }
 
     /// Records the failover or snapshot that a status shows. Call it before [`Self::set_status`].
     pub(crate) fn record(&self, status: &GroupStatus, cause: Option<FailoverCause>) {
         self.sender.send_if_modified(|Observations { reported, statistics, .. }| {
             statistics.failovers.observe(status, cause);
-            if status.snapshot != reported.status.snapshot {
+            if status.snapshot != reported.snapshot_index {
                 statistics.snapshot_seen = Instant::now();
             }
             false
@@ -105,16 +92,16 @@ impl Publisher {
         self.sender.send_if_modified(|current| {
             if let Some((level, limits)) = &details.level_and_limits {
                 current.reported.state_bytes_limit = limits.state_bytes;
-                (current.level, current.limits) = (*level, limits.clone());
+                (current.reported.level, current.reported.limits) = (*level, limits.clone());
             }
-            (current.version_min, current.version_hold) = (details.version_min, details.version_hold);
+            (current.version_min, current.reported.version_hold) = (details.version_min, details.version_hold);
             if let Some(members) = &details.members {
                 current.statistics.members.clone_from(members);
             }
             if details.store.is_some() {
                 current.reported.store.clone_from(&details.store);
             }
-            let Health { version, divergence, .. } = &mut current.reported;
+            let Status { version, divergence, .. } = &mut current.reported;
             let is_changed = (*version, *divergence) != (details.version, details.divergence);
             (*version, *divergence) = (details.version, details.divergence);
             is_changed
@@ -147,13 +134,13 @@ impl Publisher {
         });
     }
 
-    fn stop(&self, describe: impl FnOnce(&mut GroupStatus)) {
+    fn stop(&self, describe: impl FnOnce(&mut Status)) {
         self.sender.send_modify(|Observations { reported, .. }| {
             reported.reason_code = ReasonCode::Stopped;
-            reported.status.role = Role::Stopped;
-            reported.status.mode = Mode::Fenced;
+            reported.role = ReplicaRole::Stopped;
+            reported.mode = Mode::Fenced;
             reported.store = reported.store.take().map(|store| StoreStatus { url: store.url, ..Default::default() });
-            describe(&mut reported.status);
+            describe(reported);
         });
     }
 
@@ -198,7 +185,7 @@ fn log_role(group: &str, status: &GroupStatus) {
 }
 
 /// Returns the cause of a condition that needs an operator's attention.
-fn degradation(status: &GroupStatus, code: ReasonCode) -> Option<&str> {
+fn degradation(reason: &str, code: ReasonCode) -> Option<&str> {
     match code {
         ReasonCode::AppendsFailing
         | ReasonCode::DiskStalled
@@ -210,7 +197,7 @@ fn degradation(status: &GroupStatus, code: ReasonCode) -> Option<&str> {
         | ReasonCode::Diverged
         | ReasonCode::Lagging
         | ReasonCode::RateCapped
-        | ReasonCode::StoreUnavailable => Some(&status.reason),
+        | ReasonCode::StoreUnavailable => Some(reason),
         _ => None,
     }
 }

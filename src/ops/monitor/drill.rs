@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use crate::client::election::ElectionError;
 use crate::client::forward;
 use crate::client::group::Group;
+use crate::client::health::Health;
 use crate::command::Command;
 use crate::driver::runtime;
 use crate::error::ProposeError;
@@ -79,7 +80,7 @@ pub enum DrillError {
 /// # Errors
 /// See [`DrillError`].
 pub async fn drill(group: &Group, to: Option<u64>) -> Result<Transfer, DrillError> {
-    let health = group.shared.status.borrow().health();
+    let health = Health::new(group.client().status());
     let Some(from) = health.status.leader.as_ref().filter(|_| health.is_serving_leader()).map(|own| own.node.0) else {
         return Err(DrillError::NotLeader { role: health.status.role, reason_code: health.reason_code });
     };

@@ -11,9 +11,9 @@ use prometheus_client::metrics::TypedMetric;
 use prometheus_client::registry::Registry;
 
 use super::overview::{GroupOverview, Overview};
-use crate::client::status::ReplicaRole;
 use crate::driver::monitor::failovers::Takeover;
 use crate::driver::monitor::statistics::GroupStatistics;
+use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::replica::status::FailoverCause;

@@ -7,9 +7,10 @@ use bequest_recovery::address::Address;
 use bequest_recovery::record::{Addresses, Limits};
 
 use super::advice::holding_back;
-use crate::client::status::{ReplicaRole, Status};
+use crate::client::health::Health;
 use crate::driver::monitor::failovers::Failover;
-use crate::driver::monitor::health::{Health, Observations};
+use crate::driver::monitor::health::Observations;
+use crate::driver::monitor::status::{ReplicaRole, Status};
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::PeerCounters;
 use crate::replica::MemberLink;
@@ -81,7 +82,7 @@ pub struct GroupOverview {
 
 impl GroupOverview {
     pub(super) fn new(node: u64, name: &str, seen: &Observations) -> Self {
-        let (status, statistics) = (Status::new(seen), &seen.statistics);
+        let (status, statistics) = (seen.status(), &seen.statistics);
         let member = |link: &MemberLink| MemberOverview {
             node: link.node.0,
             is_local: link.node.0 == node,
@@ -98,9 +99,9 @@ impl GroupOverview {
         members.sort_by_key(|member| member.node);
         Self {
             name: name.to_owned(),
+            health: Health::new(status.clone()),
+            limits: status.limits.clone(),
             status,
-            health: seen.health(),
-            limits: seen.limits.clone(),
             members,
             snapshot_age: statistics.snapshot_seen.elapsed(),
             failovers: statistics.failovers.recent.iter().cloned().collect(),

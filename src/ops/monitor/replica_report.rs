@@ -7,28 +7,28 @@ use crate::replica::status::{ReasonCode, Unready};
 use crate::replica::MemberLink;
 
 pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
-    let (health, mut report) = (seen.health(), ReplicaReport::default());
-    report.stopped = health.status.stopped.as_ref().map(ToString::to_string);
-    (report.diverged_index, report.diverged_peer) = health.divergence.map(|found| (found.index, found.peer.0)).unzip();
+    let (status, mut report) = (seen.status(), ReplicaReport::default());
+    report.stopped = status.stopped.as_ref().map(ToString::to_string);
+    (report.diverged_index, report.diverged_peer) = status.divergence.map(|found| (found.index, found.peer.0)).unzip();
     let peers = seen.statistics.members.iter().filter(|member| member.node.0 != node);
     report.stopped_peers = peers.filter(|peer| peer.stopped.is_some()).map(|peer| peer.node.0).collect();
     let own = seen.statistics.members.iter().find(|member| member.node.0 == node);
     (report.version, report.version_max) =
-        (health.version, own.and_then(|own| own.version_max).unwrap_or(health.version));
+        (status.version, own.and_then(|own| own.version_max).unwrap_or(status.version));
     report.version_min = seen.version_min;
-    // The members are sampled less often than the health.
-    let lasts = |cause| cause != Unready::Recovering && !(cause == Unready::Declining && health.is_serving_leader());
-    report.unready = match health.reason_code {
+    // The members are sampled less often than the status.
+    let lasts = |cause| cause != Unready::Recovering && !(cause == Unready::Declining && status.is_serving_leader());
+    report.unready = match status.reason_code {
         ReasonCode::Stopped => None,
         ReasonCode::Starting | ReasonCode::AwaitingRepair => Some(Unready::Recovering.to_string()),
         code @ (ReasonCode::CoreStalled | ReasonCode::DiskStalled) => Some(format!("reports {code}")),
         _ => own.filter(|own| own.unready.is_some_and(lasts)).and_then(MemberLink::obstacle),
     };
     // Rounded, so that not every write changes the report.
-    let oversize = health.state_bytes.filter(|bytes| *bytes > health.state_bytes_limit);
+    let oversize = status.state_bytes.filter(|bytes| *bytes > status.state_bytes_limit);
     report.oversize_bytes =
         oversize.and_then(|bytes| bytes.checked_next_multiple_of(1 << bytes.ilog2().saturating_sub(6)));
-    report.snapshot_problem = (health.reason_code == ReasonCode::SnapshotFailing).then_some(health.status.reason);
+    report.snapshot_problem = (status.reason_code == ReasonCode::SnapshotFailing).then_some(status.reason);
     report
 }
 

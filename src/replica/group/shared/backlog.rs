@@ -13,7 +13,6 @@ use super::batch::{Caller, InFlight};
 use crate::error::ProposeError;
 use crate::replica::event::{NodeId, Now};
 
-pub(crate) const CAPPED: ProposeError = ProposeError::Busy { reason: "zookeeper rate cap" };
 /// How long a proposal waits if its caller has not said.
 const WAIT_DEFAULT: Duration = Duration::from_secs(2);
 /// The shortest interval between two searches for overdue proposals.

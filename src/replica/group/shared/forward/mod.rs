@@ -17,6 +17,7 @@ use crate::replica::event::{GroupNumber, Now};
 use reads::ForwardedReads;
 pub(crate) use tag::Tag;
 use writes::ForwardedWrites;
+pub(crate) use writes::CAPPED;
 
 #[derive(Debug)]
 pub(crate) struct Forwarder {

@@ -15,9 +15,9 @@ use super::tag::Tag;
 use crate::error::{Leader, ProposeError};
 use crate::replica::context::{Context, RETRY};
 use crate::replica::event::{Effect, Now, Token};
-use crate::replica::group::shared::backlog::CAPPED;
 use crate::replica::message::Refused;
 
+pub(crate) const CAPPED: ProposeError = ProposeError::Busy { reason: "zookeeper rate cap" };
 /// The wait after the leader has refused a command that is sent in fragments.
 const SPLIT_RETRY: Duration = Duration::from_millis(200);
 

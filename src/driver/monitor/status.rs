@@ -2,9 +2,13 @@
 
 use bequest_recovery::record::Limits;
 
-use crate::driver::monitor::health::{Health, Observations};
 use crate::error::{GroupError, Leader};
-use crate::replica::status::{Divergence, Mode, ReasonCode, Role, StoreStatus, SuccessionReport};
+use crate::replica::event::default_limits;
+use crate::replica::status::{Divergence, GroupStatus, Mode, ReasonCode, Role, StoreStatus, SuccessionReport};
+use crate::state_machine::version::FIRST_VERSION;
+
+/// The share of its limit at which a state counts as nearly full.
+const NEARLY_FULL_PERCENT: u128 = 80;
 
 /// What a replica does in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -40,7 +44,7 @@ impl ReplicaRole {
         }
     }
 
-    fn of(role: Role) -> Self {
+    pub(super) fn of(role: Role) -> Self {
         match role {
             Role::Birth => Self::Starting,
             Role::Follower => Self::Follower,
@@ -111,54 +115,57 @@ pub struct Status {
     pub failovers: u64,
     /// The steps of the last of them.
     pub last_failover: SuccessionReport,
-    is_healthy: bool,
-    is_state_nearly_full: bool,
 }
 
 impl Status {
-    pub(crate) fn new(seen: &Observations) -> Self {
-        let health = seen.health();
-        let (is_healthy, is_state_nearly_full) = (health.is_healthy(), health.is_state_nearly_full());
-        let Health { status, reason_code, state_bytes, state_bytes_limit, store, version, divergence } = health;
+    pub(super) fn starting(state_bytes_limit: u64) -> Self {
         Self {
-            role: ReplicaRole::of(status.role),
-            term: status.term,
-            leader: status.leader,
-            reason_code,
-            reason: status.reason,
-            mode: status.mode,
-            stopped: status.stopped,
-            level: seen.level,
-            version,
-            version_hold: seen.version_hold,
-            divergence,
-            limits: seen.limits.clone(),
-            last_index: status.last,
-            commit_index: status.commit,
-            applied_index: status.applied,
-            snapshot_index: status.snapshot,
-            wal_bytes: status.wal_bytes,
-            wal_segments: status.wal_segments,
-            state_bytes,
+            role: ReplicaRole::Starting,
+            term: 0,
+            leader: None,
+            reason_code: ReasonCode::Starting,
+            reason: String::new(),
+            mode: Mode::Recovering,
+            stopped: None,
+            level: 1,
+            version: FIRST_VERSION,
+            version_hold: None,
+            divergence: None,
+            limits: default_limits(),
+            last_index: 0,
+            commit_index: 0,
+            applied_index: 0,
+            snapshot_index: 0,
+            wal_bytes: 0,
+            wal_segments: 0,
+            state_bytes: None,
             state_bytes_limit,
-            store,
-            proposals: status.proposals,
-            proposals_busy: status.busy,
-            failovers: status.successions,
-            last_failover: status.succession,
-            is_healthy,
-            is_state_nearly_full,
+            store: None,
+            proposals: 0,
+            proposals_busy: 0,
+            failovers: 0,
+            last_failover: SuccessionReport::default(),
         }
+    }
+
+    /// Takes the fields that the core reports with each change.
+    pub(super) fn update(&mut self, new: GroupStatus, code: ReasonCode) {
+        (self.role, self.term, self.leader) = (ReplicaRole::of(new.role), new.term, new.leader);
+        (self.reason_code, self.reason, self.mode, self.stopped) = (code, new.reason, new.mode, new.stopped);
+        (self.last_index, self.commit_index, self.applied_index) = (new.last, new.commit, new.applied);
+        (self.snapshot_index, self.wal_bytes, self.wal_segments) = (new.snapshot, new.wal_bytes, new.wal_segments);
+        (self.proposals, self.proposals_busy) = (new.proposals, new.busy);
+        (self.failovers, self.last_failover) = (new.successions, new.succession);
     }
 
     /// Returns whether this replica is a working leader, or a working follower of one.
     pub fn is_healthy(&self) -> bool {
-        self.is_healthy
+        self.reason_code.can_serve() && matches!(self.role, ReplicaRole::Leader | ReplicaRole::Follower)
     }
 
     /// Returns whether this replica is a working leader. This is a routing hint, not a lock.
     pub fn is_serving_leader(&self) -> bool {
-        self.is_healthy && self.role == ReplicaRole::Leader
+        self.is_healthy() && self.role == ReplicaRole::Leader
     }
 
     /// Returns the leader, or `None` during a failover or without ZooKeeper. This is a routing hint, not a lock.
@@ -173,6 +180,10 @@ impl Status {
 
     /// Returns whether the state has reached 80% of its limit.
     pub fn is_state_nearly_full(&self) -> bool {
-        self.is_state_nearly_full
+        self.state_bytes.is_some_and(|bytes| is_nearly_full(bytes, self.state_bytes_limit))
     }
+}
+
+pub(crate) fn is_nearly_full(bytes: u64, limit: u64) -> bool {
+    u128::from(bytes) * 100 >= u128::from(limit) * NEARLY_FULL_PERCENT
 }
