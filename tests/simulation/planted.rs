@@ -1,24 +1,19 @@
-//! Every planted bug is found: within a stated number of simulated lives, or by a schedule or golden script that is named.
-//! What another rule covers is found together with that one.
+//! Every injected bug is found by its named detector: a number of random runs, a schedule or a golden script.
+//! A bug that another rule masks is found once that rule is removed too.
 //!
-//! `BEQUEST_SEEDS` says in how many lives to look for every bug, the stated numbers aside; `BEQUEST_BUG` and
-//! `BEQUEST_SCHEDULE` name one bug to look for alone, and one schedule, with `BEQUEST_TRACE=1` line by line. With `--nocapture` the table of what was found is printed.
+//! `BEQUEST_BUG` selects one bug, and `BEQUEST_SEEDS` overrides the number of runs. `BEQUEST_SCHEDULE` tries another
+//! schedule, which `BEQUEST_TRACE=1` traces. `--nocapture` prints what each detector found.
 
-use std::collections::BTreeMap;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use bequest_recovery::planted::{choose, Bug};
 
 use crate::mix::{self, Mix};
 use crate::shrink::Trial;
-use crate::{complaint, golden, of_seed, quietly, said, schedules, setting, THREADS};
+use crate::{golden, of_seed, quietly, said, schedules, setting, THREADS};
 
 mod kept;
-
-/// Lives without a bug; that there is nothing to be found is for other tests to show.
-const CONTROLS: u64 = 30;
 
 /// How a bug is found.
 #[derive(Clone, Copy, Debug)]
@@ -144,16 +139,6 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
 }
 
 type Life = (Trial, String);
-type Schedule = (&'static str, String);
-
-/// What showed a bug.
-struct Found {
-    life: Option<Life>,
-    schedules: Vec<Schedule>,
-    scripts: Vec<String>,
-    /// The schedules that showed it beside the bug it is covered by.
-    pair: Vec<Schedule>,
-}
 
 fn mix_named(name: &str) -> &'static Mix {
     mix::named(name).unwrap_or_else(|| panic!("no such mix: {name}"))
@@ -169,21 +154,22 @@ fn lives(bugs: &[Bug], kind: Option<&'static str>, most: u64) -> Option<Life> {
     })
 }
 
-/// The golden scripts in which something else happens.
-fn scripts(bugs: &[Bug]) -> Vec<String> {
-    let differs = |path: &std::path::PathBuf| {
-        let (name, text) = (golden::name(path), golden::read(path));
-        let played = with(bugs, || golden::check(&name, &text));
-        (!matches!(played, Ok(Ok(())))).then_some(name)
-    };
-    golden::scripts().iter().filter_map(differs).collect()
+/// The first golden script that differs. `only` restricts the search to one.
+fn differing_script(bugs: &[Bug], only: Option<&str>) -> Option<String> {
+    let scripts = golden::scripts().into_iter().map(|path| (golden::name(&path), path));
+    let mut selected = scripts.filter(|(name, _)| only.is_none_or(|only| only == name));
+    let found = selected.find(|(name, path)| {
+        let text = golden::read(path);
+        !matches!(with(bugs, || golden::check(name, &text)), Ok(Ok(())))
+    });
+    found.map(|(name, _)| format!("script {name}"))
 }
 
-/// The schedules in which something breaks, and what. `stated` restricts them to one.
-fn broken(bugs: &[Bug], stated: Option<&str>) -> Vec<Schedule> {
-    let only = std::env::var("BEQUEST_SCHEDULE").ok().or(stated.map(str::to_owned));
-    let plays = schedules::ALL.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| only == name));
-    plays.filter_map(|(name, play)| with(bugs, play).err().map(|what| (*name, what))).collect()
+/// The first schedule that fails, and how. `only` restricts the search to one.
+fn failing_schedule(bugs: &[Bug], only: Option<&str>) -> Option<String> {
+    let only = std::env::var("BEQUEST_SCHEDULE").ok().or(only.map(str::to_owned));
+    let mut selected = schedules::ALL.iter().filter(|(name, _)| only.as_ref().is_none_or(|only| only == name));
+    selected.find_map(|(name, play)| with(bugs, play).err().map(|failure| format!("schedule {name}: {failure}")))
 }
 
 /// Does something with these bugs planted; what it said if it panicked.
@@ -203,118 +189,58 @@ fn searched(bug: Bug) -> (Option<&'static str>, u64) {
     }
 }
 
-fn look_for(bug: Bug, lives_each: Option<u64>) -> Found {
+/// The first random run that fails, and how.
+fn failing_run(bug: Bug) -> Option<String> {
     let (kind, most) = searched(bug);
-    let pair = match by(bug) {
-        By::Covered(_, beside, name) => broken(&[&[bug], beside].concat(), Some(name)),
-        _ => Vec::new(),
-    };
-    let bugs = &[bug];
-    let life = lives(bugs, kind, lives_each.unwrap_or(most));
-    let schedules = match by(bug) {
-        By::Lives(_) | By::LivesOf(..) if life.is_some() => Vec::new(),
-        By::Schedule(name) => broken(bugs, Some(name)),
-        _ => broken(bugs, None),
-    };
-    Found { life, schedules, scripts: scripts(bugs), pair }
+    let (trial, failure) = lives(&[bug], kind, setting("BEQUEST_SEEDS").unwrap_or(most))?;
+    Some(format!("seed {} ({}): {failure}", trial.seed, trial.mix.name))
 }
 
-/// The beginning of what was said, fit for a table.
-fn short(what: &str) -> String {
-    let what: String = what.lines().next().unwrap_or_default().chars().take(100).collect();
-    what.replace('|', "/").replace('`', "")
-}
-
-/// The life that showed something, or else the schedule, the one that was stated if it did.
-fn shown(life: Option<&Life>, schedules: &[Schedule], stated: &str) -> String {
-    let schedule = schedules.iter().find(|(name, _)| *name == stated).or(schedules.first());
-    match (life, schedule) {
-        (Some((trial, what)), _) => format!("life {} ({}): `{}`", trial.seed + 1, trial.mix.name, short(what)),
-        (None, Some((name, what))) => format!("schedule {name}: `{}`", short(what)),
-        (None, None) => String::new(),
-    }
-}
-
-fn row(bug: Bug, found: &Found) -> String {
-    let stated = match by(bug) {
-        By::Schedule(name) | By::Covered(_, _, name) => name,
-        _ => "",
-    };
-    let by_itself = shown(found.life.as_ref(), &found.schedules, stated);
-    if let By::Covered(why, beside, _) = by(bug) {
-        let pair = shown(None, &found.pair, stated);
-        let beside: Vec<_> = beside.iter().map(|bug| format!("`{bug:?}`: {}", bug.words())).collect();
-        return format!("| `{bug:?}` | {} | {why} | {} | {pair} |{by_itself}", bug.words(), beside.join("; "));
-    }
-    let scripts = match &found.scripts[..] {
-        [] => String::new(),
-        [first, rest @ ..] => format!("{} ({} in all)", first.trim_end_matches(".txt"), rest.len() + 1),
-    };
-    format!("| `{bug:?}` | {} | {by_itself} | {scripts} |", bug.words())
-}
-
-/// The core with no bug in it, in the same lives: what is found there says nothing about bugs.
-#[test]
-fn where_no_bug_is_planted_nothing_is_found() {
-    let (next, most) = (AtomicUsize::new(0), setting("BEQUEST_SEEDS").unwrap_or(CONTROLS));
-    let wrong = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..THREADS {
-            scope.spawn(|| loop {
-                let seed = next.fetch_add(1, Ordering::Relaxed) as u64;
-                if seed >= most {
-                    return;
-                }
-                if let Some(what) = of_seed(seed).run(false).failure {
-                    wrong.lock().unwrap_or_else(PoisonError::into_inner).push(complaint(seed, &what));
-                }
-            });
-        }
-    });
-    let wrong = wrong.into_inner().unwrap_or_else(PoisonError::into_inner);
-    assert!(wrong.is_empty(), "{wrong:#?}");
-    assert_eq!(broken(&[], None), [], "schedules");
-}
-
-#[test]
-fn every_planted_bug_is_found() {
-    let lives_each = setting("BEQUEST_SEEDS");
+/// Runs `check` for each selected bug in parallel, and fails with the problems that it returns.
+fn check_each_bug(check: impl Fn(Bug) -> Option<String> + Sync) {
     let only = std::env::var("BEQUEST_BUG").ok();
     let wanted = |bug: &&Bug| only.as_ref().is_none_or(|only| *only == format!("{bug:?}"));
     let bugs: Vec<Bug> = Bug::ALL.iter().filter(wanted).copied().collect();
     assert!(!bugs.is_empty(), "no such bug: {only:?}");
     let next = AtomicUsize::new(0);
-    let table = Mutex::new(BTreeMap::new());
-    std::thread::scope(|scope| {
-        for _ in 0..THREADS {
-            scope.spawn(|| loop {
-                let at = next.fetch_add(1, Ordering::Relaxed);
-                let Some(bug) = bugs.get(at).copied() else { return };
-                let found = look_for(bug, lives_each);
-                table.lock().unwrap_or_else(PoisonError::into_inner).insert(bug, found);
-            });
-        }
+    let work = || {
+        let share = std::iter::from_fn(|| bugs.get(next.fetch_add(1, Ordering::Relaxed)));
+        share.filter_map(|bug| Some((*bug, check(*bug)?))).collect::<Vec<_>>()
+    };
+    let problems = std::thread::scope(|scope| {
+        [(); THREADS].map(|()| scope.spawn(work)).map(|thread| thread.join().expect("checks do not panic")).concat()
     });
-    let table = table.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let mut wrong = Vec::new();
-    for (bug, found) in &table {
-        println!("{}", row(*bug, found));
-        let breaks = |in_these: &[Schedule], name: &str| in_these.iter().any(|(schedule, _)| *schedule == name);
-        let as_stated = match by(*bug) {
-            By::Lives(_) | By::LivesOf(..) => found.life.is_some(),
-            By::Schedule(name) => breaks(&found.schedules, name),
-            By::Script(name) => found.scripts.iter().any(|script| script == name),
-            // Else it was not covered after all, or not by that.
-            By::Covered(_, _, name) => {
-                let alone = found.life.is_some() || !found.schedules.is_empty() || !found.scripts.is_empty();
-                !alone && breaks(&found.pair, name)
-            }
-            // In scripts something else may happen: that is no rule of its own.
-            By::Cover => found.life.is_none() && found.schedules.is_empty(),
+    assert!(problems.is_empty(), "{problems:#?}");
+}
+
+/// Without a bug, the same schedules, scripts and seeds are tests of their own in this binary.
+#[test]
+fn every_planted_bug_is_found() {
+    check_each_bug(|bug| {
+        let found = match by(bug) {
+            By::Lives(_) | By::LivesOf(..) => failing_run(bug),
+            By::Schedule(name) => failing_schedule(&[bug], Some(name)),
+            By::Script(name) => differing_script(&[bug], Some(name)),
+            By::Covered(_, masks, name) => failing_schedule(&[&[bug], masks].concat(), Some(name)),
+            By::Cover => return None,
         };
-        if !as_stated {
-            wrong.push((bug, by(*bug), &found.schedules, &found.scripts));
+        let Some(found) = found else { return Some(format!("not found by {:?}", by(bug))) };
+        println!("{bug:?} ({}): {:.200}", bug.words(), found.lines().next().unwrap_or_default());
+        None
+    });
+}
+
+#[test]
+#[ignore = "nightly: runs every schedule for each masked bug"]
+fn masked_bugs_stay_masked() {
+    let failure = |bug| failing_run(bug).or_else(|| failing_schedule(&[bug], None));
+    check_each_bug(|bug| match by(bug) {
+        By::Covered(reason, ..) => {
+            let found = failure(bug).or_else(|| differing_script(&[bug], None))?;
+            Some(format!("{found}; expected to be masked: {reason}"))
         }
-    }
-    assert!(wrong.is_empty(), "not as stated: {wrong:#?}");
+        // It may change a script's effects without breaking a rule.
+        By::Cover => failure(bug),
+        _ => None,
+    });
 }
