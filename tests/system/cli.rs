@@ -2,7 +2,6 @@
 
 mod admin;
 mod backup;
-mod command;
 mod conditional;
 mod dev;
 mod differential;
@@ -14,7 +13,6 @@ mod interface;
 mod leader;
 mod logging;
 mod monitoring;
-mod pair;
 mod placement;
 mod quota;
 mod rate_cap;
@@ -23,6 +21,5 @@ mod refusals;
 mod runbook;
 mod security;
 mod settings;
-mod single;
 mod store_admin;
 mod tutorial;

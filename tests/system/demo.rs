@@ -3,8 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bequest_harness::{Installation, Process, ProcessBuilder, TestStore, ZooKeeperServer};
+use bequest_harness::{Installation, Process, ProcessBuilder, TestStore};
 use serde_json::Value;
+
+use crate::support::zookeeper::ZooKeeper;
 
 const PATIENCE: Duration = Duration::from_secs(400);
 const PASSWORD: &str = "hunter2";
@@ -87,6 +89,7 @@ async fn nothing_is_lost_on_an_ensemble_that_loses_its_leader_or_a_site() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: another run of the demo"]
 async fn the_demo_uses_the_launcher_or_says_what_it_loses_without_a_jdk() {
     let no_compiler = "--limit-modules java.se,jdk.unsupported,jdk.management";
     for (java_options, expected) in [("", "and examples/FastFailover.java"), (no_compiler, "needs a JDK")] {
@@ -101,6 +104,7 @@ async fn the_demo_uses_the_launcher_or_says_what_it_loses_without_a_jdk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: another run of the demo"]
 async fn nothing_is_lost_while_snapshots_are_made_and_the_log_is_trimmed() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let small = ["--wal-segments", "300", "--wal-bytes", "1048576", "--state-bytes", "2097152"];
@@ -110,15 +114,17 @@ async fn nothing_is_lost_while_snapshots_are_made_and_the_log_is_trimmed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: another run of the demo"]
 async fn slow_clients_see_a_rebirth_on_an_existing_zookeeper_with_credentials() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let zookeeper = ZooKeeperServer::builder().start().await.expect("ZooKeeper starts");
-    let url = format!("zk://demo:{PASSWORD}@{}/existing", zookeeper.address());
+    let zookeeper = ZooKeeper::shared().await;
+    let url = format!("zk://demo:{PASSWORD}@{}{}", zookeeper.address(), zookeeper.chroot());
     let results = run(program(), dir.path(), &["--zk", &url, "--steps", "h,j,f", "--pause", "200ms"]).await;
     assert_eq!(results["steps"].as_array().map(Vec::len), Some(1), "steps h and j are skipped: {results}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: another run of the demo"]
 async fn nodes_are_reborn_from_a_scratch_directory() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let results = rebirth(dir.path(), &["--snapshot-store", "file", "--steps", "f", "--wal-bytes", "1048576"]).await;
@@ -126,6 +132,7 @@ async fn nodes_are_reborn_from_a_scratch_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: another run of the demo"]
 async fn a_run_on_an_existing_store_deletes_only_its_own_objects() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let store = TestStore::start().await.expect("the store starts");

@@ -1,51 +1,26 @@
 //! Runs the typed examples as processes on a real ZooKeeper.
 
-use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
+mod embed;
 
-use bequest_harness::ZooKeeperServer;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::net::TcpStream;
+use std::process::Stdio;
+
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
-type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+use crate::support::http::send;
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, command, example_path};
+use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::ZooKeeper;
+use crate::support::TestResult;
 
-const BEQUEST: &str = env!("CARGO_BIN_EXE_bequest");
-const LIMIT: Duration = Duration::from_secs(60);
-
-struct World {
-    _server: ZooKeeperServer,
-    scratch: tempfile::TempDir,
-    zk: String,
-}
-
-impl World {
-    async fn with_group(group: &str, nodes: &str) -> TestResult<Self> {
-        let server = ZooKeeperServer::builder().start().await?;
-        let zk = format!("zk://{}/examples", server.address());
-        // The WAL limit keeps commands below 1 MiB.
-        let arguments = ["init", "--zk", &zk, "--group", group, "--voters", nodes, "--wal-bytes", "1MiB"];
-        let init = Command::new(BEQUEST).args(arguments).output().await?;
-        assert!(init.status.success(), "{init:?}");
-        Ok(Self { _server: server, scratch: tempfile::tempdir()?, zk })
-    }
-
-    fn run(&self, name: &str, arguments: &[&str]) -> TestResult<Example> {
-        let path = Path::new(BEQUEST).with_file_name("examples").join(name);
-        // `cargo test` builds the examples, but not with a `--test` filter.
-        assert!(path.exists(), "{} is missing: run `cargo build --examples` first", path.display());
-        let mut command = Command::new(path);
-        command.args(arguments).env("ZK", &self.zk).current_dir(&self.scratch);
-        let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let lines = BufReader::new(child.stdout.take().ok_or("no pipe")?).lines();
-        Ok(Example { child, lines })
-    }
-
-    fn run_node(&self, name: &str, id: &str, dir: &str) -> TestResult<Example> {
-        self.run(name, &[&self.zk, id, "127.0.0.1:0", "127.0.0.1:0", dir])
-    }
+/// Creates a group whose nodes are examples. The cluster's own nodes stay stopped.
+async fn create_group(group: &str, voters: &str) -> ProcessCluster {
+    let cluster = ProcessCluster::new(ZooKeeper::shared().await);
+    // The WAL limit keeps commands below 1 MiB.
+    check(command(&cluster.zk, &format!("init --group {group} --voters {voters} --wal-bytes 1MiB")), 0, "").await;
+    cluster
 }
 
 struct Example {
@@ -54,24 +29,27 @@ struct Example {
 }
 
 impl Example {
+    fn start(cluster: &ProcessCluster, name: &str, arguments: &[&str]) -> TestResult<Self> {
+        let mut command = Command::new(example_path(name));
+        command.args(arguments).env("ZK", &cluster.zk).current_dir(cluster.dir());
+        let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+        let lines = BufReader::new(child.stdout.take().ok_or("no pipe")?).lines();
+        Ok(Self { child, lines })
+    }
+
+    fn start_node(cluster: &ProcessCluster, name: &str, id: &str, dir: &str) -> TestResult<Self> {
+        Self::start(cluster, name, &[&cluster.zk, id, "127.0.0.1:0", "127.0.0.1:0", dir])
+    }
+
     /// Waits for a line that starts with `prefix`, and returns the rest of it.
     async fn line(&mut self, prefix: &str) -> TestResult<String> {
-        while let Ok(Ok(Some(line))) = timeout(LIMIT, self.lines.next_line()).await {
+        while let Ok(Ok(Some(line))) = timeout(TIMEOUT, self.lines.next_line()).await {
             if let Some(rest) = line.strip_prefix(prefix) {
                 return Ok(rest.to_owned());
             }
         }
         Err(format!("no line starts with {prefix:?}").into())
     }
-}
-
-async fn http(address: &str, request: &str, body: &str) -> TestResult<(u16, String)> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(format!("{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).await?;
-    let mut response = String::new();
-    timeout(LIMIT, stream.read_to_string(&mut response)).await??;
-    let (head, body) = response.split_once("\r\n\r\n").ok_or("no response")?;
-    Ok((head.split(' ').nth(1).ok_or("no status")?.parse()?, body.to_owned()))
 }
 
 #[test]
@@ -82,12 +60,12 @@ fn the_examples_stay_short() {
 
 #[tokio::test]
 async fn the_counter_survives_a_restart_and_the_loss_of_its_disk() -> TestResult {
-    let world = World::with_group("counter", "1").await?;
+    let cluster = create_group("counter", "1").await;
     for sum in ["5", "10", "15"] {
         if sum == "15" {
-            std::fs::remove_dir_all(world.scratch.path().join("counter-data"))?;
+            std::fs::remove_dir_all(cluster.dir().join("counter-data"))?;
         }
-        let mut counter = world.run("counter", &[])?;
+        let mut counter = Example::start(&cluster, "counter", &[])?;
         assert_eq!([counter.line("sum: ").await?, counter.line("read: ").await?], [sum; 2]);
         assert!(counter.child.wait().await?.success());
     }
@@ -96,40 +74,42 @@ async fn the_counter_survives_a_restart_and_the_loss_of_its_disk() -> TestResult
 
 #[tokio::test]
 async fn the_storage_service_hides_a_failover_and_survives_the_loss_of_both_disks() -> TestResult {
-    let world = World::with_group("objects", "1,2").await?;
-    let mut first = world.run_node("storage", "1", "1")?;
-    assert_eq!(http(&first.line("listening on ").await?, "POST /log", "start").await?.0, 200);
-    let mut second = world.run_node("storage", "2", "2")?;
-    let address = second.line("listening on ").await?;
+    let cluster = create_group("objects", "1,2").await;
+    let mut first = Example::start_node(&cluster, "storage", "1", "1")?;
+    assert_eq!(send(first.line("listening on ").await?.parse()?, "POST", "/log", &[], b"start").await.status, 200);
+    let mut second = Example::start_node(&cluster, "storage", "2", "2")?;
+    let address = second.line("listening on ").await?.parse()?;
     let mut expected = "start".to_owned();
     for number in 0..20 {
         if number == 10 {
             first.child.start_kill()?;
         }
         let data = format!(" {number}");
-        let (status, body) = http(&address, "POST /log", &data).await?;
-        assert_eq!(status, 200, "{body}");
+        let write = send(address, "POST", "/log", &[], data.as_bytes()).await;
+        assert_eq!(write.status, 200, "{}", write.text());
         expected.push_str(&data);
-        assert_eq!(http(&address, "GET /log", "").await?, (200, expected.clone()));
+        let read = send(address, "GET", "/log", &[], b"").await;
+        assert_eq!((read.status, read.text()), (200, expected.clone()));
     }
     second.child.kill().await?;
 
-    let mut reborn = world.run_node("storage", "1", "empty")?;
-    let address = reborn.line("listening on ").await?;
-    assert_eq!(http(&address, "POST /log", &"x".repeat(1 << 20)).await?.0, 413);
-    assert_eq!(http(&address, "GET /log", "").await?, (200, expected));
-    assert_eq!(http(&address, "GET /other", "").await?.0, 404);
+    let mut reborn = Example::start_node(&cluster, "storage", "1", "empty")?;
+    let address = reborn.line("listening on ").await?.parse()?;
+    assert_eq!(send(address, "POST", "/log", &[], &vec![b'x'; 1 << 20]).await.status, 413);
+    let read = send(address, "GET", "/log", &[], b"").await;
+    assert_eq!((read.status, read.text()), (200, expected));
+    assert_eq!(send(address, "GET", "/other", &[], b"").await.status, 404);
     Ok(())
 }
 
 #[tokio::test]
 async fn the_agent_follows_the_active_master() -> TestResult {
-    let world = World::with_group("masters", "1,2").await?;
-    let mut agent = world.run("agent", &[&world.zk, "worker"])?;
+    let cluster = create_group("masters", "1,2").await;
+    let mut agent = Example::start(&cluster, "agent", &[&cluster.zk, "worker"])?;
     agent.line("no master").await?;
-    let mut first = world.run_node("master", "1", "1")?;
+    let mut first = Example::start_node(&cluster, "master", "1", "1")?;
     let old: u64 = agent.line("registered master=1 token=").await?.parse()?;
-    let mut second = world.run_node("master", "2", "2")?;
+    let mut second = Example::start_node(&cluster, "master", "2", "2")?;
     second.line("standby").await?;
 
     first.child.kill().await?;
@@ -142,14 +122,8 @@ async fn the_agent_follows_the_active_master() -> TestResult {
 
 #[tokio::test]
 async fn the_pollers_of_a_killed_worker_move_to_the_others() -> TestResult {
-    let (server, scratch) = (ZooKeeperServer::builder().start().await?, tempfile::tempdir()?);
-    let zk = format!("zk://{}/pollers", server.address());
-    let mut cluster = bequest_harness::Cluster::new(Path::new(BEQUEST), &zk, scratch.path())?;
-    cluster.init(&["--api", "etcd"]).await?;
-    cluster.start()?;
-    cluster.wait_until_settled(LIMIT).await?;
-    let world = World { _server: server, scratch, zk };
-    let mut example = world.run("pollers", &[&cluster.endpoints()])?;
+    let cluster = ProcessCluster::pair(&["--api", "etcd"], &[]).await;
+    let mut example = Example::start(&cluster, "pollers", &[&cluster.endpoints()])?;
     example.line("worker-3 has []").await?;
     let mut feeds = async |workers: &[u8]| -> TestResult<Vec<Vec<String>>> {
         let mut lists = Vec::new();
@@ -163,6 +137,6 @@ async fn the_pollers_of_a_killed_worker_move_to_the_others() -> TestResult {
     assert!(before.iter().all(|feeds| (3..=4).contains(&feeds.len())) && before.concat().len() == 10, "{before:?}");
     assert!(after.iter().all(|feeds| feeds.len() == 5), "{after:?}");
     assert!(before.concat().iter().all(|feed| after.concat().contains(feed)), "{before:?} {after:?}");
-    assert!(timeout(LIMIT, example.child.wait()).await??.success());
+    assert!(timeout(TIMEOUT, example.child.wait()).await??.success());
     Ok(())
 }

@@ -18,7 +18,6 @@ mod names;
 mod namespaces;
 mod network;
 mod object_store;
-mod operator;
 mod peer_port;
 mod proposal;
 mod recreated;

@@ -3,7 +3,11 @@
 pub(crate) mod counter;
 pub(crate) mod embedded;
 pub(crate) mod http;
+pub(crate) mod leader;
 pub(crate) mod processes;
+pub(crate) mod program;
+pub(crate) mod stalls;
+pub(crate) mod sum;
 pub(crate) mod wait;
 pub(crate) mod zookeeper;
 

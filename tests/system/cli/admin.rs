@@ -1,35 +1,33 @@
 //! `bequest member`, `bequest group` and `bequest upgrade`.
 
-use bequest_harness::Node;
 use serde_json::json;
 
-use crate::cli::command::{check, command, json_of};
 use crate::support::http::{get_until, send};
-use crate::cli::pair::{zookeeper, NodeProcess, Pair, PATIENCE};
-use crate::cli::single::Single;
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{check, command, json_of};
+use crate::support::zookeeper::ZooKeeper;
 
-async fn assert_exits(node: &Node, message: &str) {
-    let status = tokio::time::timeout(PATIENCE, node.process().expect("a started node").wait()).await;
-    let log = node.log_tail();
-    assert!(status.is_ok_and(|status| status.code() == Some(1)) && log.contains(message), "{log}");
+async fn assert_exits(node: &Member, message: &str) {
+    let log = node.failed().await;
+    assert!(node.log_tail().contains(message), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_members_are_replaced_and_the_data_stays() {
-    let (mut pair, dir) = (Pair::start_with(&["--forward"]).await, tempfile::tempdir().expect("a directory"));
+    let (mut pair, dir) = (ProcessCluster::pair(&[], &["--forward"]).await, tempfile::tempdir().expect("a directory"));
     let zk = &pair.zk;
     assert_eq!(send(pair.nodes[0].http, "PUT", "/kv/x", &[], b"kept").await.status, 200);
-    let mut new = NodeProcess::new(3, dir.path());
-    check(new.command(zk), 1, "bequest member add 3").await;
+    let mut new = Member::new(3, zk, dir.path());
+    check(new.command(), 1, "bequest member add 3").await;
     check(command(zk, "member add 3"), 0, "added node 3").await;
     check(command(zk, "member add 3"), 0, "nothing changed").await;
-    new.start(zk);
+    new.start();
     get_until(new.http, "/kv/x?stale=true", |read| read.text() == "kept").await;
     for old in &pair.nodes {
         let remedy = format!("bequest member add {}", old.id);
         check(command(zk, &format!("member remove {}", old.id)), 0, "removed node").await;
         assert_exits(old, &remedy).await;
-        check(old.command(zk), 1, &remedy).await;
+        check(old.command(), 1, &remedy).await;
     }
     check(command(zk, "member remove 1"), 0, "nothing changed").await;
     check(command(zk, "member remove 3"), 1, "last member").await;
@@ -41,15 +39,15 @@ async fn all_members_are_replaced_and_the_data_stays() {
     assert_eq!(json_of(zk, "member list").await, json!({ "members": [member] }));
 
     check(command(zk, "member add 1"), 0, "added node 1").await;
-    pair.nodes[0].start(zk);
+    pair.nodes[0].start();
     get_until(pair.nodes[0].http, "/kv/x", |read| read.text() == "kept").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_level_1_group_changes_only_after_an_upgrade() {
-    let node = Single::start(&["--level", "1"]).await;
-    let zk = &node.cluster.nodes[0].zk;
-    assert_eq!(send(node.http, "PUT", "/kv/x", &[], b"kept").await.status, 200);
+    let single = ProcessCluster::single(&["--level", "1"]).await;
+    let zk = &single.zk;
+    assert_eq!(send(single.http(), "PUT", "/kv/x", &[], b"kept").await.status, 200);
     for (line, code, output) in [
         ("init --voters 1,2", 0, "stays at level 1"),
         ("group list", 0, "name=kv level=1 members=[1,2]"),
@@ -65,37 +63,37 @@ async fn a_level_1_group_changes_only_after_an_upgrade() {
     ] {
         check(command(zk, line), code, output).await;
     }
-    get_until(node.http, "/kv/x", |read| read.text() == "kept").await;
+    get_until(single.http(), "/kv/x", |read| read.text() == "kept").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raised_limit_admits_a_write_that_did_not_fit() {
-    let node = Single::start(&["--state-bytes", "1KiB", "--wal-bytes", "8MiB"]).await;
-    let zk = &node.cluster.nodes[0].zk;
-    assert_eq!(send(node.http, "PUT", "/kv/x", &[], &[0; 2048]).await.status, 507);
+    let single = ProcessCluster::single(&["--state-bytes", "1KiB", "--wal-bytes", "8MiB"]).await;
+    let zk = &single.zk;
+    assert_eq!(send(single.http(), "PUT", "/kv/x", &[], &[0; 2048]).await.status, 507);
     let limits = bequest::Limits { state_bytes: 1 << 20, wal_bytes: 8 << 20, wal_segments: 16_384 };
     let heap = format!("-Xmx{}m", bequest::zookeeper_heap_bytes(&limits) >> 20);
     check(command(zk, "group limits --state-bytes 1MiB").env("BEQUEST_WAL_BYTES", "1GiB"), 0, &heap).await;
-    get_until(node.http, "/status", |status| status.json()["state"]["limit"] == 1 << 20).await;
-    get_until(node.http, "/leader", |response| response.status == 200).await;
-    assert_eq!(send(node.http, "PUT", "/kv/x", &[], &[0; 2048]).await.status, 200);
+    get_until(single.http(), "/status", |status| status.json()["state"]["limit"] == 1 << 20).await;
+    get_until(single.http(), "/leader", |response| response.status == 200).await;
+    assert_eq!(send(single.http(), "PUT", "/kv/x", &[], &[0; 2048]).await.status, 200);
     check(command(zk, "init --voters 1,2 --state-bytes 1KiB --wal-bytes 8MiB"), 0, &heap).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_group_takes_its_uuid() {
-    let mut node = Single::start(&[]).await;
-    let zk = &node.cluster.nodes[0].zk.clone();
-    assert_eq!(send(node.http, "PUT", "/kv/x", &[], b"old").await.status, 200);
+    let mut single = ProcessCluster::single(&[]).await;
+    let zk = &single.zk.clone();
+    assert_eq!(send(single.http(), "PUT", "/kv/x", &[], b"old").await.status, 200);
     let groups = json_of(zk, "group list").await;
     let confirm = format!("--confirm {}", groups["groups"][0]["uuid"].as_str().expect("a UUID"));
     check(command(zk, "group delete kv"), 1, &confirm).await;
     check(command(zk, "group delete kv --confirm yes"), 1, "nothing was deleted").await;
-    assert_eq!(send(node.http, "GET", "/kv/x", &[], b"").await.text(), "old");
+    assert_eq!(send(single.http(), "GET", "/kv/x", &[], b"").await.text(), "old");
 
     let delete = command(zk, &format!("group delete kv {confirm}"));
     check(delete.clone(), 0, "deleted group kv").await;
-    assert_exits(&node.cluster.nodes[0], "deleted").await;
+    assert_exits(&single.nodes[0], "deleted").await;
     check(delete.clone(), 0, "already deleted").await;
     assert_eq!(json_of(zk, "group list").await, json!({ "groups": [] }));
     for line in ["leader", "member list", "member add 3", "group limits", "upgrade"] {
@@ -104,14 +102,14 @@ async fn deleting_a_group_takes_its_uuid() {
 
     check(command(zk, "init --voters 1"), 0, "is created").await;
     check(delete, 1, "nothing was deleted").await;
-    node.cluster.nodes[0].start().expect("the node starts");
-    get_until(node.http, "/kv/x", |read| read.status == 404).await;
+    single.nodes[0].start();
+    get_until(single.http(), "/kv/x", |read| read.status == 404).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mistaken_command_changes_nothing() {
-    let zookeeper = zookeeper().await;
-    let zk = &format!("zk://{}/mistakes", zookeeper.address());
+    let zookeeper = ZooKeeper::shared().await;
+    let zk = &zookeeper.url();
     check(command(zk, "group list"), 1, "no such cluster").await;
     check(command(zk, "init --voters 1,2,3,4,5,6,7"), 0, "is created").await;
     let before = json_of(zk, "group list").await;

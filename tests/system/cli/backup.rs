@@ -7,57 +7,34 @@ mod store;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 
 use bequest_harness::gateway::{bytes, number, text, Gateway};
-use bequest_harness::{Cluster, Node, ProcessBuilder, ZooKeeperServer};
+use bequest_harness::{ProcessBuilder, ZooKeeperServer};
 use serde_json::{json, Value};
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::cli::command::{check, command, json_of};
 use crate::cli::etcd::etcdctl;
-use crate::support::http::{ask, get_until, send};
-use crate::cli::pair::{bequest, zookeeper, PATIENCE};
-use crate::cli::single::Single;
+use crate::support::http::{get_until, put, send};
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{bequest, check, command, json_of};
+use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::zookeeper::ZooKeeper;
 
-pub(crate) const BEQUEST: &str = env!("CARGO_BIN_EXE_bequest");
-
-/// Repeats a write until it is acknowledged, and returns its index.
-pub(crate) async fn put(node: SocketAddr, path: &str, value: &[u8]) -> u64 {
-    let started = Instant::now();
-    loop {
-        match ask(node, "PUT", path, value).await {
-            Some(response) if response.status == 200 => {
-                let index = response.json()["index"].as_u64().expect("an index");
-                assert_eq!(response.header("bequest-index"), Some(index.to_string().as_str()));
-                return index;
-            }
-            last => assert!(started.elapsed() < PATIENCE, "PUT {path}: {:?}", last.map(|last| last.text())),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-async fn start_node(zk: &str, data_dir: PathBuf) -> Node {
-    let mut node = Node::new(Path::new(BEQUEST), 1, zk, data_dir).expect("free ports");
-    node.start().expect("the node starts");
+async fn start_node(zk: &str, dir: PathBuf) -> Member {
+    fs::create_dir_all(&dir).expect("a writable directory");
+    let mut node = Member::new(1, zk, &dir);
+    node.start();
     get_until(node.http, "/leader", |response| response.status == 200).await;
     node
 }
 
-async fn keys(node: &Node) -> Vec<String> {
-    let client = bequest_harness::client::Client::new(PATIENCE);
-    let listing = client.list(node.http, "", "", 1000, false).await.expect("a listing");
-    listing.entries.into_iter().map(|item| item.key).collect()
-}
-
 /// Checks that the state of a restored group is durable, although its node has written little.
-async fn assert_can_be_rescued(mut node: Node) {
-    node.kill().await.expect("the node dies");
+async fn assert_can_be_rescued(mut node: Member) {
+    node.kill().await;
     let rescue = bequest().args(["backup", "--data-dir"]).arg(&node.data_dir);
     check(rescue.arg("--output").arg(node.data_dir.with_extension("backup")), 0, "rescued: ").await;
 }
@@ -76,21 +53,21 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_under_load_restores_a_prefix_with_every_earlier_write() {
-    let (source, dir) =
-        (Single::start(&["--level", "1", "--wal-bytes", "64KiB"]).await, tempfile::tempdir().expect("a directory"));
-    let (zk, written, is_done) = (&source.cluster.nodes[0].zk, AtomicU64::new(0), AtomicBool::new(false));
+    let source = ProcessCluster::single(&["--level", "1", "--wal-bytes", "64KiB"]).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let (zk, written, is_done) = (&source.zk, AtomicU64::new(0), AtomicBool::new(false));
     let load = async {
         while !is_done.load(SeqCst) {
             // Each round overwrites the padding, so the WAL is trimmed all the time and the state stays small.
-            put(source.http, "/kv/padding", &[7; 8000]).await;
+            put(source.http(), "/kv/padding", &[7; 8000]).await;
             if written.load(SeqCst) < 900 {
-                put(source.http, &format!("/kv/{:03}", written.load(SeqCst)), b"").await;
+                put(source.http(), &format!("/kv/{:03}", written.load(SeqCst)), b"").await;
                 written.fetch_add(1, SeqCst);
             }
         }
     };
     let backup = async {
-        get_until(source.http, "/status", |_| written.load(SeqCst) > 20).await;
+        get_until(source.http(), "/status", |_| written.load(SeqCst) > 20).await;
         let acknowledged = written.load(SeqCst);
         check(command(zk, "backup --output file").dir(dir.path()).env("BEQUEST_LOG", "info"), 0, "writing the backup")
             .await;
@@ -101,11 +78,11 @@ async fn a_backup_under_load_restores_a_prefix_with_every_earlier_write() {
     assert_eq!(fs::metadata(dir.path().join("file")).expect("the backup").permissions().mode() & 0o777, 0o600);
     assert_eq!(files(dir.path()).len(), 1);
 
-    let target = &format!("zk://{}/target", source.zookeeper.address());
+    let target = &format!("{}-target", source.zk);
     let restore = command(target, "restore --input file --epoch 2047 --voters 1").dir(dir.path());
     check(restore.clone(), 0, "restored: name=kv members=[1] epoch=2047 first_index=9218868437227405312").await;
     let node = start_node(target, dir.path().join("node")).await;
-    let mut found = keys(&node).await;
+    let mut found = node.keys().await;
     assert_eq!(found.pop().as_deref(), Some("padding"));
     assert!(found.len() as u64 >= acknowledged);
     assert_eq!(found, (0..found.len()).map(|number| format!("{number:03}")).collect::<Vec<_>>());
@@ -118,26 +95,26 @@ async fn a_backup_under_load_restores_a_prefix_with_every_earlier_write() {
     get_until(node.http, "/status", |status| status.json()["snapshot"].as_u64() > Some(2047 << 52)).await;
     assert!(json_of(target, "leader").await["leader"]["term"].as_u64() > Some(2047 << 52));
     drop(node);
-    assert_eq!(keys(&start_node(target, dir.path().join("reborn")).await).await.len(), found.len() + 1);
+    assert_eq!(start_node(target, dir.path().join("reborn")).await.keys().await.len(), found.len() + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rescue_leaves_the_directory_alone_and_keeps_a_changed_limit() {
     let (mut source, dir) =
-        (Single::start(&["--state-bytes", "1KiB"]).await, tempfile::tempdir().expect("a directory"));
-    let (zk, data_dir) = (source.cluster.nodes[0].zk.clone(), source.cluster.nodes[0].data_dir.clone());
-    get_until(source.http, "/leader", |response| response.status == 200).await;
-    assert_eq!(send(source.http, "PUT", "/kv/refused", &[], &[0; 2048]).await.status, 507);
+        (ProcessCluster::single(&["--state-bytes", "1KiB"]).await, tempfile::tempdir().expect("a directory"));
+    let (zk, data_dir) = (source.zk.clone(), source.nodes[0].data_dir.clone());
+    get_until(source.http(), "/leader", |response| response.status == 200).await;
+    assert_eq!(send(source.http(), "PUT", "/kv/refused", &[], &[0; 2048]).await.status, 507);
     check(command(&zk, "group limits --state-bytes 1MiB"), 0, "changed").await;
-    get_until(source.http, "/status", |status| status.json()["state"]["limit"] == 1 << 20).await;
-    let index = put(source.http, "/kv/accepted", &[0; 2048]).await;
+    get_until(source.http(), "/status", |status| status.json()["state"]["limit"] == 1 << 20).await;
+    let index = put(source.http(), "/kv/accepted", &[0; 2048]).await;
     let rescue = |line: &str| {
         let rescue = bequest().args(["backup", "--data-dir"]).arg(&data_dir).args(line.split(' '));
         rescue.dir(dir.path()).env("BEQUEST_ZK", &zk)
     };
     check(rescue("--output rescued"), 1, "stop its node first").await;
     check(command(&zk, "backup --output backup").dir(dir.path()), 0, &format!("index={index} epoch=0")).await;
-    source.cluster.nodes[0].kill().await.expect("the node dies");
+    source.nodes[0].kill().await;
 
     let before = files(&data_dir);
     check(rescue("--output rescued --group other"), 1, "groups=[\"kv\"]").await;
@@ -147,7 +124,7 @@ async fn a_rescue_leaves_the_directory_alone_and_keeps_a_changed_limit() {
     assert_eq!((files(&data_dir), files(dir.path()).len()), (before, 2));
 
     for file in ["backup", "rescued"] {
-        let target = &format!("zk://{}/{file}", source.zookeeper.address());
+        let target = &format!("{}-{file}", source.zk);
         let output = check(
             command(target, &format!("restore --input {file} --epoch 1")).dir(dir.path()),
             0,
@@ -156,15 +133,15 @@ async fn a_rescue_leaves_the_directory_alone_and_keeps_a_changed_limit() {
         .await;
         assert_eq!(output.contains(&warning), file == "rescued");
         let node = start_node(target, dir.path().join(format!("{file}-node"))).await;
-        assert_eq!(keys(&node).await, ["accepted"]);
+        assert_eq!(node.keys().await, ["accepted"]);
         assert_can_be_rescued(node).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_group_keeps_its_keys_and_leases_and_its_revision_does_not_go_back() {
-    let mut source = Single::start(&["--api", "etcd", "--wal-bytes", "4MiB"]).await;
-    let (dir, gateway) = (tempfile::tempdir().expect("a directory"), Gateway::new(PATIENCE));
+    let mut source = ProcessCluster::single(&["--api", "etcd", "--wal-bytes", "4MiB"]).await;
+    let (dir, gateway) = (tempfile::tempdir().expect("a directory"), Gateway::new(TIMEOUT));
     let put = async |node, key: &str, value: &str, lease: i64| {
         let response =
             gateway.call(node, "kv/put", &json!({ "key": bytes(key), "value": bytes(value), "lease": lease })).await;
@@ -172,18 +149,18 @@ async fn an_etcd_group_keeps_its_keys_and_leases_and_its_revision_does_not_go_ba
     };
     // Both values are logged in parts. The first one ends up in a snapshot, and the second one in the WAL after it.
     let values = [("snapshot", "s".repeat(1_500_000)), ("tail", "t".repeat(600_000))];
-    put(source.http, values[0].0, &values[0].1, 0).await;
-    get_until(source.http, "/status", |status| status.json()["snapshot"].as_u64() > Some(0)).await;
-    gateway.call(source.http, "lease/grant", &json!({ "ID": 7, "TTL": 600 })).await.expect("a lease");
-    let backed_up = put(source.http, values[1].0, &values[1].1, 7).await;
-    check(command(&source.cluster.nodes[0].zk, "backup --output backup").dir(dir.path()), 0, "api=etcd").await;
-    let latest = put(source.http, "late", "write", 0).await;
-    source.cluster.nodes[0].kill().await.expect("the node dies");
-    let rescue = bequest().args(["backup", "--output", "rescued", "--data-dir"]).arg(&source.cluster.nodes[0].data_dir);
+    put(source.http(), values[0].0, &values[0].1, 0).await;
+    get_until(source.http(), "/status", |status| status.json()["snapshot"].as_u64() > Some(0)).await;
+    gateway.call(source.http(), "lease/grant", &json!({ "ID": 7, "TTL": 600 })).await.expect("a lease");
+    let backed_up = put(source.http(), values[1].0, &values[1].1, 7).await;
+    check(command(&source.zk, "backup --output backup").dir(dir.path()), 0, "api=etcd").await;
+    let latest = put(source.http(), "late", "write", 0).await;
+    source.nodes[0].kill().await;
+    let rescue = bequest().args(["backup", "--output", "rescued", "--data-dir"]).arg(&source.nodes[0].data_dir);
     check(rescue.dir(dir.path()), 0, "api=etcd").await;
 
     for (file, epoch) in [("backup", 1), ("rescued", 2)] {
-        let target = &format!("zk://{}/{file}", source.zookeeper.address());
+        let target = &format!("{}-{file}", source.zk);
         check(command(target, &format!("restore --input {file} --epoch {epoch}")).dir(dir.path()), 0, "restored").await;
         let node = start_node(target, dir.path().join(format!("{file}-node"))).await;
         let get =
@@ -206,8 +183,8 @@ async fn an_etcd_group_keeps_its_keys_and_leases_and_its_revision_does_not_go_ba
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mistake_is_refused_before_anything_changes() {
-    let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
-    let (zk, new) = (&format!("zk://{}/old", zookeeper.address()), &format!("zk://{}/new", zookeeper.address()));
+    let (zookeeper, dir) = (ZooKeeper::own().await, tempfile::tempdir().expect("a directory"));
+    let (zk, new) = (&zookeeper.url(), &format!("{}-new", zookeeper.url()));
     check(command(zk, "init --voters 1"), 0, "created").await;
     let output = check(command(zk, "backup --output good --json").dir(dir.path()), 0, "{").await;
     assert_eq!(serde_json::from_str::<Value>(&output).expect("JSON")["index"], "0");
@@ -248,54 +225,51 @@ async fn a_mistake_is_refused_before_anything_changes() {
     assert_eq!(files(dir.path()), before);
 
     // An interrupted backup deletes its temporary file, and keeps the previous backup.
-    zookeeper.pause().await.expect("ZooKeeper pauses");
-    let (backup, started) =
-        (command(zk, "backup --output good").dir(dir.path()).spawn().expect("it starts"), Instant::now());
-    while files(dir.path()).len() == before.len() {
-        assert!(started.elapsed() < PATIENCE, "no temporary file");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    zookeeper.server().pause().await.expect("ZooKeeper pauses");
+    let backup = command(zk, "backup --output good").dir(dir.path()).spawn().expect("it starts");
+    eventually("a temporary file", async || require(files(dir.path()), |now| now.len() != before.len())).await;
     backup.terminate().expect("it runs");
     assert_eq!((backup.wait().await.code(), files(dir.path())), (Some(1), before));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copied_tree_is_refused_with_the_remedy_which_works() {
-    let (mut source, dir) = (Single::start(&[]).await, tempfile::tempdir().expect("a directory"));
-    put(source.http, "/kv/x", b"kept").await;
-    source.cluster.nodes[0].shut_down().await.expect("a graceful shutdown");
-    let address = source.zookeeper.address();
+    let (mut source, dir) = (ProcessCluster::single(&[]).await, tempfile::tempdir().expect("a directory"));
+    put(source.http(), "/kv/x", b"kept").await;
+    source.nodes[0].shut_down().await.expect("a graceful shutdown");
+    let (address, root) = (source.zookeeper.address(), source.zookeeper.chroot());
     let client = Client::connect(&address.to_string()).await.expect("ZooKeeper serves");
     let (options, mut batch) = (CreateMode::Persistent.with_acls(Acls::anyone_all()), client.new_multi_writer());
     let mut paths = vec![String::new()];
     while let Some(path) = paths.pop() {
         // An ephemeral znode may just have gone.
-        let Ok((data, _)) = client.get_data(&format!("/single{path}")).await else { continue };
-        client.create(&format!("/copied{path}"), &data, &options).await.expect("a new znode");
-        batch.add_create(&format!("/batched{path}"), &data, &options).expect("a valid path");
-        let children = client.list_children(&format!("/single{path}")).await.unwrap_or_default();
+        let Ok((data, _)) = client.get_data(&format!("{root}{path}")).await else { continue };
+        client.create(&format!("{root}-copied{path}"), &data, &options).await.expect("a new znode");
+        batch.add_create(&format!("{root}-batched{path}"), &data, &options).expect("a valid path");
+        let children = client.list_children(&format!("{root}{path}")).await.unwrap_or_default();
         paths.extend(children.iter().map(|child| format!("{path}/{child}")));
     }
     batch.commit().await.expect("new znodes");
     for copy in ["copied", "batched"] {
-        let zk = &format!("zk://{address}/{copy}");
-        let fresh = Node::new(Path::new(BEQUEST), 1, zk, dir.path().join(copy)).expect("free ports");
-        for node in [&fresh, &source.cluster.nodes[0]] {
+        let zk = &format!("zk://{address}{root}-{copy}");
+        let fresh = Member::new(1, zk, &dir.path().join(copy));
+        for node in [&fresh, &source.nodes[0]] {
             let remedy =
                 "copied znode by znode cannot be used: move the group with `bequest backup` and `bequest restore`";
             check(node.command_for(zk), 1, remedy).await;
         }
     }
-    let target = &format!("zk://{address}/target");
-    check(command(&format!("zk://{address}/copied"), "backup --output file").dir(dir.path()), 0, "backed up").await;
+    let target = &format!("zk://{address}{root}-target");
+    check(command(&format!("zk://{address}{root}-copied"), "backup --output file").dir(dir.path()), 0, "backed up")
+        .await;
     check(command(target, "restore --input file --epoch 1").dir(dir.path()), 0, "restored").await;
-    assert_eq!(keys(&start_node(target, dir.path().join("node")).await).await, ["x"]);
+    assert_eq!(start_node(target, dir.path().join("node")).await.keys().await, ["x"]);
 }
 
 /// Runs a command under GNU time, and returns its peak resident memory in MiB.
 async fn peak_mib(command: ProcessBuilder) -> u64 {
     let timed = command.prefix(["/usr/bin/time", "--format", "peak_kib=%M"]);
-    let (status, output) = timed.run(10 * PATIENCE).await.expect("the command ends");
+    let (status, output) = timed.run(10 * TIMEOUT).await.expect("the command ends");
     assert!(status.success(), "{output}");
     output.rsplit_once("peak_kib=").and_then(|(_, kib)| kib.trim().parse::<u64>().ok()).expect(&output) >> 10
 }
@@ -305,25 +279,22 @@ async fn peak_mib(command: ProcessBuilder) -> u64 {
 #[ignore = "needs 3 GiB of memory"]
 async fn backup_and_restore_of_512_mib_use_under_128_mib() {
     let mib = std::env::var("BACKUP_TEST_MIB").map_or(512, |text| text.parse().expect("a number"));
-    let start_zookeeper = || ZooKeeperServer::builder().heap_mb(mib * 4 + 512).start();
-    let (mut zookeeper, dir) =
-        (start_zookeeper().await.expect("ZooKeeper starts"), tempfile::tempdir().expect("a directory"));
-    let zk = format!("zk://{}/large", zookeeper.address());
-    let mut cluster = Cluster::new(Path::new(BEQUEST), &zk, dir.path()).expect("free ports");
-    cluster.init(&["--state-bytes", "1GiB", "--wal-bytes", &format!("{mib}MiB")]).await.expect("the group is created");
+    let start_zookeeper = || ZooKeeper::configured(ZooKeeperServer::builder().heap_mb(mib * 4 + 512));
+    let (mut cluster, dir) = (ProcessCluster::new(start_zookeeper().await), tempfile::tempdir().expect("a directory"));
+    cluster.init(&["--state-bytes", "1GiB", "--wal-bytes", &format!("{mib}MiB")]).await;
     // The backup must stream a long WAL too.
     cluster.nodes[0].options.push("--early-snapshots=false".to_owned());
-    cluster.nodes[0].start().expect("the node starts");
+    cluster.nodes[0].start();
     let value = |number: u32| number.to_le_bytes().repeat(64 << 10);
     for number in 0..mib * 4 {
         put(cluster.nodes[0].http, &format!("/kv/{number}"), &value(number)).await;
     }
-    cluster.kill().await.expect("the nodes die");
-    let backup = peak_mib(command(&zk, "backup --output file").dir(dir.path())).await;
-    zookeeper.kill().await.expect("ZooKeeper dies");
+    cluster.kill_at_once().await;
+    let backup = peak_mib(command(&cluster.zk, "backup --output file").dir(dir.path())).await;
+    drop(cluster);
 
-    let zookeeper = start_zookeeper().await.expect("ZooKeeper starts");
-    let zk = format!("zk://{}/large", zookeeper.address());
+    let zookeeper = start_zookeeper().await;
+    let zk = zookeeper.url();
     let restore = peak_mib(command(&zk, "restore --input file --epoch 1").dir(dir.path())).await;
     let file = fs::metadata(dir.path().join("file")).expect("the backup").len() >> 20;
     println!("file: {file} MiB; peak RSS of backup: {backup} MiB, of restore: {restore} MiB");

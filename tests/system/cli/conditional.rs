@@ -3,7 +3,7 @@
 use tokio::task::JoinSet;
 
 use crate::support::http::{send, Answer};
-use crate::cli::single::Single;
+use crate::support::processes::ProcessCluster;
 
 fn tag(response: &Answer) -> String {
     response.header("etag").unwrap_or_else(|| panic!("no ETag: {}", response.head)).to_owned()
@@ -11,8 +11,8 @@ fn tag(response: &Answer) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn preconditions_follow_rfc_9110() {
-    let node = Single::start(&[]).await;
-    let http = node.http;
+    let single = ProcessCluster::single(&[]).await;
+    let http = single.http();
     // Headers, then the status of: a write and a read of an existing key, and a write of an absent one.
     let cases: [(&[&str], u16, u16, u16); 14] = [
         (&["If-Match: TAG"], 200, 200, 412),
@@ -72,8 +72,8 @@ async fn preconditions_follow_rfc_9110() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exactly_one_of_concurrent_conditional_writes_succeeds() {
-    let node = Single::start(&[]).await;
-    let http = node.http;
+    let single = ProcessCluster::single(&[]).await;
+    let http = single.http();
     let race = async |round: u32, header: &str| {
         let writers = (0..8).map(|writer| {
             let (header, value) = (header.to_owned(), format!("{round}.{writer}"));
@@ -94,8 +94,8 @@ async fn exactly_one_of_concurrent_conditional_writes_succeeds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_cannot_be_done_as_asked_changes_nothing() {
-    let node = Single::start(&[]).await;
-    let http = node.http;
+    let single = ProcessCluster::single(&[]).await;
+    let http = single.http();
     let (large, other) = (vec![b'a'; 500 << 10], vec![b'b'; 500 << 10]);
     let unchanged = format!("If-Match: {}", tag(&send(http, "PUT", "/kv/x", &["If-None-Match: *"], &large).await));
     assert_eq!(send(http, "PUT", "/kv/x", &["If-Match: \"other\""], &other).await.status, 412);

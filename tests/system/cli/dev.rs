@@ -6,10 +6,10 @@ use std::path::Path;
 use bequest_harness::Process;
 use rustix::process::{kill_process, Pid, Signal};
 
-use crate::cli::command::check;
 use crate::cli::etcd::etcdctl;
 use crate::support::http::{get_until, send};
-use crate::cli::pair::{bequest, run, PATIENCE};
+use crate::support::program::{bequest, check, run, BEQUEST};
+use crate::support::wait::TIMEOUT;
 
 fn signal(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid.cast_signed()).expect("a process ID"), signal).expect("the signal is sent");
@@ -42,13 +42,13 @@ async fn an_installed_dev_cluster_serves_the_printed_commands_and_cleans_up() {
     let dir = tempfile::tempdir().expect("a directory");
     let [program, temporary, log] = ["installed", "temp dir", "log"].map(|name| dir.path().join(name));
     // A copy made by this process could still be open for writing in another test's child, and then cannot be executed.
-    assert_eq!(run(Process::builder("cp").arg(env!("CARGO_BIN_EXE_bequest")).arg(&program)).await.0, Some(0));
+    assert_eq!(run(Process::builder("cp").arg(BEQUEST).arg(&program)).await.0, Some(0));
     fs::create_dir(&temporary).expect("a directory");
     let command = Process::builder(&program).args(["dev", "--port", "0"]).dir(dir.path()).env("TMPDIR", &temporary);
     // Settings of another cluster must not reach this one.
     let command = command.env("BEQUEST_STATE_BYTES", "1").env("BEQUEST_HTTP_ADVERTISE", "no address");
     let dev = command.log(&log).spawn().expect("the program starts");
-    dev.wait_for_log("Press Ctrl-C", PATIENCE).await.expect("the instructions");
+    dev.wait_for_log("Press Ctrl-C", TIMEOUT).await.expect("the instructions");
     assert_eq!(processes_using(&temporary), 3);
 
     let output = fs::read_to_string(&log).expect("the output");
@@ -62,12 +62,12 @@ async fn an_installed_dev_cluster_serves_the_printed_commands_and_cleans_up() {
     signal(leader.expect("the leader's process ID"), Signal::KILL);
     let survivor = curls[3].split('/').nth(2).and_then(|address| address.parse().ok()).expect("an address");
     get_until(survivor, "/kv/greeting", |response| response.text() == "hello").await;
-    dev.wait_for_log("restarted", PATIENCE).await.expect("the killed node restarts");
+    dev.wait_for_log("restarted", TIMEOUT).await.expect("the killed node restarts");
     get_until(survivor, "/status", |status| status.json()["mode"] == "full").await;
 
     let interrupt = async |dev: Process| {
         signal(dev.pid(), Signal::INT);
-        let status = tokio::time::timeout(PATIENCE, dev.wait()).await.expect("the program exits");
+        let status = tokio::time::timeout(TIMEOUT, dev.wait()).await.expect("the program exits");
         assert!(status.success(), "{status}: {}", dev.log_tail());
         assert_eq!((processes_using(&temporary), fs::read_dir(&temporary).expect("the directory").count()), (0, 0));
     };
@@ -75,7 +75,7 @@ async fn an_installed_dev_cluster_serves_the_printed_commands_and_cleans_up() {
 
     let command = bequest().args(["dev", "--port", "0"]).env("TMPDIR", &temporary).log(dir.path().join("second"));
     let starting = command.spawn().expect("the program starts");
-    starting.wait_for_log("Starting", PATIENCE).await.expect("the first line");
+    starting.wait_for_log("Starting", TIMEOUT).await.expect("the first line");
     interrupt(starting).await;
 }
 
@@ -85,7 +85,7 @@ async fn a_dev_cluster_with_the_etcd_api_serves_the_printed_commands() {
     let log = dir.path().join("log");
     let command = bequest().args(["dev", "--api", "etcd", "--port", "0"]).env("TMPDIR", dir.path());
     let dev = command.log(&log).spawn().expect("the program starts");
-    dev.wait_for_log("Press Ctrl-C", PATIENCE).await.expect("the instructions");
+    dev.wait_for_log("Press Ctrl-C", TIMEOUT).await.expect("the instructions");
     let output = fs::read_to_string(&log).expect("the output");
     let lines: Vec<&str> = output.lines().filter_map(|line| line.strip_prefix("  etcdctl --endpoints ")).collect();
     assert_eq!(lines.len(), 4, "{output}");
@@ -94,7 +94,7 @@ async fn a_dev_cluster_with_the_etcd_api_serves_the_printed_commands() {
         check(etcdctl(endpoints, arguments), 0, expected).await;
     }
     signal(dev.pid(), Signal::INT);
-    assert!(tokio::time::timeout(PATIENCE, dev.wait()).await.expect("the program exits").success());
+    assert!(tokio::time::timeout(TIMEOUT, dev.wait()).await.expect("the program exits").success());
 }
 
 #[tokio::test(flavor = "multi_thread")]

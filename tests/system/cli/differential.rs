@@ -15,8 +15,8 @@ use rand::Rng;
 use tokio::sync::mpsc;
 
 use self::requests::{Request, Requests};
-use crate::cli::pair::PATIENCE;
-use crate::cli::single::Single;
+use crate::support::processes::ProcessCluster;
+use crate::support::wait::TIMEOUT;
 
 /// Long enough that no lease expires during the test.
 const TTL_SECONDS: i64 = 100_000;
@@ -93,7 +93,7 @@ impl Watches {
             if let Some(last) = self.received.get(&id).and_then(|received| received.iter().position(&is_last)) {
                 return &self.received[&id][..=last];
             }
-            let response = tokio::time::timeout(PATIENCE, self.responses.message()).await;
+            let response = tokio::time::timeout(TIMEOUT, self.responses.message()).await;
             let response = response.unwrap_or_else(|_| panic!("watch {id} ends with {:?}", self.received.get(&id)));
             let response = response.expect("the stream works").expect("the stream is open");
             let received = self.received.entry(response.watch_id).or_default();
@@ -219,15 +219,15 @@ impl Comparison {
 async fn compare_with_etcd(seed: u64, rounds: usize) {
     let dir = tempfile::tempdir().expect("a directory");
     let etcd = Etcd::builder(1, dir.path()).args(["--unsafe-no-fsync"]).start();
-    let (ours, etcd) = tokio::join!(Single::start(&["--api", "etcd"]), etcd);
+    let (ours, etcd) = tokio::join!(ProcessCluster::single(&["--api", "etcd"]), etcd);
     let etcd = etcd.expect("etcd starts; `scripts/install test` installs it");
     let version = etcd.version().await.expect("etcd's version");
     let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
     let client = |address: std::net::SocketAddr| {
-        Client::new([address.to_string()]).expect("an address").with_timeouts(PATIENCE, PATIENCE)
+        Client::new([address.to_string()]).expect("an address").with_timeouts(TIMEOUT, TIMEOUT)
     };
     let mut comparison = Comparison {
-        ours: client(ours.http),
+        ours: client(ours.http()),
         etcd: client(etcd.members()[0].address()),
         etcd_drops_deletions: numbers < vec![3, 5, 16],
         requests: Requests::new(seed, TTL_SECONDS),

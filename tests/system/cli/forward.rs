@@ -4,11 +4,11 @@ use bequest_harness::{Close, Framing, Proxy};
 use serde_json::json;
 
 use crate::support::http::{get_until, send};
-use crate::cli::pair::{init, run, zookeeper, NodeProcess, Pair};
+use crate::support::processes::ProcessCluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarding_follower_answers_every_kind_of_request() {
-    let pair = Pair::start_with(&["--forward"]).await;
+    let pair = ProcessCluster::pair(&[], &["--forward"]).await;
     let (leader, follower) = pair.settled().await;
     let (leader, follower) = (pair.nodes[leader].http, pair.nodes[follower].http);
     let created = send(follower, "PUT", "/kv/x", &["If-None-Match: *"], b"a").await;
@@ -37,10 +37,10 @@ async fn a_forwarding_follower_answers_every_kind_of_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_on_the_surviving_node_sees_no_failover() {
-    let mut pair = Pair::start_with(&["--forward", "--fast-failover"]).await;
+    let mut pair = ProcessCluster::pair(&[], &["--forward", "--fast-failover"]).await;
     for key in ["frozen", "killed"] {
         let (leader, follower) = pair.settled().await;
-        let (http, process) = (pair.nodes[follower].http, pair.nodes[leader].process().expect("the leader runs"));
+        let (http, process) = (pair.nodes[follower].http, pair.nodes[leader].process());
         assert_eq!(send(http, "PUT", &format!("/kv/{key}"), &[], b"0").await.status, 200);
         for count in 0..10 {
             match (count, key) {
@@ -52,23 +52,20 @@ async fn a_caller_on_the_surviving_node_sees_no_failover() {
             let response = send(http, "PUT", &path, &[], next.as_bytes()).await;
             assert_eq!(response.status, 200, "{path}: {}", response.text());
         }
-        pair.nodes[leader].kill().await.expect("the leader exits");
-        pair.nodes[leader].start(&pair.zk);
+        pair.nodes[leader].kill().await;
+        pair.nodes[leader].start();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarding_follower_without_a_link_redirects() {
-    let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
-    let zk = format!("zk://{}/unlinked", zookeeper.address());
-    assert_eq!(run(init(&zk, "1,2")).await.0, Some(0));
-    let mut nodes = [1, 2].map(|id| NodeProcess::new(id, dir.path()));
+    let mut cluster = ProcessCluster::prepare(&[]).await;
     let mut proxies = Vec::new();
-    for node in &mut nodes {
+    for node in &mut cluster.nodes {
         let proxy = Proxy::start(node.listen, Framing::Raw).await.expect("a proxy");
         let address = proxy.address().to_string();
         node.options.extend(["--forward", "--election-timeout=1s", "--advertise", &address].map(String::from));
-        node.start(&zk);
+        node.start();
         get_until(node.http, "/kv", |response| response.status == 200).await;
         proxies.push(proxy);
     }
@@ -76,6 +73,7 @@ async fn a_forwarding_follower_without_a_link_redirects() {
         proxy.silence();
         proxy.cut(Close::Reset);
     }
+    let nodes = &cluster.nodes;
     get_until(nodes[1].http, "/status", |status| status.json()["reason_code"] == "peer_unreachable").await;
     let response = send(nodes[1].http, "PUT", "/kv/x", &[], b"1").await;
     let location = format!("http://{}/kv/x", nodes[0].http);

@@ -5,15 +5,16 @@ mod port;
 use serde_json::json;
 
 use crate::support::http::{ask, get_until, send};
-use crate::cli::pair::PATIENCE;
-use crate::cli::single::Single;
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::ZooKeeper;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_leader_passes_the_leader_check() {
-    let mut node = Single::start(&[]).await;
-    node.cluster.nodes[1].start().expect("the node starts");
-    let leader = node.cluster.wait_until_settled(PATIENCE).await.expect("a leader and a follower");
-    let (leader, follower) = (&node.cluster.nodes[leader], &node.cluster.nodes[1 - leader]);
+    let mut single = ProcessCluster::single_on(ZooKeeper::own().await, &[]).await;
+    single.nodes[1].start();
+    let leader = single.leader().await;
+    let (leader, follower) = (&single.nodes[leader], &single.nodes[1 - leader]);
     for method in ["GET", "HEAD", "OPTIONS"] {
         assert_eq!(send(leader.http, method, "/leader", &[], b"").await.status, 200, "{method}");
         assert_eq!(send(follower.http, method, "/leader", &[], b"").await.status, 503, "{method}");
@@ -21,11 +22,11 @@ async fn only_the_leader_passes_the_leader_check() {
     get_until(follower.http, "/health", |health| health.status == 200 && health.json()["reason_code"] == "ok").await;
 
     // The old leader resumes without any way to learn that it was replaced.
-    let [old, new] = [leader, follower].map(|node| node.process.as_ref().expect("a process"));
+    let [old, new] = [leader, follower].map(Member::process);
     old.pause().await.expect("the leader pauses");
     get_until(follower.http, "/leader", |response| response.status == 200).await;
     new.pause().await.expect("the new leader pauses");
-    node.zookeeper.pause().await.expect("ZooKeeper pauses");
+    single.zookeeper.server().pause().await.expect("ZooKeeper pauses");
     old.resume().expect("the old leader resumes");
     let response = send(leader.http, "GET", "/leader", &[], b"").await;
     assert_eq!((response.status, &response.json()["is_leader"]), (503, &json!(false)));
@@ -33,28 +34,29 @@ async fn only_the_leader_passes_the_leader_check() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_warns_before_the_state_is_full() {
-    let node = Single::start(&["--state-bytes", "10kB"]).await;
+    let single = ProcessCluster::single(&["--state-bytes", "10kB"]).await;
     for (bytes, nearly_full) in [(1000, false), (9000, true), (500, false)] {
-        assert_eq!(send(node.http, "PUT", "/kv/x", &[], &vec![0; bytes - 1]).await.status, 200);
+        assert_eq!(send(single.http(), "PUT", "/kv/x", &[], &vec![0; bytes - 1]).await.status, 200);
         let state = json!({ "bytes": bytes, "limit": 10_000, "nearly_full": nearly_full });
-        let status = get_until(node.http, "/status", |status| status.json()["state"] == state).await.json();
+        let status = get_until(single.http(), "/status", |status| status.json()["state"] == state).await.json();
         assert_eq!(status["log_lines_dropped"], 0);
-        assert_eq!(send(node.http, "GET", "/health", &[], b"").await.status, 200);
+        assert_eq!(send(single.http(), "GET", "/health", &[], b"").await.status, 200);
         if nearly_full {
-            let process = node.cluster.nodes[0].process.as_ref().expect("a process");
-            process.wait_for_log("nearly full", PATIENCE).await.expect("a warning");
+            let process = single.nodes[0].process();
+            process.wait_for_log("nearly full", TIMEOUT).await.expect("a warning");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_appends_fail_passes_neither_check() {
-    let mut node = Single::start(&[]).await;
-    let http = node.http;
-    node.zookeeper.kill().await.expect("ZooKeeper stops");
+    let mut single = ProcessCluster::single_on(ZooKeeper::own().await, &[]).await;
+    let http = single.http();
+    single.zookeeper.server_mut().kill().await.expect("ZooKeeper stops");
     get_until(http, "/health", |health| health.json()["reason_code"] == "zookeeper_unavailable").await;
-    node.zookeeper.add_jvm_opts(["-Dzookeeper.largeRequestThreshold=10000", "-Dzookeeper.largeRequestMaxBytes=20000"]);
-    node.zookeeper.restart().await.expect("ZooKeeper restarts");
+    let limit = ["-Dzookeeper.largeRequestThreshold=10000", "-Dzookeeper.largeRequestMaxBytes=20000"];
+    single.zookeeper.server_mut().add_jvm_opts(limit);
+    single.zookeeper.server_mut().restart().await.expect("ZooKeeper restarts");
     get_until(http, "/leader", |response| response.status == 200).await;
     let writer = tokio::spawn(async move {
         loop {
@@ -71,8 +73,8 @@ async fn a_leader_whose_appends_fail_passes_neither_check() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probes_answer_as_etcds_and_liveness_outlasts_an_outage() {
-    let mut node = Single::start(&["--api", "etcd"]).await;
-    let http = node.http;
+    let mut single = ProcessCluster::single_on(ZooKeeper::own().await, &["--api", "etcd"]).await;
+    let http = single.http();
     let probe = async |path| {
         let response = send(http, "GET", path, &[], b"").await;
         (response.status, response.text())
@@ -82,7 +84,7 @@ async fn probes_answer_as_etcds_and_liveness_outlasts_an_outage() {
     assert_eq!(probe("/readyz/data_corruption").await, (200, "ok\n".to_owned()));
     assert_eq!(probe("/livez/linearizable_read").await.0, 404);
 
-    node.zookeeper.kill().await.expect("ZooKeeper stops");
+    single.zookeeper.server_mut().kill().await.expect("ZooKeeper stops");
     get_until(http, "/health", |health| health.json()["reason_code"] == "zookeeper_unavailable").await;
     for (path, status, text) in [
         ("/livez", 200, "ok\n"),

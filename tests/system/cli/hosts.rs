@@ -2,12 +2,11 @@
 
 mod host;
 
-use std::io::Write;
-
 use bequest_harness::Process;
 use futures::future::join_all;
 
-use crate::cli::command::check;
+use crate::support::program::check;
+use crate::support::skipped;
 use host::Host;
 
 const GUIDE: &str = include_str!("../../../docs/guides/three-hosts.md");
@@ -97,7 +96,7 @@ impl Clients {
 /// Installs the cluster as the guide says, and starts writing to it.
 async fn install() -> Option<(Clients, Vec<Host>, Process)> {
     if let Some(refusal) = Host::refusal().await {
-        drop(writeln!(std::io::stderr(), "left out here: {refusal}"));
+        skipped(&refusal);
         return None;
     }
     let clients = Clients(Host::switch().await);

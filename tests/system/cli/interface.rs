@@ -1,14 +1,13 @@
 //! What `bequest serve` answers over HTTP.
 
-use std::time::Duration;
-
 use serde_json::{json, Value};
 
-use crate::cli::pair::{Pair, PATIENCE};
+use crate::support::processes::ProcessCluster;
+use crate::support::wait::{eventually, require, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_written_read_compared_listed_and_deleted() {
-    let pair = Pair::start().await;
+    let pair = ProcessCluster::pair(&[], &[]).await;
     let (leader, follower) = pair.settled().await;
 
     let first = pair.ask(leader, "PUT", "/kv/a/b%20c", b"one").await;
@@ -42,7 +41,7 @@ async fn keys_are_written_read_compared_listed_and_deleted() {
 
     // The follower's own state has it when it has applied that entry.
     let index = deleted.json()["index"].as_u64().expect("an index");
-    pair.applied(follower, index).await;
+    pair.nodes[follower].wait_for_applied(index).await;
     let stale = pair.ask(follower, "GET", "/kv/a/b%20c?stale=true", b"").await;
     assert_eq!((stale.status, stale.text().as_str()), (200, "two"));
     let at = stale.header("bequest-index").and_then(|at| at.parse::<u64>().ok());
@@ -51,7 +50,7 @@ async fn keys_are_written_read_compared_listed_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_points_to_the_leader_and_both_say_how_they_are() {
-    let pair = Pair::start().await;
+    let pair = ProcessCluster::pair(&[], &[]).await;
     let (leader, follower) = pair.settled().await;
     let leading = pair.nodes[leader].http;
 
@@ -64,7 +63,7 @@ async fn a_follower_points_to_the_leader_and_both_say_how_they_are() {
         assert_eq!(answer.json(), told);
     }
     let written = pair.ask(leader, "PUT", "/kv/x", b"1").await.json();
-    pair.applied(follower, written["index"].as_u64().expect("an index")).await;
+    pair.nodes[follower].wait_for_applied(written["index"].as_u64().expect("an index")).await;
     for (node, role) in [(leader, "leader"), (follower, "follower")] {
         let status = pair.ask(node, "GET", "/status", b"").await.json();
         assert_eq!(status["role"], role, "{status}");
@@ -77,7 +76,7 @@ async fn a_follower_points_to_the_leader_and_both_say_how_they_are() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_that_make_no_sense_are_refused_by_name() {
-    let pair = Pair::start().await;
+    let pair = ProcessCluster::pair(&[], &[]).await;
     let (leader, _) = pair.settled().await;
     let cases: [(&str, &str, usize, u16, &str); 11] = [
         ("PUT", "/kv/x?expect=1&expect-absent=true", 1, 400, "bad_request"),
@@ -117,24 +116,16 @@ async fn requests_that_make_no_sense_are_refused_by_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_told_to_end_hands_over_and_ends_with_success() {
-    let mut pair = Pair::start().await;
+    let mut pair = ProcessCluster::pair(&[], &[]).await;
     let (leader, follower) = pair.settled().await;
     assert_eq!(pair.ask(leader, "PUT", "/kv/x", b"1").await.status, 200);
     let process = pair.nodes[leader].process.take().expect("it runs");
     process.terminate().expect("it can be told");
-    let status = tokio::time::timeout(PATIENCE, process.wait()).await.expect("it ends");
+    let status = tokio::time::timeout(TIMEOUT, process.wait()).await.expect("it ends");
     assert!(status.success(), "{status}: {}", process.log_tail());
 
-    let served = async {
-        loop {
-            let read = pair.ask(follower, "GET", "/kv/x", b"").await;
-            if read.status == 200 {
-                return read.text();
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    assert_eq!(tokio::time::timeout(PATIENCE, served).await.expect("the other takes over"), "1");
+    let read = async || require(pair.ask(follower, "GET", "/kv/x", b"").await, |read| read.status == 200);
+    assert_eq!(eventually("the follower to take over", read).await.text(), "1");
     let status: Value = pair.ask(follower, "GET", "/status", b"").await.json();
     assert_eq!((status["role"].as_str(), status["mode"].as_str()), (Some("leader"), Some("solo")), "{status}");
 }

@@ -12,10 +12,11 @@ use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::cli::command::{check, command, json_of};
 use crate::support::http::get_until;
-use crate::cli::pair::{zookeeper, NodeProcess, PATIENCE};
-use crate::cli::single::Single;
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{check, command, json_of, BEQUEST};
+use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::ZooKeeper;
 
 /// A running `bequest leader --watch`.
 struct Watch {
@@ -25,14 +26,14 @@ struct Watch {
 
 impl Watch {
     fn start(zk: &str, options: &[&str]) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bequest"));
+        let mut command = Command::new(BEQUEST);
         command.args(["leader", "--watch", "--log", "error", "--group", "kv", "--zk", zk]).args(options);
         let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("the program starts");
         Self { lines: BufReader::new(child.stdout.take().expect("a pipe")).lines(), _child: child }
     }
 
     async fn next(&mut self) -> String {
-        let line = timeout(PATIENCE, self.lines.next_line()).await.expect("a line in time");
+        let line = timeout(TIMEOUT, self.lines.next_line()).await.expect("a line in time");
         line.expect("text").expect("the program runs")
     }
 
@@ -43,8 +44,8 @@ impl Watch {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_follows_a_failover_and_notices_the_death_of_the_last_node() {
-    let mut single = Single::start(&[]).await;
-    let [first, second] = &mut single.cluster.nodes;
+    let mut single = ProcessCluster::single(&[]).await;
+    let [first, second] = &mut single.nodes;
     let zk = &first.zk.clone();
     let term = get_until(first.http, "/status", |status| status.json()["role"] == "leader").await.json()["term"].take();
     let leader = json!({ "node": 1, "term": term, "client": first.http, "peer": first.listen });
@@ -52,13 +53,13 @@ async fn a_watch_follows_a_failover_and_notices_the_death_of_the_last_node() {
     let mut watch = Watch::start(zk, &[]);
     assert_eq!(watch.next().await, format!("node=1 term={term} client={} peer={}", first.http, first.listen));
 
-    second.start().expect("the node starts");
-    first.kill().await.expect("the node exits");
+    second.start();
+    first.kill().await;
     watch.skip_to("node=2 ").await;
-    second.kill().await.expect("the node exits");
+    second.kill().await;
     watch.skip_to("no leader").await;
     check(command(zk, "leader --json"), 3, r#"{"leader":null}"#).await;
-    first.start().expect("the node starts");
+    first.start();
     assert!(watch.next().await.starts_with("node=1 "));
 }
 
@@ -74,8 +75,8 @@ async fn a_watch_that_is_cut_off_reports_no_leader_after_the_granted_timeout() {
     let mut watch = Watch::start(&proxied, &["--session-timeout", "90s"]);
     assert_eq!(watch.next().await, "no leader");
     let dir = tempfile::tempdir().expect("a directory");
-    let mut node = NodeProcess::new(1, dir.path());
-    node.start(&zk);
+    let mut node = Member::new(1, &zk, dir.path());
+    node.start();
     watch.skip_to("node=1 ").await;
 
     proxy.silence();
@@ -88,8 +89,8 @@ async fn a_watch_that_is_cut_off_reports_no_leader_after_the_granted_timeout() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_detector_reports_no_older_ballot_and_no_former_incarnation() {
-    let zookeeper = zookeeper().await;
-    let address = format!("{}/ballots", zookeeper.address());
+    let zookeeper = ZooKeeper::shared().await;
+    let address = format!("{}{}", zookeeper.address(), zookeeper.chroot());
     let zk = &format!("zk://{address}");
     check(command(zk, "init --voters 1 --level 1"), 0, "is created").await;
     let client = Client::connect(&address).await.expect("a session");
@@ -105,7 +106,7 @@ async fn the_detector_reports_no_older_ballot_and_no_former_incarnation() {
         |term| Ballot { term, node: 1, incarnation: 2, vacant: false, addresses: addresses.clone(), ..initial.clone() };
 
     let mut detector = LeaderDetector::new(zk, "kv").expect("a detector");
-    assert_eq!(timeout(PATIENCE, detector.next()).await, Ok(Ok(None)));
+    assert_eq!(timeout(TIMEOUT, detector.next()).await, Ok(Ok(None)));
     for (ballot, expected) in [
         (held(5), Ok(Some(5))),
         (held(4), Ok(None)),
@@ -118,7 +119,7 @@ async fn the_detector_reports_no_older_ballot_and_no_former_incarnation() {
         (Ballot { uuid: vec![1; 16].into(), ..held(9) }, Err(DetectError::Deleted { name: "kv".to_owned() })),
     ] {
         client.set_data(&path, &record::seal(&ballot), None).await.expect("the ballot is written");
-        let change = timeout(PATIENCE, detector.next()).await.expect("a change");
+        let change = timeout(TIMEOUT, detector.next()).await.expect("a change");
         assert_eq!(change.map(|leader| leader.map(|leader| leader.term)), expected, "{ballot:?}");
     }
     check(command(zk, "leader"), 0, r#"term=9 client="two\nlines" peer=peer"#).await;
@@ -128,8 +129,8 @@ async fn the_detector_reports_no_older_ballot_and_no_former_incarnation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_of_a_private_cluster_needs_its_credentials() {
-    let zookeeper = zookeeper().await;
-    let [with, without] = ["app:secret@", ""].map(|user| format!("zk://{user}{}/private", zookeeper.address()));
+    let zookeeper = ZooKeeper::shared().await;
+    let [with, without] = [zookeeper.url().replace("zk://", "zk://app:secret@"), zookeeper.url()];
     check(command(&with, "init --voters 1"), 0, "is created").await;
     check(command(&with, "leader"), 3, "no leader").await;
     check(command(&without, "leader"), 1, "access denied").await;

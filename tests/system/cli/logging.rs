@@ -9,8 +9,8 @@ use rustix::process::{kill_process, Pid, Signal};
 use tokio::process::{Child, Command};
 
 use crate::support::http::{get_until, send};
-use crate::cli::pair::PATIENCE;
-use crate::cli::single::Single;
+use crate::support::processes::ProcessCluster;
+use crate::support::wait::TIMEOUT;
 
 /// Starts `node` with a full pipe as its stderr. Writes block for as long as the reader is kept.
 fn start_blocked(node: &Node, arguments: &[&str]) -> (Child, PipeReader) {
@@ -26,16 +26,16 @@ fn start_blocked(node: &Node, arguments: &[&str]) -> (Child, PipeReader) {
 }
 
 async fn exit_code(mut child: Child) -> Option<i32> {
-    tokio::time::timeout(PATIENCE, child.wait()).await.expect("the node exits").expect("an exit status").code()
+    tokio::time::timeout(TIMEOUT, child.wait()).await.expect("the node exits").expect("an exit status").code()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_a_blocked_stderr_fails_over_and_exits() {
-    let mut single = Single::start(&[]).await;
-    let [leader, follower] = &mut single.cluster.nodes;
+    let mut single = ProcessCluster::single(&[]).await;
+    let [leader, follower] = &mut single.nodes;
     let (child, _reader) = start_blocked(follower, &[]);
     get_until(follower.http, "/health", |health| health.status == 200).await;
-    leader.kill().await.expect("the leader is killed");
+    leader.kill().await;
     get_until(follower.http, "/leader", |response| response.status == 200).await;
     assert_eq!(send(follower.http, "PUT", "/kv/x", &[], b"1").await.status, 200);
 

@@ -5,18 +5,17 @@ use std::time::Duration;
 use bequest_harness::{Close, Framing, Proxy};
 
 use crate::support::http::{get_until, send};
-use crate::cli::pair::{init, run, zookeeper, NodeProcess};
+use crate::support::processes::ProcessCluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_to_the_node_that_is_nearer_to_zookeeper() {
-    let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
+    let mut cluster = ProcessCluster::prepare(&[]).await;
+    cluster.add_options(&["--lead-near-zookeeper", "--forward", "--election-timeout=5s"]);
+    let ProcessCluster { nodes, zookeeper, .. } = &mut cluster;
     let proxy = Proxy::start(zookeeper.address(), Framing::ZooKeeper).await.expect("a proxy");
-    let [far, near] = [proxy.address(), zookeeper.address()].map(|server| format!("zk://{server}/placed"));
-    assert_eq!(run(init(&near, "1,2")).await.0, Some(0));
-    let mut nodes = [1, 2].map(|id| NodeProcess::new(id, dir.path()));
-    for (node, zk) in nodes.iter_mut().zip([far, near]) {
-        node.options.extend(["--lead-near-zookeeper", "--forward", "--election-timeout=5s"].map(String::from));
-        node.start(&zk);
+    nodes[0].zk = format!("zk://{}{}", proxy.address(), zookeeper.chroot());
+    for node in &mut *nodes {
+        node.start();
         get_until(node.http, "/kv", |response| response.status == 200).await;
     }
     assert_eq!(send(nodes[0].http, "PUT", "/kv/x", &[], b"1").await.status, 200);

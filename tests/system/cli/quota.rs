@@ -1,36 +1,35 @@
 //! Groups under ZooKeeper's hard quotas.
 
-use std::net::SocketAddr;
-use std::time::{Duration, Instant};
-
 use bequest::admin::{Admin, Bootstrapped, GroupBuilder};
 use bequest::limits::default_limits;
-use bequest_harness::{Cluster, ZooKeeperServer};
+use bequest_harness::ZooKeeperServer;
 use futures::future::join_all;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
-use crate::cli::command::{check, command};
-use crate::support::http::{ask, get_until};
 use crate::cli::monitoring::doctor::Findings;
-use crate::cli::pair::PATIENCE;
+use crate::support::http::{get_until, put_on_any};
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, command};
+use crate::support::zookeeper::ZooKeeper;
 
 const NONE: i64 = -1;
 
-/// A server that enforces quotas, and a session of its operator.
+/// A stopped cluster on a server that enforces quotas, and a session of its operator.
 struct Operator {
-    server: ZooKeeperServer,
+    cluster: ProcessCluster,
     client: Client,
 }
 
 impl Operator {
     async fn start() -> Self {
         let server = ZooKeeperServer::builder().tick_ms(2000).setting("enforceQuota", true);
-        let server = server.start().await.expect("ZooKeeper starts");
-        Self { client: Client::connect(&server.address().to_string()).await.expect("a session"), server }
+        let zookeeper = ZooKeeper::configured(server).await;
+        let client = Client::connect(&zookeeper.address().to_string()).await.expect("a session");
+        Self { cluster: ProcessCluster::new(zookeeper), client }
     }
 
     fn url(&self, path: &str) -> String {
-        format!("zk://{}{path}", self.server.address())
+        format!("zk://{}{path}", self.cluster.zookeeper.address())
     }
 
     async fn put(&self, path: &str, data: &[u8]) {
@@ -177,63 +176,51 @@ async fn fitted_limits_hold_under_each_kind_of_quota() {
 /// Rewrites a full state in each round, so that snapshots share no chunks, and kills the leader meanwhile.
 async fn holds(bytes: i64, count: i64, has_store: bool, rounds: u8) {
     const VALUE_BYTES: usize = 16_000;
-    let (operator, dir) = (Operator::start().await, tempfile::tempdir().expect("a directory"));
-    operator.set_quota("/prod", bytes, count).await;
-    let (zk, store) = (operator.url("/prod"), tempfile::tempdir().expect("a directory"));
-    let mut cluster = Cluster::new(env!("CARGO_BIN_EXE_bequest").as_ref(), &zk, dir.path()).expect("free ports");
+    let (mut operator, store) = (Operator::start().await, tempfile::tempdir().expect("a directory"));
+    let (zk, root) = (operator.cluster.zk.clone(), &operator.cluster.zookeeper.chroot().to_owned());
+    operator.set_quota(root, bytes, count).await;
+    let cluster = &mut operator.cluster;
     let store_flag = format!("--snapshot-store=file://{}", store.path().display());
-    cluster.init(has_store.then_some(store_flag.as_str()).as_slice()).await.expect("the group is created");
+    cluster.init(has_store.then_some(store_flag.as_str()).as_slice()).await;
     let limits = Admin::connect(&zk).await.expect("an address").group("kv").await.expect("the group").limits;
     let (keys, nodes) = (limits.state_bytes.min(8 << 20) as usize / (VALUE_BYTES + 16), cluster.addresses());
-    cluster.start().expect("the nodes start");
+    cluster.start_at_once().await;
     for round in 1..=rounds {
-        let leader = cluster.wait_until_settled(PATIENCE).await.expect("two linked nodes");
+        let leader = cluster.leader().await;
         let large = join_all((0..8).map(|first| async move {
             for (pass, key) in (0..4).rev().flat_map(|pass| (first..keys).step_by(8).map(move |key| (pass, key))) {
-                put(nodes, &format!("/kv/{key}"), &vec![round * 4 + pass; VALUE_BYTES]).await;
+                put_on_any(&nodes, &format!("/kv/{key}"), &vec![round * 4 + pass; VALUE_BYTES]).await;
             }
         }));
         let small = async {
             for write in 0..300 {
-                put(nodes, "/kv/small", b"1").await;
+                put_on_any(&nodes, "/kv/small", b"1").await;
                 if write == 10 * u32::from(round) {
-                    cluster.nodes[leader].kill().await.expect("the leader dies");
-                    cluster.nodes[leader].wipe().expect("its data is deleted");
-                    cluster.nodes[leader].start().expect("it starts");
+                    cluster.nodes[leader].kill().await;
+                    cluster.nodes[leader].wipe();
+                    cluster.nodes[leader].start();
                 }
             }
         };
         tokio::join!(large, small);
     }
-    cluster.kill().await.expect("the nodes die");
-    cluster.nodes[0].wipe().expect("its data is deleted");
-    cluster.nodes[0].start().expect("the node starts");
+    cluster.kill_at_once().await;
+    cluster.nodes[0].wipe();
+    cluster.nodes[0].start();
     for key in 0..keys {
         let read = get_until(nodes[0], &format!("/kv/{key}"), |read| read.status == 200).await;
         assert!(read.body == vec![rounds * 4; VALUE_BYTES], "key {key} is stale");
     }
-    Findings::of(&zk, 0).await.has("ok", "quota", &["/prod"]);
+    Findings::of(&zk, 0).await.has("ok", "quota", &[root]);
 
     let has_refused = async || {
-        let counters = bequest_harness::four_letter_word(operator.server.address(), "mntr").await.expect("counters");
+        let counters =
+            bequest_harness::four_letter_word(operator.cluster.zookeeper.address(), "mntr").await.expect("counters");
         counters.contains("quota_exceeded")
     };
     assert!(!has_refused().await, "ZooKeeper has refused a write: {limits:?}");
     // The counter does show a refusal.
-    operator.set_quota("/prod", 1, 1).await;
+    operator.set_quota(root, 1, 1).await;
     let mode = CreateMode::Persistent.with_acls(Acls::anyone_all());
-    assert!(operator.client.create("/prod/more", b"", &mode).await.is_err() && has_refused().await);
-}
-
-async fn put(nodes: [SocketAddr; 2], path: &str, value: &[u8]) {
-    let started = Instant::now();
-    loop {
-        for node in nodes {
-            match ask(node, "PUT", path, value).await {
-                Some(answer) if answer.status == 200 => return,
-                last => assert!(started.elapsed() < PATIENCE, "PUT {path}: {:?}", last.map(|last| last.text())),
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    assert!(operator.client.create(&format!("{root}/more"), b"", &mode).await.is_err() && has_refused().await);
 }

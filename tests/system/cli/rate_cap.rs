@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use crate::cli::backup::put;
-use crate::support::http::get_until;
-use crate::cli::pair::{bequest, run, NodeProcess, Pair};
+use crate::support::http::{get_until, put};
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{address, bequest, run};
 
 #[tokio::test]
 async fn a_capped_group_says_why_it_is_busy_and_keeps_exactly_the_acknowledged_writes() {
-    let mut pair = Pair::start_with(&["--zk-bytes-per-second", "64KiB/s", "--election-timeout", "2s"]).await;
+    let mut pair = ProcessCluster::pair(&[], &["--zk-bytes-per-second", "64KiB/s", "--election-timeout", "2s"]).await;
     let (leader, _) = pair.settled().await;
     let value: Vec<u8> = (0..200_000).map(|_| rand::random()).collect();
     let paths = Vec::from_iter((0..8).map(|key| format!("/kv/{key}")));
@@ -25,10 +25,10 @@ async fn a_capped_group_says_why_it_is_busy_and_keeps_exactly_the_acknowledged_w
     assert!(delay.and_then(|delay| delay.parse().ok()) > Some(1.0), "{metrics}");
 
     for node in &mut pair.nodes {
-        node.kill().await.expect("the node dies");
-        node.wipe().expect("its disk is wiped");
+        node.kill().await;
+        node.wipe();
     }
-    pair.nodes.iter_mut().for_each(|node| node.start(&pair.zk));
+    pair.nodes.iter_mut().for_each(Member::start);
     let http = pair.nodes[pair.settled().await.0].http;
     for (path, answer) in paths.iter().zip(&answers) {
         let found = get_until(http, path, |found| found.status != 503).await;
@@ -54,8 +54,8 @@ async fn a_cap_that_is_too_low_is_refused_with_its_minimum() {
         ("--zk-transactions-per-second=9", "zk_transactions_per_second=9; at least 10"),
         ("--zk-transactions-per-second=many", "expected a whole number"),
     ] {
-        let zk = format!("zk://{}/unused", crate::cli::pair::address());
-        let (code, said) = run(NodeProcess::new(1, dir.path()).command(&zk).arg(option)).await;
+        let zk = format!("zk://{}/unused", address());
+        let (code, said) = run(Member::new(1, &zk, dir.path()).command().arg(option)).await;
         assert!(code != Some(0) && said.contains(expected), "{said}");
     }
 }

@@ -3,18 +3,16 @@
 mod signals;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bequest::etcd::client::{Client, Error};
 use bequest::etcd::proto::{DeleteRangeRequest, PutRequest, WatchCreateRequest};
-use bequest_harness::{Cluster, Framing, Process, ProcessBuilder, Proxy, ZooKeeperServer};
+use bequest_harness::{Framing, Process, ProcessBuilder, Proxy};
 use serde_json::{json, Value};
-use tempfile::TempDir;
 
-use crate::cli::command::{check, command, json_of};
-use crate::cli::pair::{bequest, zookeeper, PATIENCE};
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{bequest, check, command, run_until};
+use crate::support::wait::{eventually, require, TIMEOUT};
 
 /// Records its start. It and its child hold a lock, so a second run while either lives records an overlap. `$1` runs
 /// before the child starts.
@@ -32,23 +30,16 @@ struct Start {
     value: String,
 }
 
-struct World {
-    cluster: Cluster,
+/// Runs coordination commands against a cluster, and observes the jobs that they start.
+struct Jobs {
+    cluster: ProcessCluster,
     leader: usize,
-    zk: String,
-    dir: TempDir,
-    _zookeeper: ZooKeeperServer,
 }
 
-impl World {
+impl Jobs {
     async fn start() -> Self {
-        let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
-        let zk = format!("zk://{}/recipes", zookeeper.address());
-        let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_bequest")), &zk, dir.path()).expect("free ports");
-        cluster.init(&["--api", "etcd"]).await.expect("init");
-        cluster.start().expect("the nodes start");
-        let leader = cluster.wait_until_settled(PATIENCE).await.expect("a leader");
-        Self { cluster, leader, zk, dir, _zookeeper: zookeeper }
+        let cluster = ProcessCluster::pair(&["--api", "etcd"], &[]).await;
+        Self { leader: cluster.leader().await, cluster }
     }
 
     /// The leader is first, so a client uses it.
@@ -57,12 +48,12 @@ impl World {
     }
 
     fn client(&self) -> Client {
-        Client::new(self.endpoints().split(',')).expect("valid").with_timeouts(PATIENCE, Duration::from_secs(2))
+        Client::new(self.endpoints().split(',')).expect("valid").with_timeouts(TIMEOUT, Duration::from_secs(2))
     }
 
     fn background(&self, line: &str, name: &str) -> ProcessBuilder {
         let command = bequest().args(line.split(' ')).env("BEQUEST_ENDPOINTS", self.endpoints());
-        command.dir(self.dir.path()).log(self.dir.path().join(format!("{name}.log")))
+        command.dir(self.cluster.dir()).log(self.cluster.dir().join(format!("{name}.log")))
     }
 
     fn supervise(&self, line: &str, host: &str, setup: &str) -> Process {
@@ -72,7 +63,7 @@ impl World {
 
     /// Returns the starts of each role or task, after checking that none overlapped and that no token fell.
     fn starts(&self) -> BTreeMap<String, Vec<Start>> {
-        let text = std::fs::read_to_string(self.dir.path().join("starts")).unwrap_or_default();
+        let text = std::fs::read_to_string(self.cluster.dir().join("starts")).unwrap_or_default();
         let mut starts: BTreeMap<_, Vec<Start>> = BTreeMap::new();
         for line in text.lines() {
             let [job, host, token, value] = line.splitn(4, ' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
@@ -85,18 +76,25 @@ impl World {
     }
 
     async fn started(&self, job: &str, host: &str) -> Start {
-        let last = async || self.starts().remove(job).and_then(|mut starts| starts.pop());
-        until(last, |last| last.as_ref().is_some_and(|start| start.host == host)).await.expect("checked")
+        eventually(&format!("{job} to start on {host}"), async || {
+            let last = self.starts().remove(job).and_then(|mut starts| starts.pop()).ok_or("no start")?;
+            require(last, |start| start.host == host)
+        })
+        .await
     }
 
     async fn stopped(&self, job: &str) {
-        let lock = self.dir.path().join(format!("{job}.lock"));
-        let probe = async || Process::builder("flock").arg("-n").arg(&lock).arg("true").run(PATIENCE).await;
-        until(async || probe().await.expect("flock runs").0.success(), |is_free| *is_free).await;
+        let lock = self.cluster.dir().join(format!("{job}.lock"));
+        run_until(Process::builder("flock").arg("-n").arg(lock).arg("true"), |code, _| code == Some(0)).await;
     }
 
     async fn listed(&self, line: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        until(async || json_of(&self.zk, line).await, condition).await
+        let parse = |output: &str| serde_json::from_str::<Value>(output).expect(output);
+        let listing = run_until(command(&self.cluster.zk, line).arg("--json"), |code, output| {
+            assert_eq!(code, Some(0), "{output}");
+            condition(&parse(output))
+        });
+        parse(&listing.await)
     }
 
     async fn has_candidates(&self, role: &str, count: usize) -> Value {
@@ -105,68 +103,57 @@ impl World {
     }
 }
 
-async fn until<T: Debug>(observe: impl AsyncFn() -> T, condition: impl Fn(&T) -> bool) -> T {
-    let started = Instant::now();
-    loop {
-        let observed = observe().await;
-        if condition(&observed) {
-            return observed;
-        }
-        assert!(started.elapsed() < PATIENCE, "still {observed:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
 async fn shut_down(process: &Process) {
     process.terminate().expect("a signal");
-    let status = tokio::time::timeout(PATIENCE, process.wait()).await;
+    let status = tokio::time::timeout(TIMEOUT, process.wait()).await;
     assert!(status.is_ok_and(|status| status.success()), "{}", process.log_tail());
 }
 
 #[tokio::test]
 async fn a_role_moves_without_overlap_however_its_holder_fails() {
-    let world = World::start().await;
+    let jobs = Jobs::start().await;
     let pair = async |role: &str, options: &str| {
         let [first, second] = ["a", "b"].map(|host| format!("{role}-{host}"));
-        let holder = world.supervise(&format!("run --role {role} {options}"), &first, IGNORE_SIGTERM);
-        world.started(role, &first).await;
-        let standby = world.supervise(&format!("run --role {role}"), &second, "");
-        world.has_candidates(role, 2).await;
+        let holder = jobs.supervise(&format!("run --role {role} {options}"), &first, IGNORE_SIGTERM);
+        jobs.started(role, &first).await;
+        let standby = jobs.supervise(&format!("run --role {role}"), &second, "");
+        jobs.has_candidates(role, 2).await;
         (holder, standby)
     };
     let killed = async {
         let (holder, _standby) = pair("killed", "--ttl 4s").await;
         holder.kill().await.expect("a signal");
-        world.started("killed", "killed-b").await;
+        jobs.started("killed", "killed-b").await;
     };
     let paused = async {
         let (holder, _standby) = pair("paused", "--ttl 4s").await;
         holder.pause().await.expect("a signal");
-        let start = world.started("paused", "paused-b").await;
+        let start = jobs.started("paused", "paused-b").await;
         holder.resume().expect("a signal");
         let first = json!({"name": "paused-b", "holder": true, "token": start.token.to_string()});
-        assert_eq!(world.has_candidates("paused", 2).await["candidates"][0], first);
+        assert_eq!(jobs.has_candidates("paused", 2).await["candidates"][0], first);
     };
     let cut_off = async {
-        let proxy = Proxy::start(world.cluster.nodes[0].http, Framing::Raw).await.expect("a proxy");
+        let proxy = Proxy::start(jobs.cluster.nodes[0].http, Framing::Raw).await.expect("a proxy");
         let (holder, _standby) = pair("cut", &format!("--ttl 4s --endpoints {}", proxy.address())).await;
         proxy.silence();
-        world.started("cut", "cut-b").await;
-        holder.wait_for_log("lease not renewed in time", PATIENCE).await.expect("it says why");
+        jobs.started("cut", "cut-b").await;
+        holder.wait_for_log("lease not renewed in time", TIMEOUT).await.expect("it says why");
     };
     let terminated = async {
         // With this TTL, only a release can move the role in time.
         let (holder, standby) = pair("term", "--ttl 10min --grace 1s").await;
         shut_down(&holder).await;
         assert!(holder.log_tail().contains("SIGKILL"), "{}", holder.log_tail());
-        world.started("term", "term-b").await;
+        jobs.started("term", "term-b").await;
         shut_down(&standby).await;
         assert!(standby.log_tail().contains("SIGTERM"), "{}", standby.log_tail());
-        world.stopped("term").await;
+        jobs.stopped("term").await;
     };
     let crashing = async {
-        let _holder = world.supervise("run --role crash", "crash", "(sleep 0.2; kill $$) &");
-        let starts = until(async || world.starts().remove("crash").unwrap_or_default(), |all| all.len() >= 3).await;
+        let _holder = jobs.supervise("run --role crash", "crash", "(sleep 0.2; kill $$) &");
+        let crashes = || jobs.starts().remove("crash").unwrap_or_default();
+        let starts = eventually("three starts", async || require(crashes(), |all| all.len() >= 3)).await;
         assert!(starts.is_sorted_by(|a, b| a.token < b.token), "{starts:?}");
     };
     tokio::join!(Box::pin(killed), Box::pin(paused), Box::pin(cut_off), Box::pin(terminated), Box::pin(crashing));
@@ -174,32 +161,32 @@ async fn a_role_moves_without_overlap_however_its_holder_fails() {
 
 #[tokio::test]
 async fn a_role_a_registration_and_a_watch_ride_through_a_failover() {
-    let mut world = World::start().await;
-    let holder = world.supervise("run --role r --ttl 10s --grace 0s", "a", "");
-    let start = world.started("r", "a").await;
-    let watcher = world.background("service watch --service web --json", "watch").spawn().expect("starts");
-    let register = |world: &World, name: &str, ttl: &str| {
+    let mut jobs = Jobs::start().await;
+    let holder = jobs.supervise("run --role r --ttl 10s --grace 0s", "a", "");
+    let start = jobs.started("r", "a").await;
+    let watcher = jobs.background("service watch --service web --json", "watch").spawn().expect("starts");
+    let register = |jobs: &Jobs, name: &str, ttl: &str| {
         let line = format!("service register --service web --name {name} --value {name}:80 --ttl {ttl}");
-        world.background(&line, name).spawn().expect("starts")
+        jobs.background(&line, name).spawn().expect("starts")
     };
     let seen = async |event: &str, name: &str| {
         let line = json!({"event": event, "name": name, "value": format!("{name}:80")}).to_string();
-        watcher.wait_for_log(&line, PATIENCE).await.expect(&line);
+        watcher.wait_for_log(&line, TIMEOUT).await.expect(&line);
     };
-    let steady = register(&world, "steady", "10min");
+    let steady = register(&jobs, "steady", "10min");
     seen("joined", "steady").await;
-    let client = world.client();
+    let client = jobs.client();
     let mut watch = client.watch(WatchCreateRequest { key: "k".into(), ..Default::default() }).await.expect("a watch");
 
-    world.cluster.nodes[world.leader].kill().await.expect("a signal");
+    jobs.cluster.nodes[jobs.leader].kill().await;
     let failed_over = Instant::now();
-    let survivor = Client::new([world.cluster.nodes[1 - world.leader].http.to_string()]).expect("valid");
+    let survivor = Client::new([jobs.cluster.nodes[1 - jobs.leader].http.to_string()]).expect("valid");
     let put = PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
-    survivor.with_timeouts(PATIENCE, PATIENCE).call_idempotent(put).await.expect("a put");
-    let events = tokio::time::timeout(PATIENCE, watch.next()).await.expect("in time").expect("the watch resumes");
+    survivor.with_timeouts(TIMEOUT, TIMEOUT).call_idempotent(put).await.expect("a put");
+    let events = tokio::time::timeout(TIMEOUT, watch.next()).await.expect("in time").expect("the watch resumes");
     assert_eq!(events[0].kv.as_ref().map(|kv| kv.version), Some(1));
 
-    let brief = register(&world, "brief", "2s");
+    let brief = register(&jobs, "brief", "2s");
     seen("joined", "brief").await;
     brief.kill().await.expect("a signal");
     seen("left", "brief").await;
@@ -207,52 +194,53 @@ async fn a_role_a_registration_and_a_watch_ride_through_a_failover() {
     let delete = DeleteRangeRequest { key: "/bequest/services/web/steady".into(), ..Default::default() };
     assert_eq!(client.call(delete).await.expect("a deletion").deleted, 1);
     let only_steady = json!({"instances": [{"name": "steady", "value": "steady:80"}]});
-    world.listed("service list --service web", |list| *list == only_steady).await;
+    jobs.listed("service list --service web", |list| *list == only_steady).await;
     shut_down(&steady).await;
-    world.listed("service list --service web", |list| list["instances"] == json!([])).await;
+    jobs.listed("service list --service web", |list| list["instances"] == json!([])).await;
 
     // Without renewals by the new leader, the command would have been stopped by then.
     tokio::time::sleep_until((failed_over + Duration::from_secs(10)).into()).await;
-    assert_eq!(world.starts()["r"], [start]);
+    assert_eq!(jobs.starts()["r"], [start]);
     assert!(holder.is_running() && !holder.log_tail().contains("stopping"), "{}", holder.log_tail());
 }
 
 #[tokio::test]
 async fn tasks_are_balanced_and_never_run_twice() {
-    let world = World::start().await;
+    let jobs = Jobs::start().await;
     let loads = async |expected: Value| {
-        world.listed("worker list --pool p", |list| list["workers"] == expected).await;
+        jobs.listed("worker list --pool p", |list| list["workers"] == expected).await;
         let is_running = |task: &Value| {
-            let last = task["name"].as_str().and_then(|name| world.starts().remove(name)?.pop());
+            let last = task["name"].as_str().and_then(|name| jobs.starts().remove(name)?.pop());
             last.is_some_and(|start| task["worker"] == start.host && task["token"] == json!(start.token.to_string()))
         };
         let all_run = |list: &Value| list["tasks"].as_array().is_some_and(|tasks| tasks.iter().all(is_running));
-        world.listed("task list --pool p", all_run).await;
+        jobs.listed("task list --pool p", all_run).await;
     };
-    check(command(&world.zk, "task add --pool p t1 t2 t3 t4").args(["--value", "a $b"]), 0, "added task t4").await;
-    check(command(&world.zk, "task add --pool p t1").args(["--value", "a $b"]), 0, "nothing changed").await;
-    check(command(&world.zk, "task list --pool p"), 0, "name=t1 state=waiting value=\"a $b\"").await;
+    check(command(&jobs.cluster.zk, "task add --pool p t1 t2 t3 t4").args(["--value", "a $b"]), 0, "added task t4")
+        .await;
+    check(command(&jobs.cluster.zk, "task add --pool p t1").args(["--value", "a $b"]), 0, "nothing changed").await;
+    check(command(&jobs.cluster.zk, "task list --pool p"), 0, "name=t1 state=waiting value=\"a $b\"").await;
     // Its commands need the whole grace period to stop, and the next owner must wait for that.
-    let slow = world.supervise("worker run --pool p --ttl 10min --grace 1s", "slow", IGNORE_SIGTERM);
+    let slow = jobs.supervise("worker run --pool p --ttl 10min --grace 1s", "slow", IGNORE_SIGTERM);
     loads(json!([{"name": "slow", "tasks": 4}])).await;
-    assert_eq!(world.starts()["t1"][0].value, "a $b");
-    let doomed = world.supervise("worker run --pool p --ttl 5s --grace 0s", "doomed", "");
+    assert_eq!(jobs.starts()["t1"][0].value, "a $b");
+    let doomed = jobs.supervise("worker run --pool p --ttl 5s --grace 0s", "doomed", "");
     loads(json!([{"name": "doomed", "tasks": 2}, {"name": "slow", "tasks": 2}])).await;
     doomed.kill().await.expect("a signal");
     loads(json!([{"name": "slow", "tasks": 4}])).await;
 
-    check(command(&world.zk, "task add --pool p t1 --value new"), 0, "added").await;
-    check(command(&world.zk, "task remove --pool p t2 t3 t9"), 0, "no task t9").await;
-    until(async || world.starts()["t1"].last().cloned(), |last| last.as_ref().is_some_and(|it| it.value == "new"))
-        .await;
-    world.stopped("t2").await;
-    let _last = world.supervise("worker run --pool p --ttl 10min", "last", "");
+    check(command(&jobs.cluster.zk, "task add --pool p t1 --value new"), 0, "added").await;
+    check(command(&jobs.cluster.zk, "task remove --pool p t2 t3 t9"), 0, "no task t9").await;
+    let value = || jobs.starts()["t1"].last().map(|start| start.value.clone());
+    eventually("a restart of t1", async || require(value(), |value| value.as_deref() == Some("new"))).await;
+    jobs.stopped("t2").await;
+    let _last = jobs.supervise("worker run --pool p --ttl 10min", "last", "");
     loads(json!([{"name": "last", "tasks": 1}, {"name": "slow", "tasks": 1}])).await;
     shut_down(&slow).await;
     loads(json!([{"name": "last", "tasks": 2}])).await;
 
     let forged = PutRequest { key: "/bequest/placement/p/assignments/last/t9".into(), ..Default::default() };
-    let refusal = world.client().call(forged).await.expect_err("reserved");
+    let refusal = jobs.client().call(forged).await.expect_err("reserved");
     assert!(matches!(&refusal, Error::Refused { message, .. } if message.contains("only the server")), "{refusal}");
 }
 

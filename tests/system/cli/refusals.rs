@@ -1,15 +1,12 @@
 //! What goes wrong before anything runs is said in a sentence that says what to do.
 
-use std::path::Path;
-
 use bequest_harness::Process;
 
-use crate::support::http::ask;
-use crate::cli::pair::{address, bequest, init, run, zookeeper, NodeProcess, Pair, PATIENCE};
-
-fn node(dir: &Path) -> NodeProcess {
-    NodeProcess::new(1, dir)
-}
+use crate::support::http::{ask, get_until, put};
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{address, bequest, init, run, BEQUEST};
+use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::ZooKeeper;
 
 /// Returns a ZooKeeper address at which nothing responds, and the socket that reserves it.
 fn unresponsive() -> (String, std::net::TcpListener) {
@@ -19,8 +16,8 @@ fn unresponsive() -> (String, std::net::TcpListener) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_is_created_once_and_never_changed_by_doing_it_again() {
-    let zookeeper = zookeeper().await;
-    let zk = format!("zk://{}/deep/below/once", zookeeper.address());
+    let zookeeper = ZooKeeper::shared().await;
+    let zk = format!("{}-deep/below/once", zookeeper.url());
     let (code, written) = run(init(&zk, "1,2")).await;
     assert!(code == Some(0) && written.contains("group kv is created"), "{code:?} {written}");
     let (code, written) = run(init(&zk, "2,1")).await;
@@ -32,17 +29,17 @@ async fn a_group_is_created_once_and_never_changed_by_doing_it_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serving_never_creates_a_cluster_or_a_group() {
-    let zookeeper = zookeeper().await;
+    let zookeeper = ZooKeeper::shared().await;
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let zk = format!("zk://{}/mistyped", zookeeper.address());
-    let (code, written) = run(node(dir.path()).command(&zk)).await;
+    let zk = zookeeper.url();
+    let (code, written) = run(Member::new(1, &zk, dir.path()).command()).await;
     assert!(code == Some(1) && written.contains("no cluster at this address yet"), "{code:?} {written}");
     assert!(written.contains(&format!("cannot join group=kv at {zk}: no such cluster")), "{written}");
     assert!(written.contains("bequest init"), "what to do: {written}");
 
     let (code, written) = run(init(&zk, "1,2")).await;
     assert_eq!(code, Some(0), "{written}");
-    let mistyped = node(dir.path()).command(&zk).args(["--log", "warn"]);
+    let mistyped = Member::new(1, &zk, dir.path()).command().args(["--log", "warn"]);
     let (code, written) = run(mistyped.env("BEQUEST_GROUP", "kv").args(["--group", "other"])).await;
     // The flag is given twice: that is refused before anything else.
     assert!(code == Some(2) && written.contains("--group"), "{code:?} {written}");
@@ -60,14 +57,14 @@ async fn a_taken_port_is_named_with_what_to_do() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     // Ports are taken before ZooKeeper is asked, so none is needed.
     let (zk, _reserved) = unresponsive();
-    let mut http = node(dir.path());
+    let mut http = Member::new(1, &zk, dir.path());
     http.set_http(taken.1);
-    let (code, written) = run(http.command(&zk)).await;
+    let (code, written) = run(http.command()).await;
     assert!(code == Some(1) && written.contains(&format!("cannot listen for HTTP: address={}", taken.1)), "{written}");
     assert!(written.contains("choose another by --http"), "{written}");
-    let mut peer = node(dir.path());
+    let mut peer = Member::new(1, &zk, dir.path());
     peer.listen = taken.1;
-    let (code, written) = run(peer.command(&zk)).await;
+    let (code, written) = run(peer.command()).await;
     assert!(code == Some(1) && written.contains(&format!("cannot listen for peers: address={}", taken.1)), "{written}");
 }
 
@@ -75,11 +72,11 @@ async fn a_taken_port_is_named_with_what_to_do() {
 async fn bad_addresses_and_values_are_refused_by_name() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let (zk, _reserved) = unresponsive();
-    let mut anywhere = node(dir.path());
+    let mut anywhere = Member::new(1, &zk, dir.path());
     anywhere.http_listen.set_ip(std::net::Ipv4Addr::UNSPECIFIED.into());
-    let (code, written) = run(anywhere.command(&zk)).await;
+    let (code, written) = run(anywhere.command()).await;
     assert!(code == Some(1) && written.contains("set --http-advertise HOST:PORT"), "{code:?} {written}");
-    let (code, written) = run(node(dir.path()).command(&zk).args(["--election-timeout", "1ms"])).await;
+    let (code, written) = run(Member::new(1, &zk, dir.path()).command().args(["--election-timeout", "1ms"])).await;
     assert!(code == Some(1) && written.contains("election_timeout"), "{code:?} {written}");
     let (code, written) = run(bequest().args(["init", "--zk", &zk, "--voters", "1,1"])).await;
     assert!(code == Some(1) && written.contains("bad voters"), "{code:?} {written}");
@@ -87,11 +84,10 @@ async fn bad_addresses_and_values_are_refused_by_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_node_is_not_started_twice() {
-    let pair = Pair::start().await;
+    let pair = ProcessCluster::pair(&[], &[]).await;
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let mut twin = node(dir.path());
-    twin.id = 2;
-    let (code, written) = run(twin.command(&pair.zk)).await;
+    let twin = Member::new(2, &pair.zk, dir.path());
+    let (code, written) = run(twin.command()).await;
     assert!(code == Some(1) && written.contains("node already running: id=2"), "{code:?} {written}");
     assert!(written.contains(&pair.nodes[1].listen.to_string()), "where it answers: {written}");
     pair.settled().await;
@@ -100,24 +96,19 @@ async fn the_same_node_is_not_started_twice() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_waits_for_zookeeper_says_so_and_can_be_ended() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let waiting = node(dir.path());
     let (zk, _reserved) = unresponsive();
-    let command = waiting.command(&zk).args(["--log-format", "json"]);
+    let waiting = Member::new(1, &zk, dir.path());
+    let command = waiting.command().args(["--log-format", "json"]);
     let process = command.log(dir.path().join("log")).spawn().expect("the program starts");
-    let status = loop {
-        process.check_running().expect("it waits");
-        if let Some(answer) = ask(waiting.http, "GET", "/status", b"").await {
-            break answer.json();
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    };
+    let status = get_until(waiting.http, "/status", |_| true).await.json();
+    process.check_running().expect("it waits");
     assert_eq!((status["role"].as_str(), status["mode"].as_str()), (Some("birth"), Some("no-keeper")), "{status}");
     let health = ask(waiting.http, "GET", "/health", b"").await.expect("an answer");
     assert_eq!(health.status, 503, "{health:?}");
     let write = ask(waiting.http, "PUT", "/kv/x", b"1").await.expect("an answer");
     assert_eq!((write.status, write.json()["error"].as_str()), (503, Some("starting")));
     process.terminate().expect("it runs");
-    let status = tokio::time::timeout(PATIENCE, process.wait()).await.expect("it ends");
+    let status = tokio::time::timeout(TIMEOUT, process.wait()).await.expect("it ends");
     assert!(status.success(), "{status}: {}", process.log_tail());
     let log = std::fs::read_to_string(dir.path().join("log")).expect("it logged");
     let is_json =
@@ -140,22 +131,18 @@ async fn rebirth_says_what_is_missing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_cannot_be_written_serves() {
-    let zookeeper = zookeeper().await;
+    let zookeeper = ZooKeeper::shared().await;
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let zk = format!("zk://{}/silent", zookeeper.address());
+    let zk = zookeeper.url();
     let (code, written) = run(init(&zk, "1,2")).await;
     assert_eq!(code, Some(0), "{written}");
     let (http, listen, data_dir) = (address(), address(), dir.path().join("1"));
     // Each line to there fails as on a full disk.
-    let shell = ["-c", "exec \"$0\" \"$@\" 2>/dev/full", env!("CARGO_BIN_EXE_bequest")];
+    let shell = ["-c", "exec \"$0\" \"$@\" 2>/dev/full", BEQUEST];
     let serve = ["serve", "--node", "1", "--zk", &zk, "--group", "kv", "--log", "info"];
     let places = ["--listen".to_owned(), listen.to_string(), "--http".to_owned(), http.to_string()];
     let node = Process::builder("sh").args(shell).args(serve).args(places).arg("--data-dir").arg(data_dir);
     let node = node.spawn().expect("it starts");
-    let began = std::time::Instant::now();
-    while ask(http, "PUT", "/kv/x", b"1").await.is_none_or(|answer| answer.status != 200) {
-        node.check_running().expect("it goes on");
-        assert!(began.elapsed() < PATIENCE, "it does not serve");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+    put(http, "/kv/x", b"1").await;
+    node.check_running().expect("it goes on");
 }

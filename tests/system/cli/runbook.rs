@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 
 use bequest_harness::{Node, Process};
 
-use crate::cli::backup::{put, BEQUEST};
-use crate::cli::command::check;
-use crate::support::http::get_until;
-use crate::cli::pair::{bequest, zookeeper};
+use crate::support::http::{get_until, put};
+use crate::support::program::{bequest, check, BEQUEST};
+use crate::support::zookeeper::ZooKeeper;
 
 const RUNBOOK: &str = include_str!("../../../docs/guides/runbook.md");
 const UNIT: &str = include_str!("../../../examples/bequest.service");
@@ -102,8 +101,8 @@ fn commands(section: &str) -> Vec<(usize, &str)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_procedure_keeps_the_data_and_indexes_only_rise() {
-    let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
-    let zk = |number: usize| format!("zk://{}/cluster-{number}", zookeeper.address());
+    let (zookeeper, dir) = (ZooKeeper::own().await, tempfile::tempdir().expect("a directory"));
+    let zk = |number: usize| format!("{}-cluster-{number}", zookeeper.url());
     let mut hosts = [1, 2, 3].map(|id| Host::new(dir.path(), id));
     hosts.iter().for_each(|host| host.configure(&zk(0)));
     let (mut keys, mut last_index) = (Vec::<String>::new(), 0);

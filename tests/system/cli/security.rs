@@ -10,5 +10,5 @@ mod kerberos;
 mod monitoring;
 mod peers;
 mod raw;
-mod world;
+mod setup;
 mod zookeeper;

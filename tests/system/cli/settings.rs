@@ -1,15 +1,16 @@
 //! Flags and environment variables, as people type them.
 
-use crate::cli::command::{check, command};
 use crate::support::http::get_until;
-use crate::cli::pair::{address, bequest, init, run, zookeeper, PATIENCE};
+use crate::support::program::{address, bequest, check, command, init, run};
+use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::ZooKeeper;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_variable_of_an_env_file_with_quotes_and_crlf_takes_effect() {
-    let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
+    let (zookeeper, dir) = (ZooKeeper::shared().await, tempfile::tempdir().expect("a directory"));
     let (http, peer) = (address(), address());
     let file = [
-        ("ZK", format!("zk://{}/typed", zookeeper.address())),
+        ("ZK", zookeeper.url()),
         ("GROUP", "Orders".to_owned()),
         ("VOTERS", "1, 2".to_owned()),
         ("STATE_BYTES", "1.5 mib".to_owned()),
@@ -43,15 +44,15 @@ async fn every_variable_of_an_env_file_with_quotes_and_crlf_takes_effect() {
     assert_eq!((&status["leader"], status["state"]["limit"].as_u64()), (&leader, Some(1536 << 10)));
     assert!(dir.path().join("my data").is_dir());
     for warning in ["did you mean BEQUEST_BEAT?", "ignoring BEQUEST_STATE_BYTES", "\"level\":\"WARN\""] {
-        node.wait_for_log(warning, PATIENCE).await.expect("a warning");
+        node.wait_for_log(warning, TIMEOUT).await.expect("a warning");
     }
     assert!(!node.log_tail().contains("INFO"), "{}", node.log_tail());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn init_creates_nothing_from_a_misspelt_or_ambiguous_setting() {
-    let zookeeper = zookeeper().await;
-    let init = || init(&format!("zk://{}/typos", zookeeper.address()), "1,2");
+    let zookeeper = ZooKeeper::shared().await;
+    let init = || init(&zookeeper.url(), "1,2");
     for name in ["BEQUEST_STATE_BYTE", "bequest_state_bytes", "BEQEUST_STATEBYTES", "\u{feff}BEQUEST_STATE_BYTES "] {
         // The harness starts programs through a shell, which drops variables with invalid names.
         check(init().prefix(["env", &format!("{name}=1MiB")]), 2, "rename it to BEQUEST_STATE_BYTES").await;
@@ -67,8 +68,8 @@ async fn init_creates_nothing_from_a_misspelt_or_ambiguous_setting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn init_prints_the_heap_and_derives_limits_that_fit() {
-    let zookeeper = zookeeper().await;
-    let init = |path: &str| init(&format!("zk://{}/{path}", zookeeper.address()), "1,2");
+    let zookeeper = ZooKeeper::shared().await;
+    let init = |path: &str| init(&format!("{}-{path}", zookeeper.url()), "1,2");
     let heap = bequest::zookeeper_heap_bytes(&bequest::default_limits()) >> 20;
     check(init("default"), 0, &format!("-Xmx{heap}m")).await;
     check(
@@ -82,7 +83,7 @@ async fn init_prints_the_heap_and_derives_limits_that_fit() {
     check(init("small").args(["--zk-heap", "1GiB", "--state-bytes", "512MiB"]), 1, "do not fit").await;
     let output = check(init("small").args(["--zk-heap", "1GiB"]), 0, "is created").await;
     let derived = bequest::limits_for_zookeeper_heap(1 << 30).expect("limits");
-    let stored = bequest::bootstrap(&format!("zk://{}/small", zookeeper.address()), "kv", &[1, 2], derived).await;
+    let stored = bequest::bootstrap(&format!("{}-small", zookeeper.url()), "kv", &[1, 2], derived).await;
     assert_eq!(stored, Ok(bequest::Bootstrapped::AlreadyThere));
     check(init("small").env("BEQUEST_ZK_HEAP", "1g"), 0, "nothing changed").await;
     let flags = output.lines().find_map(|line| line.strip_prefix("limits: ")).expect("the limits");
@@ -91,8 +92,8 @@ async fn init_prints_the_heap_and_derives_limits_that_fit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_groups_get_small_wals_and_share_the_heap() {
-    let zookeeper = zookeeper().await;
-    let zk = &format!("zk://{}/many", zookeeper.address());
+    let zookeeper = ZooKeeper::own().await;
+    let zk = &zookeeper.url();
     let init =
         |group: &str, state: &str| command(zk, "init --voters 1,2").args(["--group", group, "--state-bytes", state]);
     for group in 1..=8 {

@@ -6,13 +6,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bequest::admin::Admin;
-use bequest_harness::{Cluster, StoreKind, TestStore};
+use bequest_harness::{StoreKind, TestStore};
 use tempfile::TempDir;
 
-use crate::cli::command::{check, command, json_of};
 use crate::support::http::{get_until, send};
-use crate::cli::pair::{run, zookeeper, PATIENCE};
-use crate::cli::single::Single;
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{check, command, json_of, run};
+use crate::support::zookeeper::ZooKeeper;
 
 struct Store {
     dir: PathBuf,
@@ -52,8 +52,8 @@ async fn uuid_of(zk: &str, group: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_group_does_not_mark_an_empty_mount_point() {
-    let (zookeeper, store) = (zookeeper().await, Store::new());
-    let zk = &format!("zk://{}/mount", zookeeper.address());
+    let (zookeeper, store) = (ZooKeeper::shared().await, Store::new());
+    let zk = &zookeeper.url();
     let init =
         |group: &str| command(zk, &format!("init --voters 1 --group {group}")).args(["--snapshot-store", &store.url]);
     check(init("first"), 0, "is created").await;
@@ -66,8 +66,8 @@ async fn a_second_group_does_not_mark_an_empty_mount_point() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn init_tests_the_store_and_compares_it_when_repeated() {
-    let (zookeeper, store, other) = (zookeeper().await, Store::new(), Store::new());
-    let (zk, url) = (&format!("zk://{}/init", zookeeper.address()), &store.url);
+    let (zookeeper, store, other) = (ZooKeeper::shared().await, Store::new(), Store::new());
+    let (zk, url) = (&zookeeper.url(), &store.url);
     let init = |arguments: &str| command(zk, format!("init --voters 1,2 {arguments}").trim_end());
     let with_store = |arguments: &str| init(arguments).args(["--snapshot-store", url]);
 
@@ -107,10 +107,11 @@ async fn init_tests_the_store_and_compares_it_when_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_moves_once_and_is_then_reborn_from_the_store() {
-    let (mut node, store) = (Single::start(&["--level", "1"]).await, Store::new());
-    let (zk, url) = (&node.cluster.nodes[0].zk.clone(), &store.url);
+    let (mut single, store) =
+        (ProcessCluster::single_on(ZooKeeper::own().await, &["--level", "1"]).await, Store::new());
+    let (zk, url) = (&single.zk.clone(), &store.url);
     let move_there = || command(zk, "group store").arg(url);
-    assert_eq!(send(node.http, "PUT", "/kv/x", &[], b"kept").await.status, 200);
+    assert_eq!(send(single.http(), "PUT", "/kv/x", &[], b"kept").await.status, 200);
     check(move_there(), 1, "bequest upgrade").await;
     check(command(zk, "upgrade"), 0, "upgraded").await;
     store.fail();
@@ -128,18 +129,18 @@ async fn a_group_moves_once_and_is_then_reborn_from_the_store() {
     let (_, diagnosis) = run(command(zk, "doctor")).await;
     assert!(diagnosis.contains("can need 1514 MiB"), "{diagnosis}");
 
-    node.cluster.nodes[0].kill().await.expect("the node dies");
-    node.cluster.nodes[0].wipe().expect("its data is deleted");
-    node.cluster.nodes[0].start().expect("the node starts");
-    get_until(node.http, "/kv/x", |read| read.text() == "kept").await;
-    get_until(node.http, "/status", |status| status.json()["state"]["limit"] == 8_u64 << 30).await;
+    single.nodes[0].kill().await;
+    single.nodes[0].wipe();
+    single.nodes[0].start();
+    get_until(single.http(), "/kv/x", |read| read.text() == "kept").await;
+    get_until(single.http(), "/status", |status| status.json()["state"]["limit"] == 8_u64 << 30).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_removes_only_the_groups_objects_and_resumes_after_an_outage() {
     let store = Store::new();
-    let node = Single::start(&["--snapshot-store", &store.url]).await;
-    let (zk, url) = (&node.cluster.nodes[0].zk, &store.url);
+    let single = ProcessCluster::single(&["--snapshot-store", &store.url]).await;
+    let (zk, url) = (&single.zk, &store.url);
     check(command(zk, "group store --wait"), 0, "All snapshots are in the store").await;
     let uuid = uuid_of(zk, "kv").await;
     let (objects, neighbour) = (store.dir.join(&uuid), store.dir.join("0".repeat(32)));
@@ -151,8 +152,7 @@ async fn deletion_removes_only_the_groups_objects_and_resumes_after_an_outage() 
     store.fail();
     let remain = format!("its objects remain in {url}/{uuid}");
     check(command(zk, &format!("group delete kv --confirm {uuid}")), 1, &remain).await;
-    let exit = tokio::time::timeout(PATIENCE, node.cluster.nodes[0].process().expect("a node").wait()).await;
-    assert_eq!(exit.expect("the node exits").code(), Some(1));
+    single.nodes[0].failed().await;
     store.recover();
     check(command(zk, "init --voters 1"), 1, &remain).await;
     assert!(files_in(&objects) > 0);
@@ -170,9 +170,9 @@ async fn deletion_removes_only_the_groups_objects_and_resumes_after_an_outage() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_on_s3_is_created_and_deleted_only_with_the_right_credentials() {
-    let (zookeeper, store) = tokio::join!(zookeeper(), TestStore::shared());
+    let (zookeeper, store) = tokio::join!(ZooKeeper::shared(), TestStore::shared());
     let (store, dir) = (store.expect("a store"), tempfile::tempdir().expect("a directory"));
-    let (zk, url) = (&format!("zk://{}/s3", zookeeper.address()), store.url());
+    let (zk, url) = (&zookeeper.url(), store.url());
     let refuses_another_key = async |line: &str| {
         if store.kind() == StoreKind::S3 {
             let command = store.configure(command(zk, line)).env("AWS_SECRET_ACCESS_KEY", "hunter2");
@@ -183,9 +183,9 @@ async fn a_group_on_s3_is_created_and_deleted_only_with_the_right_credentials() 
     let init = format!("init --voters 1,2 --snapshot-store {url}");
     refuses_another_key(&init).await;
     check(store.configure(command(zk, &init)), 0, "is created").await;
-    let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_bequest")), zk, dir.path()).expect("free ports");
-    cluster.use_store(&store);
-    cluster.nodes[0].start().expect("the node starts");
+    let mut node = Member::new(1, zk, dir.path());
+    node.environment.extend(store.environment());
+    node.start();
     check(command(zk, "group store --wait"), 0, "All snapshots are in the store").await;
 
     let delete = format!("group delete kv --confirm {}", uuid_of(zk, "kv").await);

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use bequest_harness::Process;
 
-use crate::cli::backup::BEQUEST;
-use crate::cli::pair::address;
+use crate::support::program::{address, example_path, BEQUEST};
 
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 
@@ -29,8 +28,6 @@ fn the_page_shows_the_whole_program() {
 #[tokio::test]
 async fn the_service_survives_a_killed_leader_and_the_loss_of_both_disks() {
     let programs = Path::new(BEQUEST).parent().expect("a directory");
-    // `cargo test` builds the examples, but not with a `--test` filter.
-    assert!(programs.join("examples/tutorial").exists(), "run `scripts/cargo build --workspace --examples` first");
     let ports = ["2281", "8201", "8202"];
     // In two passes, because a free port's number may contain another of the page's.
     let page = ports.iter().fold(TUTORIAL.to_owned(), |page, port| page.replace(port, &format!("<{port}>")));
@@ -40,7 +37,7 @@ async fn the_service_survives_a_killed_leader_and_the_loss_of_both_disks() {
     // Each block prints to a file of its own. A failed command ends the run, but `wait` returns a killed job's status.
     let mut script = String::from(
         r#"set -euo pipefail; trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT; wait() { builtin wait "$@" || true; }
-        PATH="$PROGRAMS:$PROGRAMS/examples:$PATH""#,
+        PATH="$PROGRAMS:${EXAMPLE%/*}:$PATH""#,
     );
     let mut expected = Vec::new();
     for (number, (language, text)) in blocks(steps).into_iter().enumerate() {
@@ -53,7 +50,8 @@ async fn the_service_survives_a_killed_leader_and_the_loss_of_both_disks() {
     let dir = tempfile::tempdir().expect("a directory");
     // Unlike the harness, `timeout` also stops the shell's background jobs.
     let shell = Process::builder("timeout").args(["300", "bash", "-c", &script]);
-    let shell = shell.env("PROGRAMS", programs).env("TMPDIR", dir.path()).env("no_proxy", "*");
+    let shell = shell.env("PROGRAMS", programs).env("EXAMPLE", example_path("tutorial"));
+    let shell = shell.env("TMPDIR", dir.path()).env("no_proxy", "*");
     let (status, errors) = shell.run(Duration::from_secs(330)).await.expect("the shell ends");
     assert!(status.success(), "{status}: {errors}");
 

@@ -2,19 +2,16 @@
 
 use std::process::Command;
 
-use bequest_harness::{free_port, ZooKeeperServer};
+use bequest_harness::free_port;
+
+use crate::support::program::example_path;
+use crate::support::zookeeper::ZooKeeper;
+use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_example_counts_across_lives_of_its_only_node() -> Result<(), Box<dyn std::error::Error>> {
-    let server = ZooKeeperServer::builder().start().await?;
-    let scratch = tempfile::tempdir()?;
-    // The test runs beside the example's binary: target/PROFILE/deps/TEST, target/PROFILE/examples/embed.
-    let test = std::env::current_exe()?;
-    let profile = test.parent().and_then(|deps| deps.parent()).ok_or("a test lies in target/PROFILE/deps")?;
-    let example = profile.join("examples/embed");
-    // `cargo test` builds it beside the tests; `cargo test --test embed` alone does not.
-    assert!(example.exists(), "{} is missing: run `cargo build --example embed` first", example.display());
-    let address = format!("zk://{}/a/new/path", server.address());
+async fn the_first_example_counts_across_lives_of_its_only_node() -> TestResult {
+    let (zookeeper, scratch, example) = (ZooKeeper::shared().await, tempfile::tempdir()?, example_path("embed"));
+    let address = format!("{}/new/path", zookeeper.url());
     assert!(Command::new(&example).arg(&address).status()?.success(), "the group is created");
     let run = |life: u32| {
         let listen = format!("127.0.0.1:{}", free_port([127, 0, 0, 1].into())?);

@@ -9,7 +9,8 @@ use bequest_recovery::record::{self, Segment};
 use bytes::Bytes;
 use zookeeper_client::Client;
 
-use crate::process::world::{eventually, Member};
+use crate::support::processes::Member;
+use crate::support::wait::eventually;
 
 pub(crate) struct Audit {
     address: String,
@@ -29,7 +30,7 @@ impl Audit {
 
     /// Reads the new entries. Call it in every term, because snapshots trim the WAL.
     pub(crate) async fn catch_up(&mut self) {
-        let segments = eventually("the WAL", || async { self.new_segments().await.map_err(|error| error.to_string()) });
+        let segments = eventually("the WAL", async || self.new_segments().await.map_err(|error| error.to_string()));
         for segment in segments.await {
             for entry in segment.entries {
                 assert_eq!(entry.index, self.last_index + 1, "the audit has missed entries");

@@ -12,7 +12,8 @@ use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 
 use crate::process::audit::Audit;
-use crate::process::world::{eventually, Member, PATIENCE};
+use crate::support::processes::Member;
+use crate::support::wait::{eventually, TIMEOUT};
 
 const CALLERS: usize = 8;
 const WRITES_PER_READ: u64 = 4;
@@ -52,7 +53,7 @@ impl Callers {
     /// Waits until every caller has completed new writes and a new read. A failure shows the logs of `nodes`.
     pub(crate) async fn make_progress(&mut self, nodes: &[Member]) {
         let before = self.shared.counts();
-        let progress = eventually("every caller to make progress", || async {
+        let progress = eventually("every caller to make progress", async || {
             let now = self.shared.counts();
             let done = now.iter().zip(before).all(|(now, before)| *now > before + WRITES_PER_READ);
             done.then_some(()).ok_or_else(|| format!("before={before:?} now={now:?}"))
@@ -76,7 +77,7 @@ impl Callers {
 }
 
 async fn call(caller: usize, shared: Arc<Shared>) -> Result<(), String> {
-    let (client, key) = (Client::new(PATIENCE), key(caller));
+    let (client, key) = (Client::new(TIMEOUT), key(caller));
     for count in 1_u64.. {
         let target = shared.target.read().await;
         let Some(node) = *target else { break };
@@ -112,7 +113,7 @@ pub(crate) struct Acknowledged {
 impl Acknowledged {
     /// Asserts that every node has every counter. With `--forward`, a node reads its own state.
     pub(crate) async fn assert_none_lost(&self, nodes: &[Member]) {
-        let client = Client::new(PATIENCE);
+        let client = Client::new(TIMEOUT);
         for node in nodes {
             for (caller, count) in self.counts.into_iter().enumerate() {
                 assert_eq!(client.get(node.http, &key(caller)).await, Ok(value(count)), "node {}", node.id);

@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 
 use bequest_harness::Process;
 
-use crate::process::world::{eventually, left_out, refusal, Member, World};
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::probe_failure;
+use crate::support::skipped;
+use crate::support::wait::eventually;
 
 /// Files below `dir`, by the beginning and the end of their names.
 fn files(dir: &Path, begin: &str, end: &str) -> Vec<PathBuf> {
@@ -34,21 +37,21 @@ fn damage(path: &Path) {
 async fn a_damaged_database_is_moved_aside_and_rebuilt_from_zookeeper() {
     // The last are those of the groups' logs.
     for (begin, end) in [("", ".sst"), ("MANIFEST", ""), ("CURRENT", ""), ("0000000000", "")] {
-        let mut world = World::start().await;
-        world.write(20, 2000).await;
+        let mut cluster = ProcessCluster::start(&[]).await;
+        cluster.write(20, 2000).await;
         // What the first life wrote is in tables from the second on.
-        world.kill_nodes().await;
-        world.start_nodes().await;
-        world.kill_nodes().await;
-        for node in &world.nodes {
+        cluster.kill_nodes().await;
+        cluster.start_nodes().await;
+        cluster.kill_nodes().await;
+        for node in &cluster.nodes {
             let files = files(&node.data_dir, begin, end);
             assert!(!files.is_empty(), "no {begin}*{end}");
             files.iter().for_each(|file| damage(file));
         }
-        world.start_nodes().await;
-        world.write(3, 10).await;
-        world.nothing_is_lost().await;
-        for node in &world.nodes {
+        cluster.start_nodes().await;
+        cluster.write(3, 10).await;
+        cluster.nothing_is_lost().await;
+        for node in &cluster.nodes {
             let log = node.log();
             assert!(log.contains("moved aside"), "{begin}*{end}: {log}");
         }
@@ -57,34 +60,34 @@ async fn a_damaged_database_is_moved_aside_and_rebuilt_from_zookeeper() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_is_deleted_ends_and_the_other_serves() {
-    let mut world = World::start().await;
-    world.write(5, 10).await;
-    let (leader, _) = world.settled().await;
-    std::fs::remove_dir_all(&world.nodes[leader].data_dir).expect("it can be deleted");
-    world.write(5, 10).await;
-    let log = world.nodes[leader].failed().await;
+    let mut cluster = ProcessCluster::start(&[]).await;
+    cluster.write(5, 10).await;
+    let (leader, _) = cluster.settled().await;
+    std::fs::remove_dir_all(&cluster.nodes[leader].data_dir).expect("it can be deleted");
+    cluster.write(5, 10).await;
+    let log = cluster.nodes[leader].failed().await;
     assert!(log.contains("local disk failed"), "{log}");
-    world.write(5, 10).await;
-    world.nodes[leader].start();
-    world.nothing_is_lost().await;
+    cluster.write(5, 10).await;
+    cluster.nodes[leader].start();
+    cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_put_back_to_what_it_was_catches_up_from_zookeeper() {
-    let mut world = World::start().await;
-    world.write(5, 10).await;
-    world.kill_nodes().await;
-    let old = world.dir().join("old");
-    copy(&world.nodes[0].data_dir, &old);
-    world.start_nodes().await;
-    world.write(10, 10).await;
-    world.nothing_is_lost().await;
-    world.kill_nodes().await;
-    world.nodes[0].wipe();
-    copy(&old, &world.nodes[0].data_dir);
-    world.nodes[1].wipe();
-    world.start_nodes().await;
-    world.nothing_is_lost().await;
+    let mut cluster = ProcessCluster::start(&[]).await;
+    cluster.write(5, 10).await;
+    cluster.kill_nodes().await;
+    let old = cluster.dir().join("old");
+    copy(&cluster.nodes[0].data_dir, &old);
+    cluster.start_nodes().await;
+    cluster.write(10, 10).await;
+    cluster.nothing_is_lost().await;
+    cluster.kill_nodes().await;
+    cluster.nodes[0].wipe();
+    copy(&old, &cluster.nodes[0].data_dir);
+    cluster.nodes[1].wipe();
+    cluster.start_nodes().await;
+    cluster.nothing_is_lost().await;
 }
 
 /// A node whose disk thread never returns from its next system call, as from a write to a disk that does not answer. Until this is
@@ -95,8 +98,8 @@ struct HungDisk {
 
 impl HungDisk {
     async fn of(node: &Member) -> Option<Self> {
-        if let Some(refusal) = refusal("strace", &["-qq", "-o", "/dev/null", "true"]).await {
-            left_out(&format!("no thread can be stopped alone: {refusal}"));
+        if let Some(refusal) = probe_failure("strace", &["-qq", "-o", "/dev/null", "true"]).await {
+            skipped(&format!("no thread can be stopped alone: {refusal}"));
             return None;
         }
         let threads = std::fs::read_dir(format!("/proc/{}/task", node.process().pid())).expect("it runs");
@@ -107,7 +110,7 @@ impl HungDisk {
         let id = thread.file_name().and_then(|id| id.to_str()).expect("a number");
         let tracer = Process::builder("strace").args(["-qq", "-o", "/dev/null", "-p", id]).spawn();
         let tracer = tracer.expect("it can be traced");
-        let traced = eventually("the thread to be traced", || async {
+        let traced = eventually("the thread to be traced", async || {
             if !tracer.is_running() {
                 return Ok(false);
             }
@@ -116,7 +119,7 @@ impl HungDisk {
         })
         .await;
         if !traced {
-            left_out("strace may not attach to other processes");
+            skipped("strace may not attach to other processes");
             return None;
         }
         // It answers for none of the thread's calls any more.
@@ -127,33 +130,33 @@ impl HungDisk {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_hangs_gives_the_group_to_the_other_node() {
-    let mut world = World::start().await;
-    world.write(5, 10).await;
-    let (leader, follower) = world.settled().await;
-    let Some(hung) = HungDisk::of(&world.nodes[leader]).await else { return };
+    let mut cluster = ProcessCluster::start(&[]).await;
+    cluster.write(5, 10).await;
+    let (leader, follower) = cluster.settled().await;
+    let Some(hung) = HungDisk::of(&cluster.nodes[leader]).await else { return };
     // No later than the first of them it is noticed.
-    world.write(5, 10).await;
-    world.nodes[follower].says("role", "leader").await;
-    world.nodes[leader].says("role", "follower").await;
-    world.nodes[leader].says("reason", "every node is linked; the local disk does not answer").await;
+    cluster.write(5, 10).await;
+    cluster.nodes[follower].wait_for("role", "leader").await;
+    cluster.nodes[leader].wait_for("role", "follower").await;
+    cluster.nodes[leader].wait_for("reason", "every node is linked; the local disk does not answer").await;
     drop(hung);
-    world.nodes[leader].says("reason", "every node is linked").await;
-    world.nothing_is_lost().await;
+    cluster.nodes[leader].wait_for("reason", "every node is linked").await;
+    cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_cannot_go_on_says_so_though_its_disk_hangs() {
-    let mut world = World::start().await;
-    world.write(5, 10).await;
-    let (leader, _) = world.settled().await;
-    let Some(hung) = HungDisk::of(&world.nodes[leader]).await else { return };
-    let former = world.replace(leader).await;
+    let mut cluster = ProcessCluster::start(&[]).await;
+    cluster.write(5, 10).await;
+    let (leader, _) = cluster.settled().await;
+    let Some(hung) = HungDisk::of(&cluster.nodes[leader]).await else { return };
+    let former = cluster.replace(leader).await;
     former.process().resume().expect("it is paused");
-    former.wrote("node stopped: superseded", 1).await;
+    former.wait_for_log("node stopped: superseded", 1).await;
     // Only now: no process ends before a thread that is traced.
     drop(hung);
     former.failed().await;
-    world.nothing_is_lost().await;
+    cluster.nothing_is_lost().await;
 }
 
 /// Copies a folder with all that is in it.

@@ -2,15 +2,16 @@
 
 use bequest_harness::{Ensemble, ZooKeeperServer};
 
-use crate::process::world::{init, no_defect, settled, Member, Written, CHROOT};
+use crate::support::processes::{settled, Member, Written};
+use crate::support::program::{check, init, no_defect};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leadership_outlives_elections_within_zookeeper() {
     // Sessions, and patience with a leader, that outlive an election also where the machine is busy.
     let server = ZooKeeperServer::builder().tick_ms(2000);
     let mut ensemble = Ensemble::builder(3).server(server).start().await.expect("ZooKeeper starts");
-    let zk = format!("zk://{}{CHROOT}", ensemble.addresses());
-    init(&zk, "1,2", &[]).await;
+    let zk = format!("zk://{}/test", ensemble.addresses());
+    check(init(&zk, "1,2"), 0, "").await;
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let mut nodes = [1, 2].map(|id| Member::new(id, &zk, dir.path()));
     for node in &mut nodes {
@@ -27,7 +28,7 @@ async fn a_leadership_outlives_elections_within_zookeeper() {
         ensemble.wait_for_leader().await.expect("two of three elect");
         // Followers without a leader hang up on their clients, too.
         for node in &nodes {
-            node.wrote("connected to ZooKeeper", 1 + election).await;
+            node.wait_for_log("connected to ZooKeeper", 1 + election).await;
         }
         written.write(&nodes, 3, 10).await;
         assert_eq!(settled(&nodes).await, (leader, follower), "{}\n{}", nodes[0].log(), nodes[1].log());

@@ -4,7 +4,9 @@ use bequest_harness::client::Client;
 use bequest_harness::{Ensemble, ZooKeeperServer};
 
 use crate::process::callers::Callers;
-use crate::process::world::{init, no_defect, settled, Member, World, CHROOT, PATIENCE};
+use crate::support::processes::{settled, Member, ProcessCluster};
+use crate::support::program::{check, init, no_defect};
+use crate::support::wait::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_on_the_surviving_node_see_no_failover() {
@@ -21,8 +23,8 @@ async fn survive_kills(leader_kills: u32, zookeeper_kills: u32) {
     // ZooKeeper's usual tick, which allows the nodes' default session timeout.
     let server = ZooKeeperServer::builder().tick_ms(2000);
     let mut ensemble = Ensemble::builder(3).server(server).start().await.expect("ZooKeeper starts");
-    let zk = format!("zk://{}{CHROOT}", ensemble.addresses());
-    init(&zk, "1,2", &[]).await;
+    let zk = format!("zk://{}/test", ensemble.addresses());
+    check(init(&zk, "1,2"), 0, "").await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut nodes = [1, 2].map(|id| Member::new(id, &zk, dir.path()));
     nodes.iter_mut().for_each(Member::start_audited);
@@ -68,16 +70,16 @@ async fn call_the_follower(callers: &mut Callers, nodes: &[Member; 2]) -> usize 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_audit_finds_a_repeated_write_that_changes_no_value() {
-    let mut world = World::prepare(&[]).await;
-    let nodes = &mut world.nodes[..1];
+    let mut cluster = ProcessCluster::prepare(&[]).await;
+    let nodes = &mut cluster.nodes[..1];
     nodes[0].start_audited();
-    nodes[0].says("role", "leader").await;
+    nodes[0].wait_for("role", "leader").await;
     let mut callers = Callers::start(&nodes[0]);
     callers.make_progress(nodes).await;
     let mut acknowledged = callers.stop().await;
     assert_eq!(acknowledged.duplicates().await, 0);
 
-    let repeated = Client::new(PATIENCE).compare_and_swap(nodes[0].http, "counter/0", None, Some("1".into())).await;
+    let repeated = Client::new(TIMEOUT).compare_and_swap(nodes[0].http, "counter/0", None, Some("1".into())).await;
     assert!(matches!(repeated, Ok(Err(Some(_)))), "{repeated:?}");
     acknowledged.assert_none_lost(nodes).await;
     assert_eq!(acknowledged.duplicates().await, 1);

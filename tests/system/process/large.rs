@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 
 use crate::support::http::ask;
-use crate::process::world::{Member, World};
+use crate::support::processes::{Member, ProcessCluster};
 
 const BYTES: usize = 200_000;
 const TOGETHER: usize = 24;
@@ -26,24 +26,24 @@ fn begin(node: &Member, round: u8) -> JoinSet<Option<(String, u8)>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_values_written_together_outlive_both_nodes() {
-    let mut world = World::start().await;
+    let mut cluster = ProcessCluster::start(&[]).await;
     let mut acknowledged = Acknowledged::new();
     for round in 0..5 {
-        let (leader, _) = world.settled().await;
-        let mut writes = begin(&world.nodes[leader], round);
+        let (leader, _) = cluster.settled().await;
+        let mut writes = begin(&cluster.nodes[leader], round);
         acknowledged.extend(writes.join_next().await.expect("there are some").expect("no panic"));
-        world.kill_nodes().await;
+        cluster.kill_nodes().await;
         acknowledged.extend(writes.join_all().await.into_iter().flatten());
-        world.start_nodes().await;
+        cluster.start_nodes().await;
     }
-    let (leader, _) = world.settled().await;
+    let (leader, _) = cluster.settled().await;
     for (key, letter) in acknowledged {
-        let answer = world.nodes[leader].ask("GET", &format!("/kv/{key}"), b"").await.expect("an answer");
+        let answer = cluster.nodes[leader].ask("GET", &format!("/kv/{key}"), b"").await.expect("an answer");
         assert!(answer.status == 200 && answer.body == [letter; BYTES], "{key}: {}", answer.head);
     }
-    world.write(1, 10).await;
-    world.nothing_is_lost().await;
-    for node in &world.nodes {
+    cluster.write(1, 10).await;
+    cluster.nothing_is_lost().await;
+    for node in &cluster.nodes {
         let log = node.log();
         assert!(!log.contains("moved aside"), "{log}");
     }

@@ -2,7 +2,10 @@
 
 use std::net::{Ipv4Addr, UdpSocket};
 
-use crate::process::world::{left_out, refusal, World, CHROOT};
+use crate::support::processes::ProcessCluster;
+use crate::support::program::probe_failure;
+use crate::support::skipped;
+use crate::support::zookeeper::ZooKeeper;
 
 const NAME: &str = "zoo.test";
 /// Never answers, so that the system asks the second one after five seconds, each time anew.
@@ -30,11 +33,11 @@ fn answer(query: &[u8]) -> Option<Vec<u8>> {
 async fn a_dead_name_server_keeps_nobody_from_zookeeper() {
     let sockets = [DEAD, ALIVE].map(|address| UdpSocket::bind((address, 53)));
     let [Ok(_dead), Ok(alive)] = sockets else {
-        return left_out("there can be no name server, whose port only root may use");
+        return skipped("there can be no name server, whose port only root may use");
     };
     let probe = ["--mount", "--propagation", "private", "mount", "--bind", "/etc/hosts", "/etc/resolv.conf"];
-    if let Some(refusal) = refusal("unshare", &probe).await {
-        return left_out(&format!("no other name servers can be set: {refusal}"));
+    if let Some(refusal) = probe_failure("unshare", &probe).await {
+        return skipped(&format!("no other name servers can be set: {refusal}"));
     }
     std::thread::spawn(move || {
         let mut query = [0; 512];
@@ -44,7 +47,7 @@ async fn a_dead_name_server_keeps_nobody_from_zookeeper() {
             }
         }
     });
-    let mut world = World::prepare(&[]).await;
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let files = [
         ("resolv.conf", format!("nameserver {DEAD}\nnameserver {ALIVE}\n")),
@@ -56,13 +59,13 @@ async fn a_dead_name_server_keeps_nobody_from_zookeeper() {
     }
     let prefix = ["unshare", "--mount", "--propagation", "private", "sh", "-c", ELSEWHERE];
     let prefix: Vec<String> = prefix.into_iter().map(str::to_owned).chain([dir.path().display().to_string()]).collect();
-    for node in &mut world.nodes {
-        node.zk = format!("zk://{NAME}:{}{CHROOT}", world.zookeeper.address().port());
+    for node in &mut cluster.nodes {
+        node.zk = format!("zk://{NAME}:{}{}", cluster.zookeeper.address().port(), cluster.zookeeper.chroot());
         node.prefix.clone_from(&prefix);
     }
-    world.start_nodes().await;
-    world.write(3, 10).await;
-    world.zookeeper.restart().await.expect("it starts");
-    world.write(3, 10).await;
-    world.nothing_is_lost().await;
+    cluster.start_nodes().await;
+    cluster.write(3, 10).await;
+    cluster.zookeeper.server_mut().restart().await.expect("it starts");
+    cluster.write(3, 10).await;
+    cluster.nothing_is_lost().await;
 }

@@ -6,7 +6,7 @@
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::process::world::left_out;
+use crate::support::skipped;
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
@@ -40,7 +40,7 @@ impl Hosts {
         let prefix = format!("bequest-{}-{serial}", std::process::id());
         let names = ["a", "b", "z"].map(|host| format!("{prefix}-{host}"));
         if let Err(refusal) = ip(&["netns", "add", &names[0]]) {
-            left_out(&format!("network namespaces cannot be made: {refusal}"));
+            skipped(&format!("network namespaces cannot be made: {refusal}"));
             return None;
         }
         // From here on everything is deleted again if something fails.

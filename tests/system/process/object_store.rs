@@ -3,7 +3,6 @@
 mod repair;
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use bequest_harness::gateway::{self, Gateway};
 use bequest_harness::{StoreKind, TestStore};
@@ -13,8 +12,10 @@ use bequest_recovery::path::number;
 use bequest_recovery::record::{open, Pointer, Uuid};
 use serde_json::{json, Value};
 
-use crate::process::operator::Operator;
-use crate::process::world::{eventually, init_command, left_out, no_defect, refused, Member, World, PATIENCE, SMALL};
+use crate::support::processes::{Member, Operator, ProcessCluster, SMALL};
+use crate::support::program::{init, no_defect, refused};
+use crate::support::skipped;
+use crate::support::wait::{eventually, require, TIMEOUT};
 
 /// The size of a value. Seventeen of them cause an offload.
 const VALUE: usize = 8_000;
@@ -25,7 +26,7 @@ const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 
 /// Two running nodes and their store.
 struct Stage {
-    world: World,
+    cluster: ProcessCluster,
     operator: Operator,
     store: TestStore,
 }
@@ -50,9 +51,9 @@ impl Stage {
 
     async fn start_with(arguments: &[&str]) -> Self {
         let store = TestStore::shared().await.expect("the store starts");
-        let mut world = World::prepare_with_store(&store, arguments).await;
-        world.start_nodes().await;
-        Self { operator: world.operator().await, world, store }
+        let mut cluster = ProcessCluster::prepare_with_store(&store, arguments).await;
+        cluster.start_nodes().await;
+        Self { operator: cluster.operator().await, cluster, store }
     }
 
     /// The manifests that ZooKeeper holds, oldest first.
@@ -69,7 +70,7 @@ impl Stage {
 
     /// The manifest that the pointer names.
     async fn newest(&self) -> Published {
-        eventually("a manifest", || async {
+        eventually("a manifest", async || {
             let pointer: Pointer = open(&self.operator.get("/snapshot").await.into(), None).expect("a pointer");
             let index = pointer.newest.ok_or("none is published")?.index;
             let found = self.manifests().await.into_iter().find(|found| found.catalog.end().index == index);
@@ -87,13 +88,16 @@ impl Stage {
 
     /// Writes a few values at a time until `done`.
     async fn write_until(&mut self, what: &str, done: impl AsyncFn(&Self) -> bool) {
-        let started = Instant::now();
-        while !done(self).await {
-            assert!(started.elapsed() < PATIENCE, "waited in vain for {what}: {:?}", self.manifests().await);
+        eventually(what, async || {
+            if done(self).await {
+                return Ok(());
+            }
             // A state that only grows gets few snapshots.
-            self.world.write(1, VALUE).await;
-            self.world.written.overwrite(&self.world.nodes, 4, VALUE).await;
-        }
+            self.cluster.write(1, VALUE).await;
+            self.cluster.written.overwrite(&self.cluster.nodes, 4, VALUE).await;
+            Err(format!("{:?}", self.manifests().await))
+        })
+        .await;
     }
 
     /// Writes until the catalog has two snapshots with data, and the WAL has been trimmed beyond both.
@@ -105,14 +109,6 @@ impl Stage {
                 && stage.wal_first().await > snapshots[1].end.index
         })
         .await;
-    }
-
-    async fn lose_both_disks(&mut self) {
-        for node in &self.world.nodes {
-            node.process.iter().for_each(|process| process.kill_now().expect("it can be killed"));
-        }
-        self.world.kill_nodes().await;
-        self.world.nodes.iter().for_each(Member::wipe);
     }
 
     async fn names(&self) -> BTreeSet<String> {
@@ -130,7 +126,7 @@ impl Stage {
     async fn assert_nowhere(&self, secrets: &[String]) {
         let mut texts = self.operator.dump("//").await;
         assert!(texts.len() > 10, "{texts:?}");
-        for node in &self.world.nodes {
+        for node in &self.cluster.nodes {
             texts.push((format!("the log of node {}", node.id), node.log().into()));
             for path in ["/status", "/metrics", "/"].into_iter().filter(|_| node.process.is_some()) {
                 texts.push((path.to_owned(), node.ask("GET", path, b"").await.expect("an answer").body));
@@ -155,32 +151,25 @@ impl Stage {
 
 /// The status of a starting node, once it reports that the store is unavailable.
 async fn waiting_for_store(node: &Member) -> Value {
-    eventually("the store to be reported", || async {
-        let status = node.status().await;
-        if status["store"]["available"] == false && status["store"]["restore"].is_object() {
-            Ok(status)
-        } else {
-            Err(status.to_string())
-        }
-    })
-    .await
+    let is_waiting = |store: &Value| store["available"] == false && store["restore"].is_object();
+    node.status_until("an unavailable store", |status| is_waiting(&status["store"])).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn both_disks_are_lost_and_every_key_returns_from_the_store() {
     let mut stage = Stage::start().await;
     for _ in 0..5 {
-        stage.world.write(WAL_BYTES / VALUE, VALUE).await;
+        stage.cluster.write(WAL_BYTES / VALUE, VALUE).await;
         let wal: usize = stage.operator.dump("/wal").await.iter().map(|(_, data)| data.len()).sum();
         assert!(wal < 2 * WAL_BYTES, "the WAL has {wal} bytes");
         assert_eq!(stage.operator.children("/chunks").await, [""; 0]);
     }
-    stage.lose_both_disks().await;
+    stage.cluster.lose_both_disks().await;
     let zookeeper: usize = stage.operator.dump("//").await.iter().map(|(_, data)| data.len()).sum();
     assert!(zookeeper < 2 * WAL_BYTES, "ZooKeeper has {zookeeper} bytes of a state of {}", 5 * WAL_BYTES);
-    stage.world.nodes.iter_mut().for_each(Member::start);
-    stage.world.nothing_is_lost().await;
-    stage.world.write(1, VALUE).await;
+    stage.cluster.nodes.iter_mut().for_each(Member::start);
+    stage.cluster.nothing_is_lost().await;
+    stage.cluster.write(1, VALUE).await;
     stage.assert_nowhere(&stage.credentials()).await;
 }
 
@@ -188,43 +177,40 @@ async fn both_disks_are_lost_and_every_key_returns_from_the_store() {
 async fn a_lagging_follower_catches_up_from_log_packs_alone() {
     let mut stage = Stage::start().await;
     // The store keeps a log at least as large as a growing state, which covers the follower's absence.
-    stage.world.write(2 * WAL_BYTES / VALUE, VALUE).await;
-    stage.world.nothing_is_lost().await;
-    let (leader, follower) = stage.world.settled().await;
-    let applied = stage.world.nodes[follower].status().await["applied"].as_u64().expect("an index");
-    stage.world.nodes[follower].shut_down().await.expect("it shuts down");
+    stage.cluster.write(2 * WAL_BYTES / VALUE, VALUE).await;
+    stage.cluster.nothing_is_lost().await;
+    let (leader, follower) = stage.cluster.settled().await;
+    let applied = stage.cluster.nodes[follower].status().await["applied"].as_u64().expect("an index");
+    stage.cluster.nodes[follower].shut_down().await.expect("it shuts down");
     stage.write_until("a gap in the WAL", async |stage| stage.wal_first().await > applied + 10).await;
 
     // Without a leader, no new snapshot appears and no other node can help.
-    stage.world.nodes[leader].kill().await;
+    stage.cluster.nodes[leader].kill().await;
     let newest = stage.newest().await;
     assert!(newest.catalog.logs_after(applied).is_some_and(|logs| !logs.is_empty()), "{applied} {newest:?}");
     let manifests = stage.manifests().await;
     for name in manifests.iter().flat_map(|manifest| manifest.names(&manifest.catalog.snapshots)) {
         stage.store.delete(&name).await.expect("deleted");
     }
-    stage.world.nodes[follower].start();
-    stage.world.written.is_served_by(&stage.world.nodes[follower]).await;
+    stage.cluster.nodes[follower].start();
+    stage.cluster.written.is_served_by(&stage.cluster.nodes[follower]).await;
 
     // The new leader notices that its snapshot is missing, and takes another.
-    eventually("a new snapshot", || async {
-        let catalog = stage.newest().await.catalog;
-        (catalog.snapshot() != newest.catalog.snapshot()).then_some(()).ok_or_else(|| format!("{catalog:?}"))
-    })
-    .await;
-    stage.lose_both_disks().await;
-    stage.world.nodes.iter_mut().for_each(Member::start);
-    stage.world.nothing_is_lost().await;
+    let snapshot = async || require(stage.newest().await.catalog, |now| now.snapshot() != newest.catalog.snapshot());
+    eventually("a new snapshot", snapshot).await;
+    stage.cluster.lose_both_disks().await;
+    stage.cluster.nodes.iter_mut().for_each(Member::start);
+    stage.cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outage_degrades_the_group_then_refuses_writes_and_does_not_prevent_a_failover() {
     let mut stage = Stage::start().await;
     stage.write_two_snapshots().await;
-    let (leader, follower) = stage.world.settled().await;
+    let (leader, follower) = stage.cluster.settled().await;
     stage.store.stop().await.expect("the store stops");
 
-    let (node, value, mut acknowledged) = (&stage.world.nodes[leader], vec![b'x'; VALUE], Vec::new());
+    let (node, value, mut acknowledged) = (&stage.cluster.nodes[leader], vec![b'x'; VALUE], Vec::new());
     for number in 0.. {
         assert!(number * VALUE < 2 * WAL_BYTES, "the WAL grows beyond its limit");
         let path = format!("/kv/outage/{number}");
@@ -235,22 +221,22 @@ async fn an_outage_degrades_the_group_then_refuses_writes_and_does_not_prevent_a
         }
     }
     assert!(!acknowledged.is_empty(), "the WAL has room when an outage begins");
-    let status = node.says("reason_code", UNAVAILABLE).await;
+    let status = node.wait_for("reason_code", UNAVAILABLE).await;
     assert!(status["store"]["available"] == false && status["role"] == "leader", "{status}");
 
-    stage.world.written.is_held_by(&stage.world.nodes[follower]).await;
-    stage.world.nodes[leader].kill().await;
-    stage.world.written.is_served_by(&stage.world.nodes[follower]).await;
-    stage.world.nodes[follower].says("reason_code", UNAVAILABLE).await;
+    stage.cluster.written.is_held_by(&stage.cluster.nodes[follower]).await;
+    stage.cluster.nodes[leader].kill().await;
+    stage.cluster.written.is_served_by(&stage.cluster.nodes[follower]).await;
+    stage.cluster.nodes[follower].wait_for("reason_code", UNAVAILABLE).await;
 
     stage.store.restart().await.expect("the store restarts");
-    stage.world.write(WAL_BYTES / VALUE, VALUE).await;
-    stage.lose_both_disks().await;
-    stage.world.nodes.iter_mut().for_each(Member::start);
-    stage.world.nothing_is_lost().await;
-    let (leader, _) = stage.world.settled().await;
+    stage.cluster.write(WAL_BYTES / VALUE, VALUE).await;
+    stage.cluster.lose_both_disks().await;
+    stage.cluster.nodes.iter_mut().for_each(Member::start);
+    stage.cluster.nothing_is_lost().await;
+    let (leader, _) = stage.cluster.settled().await;
     for path in acknowledged {
-        let answer = stage.world.nodes[leader].ask("GET", &path, b"").await.expect("an answer");
+        let answer = stage.cluster.nodes[leader].ask("GET", &path, b"").await.expect("an answer");
         assert!(answer.status == 200 && answer.body == value, "{path}: {}", answer.head);
     }
 }
@@ -259,10 +245,10 @@ async fn an_outage_degrades_the_group_then_refuses_writes_and_does_not_prevent_a
 async fn reborn_nodes_wait_for_an_unreachable_store() {
     let mut stage = Stage::start().await;
     stage.write_two_snapshots().await;
-    stage.lose_both_disks().await;
+    stage.cluster.lose_both_disks().await;
     stage.store.stop().await.expect("the store stops");
-    stage.world.nodes.iter_mut().for_each(Member::start);
-    for node in &stage.world.nodes {
+    stage.cluster.nodes.iter_mut().for_each(Member::start);
+    for node in &stage.cluster.nodes {
         let status = waiting_for_store(node).await;
         assert!(status["role"] == "birth" && status["store"]["restore"]["done_bytes"] == 0, "{status}");
         for path in ["/kv/k/00001", "/kv/k/00001?stale=true"] {
@@ -271,7 +257,7 @@ async fn reborn_nodes_wait_for_an_unreachable_store() {
         }
     }
     stage.store.restart().await.expect("the store restarts");
-    stage.world.nothing_is_lost().await;
+    stage.cluster.nothing_is_lost().await;
     stage.assert_nowhere(&stage.credentials()).await;
 }
 
@@ -280,15 +266,15 @@ async fn a_corrupt_or_missing_snapshot_object_falls_back_to_the_older_snapshot()
     let mut stage = Stage::start().await;
     for is_missing in [false, true] {
         stage.write_two_snapshots().await;
-        stage.lose_both_disks().await;
+        stage.cluster.lose_both_disks().await;
         let newest = stage.newest().await;
         assert_eq!(newest.catalog.snapshots.len(), 2, "{newest:?}");
         let name = newest.names([newest.catalog.snapshot()]).remove(0);
         let broken = if is_missing { stage.store.delete(&name).await } else { stage.store.corrupt(&name).await };
         broken.expect("the object exists");
-        stage.world.nodes.iter_mut().for_each(Member::start);
-        stage.world.nothing_is_lost().await;
-        assert!(stage.world.nodes.iter().any(|node| node.log().contains(&name)), "no log names {name}");
+        stage.cluster.nodes.iter_mut().for_each(Member::start);
+        stage.cluster.nothing_is_lost().await;
+        assert!(stage.cluster.nodes.iter().any(|node| node.log().contains(&name)), "no log names {name}");
 
         let is_replaced =
             async |stage: &Stage| !stage.newest().await.catalog.snapshots.contains(newest.catalog.snapshot());
@@ -300,24 +286,24 @@ async fn a_corrupt_or_missing_snapshot_object_falls_back_to_the_older_snapshot()
 async fn an_unrecoverable_object_is_refused_by_name() {
     let mut stage = Stage::start().await;
     stage.write_two_snapshots().await;
-    stage.lose_both_disks().await;
+    stage.cluster.lose_both_disks().await;
     let mut snapshots = BTreeSet::new();
     for manifest in stage.manifests().await {
         snapshots.extend(manifest.names(&manifest.catalog.snapshots));
     }
     let snapshots: Vec<String> = snapshots.intersection(&stage.names().await).cloned().collect();
     stage.corrupt(&snapshots).await;
-    stage.world.nodes.iter_mut().for_each(Member::start);
-    for node in &stage.world.nodes {
-        let reason = node.fate().await;
+    stage.cluster.nodes.iter_mut().for_each(Member::start);
+    for node in &stage.cluster.nodes {
+        let reason = node.stopped_or_exited().await;
         let last = reason.lines().last().unwrap_or_default();
         assert!(snapshots.iter().any(|name| last.contains(name)), "{snapshots:?}: {reason}");
         no_defect(&reason);
     }
-    stage.world.kill_nodes().await;
+    stage.cluster.kill_nodes().await;
     stage.corrupt(&snapshots).await;
-    stage.world.nodes.iter_mut().for_each(Member::start);
-    stage.world.nothing_is_lost().await;
+    stage.cluster.nodes.iter_mut().for_each(Member::start);
+    stage.cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -329,8 +315,8 @@ async fn garbage_is_collected_and_foreign_objects_are_not() {
     let upload = UploadId { number: 1_000_000, ..stage.newest().await.catalog.snapshot().upload };
     let abandoned = ObjectName { group, upload, pack: 0 };
     let foreign = [ObjectName { group: Uuid([7; 16]), ..abandoned }.to_string(), format!("{group}/notes")];
-    let (leader, _) = stage.world.settled().await;
-    stage.world.nodes[leader].kill().await;
+    let (leader, _) = stage.cluster.settled().await;
+    stage.cluster.nodes[leader].kill().await;
     for name in foreign.iter().chain([&abandoned.to_string()]) {
         stage.store.write(name, "content".into()).await.expect("written");
     }
@@ -344,56 +330,51 @@ async fn garbage_is_collected_and_foreign_objects_are_not() {
             stage.names().await == named.chain(foreign.clone()).collect()
         })
         .await;
-    stage.lose_both_disks().await;
-    stage.world.nodes.iter_mut().for_each(Member::start);
-    stage.world.nothing_is_lost().await;
+    stage.cluster.lose_both_disks().await;
+    stage.cluster.nodes.iter_mut().for_each(Member::start);
+    stage.cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_credentials_are_reported_and_never_shown() {
     const WRONG: &str = "wrong-secret-0123456789";
     if StoreKind::for_tests().expect("a kind") != StoreKind::S3 {
-        return left_out("wrong S3 credentials: the test store is a directory");
+        return skipped("wrong S3 credentials: the test store is a directory");
     }
     let mut stage = Stage::start().await;
     let secrets = [stage.credentials(), vec![WRONG.to_owned()]].concat();
     let names_the_cause = |text: &str| text.contains("SignatureDoesNotMatch") && text.contains(SECRET);
 
-    let init = init_command(&format!("{}-other", stage.world.zk), "1").args(["--snapshot-store", &stage.store.url()]);
+    let init = init(&format!("{}-other", stage.cluster.zk), "1").args(["--snapshot-store", &stage.store.url()]);
     let message = refused(stage.store.configure(init).env(SECRET, WRONG)).await;
     assert!(names_the_cause(&message) && message.contains(&stage.store.url()), "{message}");
     assert!(!secrets.iter().any(|secret| message.contains(secret)), "{message}");
-    assert!(!stage.operator.exists("///world-other/groups/kv").await);
+    assert!(!stage.operator.exists(&format!("//{}-other/groups/kv", stage.cluster.zookeeper.chroot())).await);
 
     stage.write_two_snapshots().await;
-    let (_, follower) = stage.world.settled().await;
-    let node = &mut stage.world.nodes[follower];
+    let (_, follower) = stage.cluster.settled().await;
+    let node = &mut stage.cluster.nodes[follower];
     node.kill().await;
     node.wipe();
     node.environment.push((SECRET.to_owned(), WRONG.to_owned()));
     node.start();
     let status = waiting_for_store(node).await;
     assert!(status["store"]["problem"].as_str().is_some_and(names_the_cause), "{status}");
-    eventually("the reason", || async {
-        let status = node.status().await;
-        status["reason"].as_str().is_some_and(names_the_cause).then_some(()).ok_or_else(|| status.to_string())
-    })
-    .await;
+    node.wait_for_reason(names_the_cause).await;
     stage.assert_nowhere(&secrets).await;
 
-    let node = &mut stage.world.nodes[follower];
+    let node = &mut stage.cluster.nodes[follower];
     node.environment.pop();
     node.start();
-    stage.world.nothing_is_lost().await;
+    stage.cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_group_is_reborn_from_the_store_with_its_revisions() {
     let mut stage = Stage::start_with(&["--api", "etcd", "--wal-segments", "100"]).await;
-    let (client, node) = (Gateway::new(PATIENCE), stage.world.nodes[0].http);
-    let call = async |path: &str, request: Value| {
-        eventually(path, || async { client.call(node, path, &request).await.map_err(|error| error.to_string()) }).await
-    };
+    let (client, node) = (Gateway::new(TIMEOUT), stage.cluster.nodes[0].http);
+    let call =
+        async |path: &str, request: Value| eventually(path, async || client.call(node, path, &request).await).await;
     let keys = 150;
     for number in 0..keys {
         let (key, value) = (format!("k/{number:03}"), format!("{number:08}").repeat(100));
@@ -402,10 +383,10 @@ async fn an_etcd_group_is_reborn_from_the_store_with_its_revisions() {
     let before = call("kv/range", gateway::prefix("k/")).await;
     assert_eq!(gateway::list(&before["kvs"]).len(), keys);
 
-    stage.lose_both_disks().await;
+    stage.cluster.lose_both_disks().await;
     assert!(stage.wal_first().await > keys as u64 / 4 && stage.operator.children("/chunks").await.is_empty());
-    stage.world.nodes.iter_mut().for_each(Member::start);
-    stage.world.settled().await;
+    stage.cluster.nodes.iter_mut().for_each(Member::start);
+    stage.cluster.settled().await;
     let after = call("kv/range", gateway::prefix("k/")).await;
     assert!(after["kvs"] == before["kvs"], "{} keys differ or are missing", gateway::list(&after["kvs"]).len());
     assert_eq!(after["header"]["revision"], before["header"]["revision"]);

@@ -9,8 +9,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::process::operator::Operator;
-use crate::process::world::{eventually, Member, World};
+use crate::support::processes::{Member, Operator, ProcessCluster};
 
 // What nodes say to each other, written down once more: a defect in it must not hide behind itself.
 mod wire {
@@ -110,15 +109,15 @@ async fn is_hung_up_on(node: &Member, bytes: &[u8]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strangers_on_the_peer_port_are_hung_up_on_and_nobody_notices() {
-    let mut world = World::start().await;
-    let settled = world.settled().await;
+    let mut cluster = ProcessCluster::start(&[]).await;
+    let settled = cluster.settled().await;
     let noise: Vec<u8> = (0..100_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
     let huge = [&u32::MAX.to_le_bytes()[..], &[0; 4], &noise].concat();
     let many = [&(64_u32 << 20).to_le_bytes()[..], &[0; 4]].concat();
     let http = b"GET /status HTTP/1.1\r\nHost: here\r\n\r\n";
     let inputs: [&[u8]; 7] =
         [&noise, http, &huge, &many, &frame(b""), &frame(&noise[..512]), &frame(&vec![0xff; 1000])];
-    for node in &world.nodes {
+    for node in &cluster.nodes {
         for input in inputs {
             is_hung_up_on(node, input).await;
         }
@@ -128,9 +127,9 @@ async fn strangers_on_the_peer_port_are_hung_up_on_and_nobody_notices() {
             let _ = stream.write_all(&noise[start..start + length]).await;
         }
     }
-    world.write(5, 10).await;
-    assert_eq!(world.settled().await, settled, "nothing moved");
-    world.nothing_is_lost().await;
+    cluster.write(5, 10).await;
+    assert_eq!(cluster.settled().await, settled, "nothing moved");
+    cluster.nothing_is_lost().await;
 }
 
 /// A link to `target` in the name of `as_node`, which must be the higher one.
@@ -283,42 +282,42 @@ async fn lie(operator: &Operator, target: &Member, as_node: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_survives_every_impossible_message_in_its_follower_s_name() {
-    let mut world = World::start().await;
-    world.write(5, 10).await;
-    let (leader, follower) = world.settled().await;
-    assert_eq!(world.nodes[leader].id, 1, "the lower node is the one that is dialed");
-    let operator = world.operator().await;
+    let mut cluster = ProcessCluster::start(&[]).await;
+    cluster.write(5, 10).await;
+    let (leader, follower) = cluster.settled().await;
+    assert_eq!(cluster.nodes[leader].id, 1, "the lower node is the one that is dialed");
+    let operator = cluster.operator().await;
     let before = operator.version("/ballot").await;
     // Alone with the liar, who has the follower's name and incarnation.
-    world.nodes[follower].kill().await;
-    lie(&operator, &world.nodes[leader], 2).await;
-    world.write(5, 10).await;
-    world.nodes[follower].start();
-    world.write(5, 10).await;
-    world.nothing_is_lost().await;
+    cluster.nodes[follower].kill().await;
+    lie(&operator, &cluster.nodes[leader], 2).await;
+    cluster.write(5, 10).await;
+    cluster.nodes[follower].start();
+    cluster.write(5, 10).await;
+    cluster.nothing_is_lost().await;
     assert_eq!(operator.version("/ballot").await, before, "no leadership moved");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_survives_every_impossible_message_in_its_leader_s_name() {
-    let mut world = World::start().await;
-    world.write(5, 10).await;
+    let mut cluster = ProcessCluster::start(&[]).await;
+    cluster.write(5, 10).await;
     // Node 2 leads.
-    world.nodes[0].kill().await;
-    world.nodes[1].says("role", "leader").await;
-    world.nodes[0].start();
-    world.settled().await;
-    let operator = world.operator().await;
-    lie(&operator, &world.nodes[0], 2).await;
-    assert!(world.nodes[0].process().is_running(), "{}", world.nodes[0].log());
-    world.write(5, 10).await;
-    world.nothing_is_lost().await;
+    cluster.nodes[0].kill().await;
+    cluster.nodes[1].wait_for("role", "leader").await;
+    cluster.nodes[0].start();
+    cluster.settled().await;
+    let operator = cluster.operator().await;
+    lie(&operator, &cluster.nodes[0], 2).await;
+    assert!(cluster.nodes[0].process().is_running(), "{}", cluster.nodes[0].log());
+    cluster.write(5, 10).await;
+    cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_link_of_another_cluster_node_or_version_is_refused_by_name() {
-    let mut world = World::start().await;
-    let operator = world.operator().await;
+    let mut cluster = ProcessCluster::start(&[]).await;
+    let operator = cluster.operator().await;
     let mine = registered(&operator, 2).await;
     let hello = wire::Hello {
         magic: u64::from_le_bytes(*b"bequest\0"),
@@ -338,21 +337,13 @@ async fn a_link_of_another_cluster_node_or_version_is_refused_by_name() {
         (wire::Hello { incarnation: 0, ..hello }, "an incarnation that has ended"),
     ];
     for (hello, reason) in cases {
-        let mut stream = TcpStream::connect(world.nodes[0].listen).await.expect("it listens");
+        let mut stream = TcpStream::connect(cluster.nodes[0].listen).await.expect("it listens");
         stream.write_all(&frame(&hello.encode_to_vec())).await.expect("it reads");
         let welcome = read_frame(&mut stream).await.expect("an answer");
         let welcome = wire::Welcome::decode(welcome.as_slice()).expect("an answer");
         assert!(welcome.refused.contains(reason), "{reason}: {welcome:?}");
     }
-    eventually("the true link to stay", || async {
-        let status = world.nodes[0].status().await;
-        if status["mode"] == "full" {
-            Ok(())
-        } else {
-            Err(status.to_string())
-        }
-    })
-    .await;
-    world.write(3, 10).await;
-    world.nothing_is_lost().await;
+    cluster.nodes[0].wait_for("mode", "full").await;
+    cluster.write(3, 10).await;
+    cluster.nothing_is_lost().await;
 }

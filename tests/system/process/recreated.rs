@@ -2,28 +2,29 @@
 
 use bequest_harness::{Close, Framing, Proxy};
 
-use crate::process::world::{init, World, CHROOT};
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, init};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_of_a_deleted_group_does_not_overwrite_the_ballot_of_the_new_group() {
-    let mut world = World::prepare(&[]).await;
-    let operator = world.operator().await;
+    let mut cluster = ProcessCluster::prepare(&[]).await;
+    let operator = cluster.operator().await;
     // Release 0.1.0 creates groups without an anchor.
     operator.delete("/id").await;
-    let proxy = Proxy::start(world.zookeeper.address(), Framing::Raw).await.expect("it starts");
-    let [old, new] = &mut world.nodes;
-    old.zk = format!("zk://{}{CHROOT}", proxy.address());
+    let proxy = Proxy::start(cluster.zookeeper.address(), Framing::Raw).await.expect("it starts");
+    let [old, new] = &mut cluster.nodes;
+    old.zk = format!("zk://{}{}", proxy.address(), cluster.zookeeper.chroot());
     old.start();
-    old.says("role", "leader").await;
+    old.wait_for("role", "leader").await;
     let version = operator.version("/ballot").await;
     proxy.refuse().await;
     proxy.cut(Close::Reset);
-    old.says("role", "resigning").await;
+    old.wait_for("role", "resigning").await;
 
     operator.delete("").await;
-    init(&world.zk, "2", &[]).await;
+    check(init(&cluster.zk, "2"), 0, "").await;
     new.start();
-    new.says("role", "leader").await;
+    new.wait_for("role", "leader").await;
     assert_eq!(operator.version("/ballot").await, version, "the pending vacate expects this version");
     let ballot = operator.get("/ballot").await;
 
@@ -31,6 +32,6 @@ async fn a_leader_of_a_deleted_group_does_not_overwrite_the_ballot_of_the_new_gr
     let cause = old.stopped().await;
     assert_eq!(operator.get("/ballot").await, ballot);
     assert!(cause.contains("re-created") || cause.contains("went backwards"), "{cause}");
-    world.write(3, 10).await;
-    world.written.is_served_by(&world.nodes[1]).await;
+    cluster.write(3, 10).await;
+    cluster.written.is_served_by(&cluster.nodes[1]).await;
 }

@@ -3,7 +3,8 @@
 use bequest_harness::subcommand;
 
 use crate::process::callers::Callers;
-use crate::process::world::{no_defect, run, Member, World};
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{no_defect, run};
 
 const NOT_A_MEMBER: &str = "member add";
 const BECAME_LEADER: &str = "became leader";
@@ -20,21 +21,21 @@ async fn twenty_generations_of_members_lose_nothing() {
 }
 
 async fn replace_members(generations: u32) {
-    let mut world = World::prepare(&[]).await;
-    world.nodes.iter_mut().for_each(Member::start_audited);
-    let (_, follower) = world.settled().await;
-    let mut callers = Callers::start(&world.nodes[follower]);
+    let mut cluster = ProcessCluster::prepare(&[]).await;
+    cluster.nodes.iter_mut().for_each(Member::start_audited);
+    let (_, follower) = cluster.settled().await;
+    let mut callers = Callers::start(&cluster.nodes[follower]);
     let mut removed = Vec::new();
     for _ in 0..generations {
-        removed.extend(replace_pair(&mut world, &mut callers).await);
+        removed.extend(replace_pair(&mut cluster, &mut callers).await);
     }
     let mut acknowledged = callers.stop().await;
     assert_eq!(acknowledged.duplicates().await, 0);
-    acknowledged.assert_none_lost(&world.nodes).await;
+    acknowledged.assert_none_lost(&cluster.nodes).await;
 
     // With every member dead, only the membership check keeps a removed node from taking over.
-    world.kill_nodes().await;
-    let operator = world.operator().await;
+    cluster.kill_nodes().await;
+    let operator = cluster.operator().await;
     let ballot = operator.version("/ballot").await;
     for node in &removed {
         assert_cannot_join(node).await;
@@ -44,26 +45,26 @@ async fn replace_members(generations: u32) {
     assert_eq!(operator.version("/ballot").await, ballot, "a removed node wrote the ballot");
 
     // The new members recover from ZooKeeper alone.
-    world.nodes.iter().for_each(Member::wipe);
-    world.start_nodes().await;
-    acknowledged.assert_none_lost(&world.nodes).await;
-    removed.iter().chain(&world.nodes).for_each(|node| no_defect(&node.log()));
+    cluster.nodes.iter().for_each(Member::wipe);
+    cluster.start_nodes().await;
+    acknowledged.assert_none_lost(&cluster.nodes).await;
+    removed.iter().chain(&cluster.nodes).for_each(|node| no_defect(&node.log()));
 }
 
 /// Turns {n, n+1} into {n+2, n+3}, and returns the old nodes, which have exited.
-async fn replace_pair(world: &mut World, callers: &mut Callers) -> [Member; 2] {
-    let new = world.nodes.each_ref().map(|old| Member::new(old.id + 2, &world.zk, world.dir()));
-    let mut old = std::mem::replace(&mut world.nodes, new);
-    for node in &world.nodes {
+async fn replace_pair(cluster: &mut ProcessCluster, callers: &mut Callers) -> [Member; 2] {
+    let new = cluster.nodes.each_ref().map(|old| Member::new(old.id + 2, &cluster.zk, cluster.dir()));
+    let mut old = std::mem::replace(&mut cluster.nodes, new);
+    for node in &cluster.nodes {
         change_membership("add", node).await;
         callers.make_progress(&old).await;
     }
-    world.nodes.iter_mut().for_each(Member::start_audited);
-    for node in &world.nodes {
-        node.says("mode", "full").await;
+    cluster.nodes.iter_mut().for_each(Member::start_audited);
+    for node in &cluster.nodes {
+        node.wait_for("mode", "full").await;
     }
-    callers.move_to(&world.nodes[0]).await;
-    callers.make_progress(&world.nodes).await;
+    callers.move_to(&cluster.nodes[0]).await;
+    callers.make_progress(&cluster.nodes).await;
 
     // The leader is removed while it runs. The other node is paused, so it wakes up believing that it is a member.
     if old[1].status().await["role"] == "leader" {
@@ -75,7 +76,7 @@ async fn replace_pair(world: &mut World, callers: &mut Callers) -> [Member; 2] {
         }
         change_membership("remove", node).await;
         let terms_led = node.log().matches(BECAME_LEADER).count();
-        callers.make_progress(&world.nodes).await;
+        callers.make_progress(&cluster.nodes).await;
         if paused {
             node.process().resume().expect("the node is paused");
         }
@@ -84,7 +85,7 @@ async fn replace_pair(world: &mut World, callers: &mut Callers) -> [Member; 2] {
         assert_eq!(log.matches(BECAME_LEADER).count(), terms_led, "{log}");
         node.process = None;
     }
-    world.settled().await;
+    cluster.settled().await;
     old
 }
 

@@ -10,7 +10,11 @@ use std::time::{Duration, Instant};
 
 use rustix::process::geteuid;
 
-use crate::process::world::{eventually, init_command, left_out, refused, Member, World, CHROOT, PATIENCE, SMALL};
+use crate::support::processes::{Member, ProcessCluster, SMALL};
+use crate::support::program::{init, refused};
+use crate::support::skipped;
+use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::zookeeper::ZooKeeper;
 
 /// A name that no resolver knows, ever.
 const NOWHERE: &str = "nowhere.invalid";
@@ -80,7 +84,7 @@ impl Drop for Shortage {
 
 /// Connections that say nothing.
 fn idle(count: usize, to: SocketAddr) -> Vec<TcpStream> {
-    (0..count).map(|_| TcpStream::connect_timeout(&to, PATIENCE).expect("the system accepts it")).collect()
+    (0..count).map(|_| TcpStream::connect_timeout(&to, TIMEOUT).expect("the system accepts it")).collect()
 }
 
 /// Measures whether a process is busy all the time.
@@ -116,48 +120,48 @@ fn processor_time(stat: &str) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zookeeper_whose_name_nobody_knows_is_named_and_asked_for_again_at_leisure() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let mut node = Member::new(1, &format!("zk://{NOWHERE}:2181{CHROOT}"), dir.path());
+    let mut node = Member::new(1, &format!("zk://{NOWHERE}:2181/test"), dir.path());
     node.start();
     let idleness = Idleness::of(&node);
-    let status = node.says("mode", "no-keeper").await;
+    let status = node.wait_for("mode", "no-keeper").await;
     assert!(status["reason"].as_str().is_some_and(|reason| reason.contains(NOWHERE)), "{status}");
-    node.wrote(&format!("host={NOWHERE} cause=failed to lookup address information"), 1).await;
+    node.wait_for_log(&format!("host={NOWHERE} cause=failed to lookup address information"), 1).await;
     // It goes on waiting, and says so now and then.
-    node.wrote("waiting for zookeeper", 2).await;
+    node.wait_for_log("waiting for zookeeper", 2).await;
     idleness.holds();
     assert_eq!(node.log().matches("no ZooKeeper server answers").count(), 1, "{}", node.log());
     let process = node.process();
     process.terminate().expect("it runs");
-    let ended = tokio::time::timeout(PATIENCE, process.wait()).await.expect("it can be told to end");
+    let ended = tokio::time::timeout(TIMEOUT, process.wait()).await.expect("it can be told to end");
     assert!(ended.success(), "{ended}: {}", node.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_zookeeper_whose_name_nobody_knows_beside_one_that_works_does_no_harm() {
-    let mut world = World::prepare(&[]).await;
-    let servers = [NOWHERE.to_owned(), world.zookeeper.address().to_string()];
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
+    let servers = [NOWHERE.to_owned(), cluster.zookeeper.address().to_string()];
     let orders = [format!("{},{}", servers[0], servers[1]), format!("{},{}", servers[1], servers[0])];
-    for (node, servers) in world.nodes.iter_mut().zip(orders) {
-        node.zk = format!("zk://{servers}{CHROOT}");
+    for (node, servers) in cluster.nodes.iter_mut().zip(orders) {
+        node.zk = format!("zk://{servers}{}", cluster.zookeeper.chroot());
     }
-    world.start_nodes().await;
-    world.write(3, 10).await;
-    world.zookeeper.restart().await.expect("it starts");
-    world.write(3, 10).await;
-    world.nothing_is_lost().await;
+    cluster.start_nodes().await;
+    cluster.write(3, 10).await;
+    cluster.zookeeper.server_mut().restart().await.expect("it starts");
+    cluster.write(3, 10).await;
+    cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_whose_name_nobody_knows_is_named_and_done_without() {
-    let mut world = World::prepare(&[]).await;
-    for node in &mut world.nodes {
+    let mut cluster = ProcessCluster::prepare(&[]).await;
+    for node in &mut cluster.nodes {
         node.options = vec![format!("--advertise={NOWHERE}:{}", node.listen.port())];
         node.start();
     }
-    world.write(5, 10).await;
-    eventually("a leader to say that it is alone", || async {
+    cluster.write(5, 10).await;
+    eventually("a leader to say that it is alone", async || {
         let mut found = String::new();
-        for node in &world.nodes {
+        for node in &cluster.nodes {
             let status = node.status().await;
             let alone = status["reason"].as_str().is_some_and(|reason| reason.starts_with("no link to node"));
             if status["role"] == "leader" && status["mode"] == "solo" && alone {
@@ -168,8 +172,8 @@ async fn a_peer_whose_name_nobody_knows_is_named_and_done_without() {
         Err(found)
     })
     .await;
-    let [first, second] = &mut world.nodes;
-    second.wrote("cannot connect to peer, retrying", 1).await;
+    let [first, second] = &mut cluster.nodes;
+    second.wait_for_log("cannot connect to peer, retrying", 1).await;
     let log = second.log();
     let why = log.lines().find(|line| line.contains("cannot connect to peer")).expect("it was written");
     assert!(why.contains(NOWHERE) && why.contains("failed to lookup address information"), "{why}");
@@ -180,47 +184,47 @@ async fn a_peer_whose_name_nobody_knows_is_named_and_done_without() {
     assert!(why.contains("WARN") && second.log().matches("cannot resolve").count() == 1, "{}", second.log());
     // What it needs it has from ZooKeeper.
     first.kill().await;
-    second.says("role", "leader").await;
-    world.write(3, 10).await;
-    world.written.is_served_by(&world.nodes[1]).await;
+    second.wait_for("role", "leader").await;
+    cluster.write(3, 10).await;
+    cluster.written.is_served_by(&cluster.nodes[1]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_file_descriptors_lives_on_and_takes_part_again_once_there_are_some() {
-    let mut world = World::start().await;
-    world.write(3, 10).await;
-    let (poor, other) = world.settled().await;
-    let shortage = Shortage::of_files(&world.nodes[poor]);
-    let crowd = [idle(100, world.nodes[poor].http), idle(20, world.nodes[poor].listen)];
-    world.nodes[poor].wrote("cannot accept peer connections", 1).await;
-    let idleness = Idleness::of(&world.nodes[poor]);
-    world.zookeeper.restart().await.expect("it starts");
+    let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
+    cluster.write(3, 10).await;
+    let (poor, other) = cluster.settled().await;
+    let shortage = Shortage::of_files(&cluster.nodes[poor]);
+    let crowd = [idle(100, cluster.nodes[poor].http), idle(20, cluster.nodes[poor].listen)];
+    cluster.nodes[poor].wait_for_log("cannot accept peer connections", 1).await;
+    let idleness = Idleness::of(&cluster.nodes[poor]);
+    cluster.zookeeper.server_mut().restart().await.expect("it starts");
     // It cannot connect any more: the other one takes over.
-    world.nodes[other].says("role", "leader").await;
-    world.written.write(&world.nodes[other..=other], 3, 10).await;
+    cluster.nodes[other].wait_for("role", "leader").await;
+    cluster.written.write(&cluster.nodes[other..=other], 3, 10).await;
     idleness.holds();
-    let log = world.nodes[poor].log();
-    assert!(world.nodes[poor].process().is_running(), "{log}");
+    let log = cluster.nodes[poor].log();
+    assert!(cluster.nodes[poor].process().is_running(), "{log}");
     assert_eq!(log.matches("cannot accept peer connections").count(), 1, "told once: {log}");
     drop(shortage);
     drop(crowd);
-    world.write(3, 10).await;
-    world.nothing_is_lost().await;
+    cluster.write(3, 10).await;
+    cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn however_many_clients_connect_a_node_keeps_the_descriptors_it_needs() {
-    let mut world = World::prepare(&[]).await;
-    world.nodes[0].prefix = ["prlimit", "--nofile=128:128"].map(str::to_owned).to_vec();
-    world.start_nodes().await;
-    world.write(3, 10).await;
-    let crowd = idle(100, world.nodes[0].http);
-    world.zookeeper.restart().await.expect("it starts");
-    world.nodes[0].wrote("connected to ZooKeeper", 2).await;
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
+    cluster.nodes[0].prefix = ["prlimit", "--nofile=128:128"].map(str::to_owned).to_vec();
+    cluster.start_nodes().await;
+    cluster.write(3, 10).await;
+    let crowd = idle(100, cluster.nodes[0].http);
+    cluster.zookeeper.server_mut().restart().await.expect("it starts");
+    cluster.nodes[0].wait_for_log("connected to ZooKeeper", 2).await;
     drop(crowd);
-    world.write(3, 10).await;
-    world.nothing_is_lost().await;
-    assert!(!world.nodes[0].log().contains("Too many open files"), "{}", world.nodes[0].log());
+    cluster.write(3, 10).await;
+    cluster.nothing_is_lost().await;
+    assert!(!cluster.nodes[0].log().contains("Too many open files"), "{}", cluster.nodes[0].log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -235,7 +239,7 @@ async fn a_node_that_may_open_too_few_files_is_refused_with_the_limit() {
         assert!(written.contains(&format!("too few file descriptors: limit={limit} needed=128")), "{written}");
         assert!(written.contains("ulimit -n"), "what to do: {written}");
     }
-    let init = init_command(&url, "1,2").prefix(["prlimit", "--nofile=12:12"]);
+    let init = init(&url, "1,2").prefix(["prlimit", "--nofile=12:12"]);
     let written = refused(init).await;
     assert!(written.contains("too few file descriptors: limit=12"), "{written}");
 }
@@ -258,8 +262,10 @@ fn as_stranger(node: &mut Member, dir: &Path, threads: u64) {
         node.prefix.extend(as_user(stranger));
         // Where the program was built, strangers may have no business.
         let program = dir.join("bequest");
-        fs::copy(&node.program, &program).expect("it can be copied");
-        copy_libraries(&program, dir);
+        if !program.exists() {
+            fs::copy(&node.program, &program).expect("it can be copied");
+            copy_libraries(&program, dir);
+        }
         node.prefix.extend(["env".to_owned(), format!("LD_LIBRARY_PATH={}", dir.display())]);
         node.program = program;
         fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).expect("it is ours");
@@ -284,33 +290,20 @@ async fn a_node_that_may_start_too_few_threads_is_refused_with_what_it_needs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_for_which_there_is_no_thread_is_made_once_there_is_one() {
     if !geteuid().is_root() {
-        left_out("without root a limit would be on all processes of this user");
+        skipped("without root a limit would be on all processes of this user");
         return;
     }
-    let mut world = World::prepare(SMALL).await;
-    let dir = world.dir().to_owned();
-    as_stranger(&mut world.nodes[0], &dir, LIMIT);
-    world.start_nodes().await;
-    let shortage = Shortage::of_threads(&world.nodes[0]);
+    let mut cluster = ProcessCluster::prepare(SMALL).await;
+    let dir = cluster.dir().to_owned();
+    as_stranger(&mut cluster.nodes[0], &dir, LIMIT);
+    cluster.start_nodes().await;
+    let shortage = Shortage::of_threads(&cluster.nodes[0]);
     // More than the third of the limit at which a snapshot is due.
-    world.write(10, 20_000).await;
-    let what = "the leader to say why there is no snapshot";
-    eventually(what, || async {
-        let status = world.nodes[0].status().await;
-        if status["reason"].as_str().is_some_and(|reason| reason.contains("start the thread of a snapshot")) {
-            Ok(())
-        } else {
-            Err(status.to_string())
-        }
-    })
-    .await;
-    assert_eq!(world.nodes[0].status().await["snapshot"], 0);
+    cluster.write(10, 20_000).await;
+    cluster.nodes[0].wait_for_reason(|reason| reason.contains("start the thread of a snapshot")).await;
+    assert_eq!(cluster.nodes[0].status().await["snapshot"], 0);
     drop(shortage);
-    eventually("a snapshot", || async {
-        let status = world.nodes[0].status().await;
-        status["snapshot"].as_u64().filter(|index| *index > 0).map(drop).ok_or_else(|| status.to_string())
-    })
-    .await;
-    world.write(3, 10).await;
-    world.nothing_is_lost().await;
+    cluster.nodes[0].status_until("a snapshot", |status| status["snapshot"].as_u64() > Some(0)).await;
+    cluster.write(3, 10).await;
+    cluster.nothing_is_lost().await;
 }

@@ -7,7 +7,11 @@ use bequest_harness::{Process, ZooKeeperServer};
 use tokio::task::JoinSet;
 
 use crate::support::http::ask;
-use crate::process::world::{eventually, left_out, refusal, World, PATIENCE};
+use crate::support::processes::ProcessCluster;
+use crate::support::program::probe_failure;
+use crate::support::skipped;
+use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::zookeeper::ZooKeeper;
 
 /// Every sync of a server takes a second longer, until this is dropped.
 struct SlowDisk {
@@ -36,16 +40,16 @@ impl SlowDisk {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zookeeper_with_a_slow_disk_makes_writers_wait_or_come_again_and_loses_nothing() {
     let probe = ["-f", "-qq", "-o", "/dev/null", "-e", "inject=fsync:delay_enter=1", "true"];
-    if let Some(refusal) = refusal("strace", &probe).await {
-        left_out(&format!("syncs cannot be made slow: {refusal}"));
+    if let Some(refusal) = probe_failure("strace", &probe).await {
+        skipped(&format!("syncs cannot be made slow: {refusal}"));
         return;
     }
-    let mut world = World::start().await;
-    world.write(3, 10).await;
-    let slow = SlowDisk::of(&world.zookeeper, world.dir()).await;
-    eventually("a slow sync", || async {
+    let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
+    cluster.write(3, 10).await;
+    let slow = SlowDisk::of(cluster.zookeeper.server(), cluster.dir()).await;
+    eventually("a slow sync", async || {
         // Whatever becomes of it: the next one is another.
-        for node in &world.nodes {
+        for node in &cluster.nodes {
             let _ = node.ask("PUT", "/kv/felt", b"1").await;
         }
         slow.was_felt().then_some(()).ok_or_else(|| "none yet".to_owned())
@@ -55,7 +59,7 @@ async fn a_zookeeper_with_a_slow_disk_makes_writers_wait_or_come_again_and_loses
     let value = vec![b'x'; 400 * 1024];
     let mut writes = JoinSet::new();
     for number in 0..120 {
-        for node in &world.nodes {
+        for node in &cluster.nodes {
             let (http, value) = (node.http, value.clone());
             writes.spawn(async move {
                 let key = format!("/kv/burst/{number}");
@@ -77,12 +81,12 @@ async fn a_zookeeper_with_a_slow_disk_makes_writers_wait_or_come_again_and_loses
     }
     assert!(busy > 0, "acknowledged={}", acknowledged.len());
     drop(slow);
-    world.write(3, 10).await;
-    world.nothing_is_lost().await;
-    let (leader, _) = world.settled().await;
+    cluster.write(3, 10).await;
+    cluster.nothing_is_lost().await;
+    let (leader, _) = cluster.settled().await;
     for key in acknowledged {
-        eventually(&key, || async {
-            let read = world.nodes[leader].ask("GET", &key, b"").await;
+        eventually(&key, async || {
+            let read = cluster.nodes[leader].ask("GET", &key, b"").await;
             let held = read.as_ref().is_some_and(|read| read.status == 200 && read.body == value);
             held.then_some(()).ok_or_else(|| format!("{:?}", read.map(|read| (read.status, read.body.len()))))
         })
@@ -109,7 +113,7 @@ impl SmallDisk {
             .log(dir.with_extension("mount"))
             .spawn()
             .expect("it can be started");
-        holder.wait_for_log("mounted", PATIENCE).await.expect("a disk can be mounted");
+        holder.wait_for_log("mounted", TIMEOUT).await.expect("a disk can be mounted");
         Self { holder, dir: dir.to_owned() }
     }
 
@@ -119,7 +123,7 @@ impl SmallDisk {
 
     async fn run(&self, script: &str) -> (bool, String) {
         let command = Process::builder("sh").prefix(self.prefix()).args(["-c", script]).arg(&self.dir);
-        let (status, written) = command.run(PATIENCE).await.unwrap_or_else(|error| panic!("{error}"));
+        let (status, written) = command.run(TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
         (status.success(), written)
     }
 
@@ -138,31 +142,31 @@ impl SmallDisk {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zookeeper_with_a_full_disk_ends_acknowledges_nothing_and_loses_nothing() {
     let probe = ["--mount", "--propagation", "private", "mount", "-t", "tmpfs", "tmpfs", "/mnt"];
-    if let Some(refusal) = refusal("unshare", &probe).await {
-        left_out(&format!("no disk can be mounted: {refusal}"));
+    if let Some(refusal) = probe_failure("unshare", &probe).await {
+        skipped(&format!("no disk can be mounted: {refusal}"));
         return;
     }
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let disk = SmallDisk::at(&dir.path().join("transactions")).await;
     let server = ZooKeeperServer::builder().dir(dir.path()).prefix(disk.prefix());
-    let mut world = World::on(server.start().await.expect("ZooKeeper starts"), &[]).await;
-    world.start_nodes().await;
-    world.write(5, 100).await;
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::configured(server).await, &[]).await;
+    cluster.start_nodes().await;
+    cluster.write(5, 100).await;
     disk.fill().await;
     // What fits into the rest of a block may still be taken.
-    eventually("the server to end", || async {
-        for node in &world.nodes {
+    eventually("the server to end", async || {
+        for node in &cluster.nodes {
             let answer = node.ask("PUT", "/kv/large", &[b'x'; 100_000]).await;
             assert!(answer.as_ref().is_none_or(|answer| answer.status != 200), "{answer:?}");
         }
-        world.zookeeper.info().await.err().map(drop).ok_or_else(|| world.zookeeper.log_tail())
+        cluster.zookeeper.server().info().await.err().map(drop).ok_or_else(|| cluster.zookeeper.server().log_tail())
     })
     .await;
-    for node in &world.nodes {
-        node.says("mode", "no-keeper").await;
+    for node in &cluster.nodes {
+        node.wait_for("mode", "no-keeper").await;
     }
     disk.drain().await;
-    world.zookeeper.restart().await.expect("it starts");
-    world.write(5, 100).await;
-    world.nothing_is_lost().await;
+    cluster.zookeeper.server_mut().restart().await.expect("it starts");
+    cluster.write(5, 100).await;
+    cluster.nothing_is_lost().await;
 }

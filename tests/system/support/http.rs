@@ -1,15 +1,15 @@
-//! Plain HTTP, as little of it as the tests need.
+//! A minimal plaintext HTTP/1.1 client.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use super::wait::{eventually, TIMEOUT};
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -23,7 +23,7 @@ impl Answer {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body as JSON; null if it is none.
+    /// The body as JSON, or null if it is not valid JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
@@ -51,14 +51,39 @@ pub(crate) async fn send(node: SocketAddr, method: &str, path: &str, headers: &[
 
 /// Repeats a GET until `wanted` accepts the response.
 pub(crate) async fn get_until(node: SocketAddr, path: &str, wanted: impl Fn(&Answer) -> bool) -> Answer {
-    let started = Instant::now();
-    loop {
-        match ask(node, "GET", path, b"").await {
-            Some(response) if wanted(&response) => return response,
-            last => assert!(started.elapsed() < TIMEOUT, "GET {path}: {:?}", last.map(|last| last.text())),
+    eventually(&format!("another response to GET {path}"), async || match ask(node, "GET", path, b"").await {
+        Some(response) if wanted(&response) => Ok(response),
+        last => Err(describe(node, last)),
+    })
+    .await
+}
+
+/// Repeats a PUT on each node in turn until one acknowledges it.
+pub(crate) async fn put_on_any(nodes: &[SocketAddr], path: &str, value: &[u8]) -> Answer {
+    eventually(&format!("PUT {path} to succeed"), async || {
+        let mut failures = Vec::new();
+        for &node in nodes {
+            match ask(node, "PUT", path, value).await {
+                Some(response) if response.status == 200 => return Ok(response),
+                last => failures.push(describe(node, last)),
+            }
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        Err(failures.join("\n"))
+    })
+    .await
+}
+
+/// Repeats a write until it is acknowledged, and returns its index.
+pub(crate) async fn put(node: SocketAddr, path: &str, value: &[u8]) -> u64 {
+    let response = put_on_any(&[node], path, value).await;
+    let index = response.json()["index"].as_u64().expect("an index");
+    assert_eq!(response.header("bequest-index"), Some(index.to_string().as_str()));
+    index
+}
+
+fn describe(node: SocketAddr, response: Option<Answer>) -> String {
+    response
+        .map_or_else(|| format!("{node}: no response"), |found| format!("{node}: {} {}", found.status, found.text()))
 }
 
 async fn exchange(

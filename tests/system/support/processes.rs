@@ -1,420 +1,232 @@
-//! A ZooKeeper, two node processes, and what was acknowledged.
+//! A cluster of two `bequest serve` processes.
 
-use std::collections::BTreeMap;
-use std::future::Future;
-use std::io::Write;
-use std::ops::{Deref, DerefMut};
-use std::path::Path;
-use std::time::{Duration, Instant};
+mod member;
+mod operator;
+mod written;
 
-use bequest_harness::{wait_until_settled, Node, Process, ProcessBuilder, TestStore, ZooKeeperServer, DEFAULT_GROUP};
-use serde_json::Value;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use bequest_harness::{wait_until_settled, Cluster, TestStore};
 use tempfile::TempDir;
 
-use crate::exchange::{ask, Answer};
-use crate::operator::Operator;
+pub(crate) use self::member::Member;
+pub(crate) use self::operator::{damaged, Operator};
+pub(crate) use self::written::Written;
+use super::http::{get_until, Answer};
+use super::program::{check, init, no_defect, BEQUEST};
+use super::wait::{eventually, TIMEOUT};
+use super::zookeeper::ZooKeeper;
 
-/// How long anything may take before a test gives up. Generous: machines that run tests are busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// Where the cluster is.
-pub(crate) const CHROOT: &str = "/world";
-/// Limits at which a few writes make a snapshot.
+/// Arguments of `bequest init` under which a few writes cause a snapshot.
 pub(crate) const SMALL: &[&str] = &["--wal-bytes", "400000"];
-const POLL: Duration = Duration::from_millis(20);
 
-/// Polls until there is an answer.
-pub(crate) async fn eventually<T, F: Future<Output = Result<T, String>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
-    let started = Instant::now();
-    loop {
-        match ask().await {
-            Ok(value) => return value,
-            Err(found) => assert!(started.elapsed() < PATIENCE, "waited in vain for {what}: {found}"),
-        }
-        tokio::time::sleep(POLL).await;
-    }
-}
-
-/// Says that a test was left out, past the harness: of tests that pass it shows nothing.
-pub(crate) fn left_out(why: &str) {
-    drop(writeln!(std::io::stderr(), "left out here: {why}"));
-}
-
-/// Why something cannot be tried here, if it cannot.
-pub(crate) async fn refusal(program: &str, args: &[&str]) -> Option<String> {
-    match Process::builder(program).args(args).run(PATIENCE).await {
-        Ok((status, _)) if status.success() => None,
-        Ok((status, written)) => Some(format!("{program}: {status} {written}")),
-        Err(error) => Some(error.to_string()),
-    }
-}
-
-const BEQUEST: &str = env!("CARGO_BIN_EXE_bequest");
-
-/// Runs a command to its end; returns its exit code and everything it wrote.
-pub(crate) async fn run(command: ProcessBuilder) -> (Option<i32>, String) {
-    let (status, written) = command.run(PATIENCE).await.unwrap_or_else(|error| panic!("{error}"));
-    (status.code(), written)
-}
-
-/// Runs a command that must fail; returns what it wrote.
-pub(crate) async fn refused(command: ProcessBuilder) -> String {
-    let (code, written) = run(command).await;
-    assert_eq!(code, Some(1), "{written}");
-    no_defect(&written);
-    written
-}
-
-/// Nothing that was written is about a defect.
-pub(crate) fn no_defect(written: &str) {
-    for word in ["panicked", "defect:", "assertion"] {
-        assert!(!written.contains(word), "{written}");
-    }
-}
-
-/// Creates the group `kv` at `zk`.
-pub(crate) async fn init(zk: &str, voters: &str, more: &[&str]) {
-    let (code, written) = run(init_command(zk, voters).args(more)).await;
-    assert_eq!(code, Some(0), "{written}");
-}
-
-/// The command that creates the group `kv` at `zk`.
-pub(crate) fn init_command(zk: &str, voters: &str) -> ProcessBuilder {
-    bequest_harness::init(Path::new(BEQUEST), zk, DEFAULT_GROUP, voters).env("BEQUEST_LOG", "info")
-}
-
-/// A [`Node`] with assertions. Its methods panic instead of returning errors.
-pub(crate) struct Member(Node);
-
-impl Deref for Member {
-    type Target = Node;
-
-    fn deref(&self) -> &Node {
-        &self.0
-    }
-}
-
-impl DerefMut for Member {
-    fn deref_mut(&mut self) -> &mut Node {
-        &mut self.0
-    }
-}
-
-impl Member {
-    /// A node on loopback whose files lie below `dir`.
-    pub(crate) fn new(id: u64, zk: &str, dir: &Path) -> Self {
-        let mut node = Node::new(Path::new(BEQUEST), id, zk, dir.join(id.to_string())).expect("free ports");
-        node.environment.push(("BEQUEST_LOG".to_owned(), "info".to_owned()));
-        Self(node)
-    }
-
-    /// Everything it wrote, in all its lives.
-    pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(self.log_path()).unwrap_or_default()
-    }
-
-    /// Starts it.
-    pub(crate) fn start(&mut self) {
-        self.0.start().expect("the program starts");
-    }
-
-    /// Starts it with `--forward`, which also applies to later starts.
-    pub(crate) fn start_forwarding(&mut self) {
-        self.options.push("--forward".to_owned());
-        self.start();
-    }
-
-    /// Like [`Self::start_forwarding`], without early snapshots. They would trim the WAL before an audit has read it.
-    pub(crate) fn start_audited(&mut self) {
-        self.options.push("--early-snapshots=false".to_owned());
-        self.start_forwarding();
-    }
-
-    /// Its process.
-    pub(crate) fn process(&self) -> &Process {
-        self.0.process().expect("it was started")
-    }
-
-    /// Kills it as by kill -9.
-    pub(crate) async fn kill(&mut self) {
-        self.0.kill().await.expect("it can be killed");
-    }
-
-    /// Deletes its disk; it must not run.
-    pub(crate) fn wipe(&self) {
-        assert!(self.process.is_none(), "a running node is not wiped");
-        self.0.wipe().expect("its data can be deleted");
-    }
-
-    /// Starts it and waits until it ends with an error; returns what it wrote in that life.
-    pub(crate) async fn refused(&self) -> String {
-        refused(self.command()).await
-    }
-
-    /// Asks it once; `None` if it does not answer.
-    pub(crate) async fn ask(&self, method: &str, path: &str, body: &[u8]) -> Option<Answer> {
-        ask(self.http, method, path, body).await
-    }
-
-    /// What it says of itself; null if it says nothing.
-    pub(crate) async fn status(&self) -> Value {
-        self.ask("GET", "/status", b"").await.map_or(Value::Null, |answer| answer.json())
-    }
-
-    /// Waits until its status has `value` as `field`.
-    pub(crate) async fn says(&self, field: &str, value: &str) -> Value {
-        let what = format!("{field}={value} of node {}", self.id);
-        eventually(&what, || async {
-            let status = self.status().await;
-            if status[field] == *value {
-                Ok(status)
-            } else {
-                Err(format!("{status}\n{}", self.log_tail()))
-            }
-        })
-        .await
-    }
-
-    /// Waits until it has written a text so many times, in all its lives.
-    pub(crate) async fn wrote(&self, text: &str, times: usize) {
-        let what = format!("{times} times {text:?} of node {}", self.id);
-        eventually(&what, || async {
-            let log = self.log();
-            if log.matches(text).count() >= times {
-                Ok(())
-            } else {
-                Err(log)
-            }
-        })
-        .await;
-    }
-
-    /// Waits until it has stopped its group, while it runs; returns why.
-    pub(crate) async fn stopped(&self) -> String {
-        let status = self.says("role", "stopped").await;
-        no_defect(&self.log());
-        status["stopped"].as_str().map(str::to_owned).unwrap_or_else(|| panic!("{status}"))
-    }
-
-    /// Waits until it has either ended with an error or stopped its group; returns why.
-    pub(crate) async fn fate(&self) -> String {
-        eventually("the node to stop", || async {
-            if !self.process().is_running() {
-                return Ok(self.log());
-            }
-            let status = self.status().await;
-            status["stopped"].as_str().map(str::to_owned).ok_or_else(|| format!("{status}\n{}", self.log_tail()))
-        })
-        .await
-    }
-
-    /// Waits until its process has ended with an error; returns what it wrote in all its lives.
-    pub(crate) async fn failed(&self) -> String {
-        let ended = tokio::time::timeout(PATIENCE, self.process().wait()).await;
-        let log = self.log();
-        assert_eq!(ended.ok().and_then(|status| status.code()), Some(1), "{log}");
-        log
-    }
-}
-
-/// Two nodes on a ZooKeeper.
-pub(crate) struct World {
-    // Dropped in this order: nodes first.
+/// Nodes 1 and 2 of the group `kv`. Methods panic instead of returning errors.
+///
+/// Constructors pass `arguments` to `bequest init`, and use the shared ZooKeeper unless they are given one.
+pub(crate) struct ProcessCluster {
+    // Declared first, so that the nodes are killed before their ZooKeeper and their files go.
     pub(crate) nodes: [Member; 2],
-    pub(crate) zookeeper: ZooKeeperServer,
+    pub(crate) zookeeper: ZooKeeper,
+    /// The cluster's URL, as `--zk` takes it.
     pub(crate) zk: String,
     pub(crate) written: Written,
     dir: TempDir,
 }
 
-/// What was acknowledged.
-#[derive(Default)]
-pub(crate) struct Written {
-    values: BTreeMap<String, String>,
-    count: usize,
-}
-
-impl World {
-    /// Starts everything and waits until one node leads and the other follows it.
-    pub(crate) async fn start() -> Self {
-        Self::start_with(&[]).await
-    }
-
-    /// As [`World::start`], with other limits.
-    pub(crate) async fn start_with(limits: &[&str]) -> Self {
-        let mut world = Self::prepare(limits).await;
-        world.start_nodes().await;
-        world
-    }
-
-    /// Starts a ZooKeeper and creates the group, without any node.
-    pub(crate) async fn prepare(limits: &[&str]) -> Self {
-        Self::on(ZooKeeperServer::builder().start().await.expect("ZooKeeper starts"), limits).await
-    }
-
-    /// Creates the group on a ZooKeeper that serves, without any node.
-    pub(crate) async fn on(zookeeper: ZooKeeperServer, limits: &[&str]) -> Self {
-        let zk = format!("zk://{}{CHROOT}", zookeeper.address());
-        init(&zk, "1,2", limits).await;
-        Self::around(zookeeper, zk)
-    }
-
-    /// Like [`World::prepare`], for a group with this store.
-    pub(crate) async fn prepare_with_store(store: &TestStore, arguments: &[&str]) -> Self {
-        let zookeeper = ZooKeeperServer::builder().start().await.expect("ZooKeeper starts");
-        let zk = format!("zk://{}{CHROOT}", zookeeper.address());
-        let command = init_command(&zk, "1,2").args(["--snapshot-store", &store.url()]).args(arguments);
-        let (code, written) = run(store.configure(command)).await;
-        assert_eq!(code, Some(0), "{written}");
-        let mut world = Self::around(zookeeper, zk);
-        for node in &mut world.nodes {
-            node.environment.extend(store.environment());
-        }
-        world
-    }
-
-    fn around(zookeeper: ZooKeeperServer, zk: String) -> Self {
-        let dir = tempfile::tempdir().expect("temporary folders can be made");
-        let nodes = [Member::new(1, &zk, dir.path()), Member::new(2, &zk, dir.path())];
+impl ProcessCluster {
+    /// Two stopped nodes, whose group does not exist yet.
+    pub(crate) fn new(zookeeper: ZooKeeper) -> Self {
+        let (zk, dir) = (zookeeper.url(), tempfile::tempdir().expect("a directory"));
+        let nodes = Cluster::new(Path::new(BEQUEST), &zk, dir.path()).expect("free ports").nodes.map(Member::from);
         Self { nodes, zookeeper, zk, written: Written::default(), dir }
     }
 
-    /// Where files of a test may lie.
+    /// Creates the group, and starts no node.
+    pub(crate) async fn prepare(arguments: &[&str]) -> Self {
+        Self::prepare_on(ZooKeeper::shared().await, arguments).await
+    }
+
+    pub(crate) async fn prepare_on(zookeeper: ZooKeeper, arguments: &[&str]) -> Self {
+        let cluster = Self::new(zookeeper);
+        cluster.init(arguments).await;
+        cluster
+    }
+
+    pub(crate) async fn prepare_with_store(store: &TestStore, arguments: &[&str]) -> Self {
+        let mut cluster = Self::new(ZooKeeper::shared().await);
+        cluster.nodes.iter_mut().for_each(|node| node.environment.extend(store.environment()));
+        cluster.init(&[&["--snapshot-store", &store.url()], arguments].concat()).await;
+        cluster
+    }
+
+    /// Starts only node 1, so that load cannot move the leadership. Waits until it leads.
+    pub(crate) async fn single(arguments: &[&str]) -> Self {
+        Self::single_on(ZooKeeper::shared().await, arguments).await
+    }
+
+    pub(crate) async fn single_on(zookeeper: ZooKeeper, arguments: &[&str]) -> Self {
+        let mut cluster = Self::prepare_on(zookeeper, arguments).await;
+        cluster.nodes[0].start();
+        get_until(cluster.http(), "/leader", |response| response.status == 200).await;
+        cluster
+    }
+
+    /// Starts node 1 as the leader and node 2 as its follower.
+    pub(crate) async fn start(arguments: &[&str]) -> Self {
+        Self::start_on(ZooKeeper::shared().await, arguments).await
+    }
+
+    pub(crate) async fn start_on(zookeeper: ZooKeeper, arguments: &[&str]) -> Self {
+        let mut cluster = Self::prepare_on(zookeeper, arguments).await;
+        cluster.start_nodes().await;
+        cluster
+    }
+
+    /// Starts both nodes at once, with `options` for `bequest serve`. Either may become the leader.
+    pub(crate) async fn pair(arguments: &[&str], options: &[&str]) -> Self {
+        let mut cluster = Self::prepare(arguments).await;
+        cluster.add_options(options);
+        cluster.start_at_once().await;
+        cluster
+    }
+
+    /// Creates the group, with the URL and the environment of node 1.
+    pub(crate) async fn init(&self, arguments: &[&str]) {
+        let (node, command) = (&self.nodes[0], init(&self.nodes[0].zk, "1,2").args(arguments));
+        check(node.environment.iter().fold(command, |command, (name, value)| command.env(name, value)), 0, "").await;
+    }
+
+    /// Adds options of `bequest serve` for the next start of both nodes.
+    pub(crate) fn add_options(&mut self, options: &[&str]) {
+        self.nodes.iter_mut().for_each(|node| node.options.extend(options.iter().map(ToString::to_string)));
+    }
+
+    /// The directory of the nodes' data and logs. Tests may add files.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Starts both nodes, the first before the second so that it leads, and waits until they are settled.
+    /// Writes a file in [`Self::dir`], and returns its path.
+    pub(crate) fn file(&self, name: &str, content: &str) -> PathBuf {
+        let path = self.dir().join(name);
+        std::fs::write(&path, content).expect("a writable directory");
+        path
+    }
+
+    /// The client address of node 1.
+    pub(crate) fn http(&self) -> SocketAddr {
+        self.nodes[0].http
+    }
+
+    pub(crate) fn addresses(&self) -> [SocketAddr; 2] {
+        self.nodes.each_ref().map(|node| node.http)
+    }
+
+    /// The client addresses, as `etcdctl --endpoints` takes them.
+    pub(crate) fn endpoints(&self) -> String {
+        self.addresses().map(|address| address.to_string()).join(",")
+    }
+
+    pub(crate) async fn operator(&self) -> Operator {
+        Operator::connect(&self.zookeeper).await
+    }
+
+    /// Starts node 2 once node 1 leads, and waits until it follows.
     pub(crate) async fn start_nodes(&mut self) {
-        let [first, second] = &mut self.nodes;
-        first.start();
-        first.says("role", "leader").await;
-        second.start();
+        self.nodes[0].start();
+        self.nodes[0].wait_for("role", "leader").await;
+        self.nodes[1].start();
         self.settled().await;
     }
 
-    /// Pauses a node's process, and lets another one on an empty directory be that node; returns the former, still paused.
-    pub(crate) async fn replace(&mut self, at: usize) -> Member {
-        let replacement = Member::new(self.nodes[at].id, &self.zk, &self.dir().join("replacement"));
-        let former = std::mem::replace(&mut self.nodes[at], replacement);
-        former.process().pause().await.expect("it runs");
-        // It does not answer the probe, so another process may be this node.
-        self.nodes[at].start();
-        self.nodes[at].says("mode", "full").await;
-        former
+    /// Starts both nodes together, and returns [`Self::leader`].
+    pub(crate) async fn start_at_once(&mut self) -> usize {
+        self.nodes.iter_mut().for_each(Member::start);
+        self.leader().await
     }
 
-    /// Kills both nodes.
+    /// Kills one node after the other, so a failover may begin in between.
     pub(crate) async fn kill_nodes(&mut self) {
         for node in &mut self.nodes {
             node.kill().await;
         }
     }
 
-    /// An operator of this ZooKeeper.
-    pub(crate) async fn operator(&self) -> Operator {
-        Operator::connect(&self.zookeeper, CHROOT).await
+    /// Kills both nodes with no failover in between.
+    pub(crate) async fn kill_at_once(&mut self) {
+        self.nodes.iter().flat_map(|node| &node.process).for_each(|process| process.kill_now().expect("a signal"));
+        self.kill_nodes().await;
     }
 
-    /// Waits until one node leads and the other follows it; returns their positions.
+    pub(crate) async fn lose_both_disks(&mut self) {
+        self.kill_at_once().await;
+        self.nodes.iter().for_each(Member::wipe);
+    }
+
+    /// Pauses a node, and starts another with its ID and an empty disk. Returns the paused one.
+    pub(crate) async fn replace(&mut self, at: usize) -> Member {
+        let replacement = Member::new(self.nodes[at].id, &self.zk, &self.dir().join("replacement"));
+        let former = std::mem::replace(&mut self.nodes[at], replacement);
+        // A paused node fails the liveness probe, so its ID can be taken.
+        former.process().pause().await.expect("a signal");
+        self.nodes[at].start();
+        self.nodes[at].wait_for("mode", "full").await;
+        former
+    }
+
+    /// See [`settled`].
     pub(crate) async fn settled(&self) -> (usize, usize) {
         settled(&self.nodes).await
     }
 
-    /// Writes `count` new values of `bytes` bytes, each until it is acknowledged by whoever leads.
+    /// The leader's position, once the other node follows it.
+    pub(crate) async fn leader(&self) -> usize {
+        self.settled().await.0
+    }
+
+    /// Sends one request to a node. Panics with its log if it does not respond.
+    pub(crate) async fn ask(&self, at: usize, method: &str, path: &str, body: &[u8]) -> Answer {
+        let answer = self.nodes[at].ask(method, path, body).await;
+        answer.unwrap_or_else(|| panic!("no answer to {method} {path}: {}", self.nodes[at].log_tail()))
+    }
+
+    /// Writes a key on whichever node accepts it, over TLS if that is configured. Returns the log index.
+    pub(crate) async fn put(&self, key: &str) -> u64 {
+        eventually(&format!("a write of {key}"), async || {
+            let mut errors = Vec::new();
+            for node in &self.nodes {
+                match node.client().put(node.http, key, "value".to_owned()).await {
+                    Ok(index) => return Ok(index),
+                    Err(error) => errors.push(format!("{error}\n{}", node.log_tail())),
+                }
+            }
+            Err(errors.join("\n"))
+        })
+        .await
+    }
+
+    /// The keys that the leader lists.
+    pub(crate) async fn keys(&self) -> Vec<String> {
+        self.nodes[self.leader().await].keys().await
+    }
+
+    /// Writes `count` new values of `bytes` bytes, and records them for [`Self::nothing_is_lost`].
     pub(crate) async fn write(&mut self, count: usize, bytes: usize) {
         self.written.write(&self.nodes, count, bytes).await;
     }
 
-    /// Everything acknowledged is on the leader, and on both nodes' own state once the follower has caught up.
+    /// Asserts that both nodes have every recorded write, and that neither has logged an internal error.
     pub(crate) async fn nothing_is_lost(&self) {
         let (leader, follower) = self.settled().await;
         self.written.is_served_by(&self.nodes[leader]).await;
         self.written.is_held_by(&self.nodes[follower]).await;
-        for node in &self.nodes {
-            no_defect(&node.log());
-        }
+        self.nodes.iter().for_each(|node| no_defect(&node.log()));
     }
 }
 
-/// Waits until one of two nodes leads and the other follows it; returns their positions.
+/// Waits until one node leads and the other follows it. Returns their positions in that order.
 pub(crate) async fn settled(nodes: &[Member; 2]) -> (usize, usize) {
-    let leader = wait_until_settled([&nodes[0], &nodes[1]], PATIENCE).await.unwrap_or_else(|error| panic!("{error}"));
+    let leader = wait_until_settled([&nodes[0], &nodes[1]], TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
     (leader, 1 - leader)
-}
-
-impl Written {
-    /// Writes `count` new values of `bytes` bytes, each until one of the nodes acknowledges it.
-    pub(crate) async fn write(&mut self, nodes: &[Member], count: usize, bytes: usize) {
-        for _ in 0..count {
-            self.count += 1;
-            self.put(nodes, format!("k/{:05}", self.count), bytes).await;
-        }
-    }
-
-    /// Like [`Written::write`], but always to the same key, so that the log grows and the state does not.
-    pub(crate) async fn overwrite(&mut self, nodes: &[Member], count: usize, bytes: usize) {
-        for _ in 0..count {
-            self.count += 1;
-            self.put(nodes, "k/overwritten".to_owned(), bytes).await;
-        }
-    }
-
-    async fn put(&mut self, nodes: &[Member], key: String, bytes: usize) {
-        // Text that does not compress, so that limits by bytes mean the same in memory and in ZooKeeper.
-        let mut value = format!("{key}=");
-        let mut state = self.count as u64;
-        while value.len() < bytes {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            value.push_str(&format!("{:016x}", state ^ (state >> 29)));
-        }
-        let path = format!("/kv/{key}");
-        eventually("a write to be acknowledged", || async {
-            let mut refusals = String::new();
-            for node in nodes {
-                match node.ask("PUT", &path, value.as_bytes()).await {
-                    Some(answer) if answer.status == 200 => return Ok(()),
-                    answer => refusals.push_str(&format!("node {}: {answer:?}\n", node.id)),
-                }
-            }
-            Err(refusals)
-        })
-        .await;
-        self.values.insert(key, value);
-    }
-
-    /// The node leads, and reads everything.
-    pub(crate) async fn is_served_by(&self, node: &Member) {
-        eventually("all values on the leader", || self.compare(node, "")).await;
-    }
-
-    /// The node's own state has everything, at once or when it has caught up.
-    pub(crate) async fn is_held_by(&self, node: &Member) {
-        eventually("all values in the follower's state", || self.compare(node, "&stale=true")).await;
-    }
-
-    async fn compare(&self, node: &Member, how: &str) -> Result<(), String> {
-        let mut after = String::new();
-        let mut found = BTreeMap::new();
-        loop {
-            let path = format!("/kv?prefix=k/&limit=50&after={after}{how}");
-            let Some(answer) = node.ask("GET", &path, b"").await else { return Err("no answer".to_owned()) };
-            if answer.status != 200 {
-                return Err(format!("{answer:?}"));
-            }
-            let page = answer.json();
-            for entry in page["entries"].as_array().into_iter().flatten() {
-                let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
-                after = text("key");
-                found.insert(text("key"), text("value"));
-            }
-            if page["more"] != true {
-                break;
-            }
-        }
-        let missing: Vec<_> = self.values.iter().filter(|(key, value)| found.get(*key) != Some(value)).collect();
-        match missing.first() {
-            None => Ok(()),
-            Some((key, _)) => Err(format!("missing={} of {}, first={key}", missing.len(), self.values.len())),
-        }
-    }
 }

@@ -8,9 +8,10 @@ use bequest::{Typed, TypedStateMachine};
 use bequest_harness::{Process, ProcessBuilder};
 use serde_json::Value;
 
-use super::{keys, put, start_node, BEQUEST};
-use crate::cli::command::check;
-use crate::cli::single::Single;
+use super::start_node;
+use crate::support::http::put;
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, BEQUEST};
 
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 struct Stamped;
@@ -80,11 +81,11 @@ async fn entries_are_listed_as_inert_text_and_a_large_command_is_reassembled() -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_piped_backup_is_restored_up_to_an_index() {
-    let (source, dir) = (Single::start(&[]).await, tempfile::tempdir().expect("a directory"));
-    let kept = put(source.http, "/kv/kept", b"").await;
-    put(source.http, "/kv/late", b"").await;
-    let last = put(source.http, "/kv/last", b"").await;
-    let (zk, next, beyond) = (&source.cluster.nodes[0].zk, kept + 1, last + 1);
+    let (source, dir) = (ProcessCluster::single(&[]).await, tempfile::tempdir().expect("a directory"));
+    let kept = put(source.http(), "/kv/kept", b"").await;
+    put(source.http(), "/kv/late", b"").await;
+    let last = put(source.http(), "/kv/last", b"").await;
+    let (zk, next, beyond) = (&source.zk, kept + 1, last + 1);
     let restore = |index| format!("cat file | $B restore --zk {zk}-new --epoch 1 --input - --to-index {index}");
     let dropped = format!("to_index={kept} dropped_indexes={next}-{last} dropped_entries=2 dropped_commands=2");
     for (script, code, output) in [
@@ -97,5 +98,5 @@ async fn a_piped_backup_is_restored_up_to_an_index() {
     ] {
         check(shell(dir.path(), &script), code, output).await;
     }
-    assert_eq!(keys(&start_node(&format!("{zk}-new"), dir.path().join("node")).await).await, ["kept"]);
+    assert_eq!(start_node(&format!("{zk}-new"), dir.path().join("node")).await.keys().await, ["kept"]);
 }

@@ -1,17 +1,15 @@
 //! Restores from `etcdctl snapshot save`, and imports from a real etcd.
 
 use std::fs;
-use std::path::Path;
-use std::time::{Duration, Instant};
 
-use bequest_harness::{Authority, Cluster, Etcd, Process, ProcessBuilder};
+use bequest_harness::{Authority, Etcd, Process, ProcessBuilder};
 use serde_json::Value;
 
-use super::{start_node, BEQUEST};
-use crate::cli::command::{check, command};
+use super::start_node;
 use crate::cli::etcd::etcdctl;
-use crate::cli::pair::{address, bequest, run, zookeeper, PATIENCE};
-use crate::cli::single::Single;
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{address, bequest, check, command, run_until};
+use crate::support::zookeeper::ZooKeeper;
 
 /// Returns the revision, and all keys with their values, revisions, versions and leases.
 async fn state(endpoint: &str) -> (i64, Value) {
@@ -51,12 +49,12 @@ async fn assert_restored(endpoint: &str, kvs: &Value, lease: &str, epoch: i64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_etcdctl_saves_from_a_group_is_restored_with_its_settings_and_epoch() {
-    let source = Single::start(&["--api", "etcd", "--state-bytes", "77MiB"]).await;
-    let (dir, mut endpoint) = (tempfile::tempdir().expect("a directory"), source.http.to_string());
+    let source = ProcessCluster::single(&["--api", "etcd", "--state-bytes", "77MiB"]).await;
+    let (dir, mut endpoint) = (tempfile::tempdir().expect("a directory"), source.http().to_string());
     let (lease, (revision, kvs), mut nodes) = (fill(&endpoint).await, state(&endpoint).await, Vec::new());
     for epoch in [1, 2] {
         check(etcdctl(&endpoint, "snapshot save saved.db").dir(dir.path()), 0, "Snapshot saved").await;
-        let zk = &format!("zk://{}/epoch-{epoch}", source.zookeeper.address());
+        let zk = &format!("{}-epoch-{epoch}", source.zk);
         let restore = |epoch| command(zk, &format!("restore --input saved.db --epoch {epoch}")).dir(dir.path());
         if epoch == 1 {
             let verify = command(zk, "backup --verify saved.db").dir(dir.path());
@@ -80,7 +78,7 @@ async fn what_etcdctl_saves_from_a_group_is_restored_with_its_settings_and_epoch
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_moves_to_two_nodes_from_its_endpoints_or_from_its_snapshot_file() {
-    let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
+    let dir = tempfile::tempdir().expect("a directory");
     let etcd = Etcd::builder(1, dir.path()).start().await.expect("etcd starts");
     let endpoint = &etcd.members()[0].address().to_string();
     let (lease, (revision, kvs)) = (fill(endpoint).await, state(endpoint).await);
@@ -94,12 +92,9 @@ async fn etcd_moves_to_two_nodes_from_its_endpoints_or_from_its_snapshot_file() 
     check(copied, 1, "start etcd on that directory and run `bequest backup --from-etcd`").await;
 
     for file in ["imported", "saved.db"] {
-        let zk = &format!("zk://{}/{file}", zookeeper.address());
-        check(command(zk, &format!("restore --epoch 1 --input {file}")).dir(dir.path()), 0, "restored").await;
-        let data = tempfile::tempdir().expect("a directory");
-        let mut cluster = Cluster::new(Path::new(BEQUEST), zk, data.path()).expect("free ports");
-        cluster.start().expect("the nodes start");
-        cluster.wait_until_settled(PATIENCE).await.unwrap_or_else(|error| panic!("{error}"));
+        let mut cluster = ProcessCluster::new(ZooKeeper::shared().await);
+        check(command(&cluster.zk, &format!("restore --epoch 1 --input {file}")).dir(dir.path()), 0, "restored").await;
+        cluster.start_at_once().await;
         for node in cluster.addresses() {
             assert_restored(&node.to_string(), &kvs, &lease, 1).await;
         }
@@ -132,11 +127,7 @@ async fn an_import_logs_in_with_a_password_or_a_certificate() {
         let import = bequest().args(["backup", "--from-etcd", endpoint, "--output", "file"]);
         import.args(line.split_whitespace()).dir(dir.path())
     };
-    let started = Instant::now();
-    while run(root(etcdctl(endpoint, "put key value"))).await.0 != Some(0) {
-        assert!(started.elapsed() < PATIENCE, "etcd does not serve");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    run_until(root(etcdctl(endpoint, "put key value")), |code, _| code == Some(0)).await;
     for (name, password) in [("right", "pass word#\r\n"), ("wrong", "pass\n")] {
         fs::write(dir.path().join(name), password).expect("a writable directory");
     }

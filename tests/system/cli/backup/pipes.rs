@@ -6,10 +6,11 @@ use std::path::Path;
 
 use bequest_harness::{Process, ProcessBuilder};
 
-use super::{keys, put, start_node, BEQUEST};
-use crate::cli::command::check;
-use crate::cli::pair::PATIENCE;
-use crate::cli::single::Single;
+use super::start_node;
+use crate::support::http::put;
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, BEQUEST};
+use crate::support::wait::TIMEOUT;
 
 /// Runs `script` in `dir`, with temporary files in `dir/tmp`. A pipeline fails if any of its commands does.
 fn shell(dir: &Path, zk: &str, script: &str) -> ProcessBuilder {
@@ -19,11 +20,11 @@ fn shell(dir: &Path, zk: &str, script: &str) -> ProcessBuilder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_pipe_carries_exactly_the_backup() {
-    let (mut source, dir) = (Single::start(&[]).await, tempfile::tempdir().expect("a directory"));
+    let (mut source, dir) = (ProcessCluster::single(&[]).await, tempfile::tempdir().expect("a directory"));
     // More than a pipe holds.
-    put(source.http, "/kv/key", &[7; 300_000]).await;
-    source.cluster.nodes[0].kill().await.expect("the node dies");
-    let (zk, data_dir) = (&source.cluster.nodes[0].zk, source.cluster.nodes[0].data_dir.display());
+    put(source.http(), "/kv/key", &[7; 300_000]).await;
+    source.nodes[0].kill().await;
+    let (zk, data_dir) = (&source.zk, source.nodes[0].data_dir.display());
     let rescue = format!("$B backup --data-dir {data_dir} --output - | $B backup --verify -");
     for (script, code, output) in [
         ("mkdir tmp; mkfifo fifo; ln -s fifo link; ln -s /dev/stdout out; $B backup --output file", 0, "backed up"),
@@ -53,7 +54,7 @@ async fn every_kind_of_pipe_carries_exactly_the_backup() {
     ] {
         check(shell(dir.path(), zk, script), code, output).await;
     }
-    assert_eq!(keys(&start_node(&format!("{zk}-new"), dir.path().join("node")).await).await, ["key"]);
+    assert_eq!(start_node(&format!("{zk}-new"), dir.path().join("node")).await.keys().await, ["key"]);
     let kind = |name| fs::symlink_metadata(dir.path().join(name)).expect("it remains").file_type();
     assert!(kind("fifo").is_fifo() && kind("link").is_symlink() && kind("out").is_symlink());
     assert_eq!(fs::read_dir(dir.path().join("tmp")).expect("a directory").count(), 0);
@@ -63,7 +64,7 @@ async fn every_kind_of_pipe_carries_exactly_the_backup() {
         let log = dir.path().join(format!("{number}.log"));
         let script = format!("$B backup {command} fifo & exec 3{end}fifo; kill $!; wait $!");
         let process = shell(dir.path(), zk, &script).log(log).spawn().expect("bash starts");
-        assert_eq!(tokio::time::timeout(PATIENCE, process.wait()).await.expect("it ends").code(), Some(1));
+        assert_eq!(tokio::time::timeout(TIMEOUT, process.wait()).await.expect("it ends").code(), Some(1));
         assert!(process.log_tail().contains("interrupted"), "{}", process.log_tail());
     }
 }

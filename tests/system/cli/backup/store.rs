@@ -5,24 +5,24 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
-use std::time::{Duration, Instant};
 
-use bequest_harness::{wait_until_settled, Node, ProcessBuilder, TestStore, ZooKeeperServer};
+use bequest_harness::{ProcessBuilder, TestStore, ZooKeeperServer};
 use bequest_recovery::catalog::{open_manifest, Catalog, Extent};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Pointer, SnapshotName, Uuid};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{keys, peak_mib, put, start_node, BEQUEST};
-use crate::cli::command::{check, command, json_of};
-use crate::support::http::get_until;
-use crate::cli::pair::{bequest, zookeeper, PATIENCE};
-use crate::cli::single::Single;
+use super::{peak_mib, start_node};
+use crate::support::http::{get_until, put};
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{bequest, check, command, json_of};
+use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::zookeeper::ZooKeeper;
 
 /// A group with a store in a directory. Its WAL is offloaded after every few values.
 struct Stored {
-    single: Single,
+    single: ProcessCluster,
     zk: String,
     url: String,
     dir: TempDir,
@@ -34,20 +34,16 @@ fn value(number: u32) -> Vec<u8> {
 }
 
 impl Stored {
-    async fn start() -> Self {
-        Self::start_on(zookeeper().await, "128KiB").await
-    }
-
-    async fn start_on(zookeeper: ZooKeeperServer, wal_bytes: &str) -> Self {
+    async fn start(zookeeper: ZooKeeper, wal_bytes: &str) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let url = format!("file://{}/store", dir.path().display());
-        let single = Single::start_on(zookeeper, &["--snapshot-store", &url, "--wal-bytes", wal_bytes]).await;
-        Self { zk: single.cluster.nodes[0].zk.clone(), single, url, dir, written: AtomicU32::new(0) }
+        let single = ProcessCluster::single_on(zookeeper, &["--snapshot-store", &url, "--wal-bytes", wal_bytes]).await;
+        Self { zk: single.zk.clone(), single, url, dir, written: AtomicU32::new(0) }
     }
 
     async fn write_one(&self) {
         let number = self.written.load(SeqCst);
-        put(self.single.http, &format!("/kv/{number:04}"), &value(number)).await;
+        put(self.single.http(), &format!("/kv/{number:04}"), &value(number)).await;
         self.written.store(number + 1, SeqCst);
     }
 
@@ -71,7 +67,8 @@ impl Stored {
 
     async fn catalog_of(&self, choose: fn(Pointer) -> Option<SnapshotName>) -> Option<(Uuid, Catalog)> {
         let client = zookeeper_client::Client::connect(&self.single.zookeeper.address().to_string()).await.ok()?;
-        let get = async |path| client.get_data(&format!("/single{path}")).await.ok().map(|(data, _)| data.into());
+        let root = self.single.zookeeper.chroot();
+        let get = async |path| client.get_data(&format!("{root}{path}")).await.ok().map(|(data, _)| data.into());
         let paths = GroupPaths::new("kv");
         let name = choose(record::open(&get(paths.pointer()).await?, None).expect("a pointer"))?;
         let manifest = get(paths.manifest(name.index, name.term)).await?;
@@ -84,7 +81,7 @@ impl Stored {
     }
 
     fn cluster(&self, name: &str) -> String {
-        format!("zk://{}/{name}", self.single.zookeeper.address())
+        format!("{}-{name}", self.single.zk)
     }
 
     fn command(&self, zk: &str, line: &str) -> ProcessBuilder {
@@ -92,11 +89,11 @@ impl Stored {
     }
 
     /// Restores a file as the cluster `name`, and starts a node that has at least `count` values.
-    async fn restore(&self, name: &str, arguments: &str, output: &str, count: u32) -> Node {
+    async fn restore(&self, name: &str, arguments: &str, output: &str, count: u32) -> Member {
         let zk = self.cluster(name);
         check(self.command(&zk, &format!("restore --voters 1 {arguments}")), 0, output).await;
         let node = start_node(&zk, self.path(name)).await;
-        let found = keys(&node).await;
+        let found = node.keys().await;
         assert!(found.len() >= count as usize, "{name}: {} of {count}", found.len());
         for (number, key) in (0..).zip(found) {
             assert_eq!(key, format!("{number:04}"));
@@ -129,7 +126,7 @@ async fn state_limit_becomes(node: SocketAddr, bytes: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_under_load_moves_between_stores_and_zookeeper_in_nested_restores() {
-    let (mut source, is_done) = (Stored::start().await, AtomicBool::new(false));
+    let (mut source, is_done) = (Stored::start(ZooKeeper::shared().await, "128KiB").await, AtomicBool::new(false));
     source.fill().await;
     let count = source.written.load(SeqCst);
     let load = async {
@@ -156,7 +153,7 @@ async fn a_backup_under_load_moves_between_stores_and_zookeeper_in_nested_restor
     assert!(status["groups"][0]["snapshot_store"].is_null(), "{status}");
     check(source.command(&in_zookeeper.zk, "backup --output 2"), 0, "epoch=2").await;
     let in_store = source.restore("store-again", "--input 2 --epoch 3 --snapshot-store URL-2", "epoch=3", count).await;
-    assert_eq!(keys(&in_store).await, keys(&in_zookeeper).await);
+    assert_eq!(in_store.keys().await, in_zookeeper.keys().await);
     drop(in_zookeeper);
 
     // The restored snapshot is followed by offloaded log, from which the group is reborn.
@@ -164,15 +161,15 @@ async fn a_backup_under_load_moves_between_stores_and_zookeeper_in_nested_restor
         put(in_store.http, "/kv/0000", &value(0)).await;
     }
     get_until(in_store.http, "/status", |status| status.json()["snapshot"].as_u64() > Some(3 << 52)).await;
-    let (zk, before) = (in_store.zk.clone(), keys(&in_store).await);
+    let (zk, before) = (in_store.zk.clone(), in_store.keys().await);
     drop(in_store);
-    assert_eq!(keys(&start_node(&zk, source.path("reborn")).await).await, before);
+    assert_eq!(start_node(&zk, source.path("reborn")).await.keys().await, before);
 
     // A rescue needs neither ZooKeeper nor the store.
-    source.single.cluster.nodes[0].shut_down().await.expect("a graceful shutdown");
+    source.single.nodes[0].shut_down().await.expect("a graceful shutdown");
     fs::remove_dir_all(source.path("store")).expect("the store is lost");
     let rescue = bequest().args("backup --output rescued --state-bytes 100GiB --data-dir".split(' '));
-    check(rescue.arg(&source.single.cluster.nodes[0].data_dir).dir(source.dir.path()), 0, "rescued: ").await;
+    check(rescue.arg(&source.single.nodes[0].data_dir).dir(source.dir.path()), 0, "rescued: ").await;
     let arguments = "--input rescued --epoch 4 --snapshot-store URL-3";
     let rescued = source.restore("after-rescue", arguments, "--state-bytes 100GiB", source.written.load(SeqCst)).await;
     state_limit_becomes(rescued.http, 100 << 30).await;
@@ -180,9 +177,9 @@ async fn a_backup_under_load_moves_between_stores_and_zookeeper_in_nested_restor
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_and_backup_name_an_unreadable_object_and_an_unreachable_store() {
-    let mut group = Stored::start().await;
+    let mut group = Stored::start(ZooKeeper::own().await, "128KiB").await;
     group.fill().await;
-    group.single.cluster.nodes[0].kill().await.expect("the node dies");
+    group.single.nodes[0].kill().await;
     let (uuid, catalog) = group.catalog().await.expect("a catalog");
     let first_object = |extent: &Extent| extent.objects(uuid).next().expect("an object").to_string();
     let [older, newer] = [0, 1].map(|at| first_object(&catalog.snapshots[at]));
@@ -238,16 +235,14 @@ async fn doctor_and_backup_name_an_unreadable_object_and_an_unreachable_store() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drill_replaces_a_lost_snapshot_and_works_without_the_store() {
-    let mut group = Stored::start().await;
+    let mut group = Stored::start(ZooKeeper::own().await, "128KiB").await;
     group.fill().await;
-    group.single.cluster.nodes[1].start().expect("the node starts");
-    let [first, second] = &group.single.cluster.nodes;
-    let settle = async || wait_until_settled([first, second], PATIENCE).await.expect("a leader and a follower");
+    group.single.nodes[1].start();
     let drill = async || {
-        settle().await;
+        group.single.settled().await;
         check(command(&group.zk, "drill"), 0, "leads again").await;
     };
-    settle().await;
+    group.single.settled().await;
     fs::rename(group.path("store"), group.path("unmounted")).expect("the store");
     drill().await;
     fs::rename(group.path("unmounted"), group.path("store")).expect("the store");
@@ -257,30 +252,29 @@ async fn a_drill_replaces_a_lost_snapshot_and_works_without_the_store() {
     let lost = catalog.snapshot().objects(uuid).next().expect("an object");
     fs::remove_file(group.path("store").join(lost.to_string())).expect("an object");
     drill().await;
-    let started = Instant::now();
-    while group.catalog().await.is_none_or(|(_, catalog)| catalog.extents().any(|extent| extent.upload == lost.upload))
-    {
-        assert!(started.elapsed() < PATIENCE, "{:?}", group.catalog().await);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let is_replaced = |(_, catalog): &(Uuid, Catalog)| catalog.extents().all(|extent| extent.upload != lost.upload);
+    eventually("a new snapshot", async || {
+        require(group.catalog().await, |found| found.as_ref().is_some_and(is_replaced))
+    })
+    .await;
     assert_has(&group.doctor("", 0).await, "ok objects", "exist");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_without_a_store_is_restored_into_s3_and_backed_up_from_there() {
-    let (source, store) = tokio::join!(Single::start(&[]), TestStore::shared());
+    let (source, store) = tokio::join!(ProcessCluster::single_on(ZooKeeper::own().await, &[]), TestStore::shared());
     let (store, dir) = (store.expect("a store"), tempfile::tempdir().expect("a directory"));
-    put(source.http, "/kv/x", &value(1)).await;
-    check(command(&source.cluster.nodes[0].zk, "backup --output 0").dir(dir.path()), 0, "backed up").await;
-    let [first, second] = ["first", "second"].map(|name| format!("zk://{}/{name}", source.zookeeper.address()));
+    put(source.http(), "/kv/x", &value(1)).await;
+    check(command(&source.zk, "backup --output 0").dir(dir.path()), 0, "backed up").await;
+    let [first, second] = ["first", "second"].map(|name| format!("{}-{name}", source.zk));
     let run = |zk, line: &str| store.configure(command(zk, &line.replace("URL", &store.url())).dir(dir.path()));
     check(run(&first, "restore --input 0 --epoch 1 --snapshot-store URL"), 0, "restored").await;
     check(run(&first, "doctor"), 0, "all 1 objects of the newest manifest exist").await;
     check(run(&first, "backup --output 1"), 0, "epoch=1").await;
     check(run(&second, "restore --input 1 --epoch 2 --voters 1 --snapshot-store URL"), 0, "restored").await;
-    let mut node = Node::new(BEQUEST.as_ref(), 1, &second, dir.path().join("node")).expect("free ports");
+    let mut node = Member::new(1, &second, dir.path());
     node.environment.extend(store.environment());
-    node.start().expect("the node starts");
+    node.start();
     get_until(node.http, "/kv/x", |read| read.body == value(1)).await;
 }
 
@@ -291,16 +285,16 @@ async fn backup_restore_and_rescue_of_a_large_store_use_under_256_mib() {
     let mib: u32 = std::env::var("BACKUP_TEST_MIB").map_or(1200, |text| text.parse().expect("a number"));
     let zookeeper = ZooKeeperServer::builder().heap_mb(768).start().await.expect("ZooKeeper starts");
     let (mut source, value) =
-        (Stored::start_on(zookeeper, "32MiB").await, |number: u32| number.to_le_bytes().repeat(64 << 10));
+        (Stored::start(zookeeper.into(), "32MiB").await, |number: u32| number.to_le_bytes().repeat(64 << 10));
     for number in 0..mib * 4 {
-        put(source.single.http, &format!("/kv/{number}"), &value(number)).await;
+        put(source.single.http(), &format!("/kv/{number}"), &value(number)).await;
     }
-    source.single.cluster.nodes[0].shut_down().await.expect("a graceful shutdown");
+    source.single.nodes[0].shut_down().await.expect("a graceful shutdown");
     let rescue = bequest().args("backup --output file --state-bytes 100GiB --data-dir".split(' '));
-    let rescue = peak_mib(rescue.arg(&source.single.cluster.nodes[0].data_dir).dir(source.dir.path())).await;
+    let rescue = peak_mib(rescue.arg(&source.single.nodes[0].data_dir).dir(source.dir.path())).await;
     let (backup, zk) = (peak_mib(source.command(&source.zk, "backup --output file")).await, source.cluster("new"));
     if mib > 1024 {
-        let output = source.command(&zk, "restore --input file --epoch 1").run(10 * PATIENCE).await.expect("it ends").1;
+        let output = source.command(&zk, "restore --input file --epoch 1").run(10 * TIMEOUT).await.expect("it ends").1;
         assert!(output.contains("restore it with `--snapshot-store URL`"), "{output}");
     }
     let restore = peak_mib(source.command(&zk, "restore --input file --epoch 1 --snapshot-store URL")).await;
@@ -316,7 +310,7 @@ async fn backup_restore_and_rescue_of_a_large_store_use_under_256_mib() {
 impl Drop for Stored {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("{}", self.single.cluster.nodes[0].log_tail());
+            println!("{}", self.single.nodes[0].log_tail());
         }
     }
 }

@@ -10,8 +10,8 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::cli::pair::PATIENCE;
-use crate::cli::single::Single;
+use crate::support::processes::ProcessCluster;
+use crate::support::wait::TIMEOUT;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -63,7 +63,7 @@ impl Client {
     /// The kind, flags and payload of the next frame, or `None` if the connection has ended.
     async fn read(&mut self) -> Option<(u8, u8, Vec<u8>)> {
         let mut head = [0; 9];
-        tokio::time::timeout(PATIENCE, self.0.read_exact(&mut head)).await.expect("a frame or the end").ok()?;
+        tokio::time::timeout(TIMEOUT, self.0.read_exact(&mut head)).await.expect("a frame or the end").ok()?;
         let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
         self.0.read_exact(&mut payload).await.ok()?;
         assert_ne!(head[3], GOAWAY, "{}", payload.escape_ascii());
@@ -86,7 +86,7 @@ impl Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bursts_of_small_messages_are_all_answered() {
-    let node = Single::start(&["--api", "etcd"]).await;
+    let single = ProcessCluster::single(&["--api", "etcd"]).await;
     let create = WatchCreateRequest { key: "key".into(), ..Default::default() };
     let watch = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let get = RangeRequest { key: "key".into(), serializable: true, ..Default::default() };
@@ -98,7 +98,7 @@ async fn bursts_of_small_messages_are_all_answered() {
         (5000, [open(1, path::WATCH), message(1, 0, &watch).repeat(5000)].concat()),
         (5000, (0..5000).flat_map(|n| call(2 * n + 1).concat()).collect()),
     ] {
-        let mut client = Client::connect(node.http, 1 << 30).await;
+        let mut client = Client::connect(single.http(), 1 << 30).await;
         client.send(&frames).await;
         client.receive(count).await;
     }
@@ -107,14 +107,14 @@ async fn bursts_of_small_messages_are_all_answered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_do_not_read_are_refused_and_then_disconnected_for_one_that_does() {
     const CALLS: u32 = 200;
-    let (node, gateway) = (Single::start(&["--api", "etcd"]).await, Gateway::new(PATIENCE));
+    let (single, gateway) = (ProcessCluster::single(&["--api", "etcd"]).await, Gateway::new(TIMEOUT));
     let (key, value) = (bytes("key"), "x".repeat(1 << 20));
-    gateway.call(node.http, "kv/put", &json!({ "key": key, "value": bytes(&value) })).await.expect("a put");
+    gateway.call(single.http(), "kv/put", &json!({ "key": key, "value": bytes(&value) })).await.expect("a put");
     let get = RangeRequest { key: "key".into(), ..Default::default() };
     let call = |stream| [open(stream, path::RANGE), message(stream, END_STREAM, &get)].concat();
     let calls: Vec<_> = (0..CALLS).flat_map(|n| call(2 * n + 1)).collect();
     let stall = async || {
-        let (mut client, mut answered) = (Client::connect(node.http, 0).await, 0);
+        let (mut client, mut answered) = (Client::connect(single.http(), 0).await, 0);
         client.send(&calls).await;
         let mut ended = 0;
         while ended < CALLS {
@@ -130,6 +130,6 @@ async fn clients_that_do_not_read_are_refused_and_then_disconnected_for_one_that
         () = async { while first.read().await.is_some() {} } => {}
         () = async { while others.len() < 10 { others.push(stall().await) } } => panic!("it stays connected"),
     }
-    let found = gateway.call(node.http, "kv/range", &json!({ "key": key })).await.expect("a range");
+    let found = gateway.call(single.http(), "kv/range", &json!({ "key": key })).await.expect("a range");
     assert!(text(&found["kvs"][0]["value"]) == value);
 }

@@ -1,32 +1,25 @@
 //! The client port while its node starts, stops or is full.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bequest_harness::gateway::{bytes, Gateway};
-use bequest_harness::Cluster;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::cli::command::check;
 use crate::cli::etcd::etcdctl;
 use crate::support::http::{get_until, send};
-use crate::cli::pair::{zookeeper, NodeProcess, PATIENCE};
-use crate::cli::single::Single;
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::check;
+use crate::support::wait::{eventually, require, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_write_and_ends_no_watch() {
-    let (zookeeper, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
-    let zk = format!("zk://{}/rolling", zookeeper.address());
-    let mut cluster = Cluster::new(Path::new(env!("CARGO_BIN_EXE_bequest")), &zk, dir.path()).expect("free ports");
-    cluster.init(&["--api", "etcd"]).await.expect("the group is created");
     // Keeps a busy host from causing a failover, in which a write may have an unknown outcome.
-    cluster.nodes.iter_mut().for_each(|node| node.options.push("--election-timeout=10s".to_owned()));
-    cluster.start().expect("the nodes start");
-    let leader = cluster.wait_until_settled(PATIENCE).await.expect("a leader");
-    let (endpoints, log) = (cluster.endpoints(), dir.path().join("watch"));
+    let mut cluster = ProcessCluster::pair(&["--api", "etcd"], &["--election-timeout=10s"]).await;
+    let leader = cluster.leader().await;
+    let (endpoints, log) = (cluster.endpoints(), cluster.dir().join("watch"));
     let watch = etcdctl(&endpoints, "watch --rev 1 key").log(&log).spawn().expect("etcdctl is installed");
 
     let (written, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
@@ -40,15 +33,13 @@ async fn a_rolling_restart_fails_no_write_and_ends_no_watch() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         for node in [1 - leader, leader] {
             let node = &mut cluster.nodes[node];
-            for zk in [format!("zk://{}/rolling", silent.local_addr().expect("an address")), zk.clone()] {
+            for zk in [format!("zk://{}/rolling", silent.local_addr().expect("an address")), cluster.zk.clone()] {
                 node.shut_down().await.expect("a graceful shutdown");
                 node.zk = zk;
-                node.start().expect("the node starts");
+                node.start();
                 get_until(node.http, "/livez", |response| response.status == 200).await;
                 let goal = written.load(Relaxed) + 8;
-                while written.load(Relaxed) < goal {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
+                eventually("more writes", async || require(written.load(Relaxed), |count| *count >= goal)).await;
             }
             get_until(node.http, "/readyz", |response| response.status == 200).await;
         }
@@ -57,7 +48,7 @@ async fn a_rolling_restart_fails_no_write_and_ends_no_watch() {
     tokio::join!(writer, restarts);
 
     let expected: Vec<_> = (0..written.into_inner()).map(|number| format!("value-{number}.")).collect();
-    watch.wait_for_log(&expected[expected.len() - 1], PATIENCE).await.expect("the watch continues");
+    watch.wait_for_log(&expected[expected.len() - 1], TIMEOUT).await.expect("the watch continues");
     let events = std::fs::read_to_string(&log).expect("the output");
     assert_eq!(events.lines().filter(|line| line.starts_with("value-")).collect::<Vec<_>>(), expected);
 }
@@ -66,10 +57,11 @@ async fn a_rolling_restart_fails_no_write_and_ends_no_watch() {
 async fn a_starting_node_is_alive_and_makes_gateway_calls_wait() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let dir = tempfile::tempdir().expect("a directory");
-    let (mut node, tokens, token) = (NodeProcess::new(1, dir.path()), dir.path().join("tokens"), "t".repeat(32));
+    let zk = format!("zk://{}/silent", silent.local_addr().expect("an address"));
+    let (mut node, tokens, token) = (Member::new(1, &zk, dir.path()), dir.path().join("tokens"), "t".repeat(32));
     std::fs::write(&tokens, format!("read-write {token}")).expect("space");
     node.options.push(format!("--http-tokens={}", tokens.display()));
-    node.start(&format!("zk://{}/silent", silent.local_addr().expect("an address")));
+    node.start();
     get_until(node.http, "/livez", |response| response.status == 200).await;
     let readiness = send(node.http, "GET", "/readyz/linearizable_read", &[], b"").await;
     assert_eq!((readiness.status, readiness.text().as_str()), (503, "[-]linearizable_read failed: starting\n"));
@@ -82,11 +74,11 @@ async fn a_starting_node_is_alive_and_makes_gateway_calls_wait() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_at_its_connection_limit_says_so() {
-    let mut single = Single::start(&["--api", "etcd"]).await;
-    let (node, mut watches) = (&mut single.cluster.nodes[0], Vec::new());
+    let mut single = ProcessCluster::single(&["--api", "etcd"]).await;
+    let (node, mut watches) = (&mut single.nodes[0], Vec::new());
     node.shut_down().await.expect("a graceful shutdown");
     node.prefix = ["prlimit", "--nofile=704:704"].map(str::to_owned).to_vec();
-    node.start().expect("the node starts");
+    node.start();
     get_until(node.http, "/readyz", |response| response.status == 200).await;
     for number in 0..100 {
         let mut stream = TcpStream::connect(node.http).await.expect("it listens");
@@ -103,18 +95,18 @@ async fn a_node_at_its_connection_limit_says_so() {
     for line in [r#"connections{state="admitted"} 56"#, r#"overloads_total{cause="connection_limit"} 44"#] {
         assert!(scrape.contains(&format!("bequest_client_{line}\n")), "{scrape}");
     }
-    let process = node.process().expect("a process");
-    process.wait_for_log("too many client connections, refusing requests", PATIENCE).await.expect("a warning");
+    let process = node.process();
+    process.wait_for_log("too many client connections, refusing requests", TIMEOUT).await.expect("a warning");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_progress_interval_and_the_response_limit_can_be_set() {
-    let mut single = Single::start(&["--api", "etcd"]).await;
-    let (node, gateway) = (&mut single.cluster.nodes[0], Gateway::new(PATIENCE));
+    let mut single = ProcessCluster::single(&["--api", "etcd"]).await;
+    let (node, gateway) = (&mut single.nodes[0], Gateway::new(TIMEOUT));
     node.shut_down().await.expect("a graceful shutdown");
     node.options.push("--watch-progress-interval=100ms".to_owned());
     node.environment.push(("BEQUEST_RESPONSE_BYTES".to_owned(), "2MiB".to_owned()));
-    node.start().expect("the node starts");
+    node.start();
     get_until(node.http, "/readyz", |response| response.status == 200).await;
 
     let request = json!({ "create_request": { "key": bytes("quiet"), "progress_notify": true } });

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use bequest_harness::{Installation, Process, ProcessBuilder};
 use tempfile::TempDir;
 
-use crate::cli::backup::BEQUEST;
-use crate::cli::command::check;
-use crate::cli::pair::{run, PATIENCE};
+use crate::support::program::{check, run, run_until, BEQUEST};
+use crate::support::wait::TIMEOUT;
 
 const BOOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/cli/hosts/boot");
 const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
@@ -53,7 +52,7 @@ impl Host {
         std::fs::create_dir(&home).expect("a writable directory");
         let init = Process::builder("unshare").args(NAMESPACES).arg(BOOT).arg(home).arg(BEQUEST);
         let init = init.arg(zookeeper.class_path()).log(dir.path().join("journal")).spawn().expect("unshare starts");
-        init.wait_for_log("booted", PATIENCE).await.expect("the host boots");
+        init.wait_for_log("booted", TIMEOUT).await.expect("the host boots");
         Self { init, number, dir }
     }
 
@@ -104,14 +103,7 @@ impl Host {
 
     /// Repeats `script` until it succeeds.
     pub(super) async fn wait_for(&self, script: &str) -> String {
-        let started = std::time::Instant::now();
-        loop {
-            match run(self.shell(script)).await {
-                (Some(0), output) => return output,
-                (_, output) => assert!(started.elapsed() < PATIENCE, "on host {}:\n{script}\n{output}", self.number),
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-        }
+        run_until(self.shell(script).name(format!("host {}: {script}", self.number)), |code, _| code == Some(0)).await
     }
 }
 

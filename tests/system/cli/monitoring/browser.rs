@@ -1,7 +1,6 @@
 //! Headless Chromium, controlled through its DevTools pipe. It exits when the pipe closes.
 
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 use base64::prelude::{Engine, BASE64_STANDARD};
 use serde_json::{json, Value};
@@ -9,7 +8,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-use crate::cli::pair::PATIENCE;
+use crate::support::wait::{eventually, TIMEOUT};
 
 const FLAGS: [&str; 11] = [
     "--headless",
@@ -73,11 +72,11 @@ impl Browser {
     }
 
     pub(super) async fn wait_for(&mut self, condition: &str) {
-        let started = Instant::now();
-        while self.evaluate(condition).await != true {
-            assert!(started.elapsed() < PATIENCE, "{condition}: {}", self.evaluate("document.body.innerText").await);
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        eventually(condition, async || match self.evaluate(condition).await {
+            Value::Bool(true) => Ok(()),
+            _ => Err(self.evaluate("document.body.innerText").await),
+        })
+        .await;
     }
 
     /// Writes `target/tmp/{name}.png`.
@@ -90,7 +89,7 @@ impl Browser {
     /// Waits for the exit, so that nothing writes to the profile while it is deleted.
     pub(super) async fn close(mut self) {
         drop(self.commands);
-        tokio::time::timeout(PATIENCE, self.process.wait()).await.expect("Chromium exits").expect("a status");
+        tokio::time::timeout(TIMEOUT, self.process.wait()).await.expect("Chromium exits").expect("a status");
     }
 
     async fn call(&mut self, method: &str, parameters: Value) -> Value {
@@ -103,7 +102,7 @@ impl Browser {
         self.commands.write_all(format!("{command}\0").as_bytes()).await.expect(missing);
         loop {
             let mut bytes = Vec::new();
-            tokio::time::timeout(PATIENCE, self.messages.read_until(0, &mut bytes))
+            tokio::time::timeout(TIMEOUT, self.messages.read_until(0, &mut bytes))
                 .await
                 .expect(missing)
                 .expect(missing);

@@ -1,7 +1,6 @@
 //! `bequest doctor`, with real faults in ZooKeeper.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use bequest::monitor::Severity;
 use bequest_harness::{Ensemble, Installation, ProcessBuilder, ZooKeeperServer};
@@ -10,12 +9,14 @@ use serde_json::Value;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 use super::{write_until_two_snapshots, SMALL_LIMITS};
-use crate::cli::command::{check, command, json_of};
 use crate::support::http::{get_until, send};
-use crate::cli::pair::PATIENCE;
-use crate::cli::single::Single;
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, command, json_of};
+use crate::support::wait::{eventually, require};
+use crate::support::zookeeper::ZooKeeper;
 
-const GROUP: &str = "/single/groups/kv";
+/// In the chroot of [`ZooKeeper::own`]. The doctor judges a whole server, so these tests share none.
+const GROUP: &str = "/test/groups/kv";
 
 pub(crate) struct Findings(Vec<Value>);
 
@@ -67,28 +68,28 @@ async fn create(client: &Client, path: &str, data: &[u8]) {
 }
 
 /// Returns a group with two snapshots and several segments after them. Its node has been shut down.
-async fn stopped_group() -> Single {
-    let mut single = Single::start(&SMALL_LIMITS).await;
-    let zk = single.cluster.nodes[0].zk.clone();
+async fn stopped_group() -> ProcessCluster {
+    let mut single = ProcessCluster::single_on(ZooKeeper::own().await, &SMALL_LIMITS).await;
+    let zk = single.zk.clone();
     // The library's future can be spawned, and its reads race with trims.
     let under_load = tokio::spawn(async move { bequest::monitor::doctor(&zk, None).await });
-    write_until_two_snapshots(single.http).await;
+    write_until_two_snapshots(single.http()).await;
     let diagnosis = under_load.await.expect("no panic").expect("a valid address");
     assert_eq!(diagnosis.count(Severity::Error), 0, "{diagnosis:#?}");
     loop {
-        get_until(single.http, "/leader", |response| response.status == 200).await;
+        get_until(single.http(), "/leader", |response| response.status == 200).await;
         let mut indexes = Vec::new();
         while indexes.len() < 5 {
-            indexes.extend(send(single.http, "PUT", "/kv/tail", &[], b"value").await.json()["index"].as_u64());
+            indexes.extend(send(single.http(), "PUT", "/kv/tail", &[], b"value").await.json()["index"].as_u64());
         }
-        let node = &mut single.cluster.nodes[0];
+        let node = &mut single.nodes[0];
         node.shut_down().await.expect("a graceful shutdown");
         // A late snapshot may have covered these writes.
         let snapshot = json_of(&node.zk, "status").await["groups"][0]["snapshots"][0]["index"].take();
         if snapshot.as_str().and_then(|index| index.parse::<u64>().ok()).expect("a snapshot") < indexes[0] {
             return single;
         }
-        node.start().expect("the node starts");
+        node.start();
     }
 }
 
@@ -99,8 +100,8 @@ fn segments(znodes: &BTreeMap<String, (Vec<u8>, i64, i64)>) -> Vec<&String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn later_snapshots_replace_a_corrupt_fallback() {
     let mut single = stopped_group().await;
-    let (zk, client) = (&single.cluster.nodes[0].zk.clone(), connect(&single.zookeeper).await);
-    let read = async |path: String| client.get_data(&format!("/single{path}")).await.expect("a znode").0.into();
+    let (zk, client) = (&single.zk.clone(), connect(single.zookeeper.server()).await);
+    let read = async |path: String| client.get_data(&format!("/test{path}")).await.expect("a znode").0.into();
     let paths = bequest_recovery::path::GroupPaths::new("kv");
     let pointer = async || record::open::<record::Pointer>(&read(paths.pointer()).await, None).expect("a pointer");
     let record::Pointer { newest, previous, .. } = pointer().await;
@@ -108,27 +109,29 @@ async fn later_snapshots_replace_a_corrupt_fallback() {
     let manifest: Manifest =
         record::open(&read(paths.manifest(previous.index, previous.term)).await, None).expect("a manifest");
     let chunk = paths.chunk(&manifest.chunks[0].hash);
-    client.set_data(&format!("/single{chunk}"), b"corrupt", None).await.expect("a write");
+    client.set_data(&format!("/test{chunk}"), b"corrupt", None).await.expect("a write");
     Findings::of(zk, 0).await.has("warning", "fallback", &[&chunk, "next snapshot"]);
 
-    single.cluster.nodes.iter_mut().for_each(|node| node.start().expect("the node starts"));
-    single.cluster.wait_until_settled(PATIENCE).await.expect("two linked nodes");
-    let started = Instant::now();
-    while pointer().await.newest == newest {
-        assert!(started.elapsed() < PATIENCE, "no snapshot");
-        for node in &single.cluster.nodes {
+    single.start_at_once().await;
+    eventually("a new snapshot", async || {
+        if pointer().await.newest != newest {
+            return Ok(());
+        }
+        for node in &single.nodes {
             send(node.http, "PUT", "/kv/tail", &[], &[7; 4096]).await;
         }
-    }
-    single.cluster.kill().await.expect("the nodes die");
+        Err(format!("{newest:?}"))
+    })
+    .await;
+    single.kill_at_once().await;
     Findings::of(zk, 0).await.has("ok", "fallback", &["the previous snapshot at index"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_and_missing_data_is_named_and_nothing_is_changed() {
     let single = stopped_group().await;
-    let (zk, client) = (&single.cluster.nodes[0].zk, connect(&single.zookeeper).await);
-    let before = tree(&client, "/single").await;
+    let (zk, client) = (&single.zk, connect(single.zookeeper.server()).await);
+    let before = tree(&client, "/test").await;
     (Findings::of(zk, 0).await)
         .has("ok", "rebirth", &["and the snapshot at index"])
         .has("ok", "fallback", &["the previous snapshot at index"])
@@ -140,7 +143,7 @@ async fn corrupt_and_missing_data_is_named_and_nothing_is_changed() {
         .has("unchecked", "heap", &["add envi"])
         .has("unchecked", "settings", &["forceSync"]);
     check(command(zk, "doctor --strict"), 3, "summary: error=0").await;
-    assert!(tree(&client, "/single").await == before, "the doctor has changed a znode");
+    assert!(tree(&client, "/test").await == before, "the doctor has changed a znode");
 
     let manifests = before.iter().filter(|(path, _)| path.contains("/snapshots/"));
     let manifests =
@@ -159,29 +162,29 @@ async fn corrupt_and_missing_data_is_named_and_nothing_is_changed() {
     let between = segments(&before).into_iter().rev().find(|path| {
         path.rsplit('/').next().and_then(|first| first.parse().ok()) <= pointer.previous.map(|name| name.index + 1)
     });
-    for path in [&format!("/single{previous}"), between.expect("a segment")] {
+    for path in [&format!("/test{previous}"), between.expect("a segment")] {
         client.set_data(path, b"", None).await.expect("a write");
-        Findings::of(zk, 0).await.has("warning", "fallback", &[&path["/single".len()..]]);
+        Findings::of(zk, 0).await.has("warning", "fallback", &[&path["/test".len()..]]);
         client.set_data(path, &before[path].0, None).await.expect("a write");
     }
     client.set_data(segment, b"corrupt", None).await.expect("a write");
-    Findings::of(zk, 1).await.has("error", "rebirth", &["would fail", &segment["/single".len()..], "--data-dir"]);
+    Findings::of(zk, 1).await.has("error", "rebirth", &["would fail", &segment["/test".len()..], "--data-dir"]);
     client.delete(segment, None).await.expect("a deletion");
     Findings::of(zk, 1).await.has("error", "rebirth", &["would fail", "/wal/"]);
     create(&client, segment, &before[segment].0).await;
-    client.set_data(&format!("/single{newest}"), b"corrupt", None).await.expect("a write");
+    client.set_data(&format!("/test{newest}"), b"corrupt", None).await.expect("a write");
     Findings::of(zk, 1).await.has("error", "rebirth", &["depends on the previous one", &newest]);
-    client.delete(&format!("/single{previous}"), None).await.expect("a deletion");
+    client.delete(&format!("/test{previous}"), None).await.expect("a deletion");
     check(command(zk, "doctor"), 1, "a rebirth would fail").await;
 
     let read_only = [Acl::new(Permission::READ, AuthId::anyone())];
     client.set_acl(&format!("{GROUP}/wal"), &read_only, None).await.expect("a new ACL");
     let anchor = before.keys().find(|path| path.contains("/id/")).expect("an anchor");
     client.delete(anchor, None).await.expect("a deletion");
-    create(&client, "/zookeeper/quota/single", b"").await;
+    create(&client, "/zookeeper/quota/test", b"").await;
     create(
         &client,
-        "/zookeeper/quota/single/zookeeper_limits",
+        "/zookeeper/quota/test/zookeeper_limits",
         b"count=-1,bytes=-1=;byteHardLimit=9999999;countHardLimit=-1",
     )
     .await;
@@ -189,7 +192,7 @@ async fn corrupt_and_missing_data_is_named_and_nothing_is_changed() {
         .has("error", "acl", &["despite the credentials"])
         .has("error", "write_access", &["/groups/kv/wal", "NoAuth"])
         .has("error", "rebirth", &["nodes cannot join"])
-        .has("warning", "quota", &["/single has a hard quota of 9999999 bytes", "setquota -B"]);
+        .has("warning", "quota", &["/test has a hard quota of 9999999 bytes", "setquota -B"]);
     Findings::of(&format!("{zk}-typo"), 1).await.has("error", "cluster", &["no such cluster"]);
     check(command(zk, "doctor --group other"), 1, "no such group").await;
 }
@@ -197,16 +200,16 @@ async fn corrupt_and_missing_data_is_named_and_nothing_is_changed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_lacks_the_end_of_the_wal_is_found() {
     let single = stopped_group().await;
-    let copy = ZooKeeperServer::builder().dir(single.zookeeper.dir().join("copy")).prepare();
+    let copy = ZooKeeperServer::builder().dir(single.zookeeper.server().dir().join("copy")).prepare();
     let mut copy = copy.expect("a directory");
-    for (from, to) in single.zookeeper.data_dirs().into_iter().zip(copy.data_dirs()) {
+    for (from, to) in single.zookeeper.server().data_dirs().into_iter().zip(copy.data_dirs()) {
         check(bequest_harness::Process::builder("cp").arg("-rT").args([from, to]), 0, "").await;
     }
     copy.restart().await.expect("the copy starts");
     let client = connect(&copy).await;
     client.delete(segments(&tree(&client, GROUP).await).last().expect("segments"), None).await.expect("a deletion");
-    let [short, whole] = [&copy, &single.zookeeper].map(|server| server.address().to_string());
-    (Findings::of(&format!("zk://{short},{whole}/single"), 1).await)
+    let [short, whole] = [&copy, single.zookeeper.server()].map(|server| server.address().to_string());
+    (Findings::of(&format!("zk://{short},{whole}/test"), 1).await)
         .has("error", "rebirth", &[&short, "would lose writes", "another server has the data"])
         .has("ok", "rebirth", &[&whole])
         .has("error", "ensemble", &["independent servers"]);
@@ -296,12 +299,9 @@ async fn short_timers_and_repeated_elections_are_named() {
             let counters = bequest_harness::four_letter_word(other.address(), "mntr").await.ok()?;
             counters.lines().find_map(|line| line.strip_prefix("zk_looking_count\t")?.parse::<u64>().ok())
         };
-        let (before, started) = (elections().await, Instant::now());
+        let before = elections().await;
         paused.pause().await.expect("a signal");
-        while elections().await <= before {
-            assert!(started.elapsed() < PATIENCE, "no election");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        eventually("an election", async || require(elections().await, |count| *count > before)).await;
         paused.resume().expect("a signal");
     }
     ensemble.wait_until_settled().await.expect("a leader");
@@ -314,10 +314,10 @@ async fn short_timers_and_repeated_elections_are_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_data_of_others_counts_for_the_heap_and_for_elections() {
     let server = ZooKeeperServer::builder().tick_ms(2000).heap_mb(1024).setting("4lw.commands.whitelist", "*");
-    let single = Single::start_on(server.start().await.expect("ZooKeeper starts"), &["--zk-heap", "1GiB"]).await;
-    let (zk, client) = (&single.cluster.nodes[0].zk, connect(&single.zookeeper).await);
+    let single = ProcessCluster::single_on(ZooKeeper::configured(server).await, &["--zk-heap", "1GiB"]).await;
+    let (zk, client) = (&single.zk, connect(single.zookeeper.server()).await);
     for _ in 0..5 {
-        assert_eq!(send(single.http, "PUT", "/kv/x", &[], &vec![0; 500_000]).await.status, 200);
+        assert_eq!(send(single.http(), "PUT", "/kv/x", &[], &vec![0; 500_000]).await.status, 200);
     }
     Findings::of(zk, 0).await.has("ok", "heap", &[]).has(
         "ok",
@@ -336,10 +336,10 @@ async fn the_data_of_others_counts_for_the_heap_and_for_elections() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_node_reports_its_own_zookeeper_latency() {
-    let mut single = Single::start(&[]).await;
-    single.cluster.nodes[1].start().expect("the node starts");
-    single.cluster.wait_until_settled(PATIENCE).await.expect("two linked nodes");
-    (Findings::of(&single.cluster.nodes[0].zk, 0).await)
+    let mut single = ProcessCluster::single_on(ZooKeeper::own().await, &[]).await;
+    single.nodes[1].start();
+    single.leader().await;
+    (Findings::of(&single.zk, 0).await)
         .has("ok", "node_latency", &["node 1 takes"])
         .has("ok", "node_latency", &["node 2 takes"])
         .has("ok", "node_latency", &["s per ZooKeeper transaction; it leads"]);

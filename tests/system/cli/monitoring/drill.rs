@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::json;
 
 use super::metrics::{scrape_until, value};
-use crate::cli::command::{check, command, json_of};
 use crate::support::http::send;
-use crate::cli::pair::Pair;
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, command, json_of};
 
 const JSON: &str = "Content-Type: application/json";
 /// With this timeout, load on the host causes no failover.
@@ -15,7 +15,7 @@ const PATIENT: [&str; 3] = ["--forward", "--election-timeout", "5s"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drill_under_load_returns_the_leadership_and_loses_nothing() {
-    let pair = Pair::start_with(&PATIENT).await;
+    let pair = ProcessCluster::pair(&[], &PATIENT).await;
     let (leader, follower) = pair.settled().await;
     let ([leader, follower], is_over) = ([&pair.nodes[leader], &pair.nodes[follower]], AtomicBool::new(false));
     let load = async {
@@ -47,7 +47,7 @@ async fn a_drill_under_load_returns_the_leadership_and_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unsafe_or_malformed_transfer_is_refused_and_changes_nothing() {
-    let mut pair = Pair::start_with(&PATIENT).await;
+    let mut pair = ProcessCluster::pair(&[], &PATIENT).await;
     let (leader, follower) = pair.settled().await;
     let (http, body) = (pair.nodes[leader].http, r#"{"group":"kv"}"#);
     let term = || async { value(&send(http, "GET", "/metrics", &[], b"").await.text(), r#"term{group="kv"}"#) };
@@ -67,10 +67,10 @@ async fn an_unsafe_or_malformed_transfer_is_refused_and_changes_nothing() {
     check(command(&pair.zk, "drill --to 9"), 1, "node 9 is no follower").await;
 
     // A frozen follower keeps its link and its ZooKeeper session for a while.
-    pair.nodes[follower].process().expect("a process").pause().await.expect("a signal");
+    pair.nodes[follower].process().pause().await.expect("a signal");
     let response = send(http, "POST", "/leader/transfer", &[JSON], body.as_bytes()).await;
     assert!(response.status == 409 && response.text().contains("no healthy follower"), "{}", response.text());
-    pair.nodes[follower].kill().await.expect("a signal");
+    pair.nodes[follower].kill().await;
     check(command(&pair.zk, "drill"), 1, "nothing was changed: no healthy follower").await;
     assert!(before.is_some() && term().await == before);
 }

@@ -1,17 +1,18 @@
 //! The same tools on a group with etcd's API.
 
 use super::metrics::{assert_valid, scrape_until, value};
-use crate::cli::command::{check, command};
 use crate::cli::etcd::etcdctl;
 use crate::support::http::send;
-use crate::cli::single::Single;
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, command};
+use crate::support::zookeeper::ZooKeeper;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_group_is_monitored_and_a_drill_keeps_its_revision() {
-    let mut single = Single::start(&["--api", "etcd"]).await;
-    let (zk, [first, second]) = (&single.cluster.nodes[0].zk.clone(), single.cluster.addresses());
-    single.cluster.nodes[1].options.push("--election-timeout=5s".to_owned());
-    single.cluster.nodes[1].start().expect("the node starts");
+    let mut single = ProcessCluster::single_on(ZooKeeper::own().await, &["--api", "etcd"]).await;
+    let (zk, [first, second]) = (&single.zk.clone(), single.addresses());
+    single.nodes[1].options.push("--election-timeout=5s".to_owned());
+    single.nodes[1].start();
     check(etcdctl(&first.to_string(), "put key value"), 0, "OK").await;
     scrape_until(second, "etcd_revision", |revision| revision == 2.0).await;
     scrape_until(second, r#"healthy{group="kv"}"#, |healthy| healthy == 1.0).await;

@@ -8,14 +8,14 @@ use bequest_harness::Process;
 use serde_json::{json, Value};
 
 use super::{write_until_two_snapshots, SMALL_LIMITS};
-use crate::cli::command::check;
-use crate::support::http::{get_until, send};
-use crate::cli::pair::{address, NodeProcess};
-use crate::cli::single::Single;
+use crate::support::http::{get_until, put, send};
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{address, check};
+use crate::support::zookeeper::ZooKeeper;
 
 const ALERTS: &str = include_str!("../../../../examples/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../../examples/monitoring/dashboard.json");
-const MANUAL: &str = include_str!("../../../../docs/guides/monitoring.md");
+const MANUAL: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Returns the value of the series `bequest_{series}`.
 pub(super) fn value(scrape: &str, series: &str) -> Option<f64> {
@@ -69,8 +69,8 @@ async fn the_alert_rules_fire_for_their_faults_and_the_dashboard_has_valid_queri
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_follow_writes_lag_a_failover_and_an_outage() {
-    let mut single = Single::start(&SMALL_LIMITS).await;
-    let [first, second] = single.cluster.addresses();
+    let mut single = ProcessCluster::single_on(ZooKeeper::own().await, &SMALL_LIMITS).await;
+    let [first, second] = single.addresses();
     assert_eq!(send(first, "PUT", "/kv/x", &[], b"value").await.status, 200);
     assert_eq!(send(first, "PUT", "/kv/x", &[], &[0; 400_000]).await.status, 413);
     let scrape = scrape_until(first, r#"peer_connected{group="kv",peer="2"}"#, |connected| connected == 0.0).await;
@@ -97,13 +97,13 @@ async fn metrics_follow_writes_lag_a_failover_and_an_outage() {
 
     // With this timeout, only the leader's death causes a failover.
     let lag = r#"follower_lag_entries{group="kv",peer="2"}"#;
-    single.cluster.nodes[1].options.extend(["--election-timeout".into(), "30s".into()]);
-    single.cluster.nodes[1].start().expect("the node starts");
+    single.nodes[1].options.extend(["--election-timeout".into(), "30s".into()]);
+    single.nodes[1].start();
     scrape_until(first, lag, |lag| lag == 0.0).await;
-    let follower = single.cluster.nodes[1].process().expect("a process");
+    let follower = single.nodes[1].process();
     follower.pause().await.expect("a signal");
     get_until(first, "/leader", |response| response.status == 200).await;
-    while send(first, "PUT", "/kv/x", &[], b"later").await.status != 200 {}
+    put(first, "/kv/x", b"later").await;
     scrape_until(first, lag, |lag| lag >= 1.0).await;
     follower.resume().expect("a signal");
     let scrape = scrape_until(first, lag, |lag| lag == 0.0).await;
@@ -118,12 +118,12 @@ async fn metrics_follow_writes_lag_a_failover_and_an_outage() {
     assert_eq!(unknown, [""; 0], "the alerts or the dashboard use metrics that do not exist");
 
     scrape_until(second, r#"peer_connected{group="kv",peer="1"}"#, |connected| connected == 1.0).await;
-    single.cluster.nodes[0].kill().await.expect("a signal");
+    single.nodes[0].kill().await;
     let scrape = scrape_until(second, r#"leader{group="kv"}"#, |leads| leads == 1.0).await;
     assert_eq!(value(&scrape, r#"failovers_total{group="kv",cause="leader_died"}"#), Some(1.0), "{scrape}");
     assert!(value(&scrape, r#"failover_duration_seconds_sum{group="kv",cause="leader_died"}"#) > Some(0.0), "{scrape}");
 
-    single.zookeeper.kill().await.expect("a signal");
+    single.zookeeper.server_mut().kill().await.expect("a signal");
     scrape_until(second, "zookeeper_connected", |connected| connected == 0.0).await;
     let scrape = scrape_until(second, r#"healthy{group="kv"}"#, |healthy| healthy == 0.0).await;
     assert!(value(&scrape, "zookeeper_disconnects_total") >= Some(1.0), "{scrape}");
@@ -133,8 +133,9 @@ async fn metrics_follow_writes_lag_a_failover_and_an_outage() {
 async fn a_node_that_waits_for_zookeeper_serves_metrics_and_its_page() {
     let dir = tempfile::tempdir().expect("a directory");
     let silent = tokio::net::TcpListener::bind(address()).await.expect("a free port");
-    let mut node = NodeProcess::new(1, dir.path());
-    node.start(&format!("zk://user:secret@{}/waiting", silent.local_addr().expect("an address")));
+    let zk = format!("zk://user:secret@{}/waiting", silent.local_addr().expect("an address"));
+    let mut node = Member::new(1, &zk, dir.path());
+    node.start();
     let scrape = scrape_until(node.http, "joined", |joined| joined == 0.0).await;
     assert_valid(&scrape).await;
     for (name, plausible) in [

@@ -4,20 +4,22 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bequest::admin::{Admin, GroupBuilder};
 use bequest::election::ElectionError;
 use bequest::monitor::{drill, DrillError};
 use bequest::{Bytes, Group, MachineError, Node, ReasonCode, Recovered, Restore, RowChange, Snapshot, StateMachine};
 use bequest_storage::{KvCommand, KvMachine, KvOptions, Options, Store};
+use futures::future::join_all;
 use serde_json::json;
 
 use super::metrics::{assert_valid, scrape_until, value};
-use crate::cli::command::{check, command, json_of};
 use crate::support::http::{get_until, send};
-use crate::cli::pair::{run, zookeeper, Pair, PATIENCE};
-use crate::cli::single::Single;
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, command, json_of, run_until};
+use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::ZooKeeper;
 
 const JSON: &str = "Content-Type: application/json";
 const CAUSE: &str = "disk <b>full</b>\n\x1b[2J";
@@ -101,27 +103,19 @@ async fn join(node: &Node, machine: &Fragile) -> Group {
 
 /// Repeats a command until its output is as wanted.
 async fn output_until(zk: &str, line: &str, wanted: impl Fn(&str) -> bool) {
-    let started = Instant::now();
-    loop {
-        let (_, output) = run(command(zk, line)).await;
-        if wanted(&output) {
-            return;
-        }
-        assert!(started.elapsed() < PATIENCE, "{output}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    run_until(command(zk, line), |_, output| wanted(output)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_replicas_of_an_embedded_service_are_reported_until_they_join_again() {
-    let (server, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
+    let (server, dir) = (ZooKeeper::own().await, tempfile::tempdir().expect("a directory"));
     let zk = &format!("zk://ann:secret@{}/embedded", server.address());
     let admin = Admin::connect(zk).await.expect("a valid address");
     admin.create(GroupBuilder::new("kv", &[1, 2])).await.expect("a new group");
     let (one, two) = (open(1, zk, dir.path()).await, open(2, zk, dir.path()).await);
     let machines = [Fragile::default(), Fragile::default()];
     let leader = join(&one, &machines[0]).await;
-    let (client, election) = (leader.client().with_timeout(PATIENCE), leader.client().election());
+    let (client, election) = (leader.client().with_timeout(TIMEOUT), leader.client().election());
     election.leadership().await.expect("the only replica leads");
     join(&two, &machines[1]).await;
     output_until(zk, "status", |output| !output.contains("stopped")).await;
@@ -129,7 +123,7 @@ async fn stopped_replicas_of_an_embedded_service_are_reported_until_they_join_ag
     machines[1].is_broken.store(true, Ordering::Relaxed);
     client.propose("x").await.expect("the leader works");
     let stopped = client.wait_for_status(|status| status.reason_code == ReasonCode::PeerStopped);
-    tokio::time::timeout(PATIENCE, stopped).await.expect("the leader learns of the stop");
+    tokio::time::timeout(TIMEOUT, stopped).await.expect("the leader learns of the stop");
     let standby = election.members().await.expect("members").remove(1);
     assert!(!standby.is_alive && standby.stopped.is_some_and(|cause| cause.contains("disk <b>full")));
     assert!(matches!(election.transfer_to(2).await, Err(ElectionError::TargetStopped { node: 2, .. })));
@@ -169,8 +163,8 @@ async fn stopped_replicas_of_an_embedded_service_are_reported_until_they_join_ag
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_node_that_has_not_joined_the_group_is_no_standby() {
-    let (server, dir) = (zookeeper().await, tempfile::tempdir().expect("a directory"));
-    let zk = &format!("zk://{}/embedded", server.address());
+    let (server, dir) = (ZooKeeper::shared().await, tempfile::tempdir().expect("a directory"));
+    let zk = &server.url();
     let admin = Admin::connect(zk).await.expect("a valid address");
     for name in ["kv", "other"] {
         admin.create(GroupBuilder::new(name, &[1, 2])).await.expect("a new group");
@@ -189,8 +183,8 @@ async fn a_running_node_that_has_not_joined_the_group_is_no_standby() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_s_routes_show_who_holds_the_version_back_and_why_no_node_could_take_over() {
-    let (single, dir) = (Single::start(&[]).await, tempfile::tempdir().expect("a directory"));
-    let (http, zk) = (single.http, &single.cluster.nodes[0].zk);
+    let (single, dir) = (ProcessCluster::single(&[]).await, tempfile::tempdir().expect("a directory"));
+    let (http, zk) = (single.http(), &single.zk);
     let (two, machine) = (open(2, zk, dir.path()).await, Fragile { is_newer: true, ..Fragile::default() });
     join(&two, &machine).await;
     let scrape = scrape_until(http, r#"member_version_max{group="kv",member="2"}"#, |highest| highest == 2.0).await;
@@ -219,15 +213,15 @@ async fn the_leader_s_routes_show_who_holds_the_version_back_and_why_no_node_cou
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_knows_which_versions_are_stored_and_why_an_exited_node_failed() {
-    let server = zookeeper().await;
-    for place in ["log", "chunks", "store"] {
+    let server = ZooKeeper::own().await;
+    let examine = async |place: &str| {
         let (dir, zk) = (tempfile::tempdir().expect("a directory"), &format!("zk://{}/{place}", server.address()));
         let store = (place == "store").then(|| format!("--snapshot-store=file://{}", dir.path().display()));
         check(command(zk, "init --voters 1 --wal-bytes 64KiB").args(store), 0, "is created").await;
         check(command(zk, "group version --hold 0"), 2, "1 to 65535").await;
         check(command(zk, "group version --hold 1"), 0, "does not rise above version 1").await;
         let (node, machine) = (open(1, zk, dir.path()).await, Fragile { is_newer: true, ..Fragile::default() });
-        let client = join(&node, &machine).await.client().with_timeout(PATIENCE);
+        let client = join(&node, &machine).await.client().with_timeout(TIMEOUT);
         for _ in 0..if place == "log" { 1 } else { 25 } {
             client.propose(vec![0; 4000]).await.expect("a write");
         }
@@ -256,7 +250,8 @@ async fn the_doctor_knows_which_versions_are_stored_and_why_an_exited_node_faile
         check(command(zk, "doctor"), 1, "delete that znode").await;
         session.delete(notes, None).await.expect("the notes exist");
         check(command(zk, "doctor"), 0, "error=0").await;
-    }
+    };
+    join_all(["log", "chunks", "store"].map(|place| Box::pin(examine(place)))).await;
 }
 
 /// Changes a value in a stopped node's state, without an entry in the log.
@@ -270,15 +265,17 @@ fn tamper(data_dir: &Path, uuid: [u8; 16]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_divergence_is_shown_with_its_index_until_the_wrong_replica_is_rebuilt() {
-    let mut pair = Pair::start_with(&["--forward", "--election-timeout", "5s"]).await;
+    let mut pair = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
+    pair.add_options(&["--forward", "--election-timeout", "5s"]);
+    pair.start_at_once().await;
     let (zk, (leader, follower)) = (&pair.zk.clone(), pair.settled().await);
     let (right, wrong, id) = (pair.nodes[leader].http, pair.nodes[follower].http, pair.nodes[follower].id);
     let index = pair.ask(leader, "PUT", "/kv/x", b"right").await.json()["index"].as_u64().expect("an index");
-    pair.applied(follower, index).await;
+    pair.nodes[follower].wait_for_applied(index).await;
     pair.nodes[follower].shut_down().await.expect("a graceful shutdown");
     let admin = Admin::connect(zk).await.expect("a valid address");
     tamper(&pair.nodes[follower].data_dir, admin.group("kv").await.expect("the group").uuid.0);
-    pair.nodes[follower].start(zk);
+    pair.nodes[follower].start();
     pair.settled().await;
 
     let written = pair.ask(leader, "PUT", "/kv/x?expect=right", b"next").await;

@@ -1,31 +1,30 @@
 //! `bequest status`.
 
 use serde_json::{json, Value};
-use zookeeper_client::Client;
 
 use super::{write_until_two_snapshots, SMALL_LIMITS};
-use crate::cli::command::{check, command, json_of};
 use crate::support::http::send;
-use crate::cli::single::Single;
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, command, json_of};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_describes_groups_with_and_without_nodes() {
-    let mut single = Single::start(&SMALL_LIMITS).await;
-    let zk = &single.cluster.nodes[0].zk.clone();
+    let mut single = ProcessCluster::single(&SMALL_LIMITS).await;
+    let zk = &single.zk.clone();
     check(command(zk, "init --group empty --voters 5"), 0, "is created").await;
-    write_until_two_snapshots(single.http).await;
+    write_until_two_snapshots(single.http()).await;
     let running = json_of(zk, "status --group kv").await;
     assert_eq!(
         (&running["groups"][0]["leader"], &running["groups"][0]["members"][0]["client"]),
-        (&json!(1), &json!(single.http))
+        (&json!(1), &json!(single.http()))
     );
 
     let admin = bequest::admin::Admin::connect(zk).await.expect("a valid address");
     let inspected = tokio::spawn(async move { bequest::monitor::inspect(&admin, "kv").await }).await;
     assert_eq!(inspected.expect("no panic").map(|group| group.leader()), Ok(Some(1)));
 
-    let last = send(single.http, "PUT", "/kv/x", &[], b"last").await.json()["index"].as_u64();
-    single.cluster.nodes[0].shut_down().await.expect("a graceful shutdown");
+    let last = send(single.http(), "PUT", "/kv/x", &[], b"last").await.json()["index"].as_u64();
+    single.nodes[0].shut_down().await.expect("a graceful shutdown");
     let status = json_of(zk, "status").await;
     let [empty, kv] = &status["groups"].as_array().expect("groups")[..] else { panic!("{status}") };
     assert_eq!(
@@ -42,8 +41,7 @@ async fn status_describes_groups_with_and_without_nodes() {
     assert!(kv["wal"]["bytes"].as_u64() > Some(0) && kv["snapshots"][0]["bytes"].as_u64() > Some(8192), "{kv}");
     check(command(zk, "status"), 0, "(no leader)\n  member   node=1 leader=false live=false").await;
 
-    let client = Client::connect(&single.zookeeper.address().to_string()).await.expect("a session");
-    client.set_data("/single/groups/empty/ballot", b"corrupt", None).await.expect("a write");
+    single.operator().await.set("//groups/empty/ballot", b"corrupt").await;
     let output = check(command(zk, "status"), 1, "/groups/empty/ballot").await;
     assert!(output.contains("group name=kv"), "a corrupt group hides the others: {output}");
     check(command(zk, "status --group other"), 1, "no such group").await;

@@ -3,32 +3,25 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use bequest_harness::Node;
 use serde_json::{json, Value};
 
 use super::metrics::{assert_valid, scrape_until, value};
 use super::{write_until_two_snapshots, SMALL_LIMITS};
-use crate::cli::command::{check, command};
 use crate::support::http::{get_until, send};
-use crate::cli::single::Single;
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{check, command};
 
-const LIMIT: Duration = Duration::from_secs(60);
-
-async fn start(root: &Path) -> Single {
-    Single::start(&[&SMALL_LIMITS[..], &["--snapshot-store", &format!("file://{}", root.display())]].concat()).await
+async fn start(root: &Path) -> ProcessCluster {
+    ProcessCluster::single(&[&SMALL_LIMITS[..], &["--snapshot-store", &format!("file://{}", root.display())]].concat())
+        .await
 }
 
 async fn status_until(node: SocketAddr, wanted: impl Fn(&Value) -> bool) -> Value {
     get_until(node, "/status", |response| wanted(&response.json())).await.json()
 }
 
-async fn wait_for_log(node: &Node, text: &str) {
-    node.process().expect("a process").wait_for_log(text, LIMIT).await.expect("the line is logged");
-}
-
-fn has_store_threads(node: &Node) -> bool {
+fn has_store_threads(node: &Member) -> bool {
     let threads = fs::read_dir(format!("/proc/{}/task", node.pid().expect("a process"))).expect("threads");
     threads.flatten().any(|thread| fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"bequest-store\n"))
 }
@@ -41,8 +34,8 @@ fn objects(directory: &Path) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_reports_its_store_from_the_move_to_it_through_an_outage() {
-    let (single, dir) = (Single::start(&SMALL_LIMITS).await, tempfile::tempdir().expect("a directory"));
-    let (http, node, root) = (single.http, &single.cluster.nodes[0], dir.path().join("store"));
+    let (single, dir) = (ProcessCluster::single(&SMALL_LIMITS).await, tempfile::tempdir().expect("a directory"));
+    let (http, node, root) = (single.http(), &single.nodes[0], dir.path().join("store"));
     assert_eq!(status_until(http, |_| true).await["store"], Value::Null);
     assert!(!has_store_threads(node) && !send(http, "GET", "/ui", &[], b"").await.text().contains("Snapshot store"));
 
@@ -71,11 +64,11 @@ async fn a_node_reports_its_store_from_the_move_to_it_through_an_outage() {
     assert!(send(http, "GET", "/ui", &[], b"").await.text().contains("Unavailable: "));
     let scrape = scrape_until(http, r#"store_requests_total{operation="put",outcome="failed"}"#, |n| n > 0.0).await;
     assert_eq!(value(&scrape, r#"store_available{group="kv"}"#), Some(0.0), "{scrape}");
-    wait_for_log(node, "group degraded, still serving").await;
+    node.wait_for_log("group degraded, still serving", 1).await;
 
     fs::rename(&unmounted, &root).expect("renamed");
     status_until(http, |status| status["reason_code"] == "ok" && status["store"]["available"] == true).await;
-    wait_for_log(node, "group recovered").await;
+    node.wait_for_log("group recovered", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,11 +76,11 @@ async fn a_restoring_node_reports_its_progress_and_shuts_down_on_a_hung_store() 
     let dir = tempfile::tempdir().expect("a directory");
     let root = dir.path().join("<store>");
     let mut single = start(&root).await;
-    let (http, node) = (single.http, &mut single.cluster.nodes[0]);
+    let (http, node) = (single.http(), &mut single.nodes[0]);
     assert_eq!(send(http, "PUT", "/kv/first", &[], b"kept").await.status, 200);
     write_until_two_snapshots(http).await;
-    node.kill().await.expect("a signal");
-    node.wipe().expect("wiped");
+    node.kill().await;
+    node.wipe();
 
     // Opening a named pipe blocks until it has a writer.
     let hung = objects(&root);
@@ -95,7 +88,7 @@ async fn a_restoring_node_reports_its_progress_and_shuts_down_on_a_hung_store() 
         fs::rename(object, object.with_extension("away")).expect("renamed");
         assert!(std::process::Command::new("mkfifo").arg(object).status().expect("mkfifo runs").success());
     }
-    node.start().expect("the node starts");
+    node.start();
     // The progress and the reason are published one after the other.
     let status = status_until(http, |status| {
         status["store"]["restore"].is_object() && status["reason"].as_str().is_some_and(|reason| reason.contains("0%"))
@@ -108,20 +101,20 @@ async fn a_restoring_node_reports_its_progress_and_shuts_down_on_a_hung_store() 
     assert_valid(&scrape).await;
     assert!(send(http, "GET", "/ui", &[], b"").await.text().contains("<dt>Restoring<dd>0 B"));
     assert_eq!(send(http, "GET", "/health", &[], b"").await.status, 503);
-    wait_for_log(node, "restoring").await;
+    node.wait_for_log("restoring", 1).await;
     node.shut_down().await.expect("a graceful shutdown");
 
     hung.iter().for_each(|object| fs::rename(object.with_extension("away"), object).expect("renamed"));
     let away = dir.path().join("away");
     fs::rename(&root, &away).expect("renamed");
-    node.start().expect("the node starts");
+    node.start();
     status_until(http, |status| status["store"]["available"] == false).await;
     let page = get_until(http, "/ui", |page| page.text().contains("Unavailable: ")).await.text();
     assert!(page.contains("&#60;store&#62;") && !page.contains("<store>"), "{page}");
-    wait_for_log(node, "restore is waiting for the store").await;
+    node.wait_for_log("restore is waiting for the store", 1).await;
 
     fs::rename(&away, &root).expect("renamed");
     assert_eq!(get_until(http, "/kv/first", |response| response.status == 200).await.text(), "kept");
     status_until(http, |status| status["store"]["restore"].is_null() && status["store"]["available"] == true).await;
-    wait_for_log(node, "restore ended").await;
+    node.wait_for_log("restore ended", 1).await;
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bequest::{
     Client, GroupError, JoinError, MachineError, Node, Recovered, Restore, RowChange, Snapshot, StateMachine,
@@ -12,9 +12,9 @@ use bequest_harness::Process;
 use bytes::Bytes;
 
 use super::{commands, RUNBOOK};
-use crate::cli::backup::BEQUEST;
-use crate::cli::command::{check, command, json_of};
-use crate::cli::pair::{zookeeper, PATIENCE};
+use crate::support::program::{check, command, json_of, BEQUEST};
+use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::zookeeper::ZooKeeper;
 
 pub(super) const TITLE: &str = "Recover from a poison command\n";
 const POISON: &[u8] = b"!\x1b[2J\xff";
@@ -96,7 +96,7 @@ impl Service {
         fs::create_dir_all(self.dir.join("state")).expect("a writable directory");
         let stored = fs::read(&file).map(|bytes| rmp_serde::from_slice(&bytes).expect("it decodes"));
         match node.join("orders", Initials { file, stored: stored.unwrap_or_default() }).await {
-            Ok(group) => self.running = Some((node, group.client().with_timeout(PATIENCE))),
+            Ok(group) => self.running = Some((node, group.client().with_timeout(TIMEOUT))),
             Err(error) => {
                 drop(node.shutdown().await);
                 return Err(error);
@@ -111,15 +111,12 @@ impl Service {
 
     /// Waits until the replica has stopped, and returns the index in its reason.
     async fn failed_index(&self) -> String {
-        let started = Instant::now();
-        loop {
+        eventually("the replica to stop", async || {
             let reason = self.client().status().reason.to_string();
-            if let Some((_, rest)) = reason.split_once("state machine panicked in apply: index=") {
-                return rest.split(':').next().expect("an index").to_owned();
-            }
-            assert!(started.elapsed() < PATIENCE, "{reason}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+            let rest = reason.split_once("state machine panicked in apply: index=");
+            rest.and_then(|(_, rest)| rest.split(':').next()).map(str::to_owned).ok_or(reason)
+        })
+        .await
     }
 }
 
@@ -153,10 +150,9 @@ async fn run_section(services: &mut [Service; 2], zk: &str, dir: &Path, option: 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_group_serves_again_with_every_acknowledged_write() {
-    let zookeeper = zookeeper().await;
+    let zookeeper = ZooKeeper::shared().await;
     for has_store in [false, true] {
-        let (zk, dir) =
-            (format!("zk://{}/{has_store}", zookeeper.address()), tempfile::tempdir().expect("a directory"));
+        let (zk, dir) = (format!("{}-{has_store}", zookeeper.url()), tempfile::tempdir().expect("a directory"));
         let store = dir.path().join("store");
         fs::create_dir(&store).expect("a writable directory");
         let option = if has_store { format!(" --snapshot-store file://{}", store.display()) } else { String::new() };

@@ -11,7 +11,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 
 use super::raw::assert_has;
-use super::world::eventually;
+use crate::support::wait::{eventually, require};
 
 const START_OF_2098: Duration = Duration::from_secs(4_039_372_800);
 
@@ -72,11 +72,8 @@ async fn a_clients_ca_is_reloaded_although_its_key_came_from_a_pipe() {
     let key = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
     let tls = ClientTls::load(ca.ca(), Some((&fixture("client_only"), &key))).expect("valid");
     Authority::create_until(dir.path(), 2098);
-    eventually(async || match tls.status() {
-        status if status.expiry == Some(UNIX_EPOCH + START_OF_2098) => Ok(()),
-        status => Err(format!("{status:?}")),
-    })
-    .await;
+    let expiry = Some(UNIX_EPOCH + START_OF_2098);
+    eventually("a reload", async || require(tls.status(), |status| status.expiry == expiry)).await;
 }
 
 /// Returns the error that the client sees.

@@ -9,12 +9,11 @@ use bequest::election::LeaderDetector;
 use bequest::monitor::{doctor_with, Severity};
 use bequest::security::{secure_zookeeper_with, ClientTls, Credentials, ZooKeeperSecurity};
 use bequest::{Admin, KvClient, Node};
-use bequest_harness::{free_address, TestStore};
+use bequest_harness::{free_address, Authority, TestStore, ZooKeeperServer};
 
-use super::world::World;
-use crate::cli::pair::PATIENCE;
-
-type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::ZooKeeper;
+use crate::support::TestResult;
 
 /// A cluster that only its owner can reach: the port needs TLS, the znodes a password, and an S3 store a key.
 struct Tenant {
@@ -24,10 +23,11 @@ struct Tenant {
 }
 
 impl Tenant {
-    fn new(world: &World, zk: String, user: &str, store: &TestStore) -> TestResult<Self> {
-        let own = world.ca.issue(user, &["127.0.0.1"]);
-        let tls = ClientTls::load(world.ca.ca(), Some((&own.certificate, &own.key)))?;
-        let password = world.file(user, &format!("digest {user}:{user}-s3cr3t\n"));
+    fn new(ca: &Authority, zk: String, user: &str, store: &TestStore) -> TestResult<Self> {
+        let own = ca.issue(user, &["127.0.0.1"]);
+        let tls = ClientTls::load(ca.ca(), Some((&own.certificate, &own.key)))?;
+        let password = own.key.with_extension("password");
+        std::fs::write(&password, format!("digest {user}:{user}-s3cr3t\n"))?;
         let security = ZooKeeperSecurity::new().with_tls(tls).with_credentials_file(password)?;
         let variables = store.environment().into_iter();
         let settings =
@@ -43,7 +43,7 @@ impl Tenant {
         let builder = Node::builder(1).zookeeper(&self.zk).credentials(self.credentials.clone());
         assert!(!format!("{builder:?}").contains("s3cr3t"), "{builder:?}");
         let node = builder.listen("127.0.0.1:0").data_dir(dir.path()).open().await?;
-        let client = node.join_key_value(group).await?.client().with_timeout(PATIENCE);
+        let client = node.join_key_value(group).await?.client().with_timeout(TIMEOUT);
         Ok((node, KvClient::new(client)))
     }
 }
@@ -51,21 +51,20 @@ impl Tenant {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_node_and_administrator_uses_its_own_credentials_on_every_connection() -> TestResult {
     // A connection without the credentials would be retried forever.
-    tokio::time::timeout(PATIENCE * 4, Box::pin(two_tenants())).await?
+    tokio::time::timeout(TIMEOUT * 4, Box::pin(two_tenants())).await?
 }
 
 async fn two_tenants() -> TestResult {
     let (port, store) = (free_address()?, TestStore::shared().await?);
-    let world = World::with_zookeeper(|builder, ca, _| {
-        ca.secure_zookeeper(builder, &["127.0.0.1"])
-            .setting("secureClientPort", port.port())
-            .setting("secureClientPortAddress", port.ip())
-    })
-    .await;
+    let dir = tempfile::tempdir()?;
+    let ca = Authority::create(dir.path());
+    let server = ca.secure_zookeeper(ZooKeeperServer::builder(), &["127.0.0.1"]);
+    let server = server.setting("secureClientPort", port.port()).setting("secureClientPortAddress", port.ip());
+    let _zookeeper = ZooKeeper::configured(server).await;
     // The fallback for the store has no key, whatever the environment holds.
     StoreSettings::new().register(&store.url().parse()?);
-    let ann = Tenant::new(&world, format!("zk://{port}/tenants/ann"), "ann", &store)?;
-    let bob = Tenant::new(&world, format!("zk://{port}/tenants/bob"), "bob", &store)?;
+    let ann = Tenant::new(&ca, format!("zk://{port}/tenants/ann"), "ann", &store)?;
+    let bob = Tenant::new(&ca, format!("zk://{port}/tenants/bob"), "bob", &store)?;
     let (admin, dirs) = (ann.admin().await?, [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?]);
     admin.create(GroupBuilder::new("orders", &[1]).snapshot_store(&store.url())).await?;
     bob.admin().await?.create(GroupBuilder::new("orders", &[1])).await?;
@@ -79,13 +78,13 @@ async fn two_tenants() -> TestResult {
     let mut detector = LeaderDetector::new_with(&ann.zk, "orders", Duration::from_secs(30), &ann.credentials)?;
     assert_eq!(detector.next().await?.map(|leader| leader.node.0), Some(1));
     assert_eq!(secure_zookeeper_with(&ann.zk.parse()?, None, &ann.security).await?.changed, 0);
-    let file = world.dir.path().join("backup");
+    let file = dir.path().join("backup");
     BackupJob::new("orders", &file).run(&admin).await?;
     node.shutdown().await?;
 
     // A restored group's state is in the store, so everything below has to read it there.
     RestoreJob::new(&file, 1).name("copy").snapshot_store(store.url()).run(&admin).await?;
-    BackupJob::new("copy", world.dir.path().join("second")).run(&admin).await?;
+    BackupJob::new("copy", dir.path().join("second")).run(&admin).await?;
     let (node, copy) = ann.join("copy", &dirs[2]).await?;
     assert_eq!((copy.get("owner").await?, bobs.get("owner").await?), (Some("ann".into()), Some("bob".into())));
     let findings = doctor_with(&ann.zk, Some("copy"), 1 << 20, &ann.credentials).await?.findings;

@@ -7,27 +7,27 @@ use bequest::etcd::proto::RangeRequest;
 use bequest::etcd::{self, Etcd, ServerConfig};
 use bequest::security::{with_login, ClientPort, PeerTls, ServerTls, Tokens};
 use bequest::{default_limits, Node};
-use bequest_harness::Issued;
+use bequest_harness::{Authority, Issued};
 use tokio::net::TcpListener;
 
 use super::raw::{self, assert_has, exchange, http};
-use super::world::{eventually, logged, World, READER, WRITER};
-use crate::cli::command::check;
+use super::setup::{assert_no_secret_is_logged, open_cluster, secured_cluster, READER, WRITER};
 use crate::cli::etcd::etcdctl;
-use crate::cli::pair::PATIENCE;
+use crate::support::program::{self, check, run, run_until};
+use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::zookeeper::ZooKeeper;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_and_the_gateway_authenticate_by_certificate_or_token() {
-    let mut world = World::new().await;
-    world.secure_nodes();
-    let at = world.start(&["--api", "etcd"]).await;
-    let follower = &world.cluster.nodes[1 - at];
+    let (mut cluster, ca) = secured_cluster(&["--api", "etcd"]).await;
+    let at = cluster.start_at_once().await;
+    let follower = &cluster.nodes[1 - at];
     let command = |own: Option<&Issued>, arguments: &str| {
-        let command = etcdctl(&format!("https://{}", follower.http), arguments).arg("--cacert").arg(world.ca.ca());
+        let command = etcdctl(&format!("https://{}", follower.http), arguments).arg("--cacert").arg(ca.ca());
         own.into_iter()
             .fold(command, |command, own| command.arg("--cert").arg(&own.certificate).arg("--key").arg(&own.key))
     };
-    let (writer, reader) = (world.ca.issue("writer", &["app"]), world.ca.issue("reader", &["bequest-read-only"]));
+    let (writer, reader) = (ca.issue("writer", &["app"]), ca.issue("reader", &["bequest-read-only"]));
 
     check(command(Some(&writer), "put key by-certificate"), 0, "OK").await;
     check(command(Some(&reader), "get key"), 0, "by-certificate").await;
@@ -40,14 +40,14 @@ async fn etcdctl_and_the_gateway_authenticate_by_certificate_or_token() {
         check(command(Some(&reader), write), 1, "permission denied").await;
     }
     check(command(None, &format!("--user any:{READER} put key refused")), 1, "permission denied").await;
-    let (code, output) = crate::cli::pair::run(command(None, "--user any:unknown-s3cr3t-0123456789 put key refused")).await;
+    let (code, output) = run(command(None, "--user any:unknown-s3cr3t-0123456789 put key refused")).await;
     assert!(code != Some(0) && output.contains("authentication failed"), "{output}");
     for cause in ["no_credentials", "read_only", "bad_token"] {
-        logged(follower, &format!("cause={cause}"), 1).await;
+        follower.wait_for_log(&format!("cause={cause}"), 1).await;
     }
 
     let post = async |path: &str, headers: &[&str], body: &str| {
-        let stream = raw::tls(follower.http, "127.0.0.1", &world.ca, None).await;
+        let stream = raw::tls(follower.http, "127.0.0.1", &ca, None).await;
         exchange(stream, &http(&format!("POST {path}"), headers, body)).await
     };
     let (key, as_reader) = (r#"{"key":"a2V5"}"#, format!("Authorization: {READER}"));
@@ -62,70 +62,59 @@ async fn etcdctl_and_the_gateway_authenticate_by_certificate_or_token() {
 
     let plaintext = Client::new([follower.http.to_string()]).expect("valid");
     let plaintext = plaintext.with_timeouts(Duration::from_secs(1), Duration::from_secs(1));
-    eventually(async || match plaintext.call(RangeRequest::default()).await.expect_err("no TLS").to_string() {
-        error if error.contains("--cacert") => Ok(()),
-        error => Err(error),
-    })
-    .await;
+    let error = async || plaintext.call(RangeRequest::default()).await.expect_err("no TLS").to_string();
+    eventually("the remedy", async || require(error().await, |error| error.contains("--cacert"))).await;
 
     // The program's own clients find the nodes' https addresses in ZooKeeper.
     let with_token = |line: &str, token: &str| {
-        let command = crate::cli::command::command(&follower.zk, line).arg("--cacert").arg(world.ca.ca());
-        command.arg("--token-file").arg(world.file("token", &format!("{token}\n")))
+        let command = program::command(&follower.zk, line).arg("--cacert").arg(ca.ca());
+        command.arg("--token-file").arg(cluster.file("token", &format!("{token}\n")))
     };
     check(with_token("task add --pool mail inbox", READER), 1, "permission denied").await;
     check(with_token("task add --pool mail inbox", WRITER), 0, "").await;
     check(with_token("task list --pool mail", READER), 0, "inbox").await;
     check(with_token("drill", READER), 1, "read-only").await;
     check(with_token("drill", WRITER), 0, "leads again").await;
-    world.assert_no_secret_is_logged();
+    assert_no_secret_is_logged(&cluster);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_running_command_follows_its_token_also_if_the_nodes_change_first() {
-    let mut world = World::new().await;
-    let tokens = world.secure_nodes();
-    world.start(&["--api", "etcd"]).await;
-    let (token, new) = (world.file("token", WRITER), "rotated-s3cr3t-0123456789");
+    let (mut cluster, ca) = secured_cluster(&["--api", "etcd"]).await;
+    cluster.start_at_once().await;
+    let (token, new) = (cluster.file("token", WRITER), "rotated-s3cr3t-0123456789");
     let client = |line: &str| {
-        let command = crate::cli::command::command(&world.cluster.nodes[0].zk, line).arg("--cacert").arg(world.ca.ca());
+        let command = program::command(&cluster.zk, line).arg("--cacert").arg(ca.ca());
         command.env("BEQUEST_TOKEN_FILE", &token)
     };
-    let list = || client("service list --service web").env("BEQUEST_TOKEN_FILE", world.file("new", new));
+    let list = || client("service list --service web").env("BEQUEST_TOKEN_FILE", cluster.file("new", new));
     let register = client("service register --service web --name a --ttl 2s").env("BEQUEST_LOG", "info");
-    let register = register.log(world.dir.path().join("register.log")).spawn().expect("the program starts");
-    let shows = async |text| register.wait_for_log(text, PATIENCE).await.unwrap_or_else(|error| panic!("{error}"));
+    let register = register.log(cluster.dir().join("register.log")).spawn().expect("the program starts");
+    let shows = async |text| register.wait_for_log(text, TIMEOUT).await.unwrap_or_else(|error| panic!("{error}"));
     shows("instance registered").await;
 
-    std::fs::write(&tokens, format!("read-write {new}\n")).expect("a writable file");
+    cluster.file("tokens", &format!("read-write {new}\n"));
     shows("the token is no longer accepted").await;
-    eventually(async || match crate::cli::pair::run(list()).await {
-        (Some(0), output) if !output.contains("name=a") => Ok(()),
-        (_, output) => Err(output),
-    })
-    .await;
-    world.file("token", new);
-    eventually(async || match crate::cli::pair::run(list()).await {
-        (Some(0), output) if output.contains("name=a") => Ok(()),
-        (_, output) => Err(output + &register.log_tail()),
-    })
-    .await;
-    world.file("token", WRITER);
+    run_until(list(), |code, output| code == Some(0) && !output.contains("name=a")).await;
+    cluster.file("token", new);
+    run_until(list(), |code, output| code == Some(0) && output.contains("name=a")).await;
+    cluster.file("token", WRITER);
     check(client("run --role r").args(["--", "true"]), 1, "invalid auth token").await;
     assert!(!register.log_tail().contains("s3cr3t"), "{}", register.log_tail());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_embedded_server_has_the_same_checks() {
-    let world = World::new().await;
-    let (zk, own) = (&world.cluster.nodes[0].zk, world.ca.issue_node(1, "127.0.0.1"));
+    let cluster = open_cluster(ZooKeeper::shared().await);
+    let ca = Authority::create(cluster.dir().join("trusted"));
+    let (zk, own) = (&cluster.zk, ca.issue_node(1, "127.0.0.1"));
     etcd::create_group(zk, "kv", &[1], default_limits()).await.expect("the group is created");
-    let peer_tls = PeerTls::load(1, &own.certificate, &own.key, world.ca.ca()).expect("valid files");
-    let builder = |id| Node::builder(id).keeper(zk).listen("127.0.0.1:0").data_dir(world.dir.path().join("data"));
+    let peer_tls = PeerTls::load(1, &own.certificate, &own.key, ca.ca()).expect("valid files");
+    let builder = |id| Node::builder(id).keeper(zk).listen("127.0.0.1:0").data_dir(cluster.dir().join("data"));
     let error = builder(2).peer_tls(peer_tls.clone()).open().await.expect_err("another node's certificate");
     assert_has(&error.to_string(), &["the certificate of node 1"]);
 
-    let tokens = world.file("tokens", &format!("read-write {WRITER}\nread-only {READER}\n"));
+    let tokens = cluster.file("tokens", &format!("read-write {WRITER}\nread-only {READER}\n"));
     let port = ClientPort::default()
         .with_tls(ServerTls::load(&own.certificate, &own.key, None).expect("valid files"))
         .with_tokens(Tokens::load(tokens).expect("a valid file"));
@@ -135,7 +124,7 @@ async fn an_embedded_server_has_the_same_checks() {
     let etcd = Etcd::join_with(&node, "kv", with_login(ServerConfig::default(), &port)).await.expect("the node joins");
     tokio::spawn(async move { etcd.serve_with(listener, port).await });
 
-    let command = |arguments: &str| etcdctl(&url, arguments).arg("--cacert").arg(world.ca.ca());
+    let command = |arguments: &str| etcdctl(&url, arguments).arg("--cacert").arg(ca.ca());
     check(command(&format!("--user any:{WRITER} put key written")), 0, "OK").await;
     check(command(&format!("--user any:{READER} del key")), 1, "permission denied").await;
     check(command("del key"), 1, "a client certificate or token is required").await;

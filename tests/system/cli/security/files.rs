@@ -1,9 +1,7 @@
 //! Files and flags that a node refuses at startup, and properties of the two text formats.
 
-use std::path::Path;
-
 use bequest::security::Access;
-use bequest_harness::{Authority, Node};
+use bequest_harness::Authority;
 use bequest_recovery::zookeeper::Identities;
 use bequest_security::TokenTable;
 use rand::rngs::StdRng;
@@ -11,8 +9,8 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio::net::TcpListener;
 
-use crate::cli::command::{check, command};
-use crate::cli::pair::bequest;
+use crate::support::processes::Member;
+use crate::support::program::{bequest, check, command};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unusable_files_stop_a_node_at_startup_with_the_cause_and_no_secret() {
@@ -27,8 +25,7 @@ async fn unusable_files_stop_a_node_at_startup_with_the_cause_and_no_secret() {
     }
     let unused = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let zk = format!("zk://{}/unused", unused.local_addr().expect("it is bound"));
-    let node =
-        Node::new(Path::new(env!("CARGO_BIN_EXE_bequest")), 1, &zk, dir.path().join("data")).expect("free ports");
+    let node = Member::new(1, &zk, dir.path());
     let peer = |certificate: &str, key: &str| {
         format!("--peer-cert {certificate}.pem --peer-key {key}.key --peer-ca ca/ca.pem")
     };
@@ -60,9 +57,7 @@ async fn an_empty_setting_is_refused_if_it_opens_access_and_reported_otherwise()
     let dir = tempfile::tempdir().expect("a directory");
     let unused = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = unused.local_addr().expect("it is bound");
-    let node =
-        Node::new(Path::new(env!("CARGO_BIN_EXE_bequest")), 1, &format!("zk://{address}/p"), dir.path().join("data"));
-    let serve = node.expect("free ports").command().env("BEQUEST_LOG", "warn");
+    let serve = Member::new(1, &format!("zk://{address}/p"), dir.path()).command().env("BEQUEST_LOG", "warn");
     for name in ["HTTP_TOKENS", "HTTP_CLIENT_CA", "PEER_CERT", "PEER_KEY", "PEER_CA", "ZK_CREDENTIALS"] {
         for value in ["", " \r", "\"\" # later"] {
             check(serve.clone().env(format!("BEQUEST_{name}"), value), 2, &format!("{name} is empty, so anyone")).await;

@@ -16,7 +16,8 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use super::certificates::fixture;
 use super::raw::assert_has;
-use super::world::{eventually, READER, WRITER};
+use super::setup::{READER, WRITER};
+use crate::support::wait::{eventually, require};
 
 fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(path).expect("a text file")
@@ -145,7 +146,7 @@ async fn a_file_without_a_token_is_refused_and_leaves_the_previous_tokens_in_use
         std::fs::write(&path, content).expect("a writable directory");
         assert_has(&Tokens::load(&path).expect_err(content).to_string(), &["the file is empty"]);
         ClientCredentials::default().with_token_file(&path).expect_err(content);
-        eventually(async || tokens.status().is_reload_failing.then_some(()).ok_or(content.to_owned())).await;
+        eventually("a failed reload", async || require(tokens.status(), |status| status.is_reload_failing)).await;
         assert_eq!(tokens.access(WRITER.as_bytes()), Some(Access::ReadWrite));
     }
 }

@@ -5,7 +5,7 @@ mod realm;
 
 use bequest_harness::ZooKeeperServer;
 
-use crate::cli::command::{check, command};
+use crate::support::program::{check, command};
 
 #[tokio::test]
 async fn a_refused_command_names_kerberos_and_bad_services_are_errors() {

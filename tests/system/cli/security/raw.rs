@@ -13,7 +13,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
-use crate::cli::pair::PATIENCE;
+use crate::support::wait::TIMEOUT;
 
 /// Connects to a server whose certificate is from `ca` and has `name`.
 pub(super) async fn tls(
@@ -50,7 +50,7 @@ pub(super) async fn exchange(stream: io::Result<Box<dyn Stream>>, request: &[u8]
         stream.flush().await?;
         stream.read_to_end(&mut response).await
     };
-    let error = tokio::time::timeout(PATIENCE, talk).await.expect("the server closes the connection").err();
+    let error = tokio::time::timeout(TIMEOUT, talk).await.expect("the server closes the connection").err();
     format!("{}{}", String::from_utf8_lossy(&response), error.map(|error| error.to_string()).unwrap_or_default())
 }
 
@@ -74,7 +74,7 @@ pub(super) async fn stall(address: SocketAddr, count: usize) -> Vec<TcpStream> {
 
 pub(super) async fn assert_closed(streams: Vec<TcpStream>) {
     for mut stream in streams {
-        let read = tokio::time::timeout(PATIENCE, stream.read_u8()).await.expect("the node closes the connection");
+        let read = tokio::time::timeout(TIMEOUT, stream.read_u8()).await.expect("the node closes the connection");
         assert_eq!(read.ok(), None);
     }
 }

@@ -6,23 +6,25 @@ use std::path::Path;
 use bequest::admin::Admin;
 use bequest::security::{ClientTls, ZooKeeperSecurity};
 use bequest::Address;
-use bequest_harness::{free_address, Installation, Node, ZooKeeperServerBuilder};
+use bequest_harness::{free_address, Authority, Installation, ZooKeeperServer, ZooKeeperServerBuilder};
 use bequest_recovery::zookeeper::four_letter_word;
 use zookeeper_client::{Acl, AuthId, Client, Error, Permission, SaslOptions};
 
 use super::raw::assert_has;
-use super::world::{eventually, logged, set, World};
-use crate::cli::command::{check, command};
+use super::setup::{assert_no_secret_is_logged, open_cluster};
+use crate::support::processes::Member;
+use crate::support::program::{check, command, run_until};
+use crate::support::zookeeper::ZooKeeper;
 
 const SASL: &str = "sasl bequest:sasl-s3cr3t\n";
 const DIGEST: &str = "digest bequest:digest-s3cr3t\n";
 
-fn with_sasl(builder: ZooKeeperServerBuilder, dir: &Path) -> ZooKeeperServerBuilder {
+fn with_sasl(dir: &Path) -> ZooKeeperServerBuilder {
     let jaas = dir.join("jaas.conf");
     let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
     std::fs::write(&jaas, format!("Server {{ {module} required user_bequest=\"sasl-s3cr3t\"; }};\n"))
         .expect("a writable directory");
-    builder
+    ZooKeeperServer::builder()
         .jvm_opts([format!("-Djava.security.auth.login.config={}", jaas.display())])
         .setting("authProvider.sasl", "org.apache.zookeeper.server.auth.SASLAuthenticationProvider")
 }
@@ -38,7 +40,7 @@ async fn sasl_client(server: SocketAddr) -> Client {
 
 /// Returns every znode of the cluster with its ACL.
 async fn acls(client: &Client) -> Vec<(String, Vec<Acl>)> {
-    let (mut found, mut paths) = (Vec::new(), vec!["/secure".to_owned()]);
+    let (mut found, mut paths) = (Vec::new(), vec!["/test".to_owned()]);
     while let Some(path) = paths.pop() {
         match (client.get_acl(&path).await, client.list_children(&path).await) {
             (Ok((acl, _)), Ok(children)) => {
@@ -62,28 +64,27 @@ async fn nodes_commands_and_the_library_use_tls_and_sasl_and_report_each_rejecti
 
 async fn tls_and_sasl(installation: Installation) {
     let secure_port = free_address().expect("a free port");
-    let mut world = World::with_zookeeper(|builder, ca, dir| {
-        ca.secure_zookeeper(with_sasl(builder.installation(installation), dir), &["127.0.0.1"])
-            .setting("secureClientPort", secure_port.port())
-            .setting("secureClientPortAddress", secure_port.ip())
-    })
-    .await;
-    let (zk, credentials) = (format!("zk://{secure_port}/secure"), world.file("credentials", SASL));
-    let own = world.ca.issue("client", &["127.0.0.1"]);
+    let dir = tempfile::tempdir().expect("a directory");
+    let [ca, other_ca] = ["trusted", "other"].map(|name| Authority::create(dir.path().join(name)));
+    let server = ca
+        .secure_zookeeper(with_sasl(dir.path()).installation(installation), &["127.0.0.1"])
+        .setting("secureClientPort", secure_port.port())
+        .setting("secureClientPortAddress", secure_port.ip());
+    let mut cluster = open_cluster(ZooKeeper::configured(server).await);
+    let (zk, credentials) = (format!("zk://{secure_port}/test"), cluster.file("credentials", SASL));
+    let own = ca.issue("client", &["127.0.0.1"]);
     let secured = |line: &str| {
-        let files =
-            [("CA", &world.ca.ca()), ("CERT", &own.certificate), ("KEY", &own.key), ("CREDENTIALS", &credentials)];
+        let files = [("CA", &ca.ca()), ("CERT", &own.certificate), ("KEY", &own.key), ("CREDENTIALS", &credentials)];
         files.iter().fold(command(&zk, line), |command, (name, path)| command.env(format!("BEQUEST_ZK_{name}"), path))
     };
     check(secured("init --voters 1,2"), 0, "created").await;
-    for node in &mut world.cluster.nodes {
+    for node in &mut cluster.nodes {
         node.zk.clone_from(&zk);
-        world.ca.secure_zookeeper_client(node, &own);
-        set(node, "ZK_CREDENTIALS", &credentials);
+        ca.secure_zookeeper_client(node, &own);
+        node.set("ZK_CREDENTIALS", &credentials);
     }
-    world.cluster.start().expect("the nodes start");
-    let leader = world.leader().await;
-    world.put("before").await;
+    let leader = cluster.start_at_once().await;
+    cluster.put("before").await;
     check(secured("leader"), 0, &format!("node={}", leader + 1)).await;
     check(secured("secure"), 0, "changed=0").await;
     let findings = check(secured("doctor"), 0, "verified the WAL").await;
@@ -92,27 +93,25 @@ async fn tls_and_sasl(installation: Installation) {
         &["serves as standalone", "ok        acl", "ok        write_access", "ok        request_size"],
     );
     check(secured("status"), 0, "kv").await;
-    check(secured("backup --output file").dir(world.dir.path()), 0, "epoch=0").await;
-    let restore = secured("restore --input file --epoch 1 --group copy").dir(world.dir.path());
+    check(secured("backup --output file").dir(cluster.dir()), 0, "epoch=0").await;
+    let restore = secured("restore --input file --epoch 1 --group copy").dir(cluster.dir());
     check(restore, 0, "restored").await;
     check(secured("secure"), 0, "changed=0").await;
     assert_eq!(
-        anonymous(world.zookeeper.address()).await.get_data("/secure/groups/kv/ballot").await,
+        anonymous(cluster.zookeeper.address()).await.get_data("/test/groups/kv/ballot").await,
         Err(Error::NoAuth)
     );
 
     // Large segments span many TLS records, and the new leader must read them back.
-    let node = &world.cluster.nodes[leader];
-    let client = bequest_harness::client::Client::new(crate::cli::pair::PATIENCE);
-    client.put(node.http, "large", "x".repeat(400_000)).await.expect("the leader writes");
-    world.cluster.kill().await.expect("running nodes");
-    world.cluster.nodes.iter().for_each(|node| node.wipe().expect("a data directory"));
-    world.cluster.start().expect("the nodes start");
-    assert_eq!(world.keys().await, ["before", "large"]);
+    let node = &cluster.nodes[leader];
+    node.client().put(node.http, "large", "x".repeat(400_000)).await.expect("the leader writes");
+    cluster.lose_both_disks().await;
+    cluster.start_at_once().await;
+    assert_eq!(cluster.keys().await, ["before", "large"]);
 
     // The mechanism pads one client nonce in 16 with zero bytes, so many sessions are opened.
     let (address, tls): (Address, _) =
-        (zk.parse().expect("valid"), ClientTls::load(world.ca.ca(), Some((&own.certificate, &own.key))));
+        (zk.parse().expect("valid"), ClientTls::load(ca.ca(), Some((&own.certificate, &own.key))));
     let security =
         ZooKeeperSecurity::new().with_tls(tls.expect("valid")).with_credentials_file(&credentials).expect("valid");
     security.register(&address);
@@ -122,11 +121,11 @@ async fn tls_and_sasl(installation: Installation) {
     assert_has(&four_letter_word(&address.servers[0], "srvr").await.expect("an answer"), &["Mode: standalone"]);
     ZooKeeperSecurity::new().register(&address);
 
-    let wrong_password = world.file("wrong", "sasl bequest:wrong-s3cr3t\n");
-    let foreign = world.other_ca.issue("foreign", &["127.0.0.1"]);
-    let by_name = format!("zk://localhost:{}/secure", secure_port.port());
-    let plain_port = format!("zk://{}/secure", world.zookeeper.address());
-    let (other_ca, none) = (world.other_ca.ca(), Path::new(""));
+    let wrong_password = cluster.file("wrong", "sasl bequest:wrong-s3cr3t\n");
+    let foreign = other_ca.issue("foreign", &["127.0.0.1"]);
+    let by_name = format!("zk://localhost:{}/test", secure_port.port());
+    let plain_port = format!("zk://{}/test", cluster.zookeeper.address());
+    let (other_ca, none) = (other_ca.ca(), Path::new(""));
     // The address, changed variables, and the logged cause.
     type Case<'a> = (&'a str, &'a [(&'a str, &'a Path)], &'a str);
     let cases: [Case<'_>; 7] = [
@@ -142,37 +141,33 @@ async fn tls_and_sasl(installation: Installation) {
         (&by_name, &[], "for another node or host"),
         (&plain_port, &[], "not a secureClientPort"),
     ];
-    for (number, (zk, changes, cause)) in cases.into_iter().enumerate() {
-        let template = &world.cluster.nodes[0];
-        let mut node =
-            Node::new(&template.program, 3, zk, world.dir.path().join(format!("case-{number}"))).expect("free ports");
-        node.environment.clone_from(&template.environment);
-        changes.iter().for_each(|(name, value)| set(&mut node, name, value));
-        node.start().expect("the node starts");
-        logged(&node, cause, 1).await;
+    for (zk, changes, cause) in cases {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut node = Member::new(3, zk, dir.path());
+        node.environment.clone_from(&cluster.nodes[0].environment);
+        changes.iter().for_each(|(name, value)| node.set(name, value));
+        node.start();
+        node.wait_for_log(cause, 1).await;
         assert!(!node.log_tail().contains("s3cr3t"), "{}", node.log_tail());
     }
-    world.assert_no_secret_is_logged();
+    assert_no_secret_is_logged(&cluster);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_cluster_is_secured_and_its_credentials_are_rotated_while_it_serves() {
-    let mut world = World::with_zookeeper(|builder, _, dir| with_sasl(builder, dir)).await;
-    let leader = world.start(&[]).await;
-    let (zk, server) = (world.cluster.nodes[0].zk.clone(), world.zookeeper.address());
-    let (old, new, of_nodes) = (world.file("old", DIGEST), world.file("new", SASL), world.file("nodes", DIGEST));
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = open_cluster(ZooKeeper::configured(with_sasl(dir.path())).await);
+    cluster.init(&[]).await;
+    let leader = cluster.start_at_once().await;
+    let (zk, server) = (cluster.zk.clone(), cluster.zookeeper.address());
+    let (old, new, of_nodes) = (cluster.file("old", DIGEST), cluster.file("new", SASL), cluster.file("nodes", DIGEST));
     let secure = |credentials: &Path| command(&zk, "secure").arg("--zk-credentials").arg(credentials);
     let rotate = || secure(&new).arg("--previous-credentials").arg(&old);
-    let until = async |credentials: &Path, expected: &str, unexpected: &str| {
-        eventually(async || {
-            match crate::cli::pair::run(secure(credentials).arg("--previous-credentials").arg(&old)).await {
-                (Some(0), output) if output.contains(expected) && !output.contains(unexpected) => Ok(()),
-                (_, output) => Err(output),
-            }
-        })
-        .await;
+    let rotate_until = async |expected: &str, unexpected: &str| {
+        let is_wanted = |output: &str| output.contains(expected) && !output.contains(unexpected);
+        run_until(rotate(), |code, output| code == Some(0) && is_wanted(output)).await;
     };
-    world.put("a-open").await;
+    cluster.put("a-open").await;
 
     check(command(&zk, "secure"), 1, "no credentials").await;
     check(command(&format!("{zk}-typo"), "secure").arg("--zk-credentials").arg(&old), 1, "no cluster").await;
@@ -181,12 +176,12 @@ async fn an_open_cluster_is_secured_and_its_credentials_are_rotated_while_it_ser
     assert!(acls(&anonymous(server).await).await.iter().all(|(_, acl)| *acl == open));
 
     for at in [1 - leader, leader] {
-        let node = &mut world.cluster.nodes[at];
+        let node = &mut cluster.nodes[at];
         node.shut_down().await.expect("a graceful shutdown");
-        set(node, "ZK_CREDENTIALS", &of_nodes);
-        node.start().expect("the node starts");
-        world.leader().await;
-        world.put(&format!("b-restarted-{}", usize::from(at == leader))).await;
+        node.set("ZK_CREDENTIALS", &of_nodes);
+        node.start();
+        cluster.leader().await;
+        cluster.put(&format!("b-restarted-{}", usize::from(at == leader))).await;
     }
     check(secure(&old), 0, "secured").await;
     check(secure(&old), 0, "changed=0").await;
@@ -197,26 +192,25 @@ async fn an_open_cluster_is_secured_and_its_credentials_are_rotated_while_it_ser
 
     check(secure(&new), 1, "--previous-credentials").await;
     check(rotate(), 1, "would be locked out").await;
-    world.file("nodes", &[DIGEST, SASL].concat());
-    tokio::join!(until(&new, "not finished: nodes [1, 2]", "error"), world.put("c-rotating"));
-    world.put("d-both").await;
+    cluster.file("nodes", &[DIGEST, SASL].concat());
+    tokio::join!(rotate_until("not finished: nodes [1, 2]", "error"), cluster.put("c-rotating"));
+    cluster.put("d-both").await;
 
     // An interrupted run leaves a mixture of both ACLs.
     let sasl = sasl_client(server).await;
     for (path, acl) in secured.iter().filter(|(path, _)| path.contains("/chunks") || path.ends_with("/snapshots")) {
         sasl.set_acl(path, acl, None).await.expect("the new credentials have access");
     }
-    world.file("nodes", SASL);
-    until(&new, "changed=0", "not finished").await;
-    world.put("e-rotated").await;
+    cluster.file("nodes", SASL);
+    rotate_until("changed=0", "not finished").await;
+    cluster.put("e-rotated").await;
     let only_new = [Acl::new(Permission::ALL, AuthId::new("sasl", "bequest"))];
     let rotated = acls(&sasl).await;
     assert!(rotated.iter().all(|(_, acl)| *acl == only_new), "{rotated:?}");
-    assert_eq!(owner.get_data("/secure/groups/kv/ballot").await, Err(Error::NoAuth));
+    assert_eq!(owner.get_data("/test/groups/kv/ballot").await, Err(Error::NoAuth));
 
-    world.cluster.kill().await.expect("running nodes");
-    world.cluster.nodes.iter().for_each(|node| node.wipe().expect("a data directory"));
-    world.cluster.start().expect("the nodes start");
-    assert_eq!(world.keys().await, ["a-open", "b-restarted-0", "b-restarted-1", "c-rotating", "d-both", "e-rotated"]);
-    world.assert_no_secret_is_logged();
+    cluster.lose_both_disks().await;
+    cluster.start_at_once().await;
+    assert_eq!(cluster.keys().await, ["a-open", "b-restarted-0", "b-restarted-1", "c-rotating", "d-both", "e-rotated"]);
+    assert_no_secret_is_logged(&cluster);
 }

@@ -2,25 +2,22 @@
 
 use std::fs;
 use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
-use std::path::Path;
-use std::time::{Duration, Instant};
 
-use bequest_harness::{wait_until_settled, Cluster};
 use bequest_recovery::catalog::{open_manifest, Catalog, Extent};
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Pointer, Uuid};
 
 use super::{uuid_of, Store};
-use crate::cli::backup::{put, BEQUEST};
-use crate::cli::command::{check, command};
-use crate::support::http::get_until;
 use crate::cli::monitoring::doctor::Findings;
-use crate::cli::pair::{run, zookeeper, PATIENCE};
-use crate::cli::single::Single;
+use crate::support::http::{get_until, put};
+use crate::support::processes::{Member, ProcessCluster};
+use crate::support::program::{check, command, run_until};
+use crate::support::zookeeper::ZooKeeper;
 
-async fn catalog(single: &Single) -> Option<(Uuid, Catalog)> {
+async fn catalog(single: &ProcessCluster) -> Option<(Uuid, Catalog)> {
     let client = zookeeper_client::Client::connect(&single.zookeeper.address().to_string()).await.ok()?;
-    let get = async |path| client.get_data(&format!("/single{path}")).await.ok().map(|(data, _)| data.into());
+    let root = single.zookeeper.chroot();
+    let get = async |path| client.get_data(&format!("{root}{path}")).await.ok().map(|(data, _)| data.into());
     let paths = GroupPaths::new("kv");
     let name = record::open::<Pointer>(&get(paths.pointer()).await?, None).ok()?.newest?;
     let (manifest, catalog) = open_manifest(&get(paths.manifest(name.index, name.term)).await?, None).ok()?;
@@ -28,28 +25,22 @@ async fn catalog(single: &Single) -> Option<(Uuid, Catalog)> {
 }
 
 async fn wait_until_doctor_finds_nothing(zk: &str) {
-    let started = Instant::now();
-    loop {
-        let (code, output) = run(command(zk, "doctor")).await;
-        if code == Some(0)
-            && ["store", "objects", "fallback"].iter().all(|c| !output.contains(&format!("warning   {c}")))
-        {
-            return;
-        }
-        assert!(started.elapsed() < PATIENCE, "{output}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    let warnings = ["store", "objects", "fallback"].map(|check| format!("warning   {check}"));
+    let is_clean = |output: &str| warnings.iter().all(|warning| !output.contains(warning));
+    run_until(command(zk, "doctor"), |code, output| code == Some(0) && is_clean(output)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_or_corrupt_object_of_the_fallback_is_found_and_the_leader_replaces_it() {
     let store = Store::new();
-    let mut single = Single::start(&["--snapshot-store", &store.url, "--wal-bytes", "128KiB"]).await;
-    let zk = &single.cluster.nodes[0].zk.clone();
+    let mut single =
+        ProcessCluster::single_on(ZooKeeper::own().await, &["--snapshot-store", &store.url, "--wal-bytes", "128KiB"])
+            .await;
+    let zk = &single.zk.clone();
     while catalog(&single).await.is_none_or(|(_, catalog)| catalog.snapshots.len() < 2) {
-        put(single.http, "/kv/key", &[7; 16 << 10]).await;
+        put(single.http(), "/kv/key", &[7; 16 << 10]).await;
     }
-    single.cluster.nodes[0].kill().await.expect("the node dies");
+    single.nodes[0].kill().await;
     Findings::of(zk, 0).await.has("ok", "fallback", &["older snapshot"]).has("ok", "fallback", &["previous manifest"]);
 
     let (uuid, found) = catalog(&single).await.expect("a catalog");
@@ -66,16 +57,15 @@ async fn an_empty_or_corrupt_object_of_the_fallback_is_found_and_the_leader_repl
     let (between, code) = (first(&found.logs[0]), i32::from(found.route(found.snapshot()) == found.logs));
     fs::write(store.dir.join(&between), "corrupt").expect("an object");
     check(command(zk, "doctor"), code, &between).await;
-    single.cluster.nodes.iter_mut().for_each(|node| node.start().expect("the node starts"));
+    single.nodes.iter_mut().for_each(Member::start);
     wait_until_doctor_finds_nothing(zk).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_that_may_not_write_are_reported_whoever_runs_the_doctor() {
-    let (zookeeper, store, dir) = (zookeeper().await, Store::new(), tempfile::tempdir().expect("a directory"));
-    let zk = &format!("zk://{}/access", zookeeper.address());
+    let (store, mut cluster) = (Store::new(), ProcessCluster::new(ZooKeeper::own().await));
+    let zk = &cluster.zk.clone();
     check(command(zk, "init --voters 1,2").args(["--snapshot-store", &store.url]), 0, "is created").await;
-    let mut cluster = Cluster::new(Path::new(BEQUEST), zk, dir.path()).expect("free ports");
     let is_root = fs::metadata(&store.dir).expect("a directory").uid() == 0;
     // Root keeps its access, but the nodes run without its capabilities. Any other user can only lock itself out.
     let allow = |allowed: bool| match is_root {
@@ -91,10 +81,9 @@ async fn nodes_that_may_not_write_are_reported_whoever_runs_the_doctor() {
         if is_root {
             node.prefix = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"].map(String::from).into();
         }
-        node.start().expect("the node starts");
+        node.start();
     }
-    let [first, second] = &cluster.nodes;
-    wait_until_settled([first, second], PATIENCE).await.expect("a leader and a follower");
+    cluster.settled().await;
     for node in &cluster.nodes {
         get_until(node.http, "/status", |status| status.json()["store"]["problem"].is_string()).await;
     }
@@ -107,9 +96,7 @@ async fn nodes_that_may_not_write_are_reported_whoever_runs_the_doctor() {
     wait_until_doctor_finds_nothing(zk).await;
     Findings::of(zk, 0).await.has("ok", "store", &["node 1 reports no"]).has("ok", "store", &["node 2 reports no"]);
 
-    for node in &mut cluster.nodes {
-        node.kill().await.expect("the node dies");
-    }
+    cluster.kill_nodes().await;
     let objects = store.dir.join(uuid_of(zk, "kv").await);
     if is_root {
         allow(false).expect("a new owner");
@@ -119,8 +106,8 @@ async fn nodes_that_may_not_write_are_reported_whoever_runs_the_doctor() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_setting_is_logged_by_init_and_found_by_the_doctor() {
-    let (zookeeper, store) = (zookeeper().await, Store::new());
-    let zk = &format!("zk://{}/settings", zookeeper.address());
+    let (zookeeper, store) = (ZooKeeper::own().await, Store::new());
+    let zk = &zookeeper.url();
     let with_empty_key = |line| command(zk, line).env("AWS_SSE_KMS_KEY_ID", "");
     let init = with_empty_key("init --voters 1").args(["--snapshot-store", &store.url]).env("BEQUEST_LOG", "warn");
     assert_eq!(check(init, 0, "is created").await.matches("AWS_SSE_KMS_KEY_ID is ignored").count(), 1);

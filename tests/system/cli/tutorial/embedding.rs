@@ -14,9 +14,8 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
 use crate::support::http::get_until;
-use crate::cli::pair::zookeeper;
-
-type TestResult = Result<(), Box<dyn std::error::Error>>;
+use crate::support::zookeeper::ZooKeeper;
+use crate::support::TestResult;
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Counter(i64);
@@ -105,8 +104,8 @@ impl TypedStateMachine for Account {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_runs_every_kind_of_group() -> TestResult {
-    let (server, scratch) = (zookeeper().await, tempfile::tempdir()?);
-    let zk = &format!("zk://{}/embedding", server.address());
+    let (server, scratch) = (ZooKeeper::shared().await, tempfile::tempdir()?);
+    let zk = &server.url();
     let (peer_address, data_dir, file) = ("127.0.0.1:0", scratch.path().join("data"), &scratch.path().join("backup"));
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let client_address = listener.local_addr()?;

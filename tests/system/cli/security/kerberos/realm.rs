@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
-use bequest_harness::{free_address, Installation, Process, ProcessBuilder, ZooKeeperServerBuilder};
+use bequest_harness::{free_address, Installation, Process, ProcessBuilder, ZooKeeperServer, ZooKeeperServerBuilder};
 use tempfile::TempDir;
 
-use super::super::world::{eventually, logged, set, status, World};
-use crate::cli::command::{check, command};
-use crate::cli::pair::run;
+use crate::cli::security::setup::{open_cluster, status};
+use crate::support::processes::ProcessCluster;
+use crate::support::program::{check, command, run_until};
+use crate::support::zookeeper::ZooKeeper;
 
 struct Realm(TempDir);
 
@@ -65,11 +66,7 @@ impl Realm {
     }
 
     async fn until(&self, line: &str, code: i32) {
-        eventually(async || match run(self.tool(line)).await {
-            (actual, _) if actual == Some(code) => Ok(()),
-            (_, output) => Err(format!("{line}: {output}")),
-        })
-        .await;
+        run_until(self.tool(line), |actual, _| actual == Some(code)).await;
     }
 
     fn protect(&self, server: ZooKeeperServerBuilder) -> ZooKeeperServerBuilder {
@@ -95,41 +92,43 @@ async fn nodes_and_commands_use_kerberos_across_expired_tickets_a_silent_kdc_and
         let realm = Realm::create().await;
         let kdc = realm.tool("krb5kdc -n").log(realm.path("kdc.log")).spawn().expect("the KDC starts");
         realm.until("kinit -kt operator.keytab bequest", 0).await;
-        let mut world = World::with_zookeeper(|server, _, _| realm.protect(server.installation(installation))).await;
-        let zk = format!("zk://localhost:{}/secure", world.zookeeper.address().port());
-        for (node, service) in world.cluster.nodes.iter_mut().zip(["zookeeper", "zookeeper/_HOST@BEQUEST.TEST"]) {
+        let server = realm.protect(ZooKeeperServer::builder().installation(installation));
+        let mut cluster = open_cluster(ZooKeeper::configured(server).await);
+        let zk = format!("zk://localhost:{}/secure", cluster.zookeeper.address().port());
+        for (node, service) in cluster.nodes.iter_mut().zip(["zookeeper", "zookeeper/_HOST@BEQUEST.TEST"]) {
             node.zk.clone_from(&zk);
-            node.environment.extend(realm.environment(&format!("node-{}", node.id)));
-            set(node, "ZK_KERBEROS", service);
+            let environment = realm.environment(&format!("node-{}", node.id));
+            node.environment.extend(environment);
+            node.set("ZK_KERBEROS", service);
         }
-        world.cluster.nodes[0].environment.push(("KRB5CCNAME".to_owned(), "MEMORY:bequest".to_owned()));
-        world.start(&[]).await;
-        world.put("a").await;
-        Box::pin(commands(&realm, &world, &zk)).await;
+        cluster.nodes[0].environment.push(("KRB5CCNAME".to_owned(), "MEMORY:bequest".to_owned()));
+        cluster.init(&[]).await;
+        cluster.start_at_once().await;
+        cluster.put("a").await;
+        Box::pin(commands(&realm, &cluster, &zk)).await;
 
         // Node 1's ticket is in memory. It expires before one that is issued after it.
         realm.until("kinit -c clock.cache -l 30s -kt operator.keytab bequest", 0).await;
         kdc.pause().await.expect("a running KDC");
         realm.until("klist -s clock.cache", 1).await;
-        world.put("b").await;
-        world.zookeeper.restart().await.expect("ZooKeeper starts");
-        for node in &world.cluster.nodes {
+        cluster.put("b").await;
+        cluster.zookeeper.server_mut().restart().await.expect("ZooKeeper starts");
+        for node in &cluster.nodes {
             // The raft thread logs this while a GSSAPI call is still waiting.
-            logged(node, "no Kerberos ticket in time", 1).await;
+            node.wait_for_log("no Kerberos ticket in time", 1).await;
             status(node).await;
         }
         kdc.resume().expect("a running KDC");
-        world.put("c").await;
-        world.leader().await;
+        cluster.put("c").await;
+        cluster.leader().await;
 
-        world.cluster.kill().await.expect("running nodes");
-        world.cluster.nodes.iter().for_each(|node| node.wipe().expect("a data directory"));
-        world.cluster.start().expect("the nodes start");
-        assert_eq!(world.keys().await, ["a", "b", "c"]);
+        cluster.lose_both_disks().await;
+        cluster.start_at_once().await;
+        assert_eq!(cluster.keys().await, ["a", "b", "c"]);
     }
 }
 
-async fn commands(realm: &Realm, world: &World, zk: &str) {
+async fn commands(realm: &Realm, cluster: &ProcessCluster, zk: &str) {
     let as_user = |user, line| realm.run_as(user, command(zk, line).env("BEQUEST_ZK_KERBEROS", "zookeeper"));
     for (line, output) in [
         ("leader", "node="),
@@ -145,7 +144,7 @@ async fn commands(realm: &Realm, world: &World, zk: &str) {
     check(as_user("nobody", "secure"), 1, "run kinit").await;
     check(as_user("cached", "secure --zk-kerberos other"), 1, "not found in Kerberos database").await;
     check(as_user("cached", "secure --zk-kerberos stranger@BEQUEST.TEST"), 1, "did not accept the ticket").await;
-    let password = world.file("password", "sasl bequest:s3cr3t\n");
+    let password = cluster.file("password", "sasl bequest:s3cr3t\n");
     check(as_user("cached", "secure").arg("--zk-credentials").arg(password), 1, "remove the `sasl` line").await;
 
     // Without the flag, the ticket opens the session, and the cluster is open until it is secured.

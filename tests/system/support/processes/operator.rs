@@ -1,7 +1,8 @@
-//! Somebody with full access to ZooKeeper, who does there what nobody should.
+//! Reads and changes znodes directly, to inspect a cluster or to corrupt it.
 
-use bequest_harness::ZooKeeperServer;
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error, Permission};
+
+use crate::support::zookeeper::ZooKeeper;
 
 const AUTH: &[u8] = b"operator:secret";
 
@@ -13,10 +14,11 @@ pub(crate) struct Operator {
 }
 
 impl Operator {
-    /// Connects to a server; the group is the one called `kv` of the cluster at `chroot`.
-    pub(crate) async fn connect(server: &ZooKeeperServer, chroot: &str) -> Self {
+    /// Connects to the server, for the group `kv` in its chroot.
+    pub(super) async fn connect(zookeeper: &ZooKeeper) -> Self {
+        let chroot = zookeeper.chroot();
         let connector = Client::connector().with_auth("digest", AUTH);
-        let client = connector.connect(&server.address().to_string()).await.expect("ZooKeeper serves");
+        let client = connector.connect(&zookeeper.address().to_string()).await.expect("ZooKeeper serves");
         Self { client, cluster: chroot.to_owned(), group: format!("{chroot}/groups/kv") }
     }
 
