@@ -1,7 +1,8 @@
 //! Ports that stay ours while nobody listens on them.
 
 use crate::Error;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -27,11 +28,17 @@ pub fn free_port(ip: IpAddr) -> Result<u16, Error> {
     for _ in 0..ATTEMPTS_MAX {
         let offset = NEXT.fetch_add(1, Ordering::Relaxed) % span;
         let port = u16::try_from(PORT_MIN + offset).unwrap_or(u16::MAX);
-        if TcpListener::bind(SocketAddr::new(ip, port)).is_ok() {
+        if let Ok(listener) = TcpListener::bind(SocketAddr::new(ip, port)) {
+            stop_listening(listener);
             return Ok(port);
         }
     }
     Err(Error::NoFreePort { tried: ATTEMPTS_MAX })
+}
+
+/// Frees the port at once. Closing is not enough: a child that another thread is starting has a copy of the socket.
+pub(crate) fn stop_listening(listener: TcpListener) {
+    let _ = TcpStream::from(OwnedFd::from(listener)).shutdown(Shutdown::Both);
 }
 
 fn ephemeral_min() -> u32 {
@@ -52,6 +59,15 @@ fn scattered() -> u32 {
 mod tests {
     use super::*;
     use std::net::Ipv4Addr;
+
+    #[test]
+    fn a_copy_of_a_stopped_listener_does_not_hold_its_port() {
+        let address = crate::free_address().expect("a free port");
+        let listener = TcpListener::bind(address).expect("a free port");
+        let _copy = listener.try_clone().expect("a descriptor");
+        stop_listening(listener);
+        TcpListener::bind(address).expect("the port is free again");
+    }
 
     #[test]
     fn offered_ports_differ_and_lie_outside_the_ephemeral_range() {

@@ -1,5 +1,6 @@
 //! A TCP proxy that breaks connections in chosen ways.
 
+use crate::port::stop_listening;
 use crate::{free_port, Error};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -198,7 +199,9 @@ async fn accept(listener: TcpListener, address: SocketAddr, shared: Arc<Shared>,
     let mut listener = Some(listener);
     loop {
         if !*accepting.borrow_and_update() {
-            listener = None;
+            if let Some(Ok(listener)) = listener.take().map(TcpListener::into_std) {
+                stop_listening(listener);
+            }
         } else if listener.is_none() {
             // Its port is not ephemeral, so it is free unless another program took it on purpose.
             listener = TcpListener::bind(address).await.ok();

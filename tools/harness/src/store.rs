@@ -7,13 +7,15 @@ mod seaweed;
 
 use std::io::Write;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Once, Weak};
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
 use tempfile::TempDir;
-use tokio::sync::Mutex;
+use tokio::sync::OnceCell;
 
 use crate::error::file_error;
 use crate::{Close, Error, Framing, ProcessBuilder, Proxy};
@@ -57,7 +59,7 @@ impl StoreKind {
     }
 }
 
-/// An initially empty store. Clones refer to the same objects. Dropping the last user of a server kills the server.
+/// An initially empty store. Clones refer to the same objects. Dropping the last clone kills an unshared server.
 ///
 /// ```no_run
 /// # async fn example(mut cluster: bequest_harness::Cluster) -> Result<(), bequest_harness::Error> {
@@ -83,7 +85,7 @@ pub struct TestStore {
 struct Server {
     backend: Backend,
     // Dropped last, when nothing writes to it any more.
-    _temporary: Option<TempDir>,
+    temporary: Option<TempDir>,
 }
 
 #[derive(Debug)]
@@ -101,23 +103,22 @@ impl TestStore {
         Self::on(Server::temporary(StoreKind::for_tests()?).await?)
     }
 
-    /// Like [`TestStore::start`], but under a new prefix of a server that concurrent callers share, because SeaweedFS
+    /// Like [`TestStore::start`], but under a new prefix of a server that all callers share, because SeaweedFS
     /// takes 15 s to accept writes. Clients connect through a [`Proxy`] on the caller's runtime, which simulates faults.
+    /// The server runs until this process exits, and its files are removed then.
     ///
     /// # Errors
     /// As [`TestStore::start`].
     pub async fn shared() -> Result<Self, Error> {
-        static SHARED: Mutex<Weak<Server>> = Mutex::const_new(Weak::new());
+        static SHARED: OnceCell<Arc<Server>> = OnceCell::const_new();
         if StoreKind::for_tests()? == StoreKind::File {
             return Self::start().await;
         }
-        let mut shared = SHARED.lock().await;
-        let server = match shared.upgrade() {
-            Some(server) => server,
-            None => Server::temporary(StoreKind::S3).await?,
-        };
-        *shared = Arc::downgrade(&server);
-        let mut store = Self::on(server)?;
+        let server = SHARED.get_or_try_init(|| async {
+            let server = Server::temporary(StoreKind::S3).await?;
+            server.remove_at_exit().map(|()| server)
+        });
+        let mut store = Self::on(Arc::clone(server.await?))?;
         if let Some(address) = store.address() {
             store.proxy = Some(Arc::new(Proxy::start(address, Framing::Raw).await?));
         }
@@ -129,7 +130,7 @@ impl TestStore {
     /// # Errors
     /// [`Error::NoSeaweed`], [`Error::File`], or as [`Process`](crate::Process).
     pub async fn start_in(kind: StoreKind, dir: &Path) -> Result<Self, Error> {
-        Self::on(Arc::new(Server { backend: Backend::start(kind, dir).await?, _temporary: None }))
+        Self::on(Arc::new(Server { backend: Backend::start(kind, dir).await?, temporary: None }))
     }
 
     fn on(server: Arc<Server>) -> Result<Self, Error> {
@@ -318,7 +319,20 @@ impl Server {
         let dir = tempfile::Builder::new().prefix("bequest-store-").tempdir();
         let dir = dir.map_err(file_error("create a directory in", &std::env::temp_dir()))?;
         let backend = Backend::start(kind, dir.path()).await?;
-        Ok(Arc::new(Self { backend, _temporary: Some(dir) }))
+        Ok(Arc::new(Self { backend, temporary: Some(dir) }))
+    }
+
+    /// Statics are never dropped, so a child removes the files when our exit closes its input.
+    fn remove_at_exit(&self) -> Result<(), Error> {
+        let mut command = Command::new("sh");
+        // The delay lets the server die first. The separate process group survives Ctrl-C.
+        command.args(["-c", r#"read -r _; sleep 1; rm -rf -- "$@""#, "sh"]).process_group(0);
+        command.args(self.temporary.as_ref().map(TempDir::path));
+        if let Backend::S3(seaweed) = &self.backend {
+            command.args(seaweed.sockets());
+        }
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        command.spawn().map(std::mem::forget).map_err(|source| Error::Spawn { program: "sh".to_owned(), source })
     }
 }
 

@@ -104,6 +104,10 @@ impl Seaweed {
         self.s3
     }
 
+    pub(super) fn sockets(&self) -> &[PathBuf] {
+        &self.sockets
+    }
+
     pub(super) fn filer(&self) -> Filer {
         Filer::new(self.filer, BUCKET)
     }
