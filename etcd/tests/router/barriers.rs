@@ -8,7 +8,7 @@ use futures::future::join_all;
 use futures::FutureExt;
 use tokio::task::unconstrained;
 
-use crate::fixture::*;
+use super::fixture::*;
 
 /// A started node whose barriers wait until they are released.
 async fn holding_node() -> Node {

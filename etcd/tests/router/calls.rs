@@ -10,7 +10,7 @@ use futures::{stream, FutureExt, TryStreamExt};
 use prost::Message;
 use tonic::Code;
 
-use crate::fixture::*;
+use super::fixture::*;
 
 #[tokio::test]
 async fn responses_have_complete_headers_and_etcds_errors() {

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{json, Value};
 
-use crate::fixture::*;
+use super::fixture::*;
 
 async fn post(node: &Node, route: &str, body: impl Into<Body>) -> (u16, Value) {
     let response = node.post(&format!("/v3/{route}"), "application/json", body).await;

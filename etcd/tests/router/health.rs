@@ -4,7 +4,7 @@ use bequest_etcd::proto::*;
 use futures::stream;
 use tonic::{Code, Streaming};
 
-use crate::fixture::*;
+use super::fixture::*;
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;

@@ -9,7 +9,7 @@ use futures::{stream, FutureExt, StreamExt};
 use prost::Message;
 use tonic::Code;
 
-use crate::fixture::*;
+use super::fixture::*;
 
 #[tokio::test]
 async fn a_request_may_have_one_and_a_half_mebibytes() {

@@ -5,7 +5,7 @@ use futures::stream;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use crate::fixture::*;
+use super::fixture::*;
 
 /// Starts a call, and returns once it has written its key.
 async fn contend(node: &Node, lease: i64) -> JoinHandle<Result<LockResponse, Status>> {

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tonic::Code;
 
-use crate::fixture::*;
+use super::fixture::*;
 
 const BYTES_MAX: usize = 10_000;
 

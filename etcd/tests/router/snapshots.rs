@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tonic::{Code, Streaming};
 
-use crate::fixture::{put, soon, Node};
+use super::fixture::{put, soon, Node};
 
 /// Each has the result of the same requests: see [`every_format_gives_the_same_keys`].
 const DATABASE: &[u8] = include_bytes!("../fixtures/saved-etcd-3.5.db");

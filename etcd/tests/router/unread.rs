@@ -14,7 +14,7 @@ use futures::{stream, FutureExt, StreamExt};
 use http::Response;
 use http_body_util::BodyExt;
 
-use crate::fixture::*;
+use super::fixture::*;
 
 const MEMORY_BYTES: usize = 1 << 20;
 const VALUE_BYTES: usize = 100 << 10;

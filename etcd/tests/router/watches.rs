@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::fixture::*;
+use super::fixture::*;
 
 fn compaction(revision: i64) -> Command {
     Command::Compact(CompactionRequest { revision, physical: false })

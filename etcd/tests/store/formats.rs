@@ -10,8 +10,8 @@ use bequest_etcd::store::Command;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::replica::{grant, put, put_leased, random_command, Replica};
-use crate::requests::Requests;
+use super::replica::{grant, put, put_leased, random_command, Replica};
+use super::requests::Requests;
 
 /// Makes the log compact automatically.
 const LIMIT: u64 = 40_000;

@@ -8,8 +8,8 @@ use bequest_etcd::proto::{PutRequest, RangeRequest};
 use bequest_etcd::store::{Command, StoreError, ANSWER_BYTES_MAX, LEASES_MAX, NESTING_MAX, RENEWALS_MAX};
 use tonic::Code;
 
-use crate::replica::{assert_refused, compact, delete, everything, grant, put, put_leased, put_request};
-use crate::replica::{renew, txn, txn_request, Replica, AMPLE};
+use super::replica::{assert_refused, compact, delete, everything, grant, put, put_leased, put_request};
+use super::replica::{renew, txn, txn_request, Replica, AMPLE};
 
 fn alarm(action: AlarmAction, member_id: u64, alarm: AlarmType) -> Command {
     Command::Alarm(AlarmRequest { action: action as i32, member_id, alarm: alarm as i32 })

@@ -8,8 +8,8 @@ use bequest_etcd::proto::{Event, KeyValue, LeaseTimeToLiveRequest};
 use bequest_etcd::store::{Command, Interest, StoreError};
 use rand::Rng;
 
-use crate::replica::{chunks_of, random_command, Replica, AMPLE};
-use crate::requests::Requests;
+use super::replica::{chunks_of, random_command, Replica, AMPLE};
+use super::requests::Requests;
 
 /// Small enough to refuse writes, to compact automatically, and never to do either.
 const LIMITS: [u64; 3] = [1_000, 16_000, AMPLE];

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::replica::{compact, everything, grant, put, put_leased, random_command, Replica, AMPLE};
-use crate::requests::Requests;
+use super::replica::{compact, everything, grant, put, put_leased, random_command, Replica, AMPLE};
+use super::requests::Requests;
 
 fn files_in(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).expect("a directory");

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rand::Rng;
 use tempfile::TempDir;
 
-use crate::requests::{Request, Requests};
+use super::requests::{Request, Requests};
 
 pub(crate) const AMPLE: u64 = 1 << 30;
 

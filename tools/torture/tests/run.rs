@@ -1,6 +1,7 @@
 //! A short run of the real thing.
 
 use std::collections::HashMap;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -39,8 +40,13 @@ async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
     let ran = process.run(PATIENCE).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success(), "{status}:\n{output}");
-    for line in output.lines().filter(|line| line.starts_with("skipped:")) {
-        println!("{line}");
+    for fault in output.lines().filter_map(|line| line.strip_prefix("skipped: ")) {
+        // Bypasses libtest, which hides the output of passing tests.
+        drop(writeln!(
+            std::io::stderr(),
+            "skipped {}: only the fault {fault}",
+            std::thread::current().name().unwrap_or("a test")
+        ));
     }
 
     let checks =

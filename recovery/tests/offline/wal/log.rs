@@ -8,7 +8,7 @@ use bequest_recovery::segment;
 use bequest_recovery::writer::{Writer, WriterEvent};
 use bytes::Bytes;
 
-use crate::world::{acknowledged, create, cut, done, entries, unknown, World, UUID};
+use super::world::{acknowledged, create, cut, done, entries, unknown, World, UUID};
 
 #[test]
 fn what_was_appended_is_what_the_successor_reads() {

@@ -1,17 +1,15 @@
 //! The client against other ZooKeeper versions and restrictive server settings.
-#![cfg(feature = "zookeeper")]
-
-mod rig;
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bequest_harness::{Ensemble, ZooKeeperServer};
-use bequest_recovery::keeper::{KeeperEvent, Op, Outcome};
+use bequest_recovery::keeper::{KeeperEvent, Outcome, Request};
 use bequest_recovery::zookeeper::Config;
-use rig::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+
+use crate::support::*;
 
 async fn read_frame(stream: &mut TcpStream) -> Vec<u8> {
     let mut body = vec![0; stream.read_u32().await.expect("a length") as usize];
@@ -47,7 +45,7 @@ async fn first_request(listener: &TcpListener) -> Vec<u8> {
 #[tokio::test]
 async fn creates_in_a_multi_are_sent_as_plain_create_also_after_a_reconnect() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let rig = Rig::start(Config { search: LIMIT, ..config(listener.local_addr().expect("bound")) });
+    let rig = Rig::start(Config { search: TIMEOUT, ..config(listener.local_addr().expect("bound")) });
     for connection in 1..=2 {
         let send = async {
             rig.wait_count(connection, "a connection", |event| matches!(event, KeeperEvent::Connected { .. })).await;
@@ -63,12 +61,6 @@ async fn creates_in_a_multi_are_sent_as_plain_create_also_after_a_reconnect() {
         });
         assert_eq!(opcodes, [13, 1, 5, 2, 1]);
     }
-}
-
-/// Repeats a transaction until its outcome is known.
-async fn commit(rig: &Rig, op: Op) {
-    let known = async { while is_unknown(&rig.multi([op.clone()]).await) {} };
-    tokio::time::timeout(LIMIT, known).await.expect("the ensemble serves");
 }
 
 async fn read_from(server: SocketAddr, path: &str) -> Option<Vec<u8>> {
@@ -91,9 +83,9 @@ async fn older_members_apply_creates_that_a_newer_leader_committed() {
         ensemble.restart_all().await.expect("it restarts");
     }
     let rig = Rig::start(Config::new(format!("zk://{}", ensemble.addresses()).parse().expect("a valid address")));
-    commit(&rig, create("/before", b"1")).await;
+    rig.ask_until_known(Request::Multi(vec![create("/before", b"1")])).await;
     ensemble.servers_mut()[NEWER].kill().await.expect("it can be killed");
-    commit(&rig, create("/after", b"2")).await;
+    rig.ask_until_known(Request::Multi(vec![create("/after", b"2")])).await;
     for older in &ensemble.servers()[..NEWER] {
         older.wait_until_serving().await.expect("the member serves");
         assert_eq!(read_from(older.address(), "/before").await, Some(b"1".to_vec()));
@@ -105,7 +97,7 @@ async fn older_members_apply_creates_that_a_newer_leader_committed() {
 async fn server_limits_are_named_and_reconnects_back_off() {
     let builder = ZooKeeperServer::builder().jute_max_buffer(50_000).setting("maxSessionTimeout", 5000);
     let server = builder.start().await.expect("the server starts");
-    let proxy = proxy(&server).await;
+    let proxy = proxy(server.address()).await;
     let rig = Rig::connected(proxy.address()).await;
     assert!(rig.events().iter().any(|event| matches!(event, KeeperEvent::Connected { timeout_ms: 5000, .. })));
     let oversized = [create("/large", &vec![0; 60_000])];
@@ -119,7 +111,7 @@ async fn server_limits_are_named_and_reconnects_back_off() {
     }
     // At most seven sessions fit, with three connections each. A slower machine makes fewer.
     assert!(proxy.connections() <= 30, "{}", proxy.connections());
-    commit(&rig, create("/small", b"1")).await;
+    rig.ask_until_known(Request::Multi(vec![create("/small", b"1")])).await;
     assert_eq!(read_from(server.address(), "/small").await, Some(b"1".to_vec()));
 }
 

@@ -2,6 +2,8 @@
 
 use bequest_harness::{Close, Framing, Proxy};
 use std::io::ErrorKind;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -142,7 +144,9 @@ async fn refused_connections_are_refused_by_the_kernel_and_existing_ones_live_on
 #[tokio::test]
 async fn a_target_that_is_away_is_seen_as_a_reset() {
     let (proxy, listener, _client, _server) = connected(Framing::Raw).await;
-    drop(listener);
+    // Closing is not enough while another test starts a child, which has a copy of the socket.
+    let socket = OwnedFd::from(listener.into_std().expect("a socket"));
+    std::net::TcpStream::from(socket).shutdown(Shutdown::Both).expect("it stops listening");
     let mut client = TcpStream::connect(proxy.address()).await.expect("the proxy accepts");
     let error = read_some(&mut client).await.expect_err("nobody is behind the proxy");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);

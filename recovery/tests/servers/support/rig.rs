@@ -1,48 +1,21 @@
-//! A real server, a keeper on it, and everything the keeper says.
-#![allow(dead_code)] // Each test program uses its own part of it.
+//! The ZooKeeper client under test, with a record of its events.
 
-use bequest_harness::{Framing, Installation, Proxy, ZooKeeperServer};
-use bequest_recovery::address::Address;
-use bequest_recovery::keeper::{
-    Keeper, KeeperEvent, Op, Outcome, Reason, Refusal, Reply, Request, RequestId, SessionNumber, Stat, Urgency,
-};
-use bequest_recovery::zookeeper::{Config, Options, ZooKeeper};
-use bytes::Bytes;
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use bequest_recovery::keeper::{Keeper, KeeperEvent, Op, Outcome, Request, RequestId, Urgency};
+use bequest_recovery::zookeeper::{Config, Options, ZooKeeper};
 use tokio::sync::watch;
 
-/// Longer than anything takes on a busy machine.
-pub(crate) const LIMIT: Duration = Duration::from_secs(60);
-/// The session timeout tests ask for: long enough for a busy machine.
-pub(crate) const SESSION: Duration = Duration::from_secs(6);
+use super::requests::is_unknown;
+use super::wait::{eventually, TIMEOUT};
+use super::zookeeper::Endpoint;
 
-pub(crate) fn installations() -> Vec<Installation> {
-    Installation::every().expect("tests need a ZooKeeper")
-}
+/// Long enough for a busy machine.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
-pub(crate) async fn server(installation: &Installation) -> ZooKeeperServer {
-    ZooKeeperServer::builder().installation(installation.clone()).start().await.expect("the server starts")
-}
-
-pub(crate) async fn proxy(server: &ZooKeeperServer) -> Proxy {
-    Proxy::start(server.address(), Framing::ZooKeeper).await.expect("the proxy starts")
-}
-
-/// A client of its own, past any proxy.
-pub(crate) async fn raw_client(address: SocketAddr) -> zookeeper_client::Client {
-    zookeeper_client::Client::connect(&address.to_string()).await.expect("the server accepts clients")
-}
-
-/// A plain znode that anyone may do anything to.
-pub(crate) fn anyone() -> zookeeper_client::CreateOptions<'static> {
-    zookeeper_client::CreateMode::Persistent.with_acls(zookeeper_client::Acls::anyone_all())
-}
-
-/// A keeper and what it said so far.
 pub(crate) struct Rig {
     keeper: Option<ZooKeeper>,
     events: Arc<Events>,
@@ -72,21 +45,21 @@ impl Rig {
         Self { keeper: Some(keeper), events, next: AtomicU64::new(1) }
     }
 
-    /// A keeper with default settings at this address, below the root.
-    pub(crate) fn at(address: SocketAddr) -> Self {
-        Self::start(config(address))
+    /// A client with default settings.
+    pub(crate) fn at(endpoint: impl Into<Endpoint>) -> Self {
+        Self::start(config(endpoint))
     }
 
     /// The same, and connected.
-    pub(crate) async fn connected(address: SocketAddr) -> Self {
-        let rig = Self::at(address);
+    pub(crate) async fn connected(endpoint: impl Into<Endpoint>) -> Self {
+        let rig = Self::at(endpoint);
         rig.wait_connected(1).await;
         rig
     }
 
     /// A keeper whose session looks for a server for so long before it is given up.
-    pub(crate) async fn searching(address: SocketAddr, search: Duration) -> Self {
-        let mut config = config(address);
+    pub(crate) async fn searching(endpoint: impl Into<Endpoint>, search: Duration) -> Self {
+        let mut config = config(endpoint);
         config.search = search;
         let rig = Self::start(config);
         rig.wait_connected(1).await;
@@ -106,6 +79,11 @@ impl Rig {
     pub(crate) async fn ask(&self, request: Request) -> Outcome {
         let id = self.submit(request);
         self.outcome(id).await
+    }
+
+    /// Repeats a request until its outcome is known.
+    pub(crate) async fn ask_until_known(&self, request: Request) -> Outcome {
+        eventually("a known outcome", async || self.ask(request.clone()).await, |outcome| !is_unknown(outcome)).await
     }
 
     pub(crate) async fn multi(&self, ops: impl Into<Vec<Op>>) -> Outcome {
@@ -148,15 +126,15 @@ impl Rig {
         let mut count = self.events.count.subscribe();
         let wait = async {
             loop {
-                if let Some(found) = found(&self.events()) {
+                if let Some(found) = found(&self.events.list.lock().expect("no test panics while it holds this")) {
                     return found;
                 }
                 count.changed().await.expect("the rig holds the sender");
             }
         };
-        match tokio::time::timeout(LIMIT, wait).await {
+        match tokio::time::timeout(TIMEOUT, wait).await {
             Ok(found) => found,
-            Err(_) => panic!("waited in vain for {what}; heard {:#?}", self.events()),
+            Err(_) => panic!("timed out waiting for {what}; events: {:#?}", self.events()),
         }
     }
 
@@ -173,14 +151,6 @@ impl Rig {
             }
         }
         counts
-    }
-
-    /// The session each of these requests' outcomes names.
-    pub(crate) fn session_of(&self, id: RequestId) -> Option<SessionNumber> {
-        self.events().into_iter().find_map(|event| match event {
-            KeeperEvent::Outcome { id: of, session, .. } if of == id => Some(session),
-            _ => None,
-        })
     }
 
     /// Drops the keeper; what it says afterwards is still heard.
@@ -210,63 +180,11 @@ fn outcome_in(events: &[KeeperEvent], id: RequestId) -> Option<Outcome> {
     })
 }
 
-pub(crate) fn config(address: SocketAddr) -> Config {
-    below(address, "")
+pub(crate) fn config(endpoint: impl Into<Endpoint>) -> Config {
+    below(endpoint, "")
 }
 
-pub(crate) fn below(address: SocketAddr, chroot: &str) -> Config {
-    let address: Address = format!("zk://{address}{chroot}").parse().expect("a valid address");
-    Config::new(address).session_timeout(SESSION)
-}
-
-pub(crate) fn check(path: &str, version: i32) -> Op {
-    Op::Check { path: path.to_owned(), version }
-}
-
-pub(crate) fn create(path: &str, data: &[u8]) -> Op {
-    Op::Create { path: path.to_owned(), data: Bytes::copy_from_slice(data), ephemeral: false }
-}
-
-pub(crate) fn ephemeral(path: &str) -> Op {
-    Op::Create { path: path.to_owned(), data: Bytes::new(), ephemeral: true }
-}
-
-pub(crate) fn set(path: &str, data: &[u8], version: i32) -> Op {
-    Op::Set { path: path.to_owned(), data: Bytes::copy_from_slice(data), version }
-}
-
-pub(crate) fn delete(path: &str, version: Option<i32>) -> Op {
-    Op::Delete { path: path.to_owned(), version }
-}
-
-pub(crate) fn get(path: &str) -> Request {
-    Request::Get { path: path.to_owned(), watch: false }
-}
-
-pub(crate) fn exists(path: &str) -> Request {
-    Request::Exists { path: path.to_owned(), watch: false }
-}
-
-pub(crate) fn children(path: &str) -> Request {
-    Request::Children { path: path.to_owned(), watch: false }
-}
-
-pub(crate) fn done() -> Outcome {
-    Outcome::Ok(Reply::Done)
-}
-
-pub(crate) fn refused(op: usize, reason: Reason) -> Outcome {
-    Outcome::Refused(Refusal { op, reason })
-}
-
-pub(crate) fn is_unknown(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Unknown(_))
-}
-
-/// What a get returned; panics if it was no success.
-pub(crate) fn found(outcome: &Outcome) -> Option<(Bytes, Stat)> {
-    match outcome {
-        Outcome::Ok(Reply::Data(found)) => found.clone(),
-        other => panic!("not the answer to a get: {other:?}"),
-    }
+pub(crate) fn below(endpoint: impl Into<Endpoint>, chroot: &str) -> Config {
+    let address = format!("zk://{}{chroot}", endpoint.into()).parse().expect("a valid address");
+    Config::new(address).session_timeout(SESSION_TIMEOUT)
 }

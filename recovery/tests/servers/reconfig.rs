@@ -1,13 +1,10 @@
 //! An ensemble whose servers are replaced with `reconfig`.
 
-use std::time::{Duration, Instant};
-
 use bequest_harness::{free_address, Close, ZooKeeperServer};
 use bequest_recovery::zookeeper::Config;
 use zookeeper_client::{Client, EnsembleUpdate};
 
-use crate::log;
-use crate::rig::*;
+use crate::support::*;
 
 /// Starts one more server, and adds it to `lines`.
 async fn start_server(lines: &mut Vec<String>) -> ZooKeeperServer {
@@ -23,24 +20,16 @@ async fn start_server(lines: &mut Vec<String>) -> ZooKeeperServer {
     server
 }
 
-async fn until(what: &str, succeeds: impl AsyncFn() -> bool) {
-    let started = Instant::now();
-    while !succeeds().await {
-        assert!(started.elapsed() < LIMIT, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
 async fn reconfigure(server: &ZooKeeperServer, lines: &[String]) {
-    until("reconfig", async || {
-        let Ok(client) = Client::connect(&server.address().to_string()).await else { return false };
-        client.update_ensemble(EnsembleUpdate::New { ensemble: lines.iter().map(String::as_str) }, None).await.is_ok()
-    })
-    .await;
+    let attempt = async || {
+        let client = Client::connect(&server.address().to_string()).await?;
+        client.update_ensemble(EnsembleUpdate::New { ensemble: lines.iter().map(String::as_str) }, None).await
+    };
+    eventually("reconfig", async || attempt().await.err(), Option::is_none).await;
 }
 
 async fn writes(rig: &Rig) {
-    until("a write", async || rig.multi([check("/", 0)]).await == done()).await;
+    eventually("a write", async || rig.multi([check("/", 0)]).await, |outcome| *outcome == done()).await;
 }
 
 async fn client(servers: &str) -> Rig {
@@ -54,7 +43,7 @@ async fn clients_outlive_every_configured_server_and_only_outdated_addresses_are
     log::capture();
     let mut lines = Vec::new();
     let mut old = start_server(&mut lines).await;
-    let old_proxy = proxy(&old).await;
+    let old_proxy = proxy(old.address()).await;
     let outdated = [old.address().to_string(), old_proxy.address().to_string()];
     let (direct, proxied) = (client(&outdated[0]).await, client(&outdated[1]).await);
 
@@ -71,7 +60,7 @@ async fn clients_outlive_every_configured_server_and_only_outdated_addresses_are
     reconfigure(&second, &lines).await;
     let third = start_server(&mut lines).await;
     reconfigure(&third, &lines).await;
-    let (new_proxy, current) = (proxy(&second).await, format!("{},{}", second.address(), third.address()));
+    let (new_proxy, current) = (proxy(second.address()).await, format!("{},{}", second.address(), third.address()));
     let valid = [
         second.address().to_string(),
         new_proxy.address().to_string(),

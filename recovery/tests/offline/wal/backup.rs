@@ -23,12 +23,12 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::export::{collect_from, ready, via};
-use crate::stored::{Objects, StoreVia, URL};
-use crate::world::{entries, unknown, World, UUID};
+use super::export::{collect_from, ready, via};
+use super::stored::{Objects, StoreVia, URL};
+use super::world::{entries, unknown, World, UUID};
 
-const FIXTURE: &[u8] = include_bytes!("../golden/backup-1.bin");
-const STORE_FIXTURE: &[u8] = include_bytes!("../golden/backup-1-store.bin");
+const FIXTURE: &[u8] = include_bytes!("../../golden/backup-1.bin");
+const STORE_FIXTURE: &[u8] = include_bytes!("../../golden/backup-1-store.bin");
 
 fn metadata() -> Metadata {
     Metadata {
@@ -493,6 +493,6 @@ fn a_restoring_ballot_matches_its_fixture() {
     let stored = target.view().expect("claimed").ballot.encode();
     let hex: String = stored.iter().map(|byte| format!("{byte:02x}")).collect();
     // This also fixes the restore's id, so that a later release can finish a restore that this one began.
-    assert!(include_str!("../golden/level2.txt").lines().any(|line| line == format!("restoring: {hex}")), "{hex}");
+    assert!(include_str!("../../golden/level2.txt").lines().any(|line| line == format!("restoring: {hex}")), "{hex}");
     assert!(StoredBallot::decode(&stored, None).expect("a ballot").is_restoring());
 }

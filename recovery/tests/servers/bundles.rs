@@ -1,19 +1,16 @@
 //! Requests that share a transaction, on real servers.
-#![cfg(feature = "zookeeper")]
-
-mod rig;
 
 use bequest_harness::{Close, Proxy, ZooKeeperServer};
 use bequest_recovery::bundle::BUNDLE_REQUESTS_MAX;
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reason, Reply, Request, RequestId, Urgency};
 use bequest_recovery::zookeeper::Config;
-use rig::*;
-use std::time::Duration;
+
+use crate::support::*;
 
 /// A keeper that has one shared transaction under way at most, which the server does not answer until it is resumed:
 /// what is submitted meanwhile waits.
 async fn held_up(server: &ZooKeeperServer) -> (Rig, Proxy, RequestId) {
-    let proxy = proxy(server).await;
+    let proxy = proxy(server.address()).await;
     let mut narrow = config(proxy.address());
     narrow.window_shared = 1;
     let rig = Rig::start(narrow);
@@ -22,9 +19,7 @@ async fn held_up(server: &ZooKeeperServer) -> (Rig, Proxy, RequestId) {
     let before = proxy.requests_forwarded();
     server.pause().await.expect("it can be paused");
     let first = rig.submit_as(Urgency::Shared, Request::Multi(vec![create("/first", b"")]));
-    while proxy.requests_forwarded() == before {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("the first request to be sent", async || proxy.requests_forwarded(), |count| *count > before).await;
     (rig, proxy, first)
 }
 
@@ -40,7 +35,7 @@ async fn transaction(rig: &Rig, path: &str) -> i64 {
 #[tokio::test]
 async fn appends_that_wait_share_a_transaction_in_which_each_sees_the_one_before() {
     for installation in installations() {
-        let server = server(&installation).await;
+        let server = own_server(&installation).await;
         let (rig, _proxy, first) = held_up(&server).await;
         let mut ids = vec![first, append(&rig, "/first", "/n0")];
         for n in 1..BUNDLE_REQUESTS_MAX + 5 {
@@ -59,7 +54,7 @@ async fn appends_that_wait_share_a_transaction_in_which_each_sees_the_one_before
 #[tokio::test]
 async fn what_shares_a_transaction_with_a_refused_request_gets_an_answer_of_its_own() {
     for installation in installations() {
-        let server = server(&installation).await;
+        let server = own_server(&installation).await;
         let (rig, proxy, first) = held_up(&server).await;
         let before = proxy.requests_forwarded();
         let fenced = |path| Request::Multi(vec![check("/first", 0), check("/ballot", 7), create(path, b"")]);
@@ -87,19 +82,17 @@ async fn what_shares_a_transaction_with_a_refused_request_gets_an_answer_of_its_
 async fn whatever_shares_a_transaction_that_is_lost_is_unknown() {
     for installation in installations() {
         for cut in [true, false] {
-            let server = server(&installation).await;
-            let proxy = proxy(&server).await;
-            let rig = Rig::connected(proxy.address()).await;
+            let zk = shared(&installation).await;
+            let proxy = proxy(zk).await;
+            let rig = Rig::connected(zk.via(&proxy)).await;
             assert_eq!(rig.multi([create("/ballot", b""), create("/first", b"")]).await, done());
             let before = proxy.requests_forwarded();
             proxy.swallow_replies();
             // All that is submitted while nobody waits for anything is there before anything of it is sent.
             let mut ids = vec![append(&rig, "/first", "/n0")];
             ids.extend((1..20).map(|n| append(&rig, &format!("/n{}", n - 1), &format!("/n{n}"))));
-            let other = Rig::connected(server.address()).await;
-            while found(&other.ask(get("/n0")).await).is_none() {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
+            let other = Rig::connected(zk).await;
+            eventually("the first append", async || found(&other.ask(get("/n0")).await), Option::is_some).await;
             if cut {
                 proxy.cut(Close::Reset);
             }
@@ -130,13 +123,13 @@ async fn sent_for(
 #[tokio::test]
 async fn reads_that_wait_are_one_request_while_they_are_small_and_each_gets_its_own_answer() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let owner = format!("zk://somebody:secret@{}", server.address()).parse().expect("an address");
+        let zk = shared(&installation).await;
+        let owner = format!("zk://somebody:secret@{zk}").parse().expect("an address");
         let owner = Rig::start(Config::new(owner));
         owner.wait_connected(1).await;
         assert_eq!(owner.multi([create("/mine", b"")]).await, done());
-        let proxy = proxy(&server).await;
-        let rig = Rig::connected(proxy.address()).await;
+        let proxy = proxy(zk).await;
+        let rig = Rig::connected(zk.via(&proxy)).await;
         assert_eq!(rig.multi([create("/a", b"a"), create("/b", b"b"), create("/large", &[7; 40_000])]).await, done());
         let sent_for =
             async |paths: &[&str]| sent_for(&rig, &proxy, Urgency::Normal, paths.iter().map(|path| get(path))).await;
@@ -161,9 +154,9 @@ async fn reads_that_wait_are_one_request_while_they_are_small_and_each_gets_its_
 #[tokio::test]
 async fn urgent_reads_behind_a_transaction_are_one_request_and_see_what_it_did() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let proxy = proxy(&server).await;
-        let rig = Rig::connected(proxy.address()).await;
+        let zk = shared(&installation).await;
+        let proxy = proxy(zk).await;
+        let rig = Rig::connected(zk.via(&proxy)).await;
         assert_eq!(rig.multi([create("/a", b""), create("/a/b", b"")]).await, done());
         let seal = Request::Multi(vec![set("/a", b"sealed", 0), create("/a/c", b"")]);
         let reads = [get("/a"), children("/a"), get("/missing"), children("/missing"), children("relative")];
@@ -186,8 +179,8 @@ async fn urgent_reads_behind_a_transaction_are_one_request_and_see_what_it_did()
 
 #[tokio::test]
 async fn neither_appends_nor_other_requests_hold_each_other_up() {
-    let server = server(&installations()[0]).await;
-    let mut narrow = config(server.address());
+    let zk = shared(&installations()[0]).await;
+    let mut narrow = config(zk);
     (narrow.window, narrow.window_shared) = (2, 1);
     let rig = Rig::start(narrow);
     rig.wait_connected(1).await;

@@ -6,7 +6,7 @@ use bequest_harness::{Close, Proxy, ZooKeeperServer};
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Request};
 use bequest_recovery::zookeeper::{Config, Options};
 
-use crate::rig::*;
+use crate::support::*;
 
 /// The library itself leaves a silent server after two fifths of this, which is beyond the limit of every wait here.
 const SESSION: Duration = Duration::from_secs(200);
@@ -19,7 +19,7 @@ struct World {
 impl World {
     async fn start() -> Self {
         let server = ZooKeeperServer::builder().tick_ms(10_000).start().await.expect("the server starts");
-        Self { proxies: [proxy(&server).await, proxy(&server).await], _server: server }
+        Self { proxies: [proxy(server.address()).await, proxy(server.address()).await], _server: server }
     }
 
     /// Connects through the first proxy, because the second is silent until then.
@@ -73,12 +73,8 @@ async fn a_stall_of_every_server_keeps_the_session_and_causes_no_storm_of_connec
     world.proxies.iter().for_each(Proxy::silence);
     let before = world.proxies[1].connections();
     let stalled = rig.submit(Request::Multi(vec![set("/a", b"", 0)]));
-    let searched = async {
-        while world.proxies[1].connections() == before {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(LIMIT, searched).await.expect("the other server is tried");
+    eventually("a connection to the other server", async || world.proxies[1].connections(), |count| *count > before)
+        .await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     // A search during the first write may have been counted late.
     assert!(world.proxies[1].connections() <= before + 2);
@@ -102,7 +98,7 @@ async fn a_node_moves_to_a_faster_server_without_losing_a_request() {
             version += 3;
         }
     };
-    tokio::time::timeout(LIMIT, writes).await.expect("the session moves");
+    tokio::time::timeout(TIMEOUT, writes).await.expect("the session moves");
     world.proxies[0].silence();
     assert_eq!(rig.multi([create("/b", b"")]).await, done());
     rig.assert_one_outcome_each();

@@ -1,29 +1,19 @@
 //! The keeper on real servers: what it promises at its boundary.
-#![cfg(feature = "zookeeper")]
-
-#[path = "zookeeper/log.rs"]
-mod log;
-#[path = "zookeeper/reconfig.rs"]
-mod reconfig;
-#[path = "zookeeper/refusals.rs"]
-mod refusals;
-mod rig;
-#[path = "zookeeper/servers.rs"]
-mod servers;
 
 use bequest_harness::{Close, ZooKeeperServer};
 use bequest_recovery::address::Address;
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reason, Reply, Request, Urgency};
 use bequest_recovery::zookeeper::{frame_bytes, Config, FRAME_BYTES_MAX};
 use bytes::Bytes;
-use rig::*;
 use std::time::Duration;
+
+use crate::support::*;
 
 #[tokio::test]
 async fn each_refusal_is_reported_with_its_reason_and_the_operation_that_failed() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let rig = Rig::connected(server.address()).await;
+        let zk = shared(&installation).await;
+        let rig = Rig::connected(zk).await;
         let made = rig.multi([create("/a", b"x"), create("/a/b", b""), ephemeral("/e"), check("/a", 0)]).await;
         assert_eq!(made, done());
         let cases = [
@@ -110,8 +100,8 @@ async fn a_server_that_refuses_who_we_are_is_told_as_trouble_and_tried_again() {
 
 #[tokio::test]
 async fn what_cannot_be_sent_safely_is_refused_before_it_is_sent() {
-    let server = server(&installations()[0]).await;
-    let rig = Rig::connected(server.address()).await;
+    let zk = shared(&installations()[0]).await;
+    let rig = Rig::connected(zk).await;
     assert_eq!(rig.multi([create("/a", b"")]).await, done());
     // Version -1 means "any" to ZooKeeper: a check that checks nothing.
     assert_eq!(rig.multi([check("/a", 0), check("/a", -1)]).await, refused(1, Reason::BadArguments));
@@ -125,7 +115,7 @@ async fn what_cannot_be_sent_safely_is_refused_before_it_is_sent() {
 #[tokio::test]
 async fn the_largest_request_passes_and_one_byte_more_is_refused_without_losing_the_connection() {
     for installation in installations() {
-        let server = server(&installation).await;
+        let server = own_server(&installation).await;
         for chroot in ["", "/below/here"] {
             let raw = raw_client(server.address()).await;
             raw.mkdir(if chroot.is_empty() { "/x" } else { chroot }, &anyone()).await.expect("a plain create");
@@ -143,8 +133,8 @@ async fn the_largest_request_passes_and_one_byte_more_is_refused_without_losing_
 
 #[tokio::test]
 async fn what_does_not_exist_is_read_as_none() {
-    let server = server(&installations()[0]).await;
-    let rig = Rig::connected(server.address()).await;
+    let zk = shared(&installations()[0]).await;
+    let rig = Rig::connected(zk).await;
     for watch in [false, true] {
         let path = || "/none".to_owned();
         assert_eq!(rig.ask(Request::Get { path: path(), watch }).await, Outcome::Ok(Reply::Data(None)));
@@ -156,8 +146,8 @@ async fn what_does_not_exist_is_read_as_none() {
 #[tokio::test]
 async fn a_multi_of_checks_alone_is_a_transaction_on_every_server() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let rig = Rig::connected(server.address()).await;
+        let zk = shared(&installation).await;
+        let rig = Rig::connected(zk).await;
         assert_eq!(rig.multi([create("/ballot", b"")]).await, done());
         assert_eq!(rig.multi([check("/ballot", 0)]).await, done());
         assert_eq!(rig.multi([check("/ballot", 1)]).await, refused(0, Reason::BadVersion));
@@ -166,8 +156,8 @@ async fn a_multi_of_checks_alone_is_a_transaction_on_every_server() {
 
 #[tokio::test]
 async fn a_missing_chroot_reads_as_nothing_and_can_be_created_as_the_root() {
-    let server = server(&installations()[0]).await;
-    let rig = Rig::start(below(server.address(), "/cluster"));
+    let zk = shared(&installations()[0]).await;
+    let rig = Rig::start(below(zk, "/cluster"));
     rig.wait_connected(1).await;
     assert_eq!(rig.ask(get("/")).await, Outcome::Ok(Reply::Data(None)));
     assert_eq!(rig.ask(children("/")).await, Outcome::Ok(Reply::Children(None)));
@@ -177,14 +167,14 @@ async fn a_missing_chroot_reads_as_nothing_and_can_be_created_as_the_root() {
     assert_eq!((data, stat.version, stat.num_children), (Bytes::from("record"), 0, 1));
     assert_eq!(rig.ask(children("/")).await, Outcome::Ok(Reply::Children(Some(vec!["nodes".to_owned()]))));
     assert_eq!(rig.multi([check("/", 0), set("/", b"again", 0)]).await, done());
-    let raw = raw_client(server.address()).await;
+    let raw = raw_client(zk).await;
     assert_eq!(raw.get_data("/cluster").await.expect("it is there").0, b"again");
 }
 
 #[tokio::test]
 async fn requests_take_effect_in_the_order_submitted_through_a_small_window() {
-    let server = server(&installations()[0]).await;
-    let mut small = config(server.address());
+    let zk = shared(&installations()[0]).await;
+    let mut small = config(zk);
     small.window = 3;
     let rig = Rig::start(small);
     // Each depends on the one before; they are submitted before there is a session, and in one go.
@@ -202,8 +192,8 @@ async fn requests_take_effect_in_the_order_submitted_through_a_small_window() {
 
 #[tokio::test]
 async fn an_urgent_request_overtakes_what_is_queued_and_not_what_is_sent() {
-    let server = server(&installations()[0]).await;
-    let proxy = proxy(&server).await;
+    let server = own_server(&installations()[0]).await;
+    let proxy = proxy(server.address()).await;
     let mut small = config(proxy.address());
     small.window = 2;
     let rig = Rig::start(small);
@@ -212,9 +202,7 @@ async fn an_urgent_request_overtakes_what_is_queued_and_not_what_is_sent() {
     let create_empty = |path: &str| Request::Multi(vec![create(path, b"")]);
     let mut ids = vec![rig.submit(create_empty("/n0")), rig.submit(create_empty("/n1"))];
     // The first request of a session reads the member list.
-    while proxy.requests_forwarded() < 3 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("both requests to be sent", async || proxy.requests_forwarded(), |count| *count >= 3).await;
     ids.extend([rig.submit(create_empty("/n2")), rig.submit(create_empty("/n3"))]);
     ids.push(rig.submit_as(Urgency::Urgent, create_empty("/urgent")));
     server.resume().expect("it can be resumed");
@@ -229,11 +217,11 @@ async fn an_urgent_request_overtakes_what_is_queued_and_not_what_is_sent() {
 #[tokio::test]
 async fn a_session_that_finds_no_server_is_given_up_for_a_new_one() {
     // By the keeper, or by the library after 1.4 session timeouts.
-    let searches = [Duration::from_millis(50), LIMIT];
+    let searches = [Duration::from_millis(50), TIMEOUT];
     for (installation, search) in
         installations().into_iter().flat_map(|one| searches.map(|search| (one.clone(), search)))
     {
-        let mut server = server(&installation).await;
+        let mut server = own_server(&installation).await;
         let address = server.address();
         let mut config = config(address).session_timeout(Duration::from_secs(2));
         config.search = search;
@@ -257,21 +245,16 @@ async fn a_session_that_finds_no_server_is_given_up_for_a_new_one() {
         rig.wait_connected(2).await;
         assert!(found(&rig.ask(get("/a")).await).is_some());
         // Its client ends the old session when it finds a server as well, or the server does.
-        let ended = async {
-            while found(&rig.ask(get("/e")).await).is_some() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        tokio::time::timeout(LIMIT, ended).await.expect("the ephemeral znode goes");
+        eventually("the ephemeral znode to go", async || found(&rig.ask(get("/e")).await), Option::is_none).await;
         rig.assert_one_outcome_each();
     }
 }
 
 #[tokio::test]
 async fn a_lost_connection_is_told_and_the_session_goes_on() {
-    let server = server(&installations()[0]).await;
-    let proxy = proxy(&server).await;
-    let rig = Rig::searching(proxy.address(), LIMIT).await;
+    let zk = shared(&installations()[0]).await;
+    let proxy = proxy(zk).await;
+    let rig = Rig::searching(zk.via(&proxy), TIMEOUT).await;
     assert_eq!(rig.multi([ephemeral("/e")]).await, done());
     for cut in 1..=3 {
         proxy.cut(Close::Reset);
@@ -288,16 +271,16 @@ async fn a_lost_connection_is_told_and_the_session_goes_on() {
 
 #[tokio::test]
 async fn a_session_that_cannot_take_its_many_watches_along_is_given_up_at_once() {
-    let server = server(&installations()[0]).await;
-    let proxy = proxy(&server).await;
-    let rig = Rig::start(config(proxy.address()).session_timeout(Duration::from_secs(10)));
+    let zk = shared(&installations()[0]).await;
+    let proxy = proxy(zk).await;
+    let rig = Rig::start(config(zk.via(&proxy)).session_timeout(Duration::from_secs(10)));
     rig.wait_connected(1).await;
     // More than the library says in one request.
     let watches = (0..1400).map(|number| Request::Exists { path: format!("/{number:0100}"), watch: true });
     let ids: Vec<_> = watches.map(|watch| rig.submit(watch)).collect();
     rig.outcomes(&ids).await;
     proxy.cut(Close::Reset);
-    let answered = async { while is_unknown(&rig.ask(exists("/")).await) {} };
+    let answered = rig.ask_until_known(exists("/"));
     // By itself the library would try to take them along until the session is over, which is after 14 s.
     tokio::time::timeout(Duration::from_secs(7), answered).await.expect("a new session answers");
 }
@@ -305,8 +288,8 @@ async fn a_session_that_cannot_take_its_many_watches_along_is_given_up_at_once()
 #[tokio::test]
 async fn every_request_gets_exactly_one_outcome_whatever_breaks() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let proxy = proxy(&server).await;
+        let server = own_server(&installation).await;
+        let proxy = proxy(server.address()).await;
         let mut quick = config(proxy.address()).session_timeout(Duration::from_secs(1));
         quick.window = 8;
         quick.window_shared = 1;
@@ -348,17 +331,16 @@ async fn every_request_gets_exactly_one_outcome_whatever_breaks() {
             proxy.resume().await;
         }
         // Then it recovers, by itself.
-        let recovered = async { while is_unknown(&rig.ask(exists("/n")).await) {} };
-        tokio::time::timeout(LIMIT, recovered).await.expect("it answers");
+        rig.ask_until_known(exists("/n")).await;
         rig.assert_one_outcome_each();
     }
 }
 
 #[tokio::test]
 async fn a_deadline_is_kept_while_the_server_is_silent_and_the_late_answer_is_not_reported() {
-    let server = server(&installations()[0]).await;
-    let proxy = proxy(&server).await;
-    let mut hasty = config(proxy.address());
+    let zk = shared(&installations()[0]).await;
+    let proxy = proxy(zk).await;
+    let mut hasty = config(zk.via(&proxy));
     hasty.deadline = Duration::from_millis(200);
     let rig = Rig::start(hasty);
     rig.wait_connected(1).await;
@@ -367,20 +349,16 @@ async fn a_deadline_is_kept_while_the_server_is_silent_and_the_late_answer_is_no
     assert_eq!(rig.outcome(late).await, Outcome::Unknown("no answer until the deadline".to_owned()));
     proxy.resume().await;
     // It was sent all the same, and its answer comes before the next one's.
-    let mut seen = rig.ask(get("/late")).await;
-    while is_unknown(&seen) {
-        seen = rig.ask(get("/late")).await;
-    }
-    assert!(found(&seen).is_some());
+    assert!(found(&rig.ask_until_known(get("/late")).await).is_some());
     rig.assert_one_outcome_each();
 }
 
 #[tokio::test]
 async fn dropping_the_keeper_reports_what_is_outstanding_as_unknown_and_ends_the_session() {
-    let server = server(&installations()[0]).await;
-    let proxy = proxy(&server).await;
-    let mut rig = Rig::connected(proxy.address()).await;
-    let raw = raw_client(server.address()).await;
+    let zk = shared(&installations()[0]).await;
+    let proxy = proxy(zk).await;
+    let mut rig = Rig::connected(zk.via(&proxy)).await;
+    let raw = raw_client(zk).await;
     assert_eq!(rig.multi([ephemeral("/e")]).await, done());
     proxy.silence();
     let ids: Vec<_> = (0..300).map(|_| rig.submit(exists("/e"))).collect();
@@ -391,15 +369,15 @@ async fn dropping_the_keeper_reports_what_is_outstanding_as_unknown_and_ends_the
     let (stat, watcher) = raw.check_and_watch_stat("/e").await.expect("the server answers");
     if stat.is_some() {
         proxy.resume().await;
-        tokio::time::timeout(LIMIT, watcher.changed()).await.expect("it is deleted");
+        tokio::time::timeout(TIMEOUT, watcher.changed()).await.expect("it is deleted");
     }
 }
 
 #[tokio::test]
 async fn closing_the_keeper_waits_until_its_ephemeral_znodes_are_gone() {
-    let server = server(&installations()[0]).await;
-    let mut rig = Rig::connected(server.address()).await;
-    let raw = raw_client(server.address()).await;
+    let zk = shared(&installations()[0]).await;
+    let mut rig = Rig::connected(zk).await;
+    let raw = raw_client(zk).await;
     assert_eq!(rig.multi([ephemeral("/e")]).await, done());
     rig.close().await;
     assert_eq!(raw.check_stat("/e").await.expect("the server answers"), None);
@@ -424,8 +402,8 @@ fn the_end_of_the_runtime_leaves_no_request_without_an_outcome() {
 
 #[tokio::test]
 async fn too_many_requests_are_unknown_at_once_and_the_others_are_not_harmed() {
-    let server = server(&installations()[0]).await;
-    let mut narrow = config(server.address());
+    let zk = shared(&installations()[0]).await;
+    let mut narrow = config(zk);
     narrow.window = 4;
     narrow.queue_requests_max = 16;
     let rig = Rig::start(narrow);
@@ -437,7 +415,7 @@ async fn too_many_requests_are_unknown_at_once_and_the_others_are_not_harmed() {
     assert!(kept >= 20, "{kept} of the 20 that fit were carried");
     assert_eq!(outcomes.iter().filter(|outcome| **outcome == too_many).count(), 100 - kept, "{outcomes:?}");
 
-    let mut light = config(server.address());
+    let mut light = config(zk);
     light.queue_bytes_max = 100_000;
     let rig = Rig::start(light);
     let heavy = || Request::Multi(vec![create("/heavy", &[0; 60_000])]);

@@ -17,8 +17,8 @@ use bequest_recovery::store;
 use bequest_recovery::writer::Writer;
 use bytes::Bytes;
 
-use crate::export::{collect_from, ready, via, Exported};
-use crate::world::{create, entries, unknown, World, UUID};
+use super::export::{collect_from, ready, via, Exported};
+use super::world::{create, entries, unknown, World, UUID};
 
 pub(crate) const URL: &str = "file:///store";
 

@@ -8,8 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use zookeeper_client::{Acl, Acls, AuthId, Permission};
 
-use crate::log;
-use crate::rig::*;
+use crate::support::*;
 
 fn write(op: Op) -> Request {
     Request::Multi(vec![check("/", 0), op])
@@ -92,7 +91,7 @@ async fn answer_with(listener: TcpListener, code: i32) -> std::io::Result<()> {
 async fn a_connection_limit_is_logged_although_the_outage_began_with_another_cause() {
     log::capture();
     let server = ZooKeeperServer::builder().setting("maxClientCnxns", 1).start().await.expect("the server starts");
-    let (occupant, proxy) = (raw_client(server.address()).await, proxy(&server).await);
+    let (occupant, proxy) = (raw_client(server.address()).await, proxy(server.address()).await);
     proxy.refuse().await;
     let (rig, name) = (Rig::at(proxy.address()), format!("{}: ", proxy.address()));
     log::provoke(&[&name, "refused"], async || ()).await;

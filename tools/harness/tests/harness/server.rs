@@ -113,7 +113,7 @@ async fn children_die_with_a_parent_that_is_killed() {
     std::fs::create_dir_all(&dir).expect("temporary folders can be made");
     let pid_file = dir.join("pid");
     let parent = Process::builder(std::env::current_exe().expect("the test program has a path"))
-        .args(["--exact", "children_die_with_a_parent_that_is_killed", "--nocapture"])
+        .args(["--exact", "server::children_die_with_a_parent_that_is_killed", "--nocapture"])
         .env("BEQUEST_HARNESS_TEST_PARENT", &pid_file)
         .log(&log)
         .spawn()

@@ -34,9 +34,9 @@ fn child() {
     }
 }
 
-/// Says that a test was left out, past the harness: of tests that pass it shows nothing.
-fn left_out(why: &str) {
-    drop(writeln!(std::io::stderr(), "left out here: {why}"));
+/// Reports that the current test cannot run here. Bypasses libtest, which hides the output of passing tests.
+fn skipped(reason: &str) {
+    drop(writeln!(std::io::stderr(), "skipped {}: {reason}", std::thread::current().name().unwrap_or("a test")));
 }
 
 /// How to start the child for `task`, behind `wrapper` if there is one.
@@ -50,7 +50,7 @@ fn command(wrapper: &[&str], task: &str, dir: &Path) -> Command {
         }
         None => Command::new(program),
     };
-    command.args(["--exact", "child", "--ignored", "--nocapture", "--test-threads=1"]);
+    command.args(["--exact", "crash::child", "--ignored", "--nocapture", "--test-threads=1"]);
     command.env(TASK, task).env(DIR, dir).stdin(Stdio::piped()).stdout(Stdio::piped());
     command
 }
@@ -245,7 +245,7 @@ fn a_state_that_the_disk_cannot_read_is_moved_aside_by_the_next_open() {
 fn with_a_failing_call(task: &str, calls: &str) {
     let tool = Command::new("strace").arg("-V").stdout(Stdio::null()).stderr(Stdio::null()).status();
     if !tool.is_ok_and(|status| status.success()) {
-        left_out("strace is not installed; install it to see a disk that fails");
+        skipped("strace is not installed; install it to see a disk that fails");
         return;
     }
     let scratch = tempfile::tempdir().expect("scratch directory");
@@ -264,7 +264,7 @@ fn with_a_failing_call(task: &str, calls: &str) {
         child.kill().expect("kills");
         child.wait().expect("ends");
         tracer.wait().expect("ends without a tracee");
-        left_out(&format!("strace may not attach: {first}"));
+        skipped(&format!("strace may not attach: {first}"));
         return;
     }
     // Dropping the pipe is the word: the child's read ends.
@@ -326,7 +326,7 @@ fn a_full_disk_is_told_loses_nothing_and_works_again_once_there_is_space() {
     let script = format!("mount -t tmpfs -o size=64m none {mount} && exec \"$@\"");
     let probe = Command::new("unshare").args(["-m", "sh", "-c", &script, "sh", "true"]).output();
     if !probe.is_ok_and(|output| output.status.success()) {
-        left_out("needs the right to mount a small file system (unshare -m; mount -t tmpfs)");
+        skipped("needs the right to mount a small file system (unshare -m; mount -t tmpfs)");
         return;
     }
     let dir = scratch.path().join("data");

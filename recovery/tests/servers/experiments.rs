@@ -1,15 +1,13 @@
 //! What real servers and the real client library do under faults: the facts the protocol is built on. Each was found
 //! by an experiment; a new version of either that behaves otherwise is told here.
-#![cfg(feature = "zookeeper")]
-
-mod rig;
 
 use bequest_harness::{Close, Ensemble, Framing, Proxy, ZooKeeperServer};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reason, Reply, Request, RequestId};
-use rig::*;
 use std::net::SocketAddr;
 use std::time::Duration;
 use zookeeper_client::{AddWatchMode, Client, EventType, SessionState};
+
+use crate::support::*;
 
 fn disconnected(event: &KeeperEvent) -> bool {
     matches!(event, KeeperEvent::Disconnected { .. })
@@ -35,14 +33,14 @@ async fn segments(rig: &Rig) -> Vec<String> {
 }
 
 /// Nine appends: two reach the server, four are lost with the connection, three are submitted while there is none.
-async fn nine_appends_over_a_broken_connection(proxy: &Proxy, chained: bool) -> (Rig, Vec<RequestId>) {
-    let rig = Rig::searching(proxy.address(), LIMIT).await;
+async fn nine_appends_over_a_broken_connection(zk: Endpoint, proxy: &Proxy, chained: bool) -> (Rig, Vec<RequestId>) {
+    let rig = Rig::searching(zk.via(proxy), TIMEOUT).await;
     let header = [create("/ballot", b""), create("/wal", b""), create("/wal/0", b"")];
     assert_eq!(rig.multi(header).await, done());
     proxy.let_requests_through(2);
     let swallowed = proxy.requests_swallowed();
     let mut ids: Vec<RequestId> = (1..=6).map(|n| rig.submit(append(n, chained))).collect();
-    wait_until("four requests are lost", || proxy.requests_swallowed() == swallowed + 4).await;
+    eventually("four lost requests", async || proxy.requests_swallowed(), |count| *count == swallowed + 4).await;
     proxy.refuse().await;
     proxy.cut(Close::Reset);
     rig.wait_count(1, "the loss of the connection", disconnected).await;
@@ -52,31 +50,17 @@ async fn nine_appends_over_a_broken_connection(proxy: &Proxy, chained: bool) -> 
     (rig, ids)
 }
 
-async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let poll = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    assert!(tokio::time::timeout(LIMIT, poll).await.is_ok(), "waited in vain until {what}");
-}
-
 /// Waits until a znode exists, as a client of its own sees it.
 async fn wait_exists(client: &Client, path: &str) {
-    let (stat, watcher) = client.check_and_watch_stat(path).await.expect("the server answers");
-    if stat.is_none() {
-        let event = tokio::time::timeout(LIMIT, watcher.changed()).await;
-        let event = event.unwrap_or_else(|_| panic!("waited in vain for {path} to exist"));
-        assert_eq!(event.event_type, EventType::NodeCreated, "{event:?}");
-    }
+    eventually(path, async || client.check_stat(path).await.expect("the server answers"), Option::is_some).await;
 }
 
 #[tokio::test]
 async fn appends_chained_to_their_predecessors_land_as_a_prefix_when_the_connection_breaks() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let proxy = proxy(&server).await;
-        let (rig, ids) = nine_appends_over_a_broken_connection(&proxy, true).await;
+        let zk = shared(&installation).await;
+        let proxy = proxy(zk).await;
+        let (rig, ids) = nine_appends_over_a_broken_connection(zk, &proxy, true).await;
         let outcomes = rig.outcomes(&ids).await;
         // The first two were applied, whether or not their answers came back.
         assert!(outcomes[..2].iter().all(|outcome| is_unknown(outcome) || *outcome == done()), "{outcomes:?}");
@@ -94,9 +78,9 @@ async fn appends_chained_to_their_predecessors_land_as_a_prefix_when_the_connect
 #[tokio::test]
 async fn appends_not_chained_leave_a_hole_when_the_connection_breaks() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let proxy = proxy(&server).await;
-        let (rig, _) = nine_appends_over_a_broken_connection(&proxy, false).await;
+        let zk = shared(&installation).await;
+        let proxy = proxy(zk).await;
+        let (rig, _) = nine_appends_over_a_broken_connection(zk, &proxy, false).await;
         assert_eq!(segments(&rig).await, ["0", "1", "2", "7", "8", "9"]);
     }
 }
@@ -104,8 +88,8 @@ async fn appends_not_chained_leave_a_hole_when_the_connection_breaks() {
 #[tokio::test]
 async fn a_failed_multi_does_not_stop_those_behind_it() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let rig = Rig::connected(server.address()).await;
+        let zk = shared(&installation).await;
+        let rig = Rig::connected(zk).await;
         let multis: [Vec<Op>; 3] = [vec![create("/a", b"")], vec![create("/a", b"")], vec![create("/b", b"")]];
         let ids: Vec<RequestId> = multis.into_iter().map(|ops| rig.submit(Request::Multi(ops))).collect();
         assert_eq!(rig.outcomes(&ids).await, [done(), refused(0, Reason::NodeExists), done()]);
@@ -115,10 +99,10 @@ async fn a_failed_multi_does_not_stop_those_behind_it() {
 #[tokio::test]
 async fn a_ballot_deleted_and_created_again_fences_nobody() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let zombie = Rig::connected(server.address()).await;
+        let zk = shared(&installation).await;
+        let zombie = Rig::connected(zk).await;
         assert_eq!(zombie.multi([create("/ballot", b"zombie"), create("/wal", b"")]).await, done());
-        let operator = Rig::connected(server.address()).await;
+        let operator = Rig::connected(zk).await;
         assert_eq!(operator.multi([delete("/ballot", Some(0)), create("/ballot", b"successor")]).await, done());
         // Its version is 0 again, so the check holds: a ballot is never deleted.
         assert_eq!(zombie.multi([check("/ballot", 0), create("/wal/1", b"")]).await, done());
@@ -132,14 +116,19 @@ async fn a_ballot_deleted_and_created_again_fences_nobody() {
 #[tokio::test]
 async fn a_write_is_applied_after_its_client_saw_a_reset() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let proxy = proxy(&server).await;
+        let server = own_server(&installation).await;
+        let proxy = proxy(server.address()).await;
         let rig = Rig::connected(proxy.address()).await;
         assert!(found(&rig.ask(get("/late")).await).is_none());
         let forwarded = proxy.requests_forwarded();
         server.pause().await.expect("it can be paused");
         let late = rig.submit(Request::Multi(vec![create("/late", b"")]));
-        wait_until("it is in the server's socket", || proxy.requests_forwarded() > forwarded).await;
+        eventually(
+            "the write to reach the server's socket",
+            async || proxy.requests_forwarded(),
+            |count| *count > forwarded,
+        )
+        .await;
         // No new connection until it is applied: the server would close the old one first.
         proxy.refuse().await;
         proxy.cut_client(Close::Reset);
@@ -153,15 +142,20 @@ async fn a_write_is_applied_after_its_client_saw_a_reset() {
 #[tokio::test]
 async fn a_write_is_applied_after_its_client_gave_up_a_silent_server() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let proxy = proxy(&server).await;
+        let server = own_server(&installation).await;
+        let proxy = proxy(server.address()).await;
         let rig = Rig::start(config(proxy.address()).session_timeout(Duration::from_secs(2)));
         rig.wait_connected(1).await;
         assert!(found(&rig.ask(get("/late")).await).is_none());
         let forwarded = proxy.requests_forwarded();
         server.pause().await.expect("it can be paused");
         let late = rig.submit(Request::Multi(vec![create("/late", b"")]));
-        wait_until("it is in the server's socket", || proxy.requests_forwarded() > forwarded).await;
+        eventually(
+            "the write to reach the server's socket",
+            async || proxy.requests_forwarded(),
+            |count| *count > forwarded,
+        )
+        .await;
         proxy.refuse().await;
         // Two fifths of the session timeout.
         let silence = Outcome::Unknown("no response from connection in 800ms".to_owned());
@@ -174,12 +168,12 @@ async fn a_write_is_applied_after_its_client_gave_up_a_silent_server() {
 #[tokio::test]
 async fn one_shot_watches_survive_a_reconnection_and_the_librarys_persistent_ones_do_not() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let proxy = proxy(&server).await;
-        let writer = Rig::connected(server.address()).await;
+        let zk = shared(&installation).await;
+        let proxy = proxy(zk).await;
+        let writer = Rig::connected(zk).await;
         assert_eq!(writer.multi([create("/a", b""), create("/b", b""), create("/c", b"")]).await, done());
-        let watcher = Rig::connected(proxy.address()).await;
-        let client = raw_client(proxy.address()).await;
+        let watcher = Rig::connected(zk.via(&proxy)).await;
+        let client = raw_client(zk.via(&proxy)).await;
         watcher.ask(Request::Get { path: "/a".to_owned(), watch: true }).await;
         let (_, _, one_shot) = client.get_and_watch_data("/a").await.expect("it exists");
         let mut persistent = client.watch("/b", AddWatchMode::Persistent).await.expect("watched");
@@ -191,7 +185,7 @@ async fn one_shot_watches_survive_a_reconnection_and_the_librarys_persistent_one
 
         assert_eq!(writer.multi([set("/b", b"1", 0), set("/c", b"1", 0), set("/a", b"1", 0)]).await, done());
         watcher.wait_changed("/a", 1).await;
-        let event = tokio::time::timeout(LIMIT, one_shot.changed()).await.expect("the one-shot watch fires");
+        let event = tokio::time::timeout(TIMEOUT, one_shot.changed()).await.expect("the one-shot watch fires");
         assert_eq!(event.event_type, EventType::NodeDataChanged);
         // Events come before the answers that show what they tell of, so whatever was to come is here.
         assert_eq!(client.get_data("/c").await.expect("it exists").1.version, 1);
@@ -222,7 +216,12 @@ async fn a_dead_leaders_write_lands_after_its_successor_has_read_unless_it_check
         follower.pause().await.expect("it can be paused");
         dying.submit(Request::Multi(vec![check("/ballot", 0), create("/fenced", b"")]));
         dying.submit(Request::Multi(vec![create("/plain", b"")]));
-        wait_until("both are in the follower's socket", || proxy.requests_forwarded() == forwarded + 2).await;
+        eventually(
+            "both writes to reach the follower's socket",
+            async || proxy.requests_forwarded(),
+            |count| *count == forwarded + 2,
+        )
+        .await;
         // As the kernel does for a process killed by -9.
         proxy.refuse().await;
         proxy.cut(Close::Fin);
@@ -250,8 +249,8 @@ async fn assert_successor_sees_neither(address: SocketAddr) {
 #[tokio::test]
 async fn a_wiped_server_takes_clients_and_writes_without_any_error() {
     for installation in installations() {
-        let mut server = server(&installation).await;
-        let rig = Rig::searching(server.address(), LIMIT).await;
+        let mut server = own_server(&installation).await;
+        let rig = Rig::searching(server.address(), TIMEOUT).await;
         for n in 0..10 {
             assert_eq!(rig.multi([create(&format!("/{n}"), b"")]).await, done());
         }

@@ -3,11 +3,10 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use tempfile::tempfile;
 
-use crate::rig::LIMIT;
+use super::wait::eventually;
 
 static FILE: LazyLock<File> = LazyLock::new(|| {
     let file = tempfile().expect("a file");
@@ -33,10 +32,9 @@ pub(crate) fn count(parts: &[&str]) -> usize {
 
 /// Repeats `action` until a line contains all of `parts`.
 pub(crate) async fn provoke(parts: &[&str], action: impl AsyncFn()) {
-    let started = std::time::Instant::now();
-    while count(parts) == 0 {
-        assert!(started.elapsed() < LIMIT, "{parts:?} is not in:\n{}", text());
+    let observe = async || {
         action().await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        text()
+    };
+    eventually(&format!("a warning with {parts:?}"), observe, |_| count(parts) > 0).await;
 }

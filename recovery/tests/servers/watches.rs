@@ -1,18 +1,16 @@
 //! Watches of the keeper on real servers: each fires once, none is lost without a word.
-#![cfg(feature = "zookeeper")]
-
-mod rig;
 
 use bequest_harness::Close;
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, Request};
-use rig::*;
 use std::time::Duration;
+
+use crate::support::*;
 
 #[tokio::test]
 async fn a_watch_fires_once_for_what_it_watches() {
     for installation in installations() {
-        let server = server(&installation).await;
-        let rig = Rig::connected(server.address()).await;
+        let zk = shared(&installation).await;
+        let rig = Rig::connected(zk).await;
         assert_eq!(rig.multi([create("/a", b""), create("/b", b"")]).await, done());
         let watch = |path: &str| (path.to_owned(), true);
         let (path, on) = watch("/a");
@@ -21,7 +19,7 @@ async fn a_watch_fires_once_for_what_it_watches() {
         assert_eq!(rig.ask(Request::Exists { path, watch: on }).await, Outcome::Ok(Reply::Stat(None)));
         let (path, on) = watch("/b");
         rig.ask(Request::Children { path, watch: on }).await;
-        let raw = raw_client(server.address()).await;
+        let raw = raw_client(zk).await;
         raw.set_data("/a", b"1", None).await.expect("it exists");
         rig.wait_changed("/a", 1).await;
         raw.create("/later", b"", &anyone()).await.expect("it does not exist");
@@ -40,11 +38,11 @@ async fn a_watch_fires_once_for_what_it_watches() {
 #[tokio::test]
 async fn a_change_while_disconnected_is_heard_of_whether_the_session_goes_on_or_not() {
     for (installation, search) in
-        installations().into_iter().flat_map(|one| [(one.clone(), LIMIT), (one, Duration::ZERO)])
+        installations().into_iter().flat_map(|one| [(one.clone(), TIMEOUT), (one, Duration::ZERO)])
     {
-        let server = server(&installation).await;
-        let proxy = proxy(&server).await;
-        let rig = Rig::searching(proxy.address(), search).await;
+        let zk = shared(&installation).await;
+        let proxy = proxy(zk).await;
+        let rig = Rig::searching(zk.via(&proxy), search).await;
         assert_eq!(rig.multi([create("/a", b""), create("/b", b"")]).await, done());
         rig.ask(Request::Get { path: "/a".to_owned(), watch: true }).await;
         rig.ask(Request::Exists { path: "/later".to_owned(), watch: true }).await;
@@ -52,7 +50,7 @@ async fn a_change_while_disconnected_is_heard_of_whether_the_session_goes_on_or_
         proxy.refuse().await;
         proxy.cut(Close::Reset);
         rig.wait_count(1, "a lost connection", |event| matches!(event, KeeperEvent::Disconnected { .. })).await;
-        let raw = raw_client(server.address()).await;
+        let raw = raw_client(zk).await;
         raw.set_data("/a", b"1", None).await.expect("it exists");
         raw.create("/later", b"", &anyone()).await.expect("it does not exist");
         raw.create("/b/c", b"", &anyone()).await.expect("it does not exist");
@@ -65,8 +63,8 @@ async fn a_change_while_disconnected_is_heard_of_whether_the_session_goes_on_or_
 
 #[tokio::test]
 async fn a_renewed_watch_replaces_the_older_one() {
-    let server = server(&installations()[0]).await;
-    let rig = Rig::connected(server.address()).await;
+    let zk = shared(&installations()[0]).await;
+    let rig = Rig::connected(zk).await;
     assert_eq!(rig.multi([create("/a", b"")]).await, done());
     for _ in 0..50 {
         rig.ask(Request::Get { path: "/a".to_owned(), watch: true }).await;
@@ -82,8 +80,8 @@ async fn a_renewed_watch_replaces_the_older_one() {
 
 #[tokio::test]
 async fn no_watch_is_heard_of_before_the_answer_that_left_it() {
-    let server = server(&installations()[0]).await;
-    let rig = Rig::connected(server.address()).await;
+    let zk = shared(&installations()[0]).await;
+    let rig = Rig::connected(zk).await;
     assert_eq!(rig.multi([create("/a", b"")]).await, done());
     for version in 0..200 {
         let read = rig.submit(Request::Get { path: "/a".to_owned(), watch: true });

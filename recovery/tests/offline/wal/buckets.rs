@@ -9,8 +9,8 @@ use bequest_recovery::path::{number, WalName, BUCKET_SEGMENTS};
 use bequest_recovery::reader::{Tail, Unlisted};
 use bytes::Bytes;
 
-use crate::archive::Keeping;
-use crate::world::{create, done, unknown, World, SESSION};
+use super::archive::Keeping;
+use super::world::{create, done, unknown, World, SESSION};
 
 /// Segments of the first and the second leadership; the second ends just where a bucket does, so that its mark has one of
 /// its own.

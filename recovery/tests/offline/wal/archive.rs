@@ -13,7 +13,7 @@ use bequest_recovery::record::{self, Pin, SnapshotName, FORMAT};
 use bequest_recovery::writer::Writer;
 use bytes::Bytes;
 
-use crate::world::{create, cut, done, World, SESSION, UUID};
+use super::world::{create, cut, done, World, SESSION, UUID};
 
 /// A leadership that writes, and keeps the archive.
 pub(crate) struct Keeping {

@@ -1,20 +1,18 @@
 //! The in-memory model and a real server give the same answers to the same requests.
 //!
 //! Random scripts for two sessions; one seed, one script. `BEQUEST_SEED=n` runs that one alone.
-#![cfg(feature = "zookeeper")]
 
-mod rig;
-
-use bequest_harness::{Installation, ZooKeeperServer};
+use bequest_harness::Installation;
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, RequestId, Stat};
 use bequest_recovery::model::{self, Delivery, SessionId, ZooModel};
 use bequest_recovery::zookeeper::frame_bytes;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rig::*;
 use std::collections::BTreeMap;
 use zookeeper_client::{Acls, Client, CreateMode};
+
+use crate::support::*;
 
 const SEEDS: u64 = 12;
 const STEPS: usize = 150;
@@ -102,8 +100,8 @@ struct Twin {
 }
 
 impl Twin {
-    async fn connect(zoo: &mut ZooModel, server: &ZooKeeperServer, chroot: &str) -> Self {
-        let rig = Rig::start(below(server.address(), chroot));
+    async fn connect(zoo: &mut ZooModel, zk: Endpoint, chroot: &str) -> Self {
+        let rig = Rig::start(below(zk, chroot));
         rig.wait_connected(1).await;
         Self { session: zoo.connect(0), rig, changed: BTreeMap::new() }
     }
@@ -142,7 +140,7 @@ fn comparable(outcome: Outcome) -> Outcome {
     }
 }
 
-async fn run_script(server: &ZooKeeperServer, owner: &Client, seed: u64, reached: &mut BTreeMap<String, usize>) {
+async fn run_script(zk: Endpoint, owner: &Client, seed: u64, reached: &mut BTreeMap<String, usize>) {
     let chroot = format!("/{seed}");
     let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
     owner.create(&chroot, b"", &options).await.expect("the server takes writes");
@@ -154,7 +152,7 @@ async fn run_script(server: &ZooKeeperServer, owner: &Client, seed: u64, reached
     zoo.execute(operator, &Request::Multi(vec![create("/", b""), create(LOCKED, b"")]));
     zoo.deny(LOCKED, true);
 
-    let mut twins = [Twin::connect(&mut zoo, server, &chroot).await, Twin::connect(&mut zoo, server, &chroot).await];
+    let mut twins = [Twin::connect(&mut zoo, zk, &chroot).await, Twin::connect(&mut zoo, zk, &chroot).await];
     let watching = if seed.is_multiple_of(2) { Watching::Content } else { Watching::Children };
     let mut script = Script { random: StdRng::seed_from_u64(seed), watching, versions: BTreeMap::new() };
     // What a failure shows.
@@ -180,7 +178,7 @@ async fn run_script(server: &ZooKeeperServer, owner: &Client, seed: u64, reached
             twin.compare_changes(&mut zoo, &context, &history).await;
         }
         if script.random.random_bool(0.03) {
-            let fresh = Twin::connect(&mut zoo, server, &chroot).await;
+            let fresh = Twin::connect(&mut zoo, zk, &chroot).await;
             let mut old = std::mem::replace(&mut twins[at], fresh);
             old.rig.close().await;
             zoo.expire(old.session);
@@ -201,9 +199,8 @@ fn kind(outcome: &Outcome) -> String {
 }
 
 async fn conform(installation: &Installation) {
-    let server = server(installation).await;
-    let address = server.address().to_string();
-    let owner = Client::connector().with_auth("digest", b"owner:secret").connect(&address).await;
+    let zk = shared(installation).await;
+    let owner = Client::connector().with_auth("digest", b"owner:secret").connect(&zk.to_string()).await;
     let owner = owner.expect("the server accepts clients");
     let seeds = match std::env::var("BEQUEST_SEED").ok().and_then(|seed| seed.parse().ok()) {
         Some(seed) => seed..seed + 1,
@@ -212,7 +209,7 @@ async fn conform(installation: &Installation) {
     let every = seeds.clone().count() > 1;
     let mut reached = BTreeMap::new();
     for seed in seeds {
-        run_script(&server, &owner, seed, &mut reached).await;
+        run_script(zk, &owner, seed, &mut reached).await;
     }
     println!("reached: {reached:?}");
     let wanted = [

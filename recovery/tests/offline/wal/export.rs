@@ -10,9 +10,9 @@ use bequest_recovery::export::{export, ExportError, ObjectStore, Part, Session, 
 use bequest_recovery::keeper::{Op, Outcome, Request, SessionNumber};
 use bytes::Bytes;
 
-use crate::archive::Keeping;
-use crate::stored::Objects;
-use crate::world::{create, unknown, World};
+use super::archive::Keeping;
+use super::stored::Objects;
+use super::world::{create, unknown, World};
 
 /// A transport that answers immediately.
 pub(crate) struct Via<F>(pub(crate) F, pub(crate) Cell<u64>);

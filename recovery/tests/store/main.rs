@@ -1,5 +1,0 @@
-//! Store URLs and the store client.
-
-#[cfg(feature = "object-store")]
-mod client;
-mod location;

@@ -1,0 +1,6 @@
+//! The harness with real processes. Needs ZooKeeper, and uses SeaweedFS if it is installed.
+
+mod process;
+mod proxy;
+mod server;
+mod test_store;
