@@ -5,11 +5,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use bequest::etcd::proto::{CompactionRequest, PutRequest, RangeRequest, StatusRequest, StatusResponse};
 use bequest_harness::Etcd;
 
-use crate::grpc::{
-    Call, CompactionRequest, Connection, Done, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
-};
+use crate::grpc::Connection;
 use crate::load::{self, Measured, Target, Timing};
 use crate::plan::Case;
 use crate::values::{keys, Values, READ_BYTES};
@@ -79,13 +78,13 @@ impl Peer {
         let revision = status(connection).await?.header.unwrap_or_default().revision;
         let compact = CompactionRequest { revision, physical: true };
         // Where nothing was written since the last time there is nothing to forget, which is refused.
-        let _ = connection.ask::<Done>(Call::Compact, &compact).await;
+        let _ = connection.ask(&compact).await;
         Ok(measured)
     }
 }
 
 async fn status(connection: &Connection) -> Result<StatusResponse> {
-    connection.ask(Call::Status, &StatusRequest {}).await.map_err(anyhow::Error::msg)
+    connection.ask(&StatusRequest {}).await.map_err(anyhow::Error::msg)
 }
 
 /// Keys in etcd.
@@ -97,16 +96,20 @@ struct Keys {
 
 impl Target for Keys {
     async fn write(&self, worker: usize, number: u64, bytes: usize) -> Result<(), String> {
-        let put = PutRequest { key: Values::key(number, bytes), value: self.values.value(number, bytes) };
+        let put = PutRequest {
+            key: Values::key(number, bytes),
+            value: self.values.value(number, bytes),
+            ..Default::default()
+        };
         let connection = &self.connections[worker % self.connections.len()];
-        connection.ask::<Done>(Call::Put, &put).await.map(drop)
+        connection.ask(&put).await.map(drop)
     }
 
     async fn read(&self, worker: usize, number: u64) -> Result<(), String> {
-        let range = RangeRequest { key: Values::key(number, READ_BYTES) };
+        let range = RangeRequest { key: Values::key(number, READ_BYTES), ..Default::default() };
         let connection = &self.connections[worker % self.connections.len()];
-        let found: RangeResponse = connection.ask(Call::Range, &range).await?;
-        match found.pairs.first() {
+        let found = connection.ask(&range).await?;
+        match found.kvs.first() {
             Some(pair) if pair.value.len() == READ_BYTES => Ok(()),
             _ => Err("not found".to_owned()),
         }

@@ -5,10 +5,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use bequest::etcd::proto::PutRequest;
 use bequest_harness::{client, Cluster};
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions, Error};
 
-use crate::grpc::{Call, Connection, Done, PutRequest};
+use crate::grpc::Connection;
 use crate::values::Values;
 use crate::writers::Service;
 
@@ -86,8 +87,12 @@ impl Service for Members {
     }
 
     async fn write(&self, server: usize, number: u64) -> Result<(), String> {
-        let put = PutRequest { key: Values::key(number, BYTES), value: self.values.value(number, BYTES) };
-        let outcome = self.connection(server).await?.ask::<Done>(Call::Put, &put).await;
+        let put = PutRequest {
+            key: Values::key(number, BYTES),
+            value: self.values.value(number, BYTES),
+            ..Default::default()
+        };
+        let outcome = self.connection(server).await?.ask(&put).await;
         if outcome.is_err() {
             // Whatever was wrong, a fresh one is not.
             self.leave(server);

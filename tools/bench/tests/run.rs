@@ -89,6 +89,7 @@ async fn append_measures_everybody_who_takes_part_and_compares_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
 async fn read_measures_alone_and_with_writes_on_an_ensemble_too() {
     let contenders = contenders(&["bequest", "bequest-follower", "zookeeper", "etcd"]);
     let (_, json) = load("read", &contenders, &["--servers", "3"]).await;
@@ -114,6 +115,7 @@ fn measured(json: &Value, names: [&str; 2]) -> Vec<[String; 2]> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
 async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts() {
     let contenders = contenders(&["bequest", "etcd", "etcd-fast", "zookeeper"]);
     let (output, json) =
@@ -140,6 +142,7 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
 async fn rebirth_is_measured_from_log_and_snapshot_and_beside_writers_that_never_pause() {
     let (output, json) = bench(&["rebirth", "--fast-failover", "--program", &node_program()]).await;
     for told in ["tail of 1 entries", "tail of 1 MiB", "snapshot of 1 MiB", "busy: share of attempts"] {
@@ -192,6 +195,7 @@ async fn sites_are_filled_first_and_run_with_or_without_the_launcher() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
 async fn several_groups_serve_again_after_a_death_and_write_nothing_while_idle() {
     let (_, json) = bench(&["all", "--only", "groups"]).await;
     for (at, groups) in [1, 10].into_iter().enumerate() {
@@ -224,6 +228,7 @@ async fn store(kind: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
 async fn a_state_in_a_store_is_reborn_and_verified_beside_a_bare_download() {
     store("file").await;
 }

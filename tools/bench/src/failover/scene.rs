@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use bequest::etcd::proto::{CompactionRequest, StatusRequest};
 use bequest::limits::default_limits;
 use bequest_harness::client::Succession;
 use bequest_harness::{longest_gap, network, node_program, Authority, Cluster, Ensemble, Etcd, ZooKeeperServer};
 
 use super::plan::{Contender, Death};
 use super::Options;
-use crate::grpc::{Call, CompactionRequest, Connection, Done, StatusRequest, StatusResponse};
+use crate::grpc::Connection;
 use crate::served::{launch, status, SETTLE_TIMEOUT};
 use crate::services::{Bare, Members, Nodes};
 use crate::tls;
@@ -137,7 +138,7 @@ impl EtcdCluster {
             for (at, member) in self.etcd.members().iter().enumerate() {
                 let asked = async {
                     let connection = Connection::open(member.address()).await.ok()?;
-                    let status: StatusResponse = connection.ask(Call::Status, &StatusRequest {}).await.ok()?;
+                    let status = connection.ask(&StatusRequest {}).await.ok()?;
                     Some((connection, status.header?, status.leader))
                 };
                 if let Ok(Some((connection, header, says))) = tokio::time::timeout(LEADER_LIMIT, asked).await {
@@ -158,7 +159,7 @@ impl EtcdCluster {
     async fn compact(&self) -> Result<()> {
         let (_, connection, revision) = self.leader().await?;
         // Refused where nothing is new.
-        let _ = connection.ask::<Done>(Call::Compact, &CompactionRequest { revision, physical: true }).await;
+        let _ = connection.ask(&CompactionRequest { revision, physical: true }).await;
         Ok(())
     }
 }

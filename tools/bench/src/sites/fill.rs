@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure, Context, Result};
+use bequest::etcd::proto::{CompactionRequest, PutRequest};
 use bequest::limits::default_limits;
 use clap::Args;
 
-use crate::grpc::{Call, CompactionRequest, Connection, Done, PutRequest};
+use crate::grpc::Connection;
 use crate::options::{size, size_in_words};
 use crate::served::SETTLE_TIMEOUT;
 use crate::values::Values;
@@ -65,12 +66,16 @@ impl Fill {
         let (connection, began) = (Connection::open(server).await?, Instant::now());
         for number in 0..self.bytes.div_ceil(VALUE_BYTES as u64) {
             let key = if self.overwrite { number % OVERWRITTEN_KEYS } else { number };
-            let request = PutRequest { key: format!("fill/{key:08}").into(), value: values.value(number, VALUE_BYTES) };
+            let request = PutRequest {
+                key: format!("fill/{key:08}").into(),
+                value: values.value(number, VALUE_BYTES),
+                ..Default::default()
+            };
             let revision = put(&connection, &request).await.context("cannot fill")?;
             if self.overwrite && key == 0 {
                 let request = CompactionRequest { revision, physical: false };
                 // The next compaction makes up for one that fails.
-                drop(tokio::time::timeout(SETTLE_TIMEOUT, connection.ask::<Done>(Call::Compact, &request)).await);
+                drop(tokio::time::timeout(SETTLE_TIMEOUT, connection.ask(&request)).await);
             }
         }
         println!("wrote {} in {:.1?}", size_in_words(self.bytes), began.elapsed());
@@ -82,7 +87,7 @@ impl Fill {
 async fn put(connection: &Connection, request: &PutRequest) -> Result<i64> {
     let began = Instant::now();
     loop {
-        match tokio::time::timeout(SETTLE_TIMEOUT, connection.ask::<Done>(Call::Put, request)).await? {
+        match tokio::time::timeout(SETTLE_TIMEOUT, connection.ask(request)).await? {
             Ok(done) => return Ok(done.header.context("a response has no header")?.revision),
             Err(error) if began.elapsed() > SETTLE_TIMEOUT => bail!(error),
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,

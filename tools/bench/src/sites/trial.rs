@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, Context, Result};
+use bequest::etcd::proto::{PutRequest, RangeRequest};
 use bequest_harness::gateway::{number, Gateway};
 use bequest_harness::stats::Spread;
 use bequest_harness::{longest_gap, Ensemble, ZooKeeperServer};
@@ -12,7 +13,7 @@ use serde_json::{json, Value};
 
 use super::network;
 use super::results::Figure;
-use crate::grpc::{Call, Connection, Done, PutRequest, RangeRequest, RangeResponse};
+use crate::grpc::Connection;
 use crate::services::Members;
 use crate::values::{Values, READ_BYTES};
 use crate::writers::{Ack, Service, Writers};
@@ -100,10 +101,12 @@ impl Clients {
         self.writers.stop().await;
         let (_, address) = self.servers.iter().find(|server| server.0 == site).context("no server in this site")?;
         let (connection, key) = (Connection::open(*address).await?, Values::key(0, READ_BYTES));
-        let (put, range) =
-            (PutRequest { key: key.clone(), value: self.values.value(0, READ_BYTES) }, RangeRequest { key });
-        let put = median(async || connection.ask::<Done>(Call::Put, &put).await.map(drop)).await?;
-        let range = median(async || connection.ask::<RangeResponse>(Call::Range, &range).await.map(drop)).await?;
+        let (put, range) = (
+            PutRequest { key: key.clone(), value: self.values.value(0, READ_BYTES), ..Default::default() },
+            RangeRequest { key, ..Default::default() },
+        );
+        let put = median(async || connection.ask(&put).await.map(drop)).await?;
+        let range = median(async || connection.ask(&range).await.map(drop)).await?;
         Ok(vec![(Figure::Put, put), (Figure::Range, range)])
     }
 
