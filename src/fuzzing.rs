@@ -4,7 +4,7 @@
 //! A target says whether the input was accepted, so that a corpus of nothing but refusals is noticed.
 
 #[allow(dead_code, unreachable_pub, reason = "shared with the fuzzers' own crate, which uses more of it")]
-#[path = "../tools/fuzz/src/source.rs"]
+#[path = "../tools/fuzz/checks/src/source.rs"]
 pub(crate) mod source;
 
 use bequest_recovery::record::Uuid;

@@ -1,5 +1,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    bequest_fuzz::etcd_calls::etcd_calls(data);
+    bequest_fuzz_checks::etcd_calls::etcd_calls(data);
 });

@@ -1,5 +1,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    bequest_fuzz::file_snapshots::file_snapshots(data);
+    bequest_fuzz_checks::file_snapshots::file_snapshots(data);
 });

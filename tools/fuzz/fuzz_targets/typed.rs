@@ -1,5 +1,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    bequest_fuzz::typed::typed(data);
+    bequest_fuzz_checks::typed::typed(data);
 });

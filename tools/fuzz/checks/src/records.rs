@@ -198,7 +198,7 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
         ),
         (9, record::seal(&Pointer { format, uuid: uuid.clone(), newest: name(20), previous: name(10) })),
         (10, record::seal(&Pin { format, uuid, snapshot: name(10), incarnation: 7 })),
-        (10, Bytes::from_static(include_bytes!("../../../recovery/src/format/fixtures/notes-1.bin"))),
+        (10, Bytes::from_static(include_bytes!("../../../../recovery/src/format/fixtures/notes-1.bin"))),
     ];
     let unsealed = records.iter().map(|(kind, bytes)| [&[*kind][..], &bytes[..bytes.len() - 5]].concat());
     let whole = [&[11][..], &cluster_record(UUID)].concat();

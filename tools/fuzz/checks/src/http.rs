@@ -10,7 +10,7 @@ use crate::source::Source;
 use bin::http::{router, Service};
 
 #[allow(dead_code, unreachable_pub, reason = "the program's own, which uses all of it")]
-#[path = "../../../src/bin/bequest"]
+#[path = "../../../../src/bin/bequest"]
 mod bin {
     pub(super) mod http;
 }

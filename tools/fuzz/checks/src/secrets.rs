@@ -38,7 +38,7 @@ pub fn secret_seeds() -> Vec<Vec<u8>> {
         "s3cr3t-0123456789 read-only\n",
         "digest ann:s3cr3t: #x\ndigest bob:s3cr3t\nsasl bequest:s3cr3t\n",
         "sasl ann:s3cr3t\nsasl bob:s3cr3t\n",
-        include_str!("../../../tests/cli/security/openssl/ca.pem"),
+        include_str!("../../../../tests/system/cli/security/openssl/ca.pem"),
         "\u{feff}-----BEGIN CERTIFICATE-----\r\ns3cr3t\r\n-----END CERTIFICATE----------BEGIN s3cr3t-----",
     ];
     texts.map(Vec::from).into()

@@ -1,53 +1,7 @@
-//! The fuzzers' targets over their seeds and corpora: what a fuzzer found once is tried with every change.
+//! Replays each fuzz target's seeds and corpus, without a fuzzer.
 
-// Nothing of a test program is exported; `pub` says what other files of it use.
-#![allow(unreachable_pub)]
-
-#[path = "../tools/fuzz/src/backups.rs"]
-mod backups;
-#[path = "../tools/fuzz/src/commands.rs"]
-mod commands;
-#[cfg(feature = "programs")]
-#[path = "../tools/fuzz/src/etcd_calls.rs"]
-mod etcd_calls;
-#[cfg(feature = "programs")]
-#[path = "../tools/fuzz/src/etcd_saved.rs"]
-mod etcd_saved;
-#[cfg(feature = "programs")]
-#[path = "../tools/fuzz/src/etcd_store.rs"]
-mod etcd_store;
-#[path = "../tools/fuzz/src/facts.rs"]
-mod facts;
-#[cfg(feature = "programs")]
-#[path = "../tools/fuzz/src/file_snapshots.rs"]
-mod file_snapshots;
-#[cfg(feature = "programs")]
-#[path = "../tools/fuzz/src/http.rs"]
-mod http;
-#[cfg(feature = "programs")]
-#[path = "../tools/fuzz/src/kv.rs"]
-mod kv;
-#[path = "../tools/fuzz/src/multis.rs"]
-mod multis;
-#[path = "../tools/fuzz/src/reading.rs"]
-mod reading;
-#[path = "../tools/fuzz/src/records.rs"]
-mod records;
-#[cfg(feature = "programs")]
-#[path = "../tools/fuzz/src/secrets.rs"]
-mod secrets;
-#[cfg(feature = "programs")]
-#[path = "../tools/fuzz/src/settings.rs"]
-mod settings;
-#[path = "../tools/fuzz/src/source.rs"]
-mod source;
-#[path = "../tools/fuzz/src/stores.rs"]
-mod stores;
-#[cfg(feature = "programs")]
-#[path = "../tools/fuzz/src/typed.rs"]
-mod typed;
-
-use source::replay;
+use bequest_fuzz_checks::source::replay;
+use bequest_fuzz_checks::*;
 
 #[test]
 fn records_and_segments_are_judged_without_a_panic() {
@@ -94,37 +48,31 @@ fn snapshots_are_judged_without_a_panic_and_leave_the_state_where_they_are_refus
     replay("snapshots", commands::snapshots, &commands::snapshot_seeds());
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn commands_questions_and_chunks_of_values_are_judged_without_a_panic() {
     replay("values", kv::values, &kv::value_seeds());
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn requests_over_http_are_judged_without_a_panic() {
     replay("requests", http::requests, &http::request_seeds());
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn etcd_calls_are_judged_without_a_panic() {
     replay("etcd_calls", etcd_calls::etcd_calls, &etcd_calls::etcd_call_seeds());
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn etcd_commands_and_snapshots_are_judged_without_a_panic() {
     replay("etcd_store", etcd_store::store, &etcd_store::store_seeds());
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn saved_etcd_snapshots_are_judged_without_a_panic() {
     replay("etcd_saved", etcd_saved::saved, &etcd_saved::saved_seeds());
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn a_changed_etcd_snapshot_with_a_valid_checksum_is_refused_or_gives_a_sound_store() {
     use rand::{Rng, SeedableRng};
@@ -143,13 +91,11 @@ fn a_changed_etcd_snapshot_with_a_valid_checksum_is_refused_or_gives_a_sound_sto
     assert!(!outcomes.contains(&0), "{outcomes:?}");
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn typed_commands_survive_a_snapshot() {
     replay("typed", typed::typed, &typed::typed_seeds());
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn file_snapshots_are_restored_whole_or_leave_nothing() {
     replay("file_snapshots", file_snapshots::file_snapshots, &file_snapshots::file_snapshot_seeds());
@@ -160,13 +106,11 @@ fn rewriting_a_multi_changes_only_create_opcodes() {
     replay("multis", multis::multis, &multis::multi_seeds());
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn settings_are_parsed_without_a_panic() {
     replay("settings", settings::settings, &settings::setting_seeds());
 }
 
-#[cfg(feature = "programs")]
 #[test]
 fn files_of_secrets_are_parsed_without_a_panic_and_never_quoted() {
     replay("secrets", secrets::secrets, &secrets::secret_seeds());

@@ -1,9 +1,9 @@
 //! What a ZooKeeper server tells the doctor about itself.
 
 #[allow(dead_code, reason = "the doctor uses all of it")]
-#[path = "../../../src/ops/monitor/doctor/facts.rs"]
+#[path = "../../../../src/ops/monitor/doctor/facts.rs"]
 mod parser;
-#[path = "../../../src/ops/quota/record.rs"]
+#[path = "../../../../src/ops/quota/record.rs"]
 mod quota;
 
 /// Returns whether the input names a version.

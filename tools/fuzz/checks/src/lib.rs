@@ -1,17 +1,17 @@
-//! What the fuzzers do with their inputs: one function for every decoder that meets foreign bytes.
+//! The checks behind the fuzz targets: one function for each decoder of untrusted input.
 //!
-//! Each says whether it accepted the input; that nothing panics, and that what is accepted is sound, is asserted within.
+//! Each returns whether the input was accepted, and panics if an accepted value is invalid.
 //! `tests/decoders.rs` runs the same functions over the corpora without a fuzzer.
 
 pub mod backups;
 pub mod commands;
-pub mod facts;
 #[cfg(feature = "node")]
 pub mod etcd_calls;
 #[cfg(feature = "node")]
 pub mod etcd_saved;
 #[cfg(feature = "node")]
 pub mod etcd_store;
+pub mod facts;
 #[cfg(feature = "node")]
 pub mod file_snapshots;
 #[cfg(feature = "node")]

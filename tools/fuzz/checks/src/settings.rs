@@ -4,7 +4,7 @@ use crate::source::Source;
 use options::values;
 
 #[allow(dead_code, unused_imports, reason = "the program uses all of it")]
-#[path = "../../../src/bin/bequest/options"]
+#[path = "../../../../src/bin/bequest/options"]
 mod options {
     pub(super) mod values;
 }

@@ -96,9 +96,11 @@ pub fn put_long(to: &mut Vec<u8>, bytes: &[u8]) {
 /// Runs a target on its seeds and on its corpus in the repository, as the tests do without a fuzzer. At least one input
 /// must be accepted and one refused, or the corpus shows nothing. With `BEQUEST_CORPUS=write` the seeds are put into the
 /// corpus, where fuzzers begin.
-#[cfg(test)]
 pub fn replay(target: &str, run: impl Fn(&[u8]) -> bool, seeds: &[Vec<u8>]) {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/fuzz/corpus").join(target);
+    // The root package includes this file too, so the depth of the manifest varies.
+    let ancestors = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    let corpora = ancestors.map(|dir| dir.join("tools/fuzz/corpus")).find(|dir| dir.is_dir());
+    let folder = corpora.expect("the corpora are in the repository").join(target);
     if std::env::var("BEQUEST_CORPUS").is_ok_and(|value| value == "write") {
         std::fs::create_dir_all(&folder).expect("the corpus can be written");
         for (number, seed) in seeds.iter().enumerate() {

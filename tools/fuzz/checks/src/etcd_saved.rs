@@ -40,8 +40,8 @@ pub fn saved(data: &[u8]) -> bool {
 
 /// A file of each format, and a truncated one.
 pub fn saved_seeds() -> Vec<Vec<u8>> {
-    let database = include_bytes!("../../../etcd/tests/fixtures/saved-etcd-3.5.db");
-    let stream = include_bytes!("../../../etcd/tests/fixtures/saved-stream-1.bin");
-    let unchecked = include_bytes!("../../../etcd/tests/fixtures/saved-stream-0.bin");
+    let database = include_bytes!("../../../../etcd/tests/fixtures/saved-etcd-3.5.db");
+    let stream = include_bytes!("../../../../etcd/tests/fixtures/saved-stream-1.bin");
+    let unchecked = include_bytes!("../../../../etcd/tests/fixtures/saved-stream-0.bin");
     vec![database.to_vec(), stream.to_vec(), unchecked.to_vec(), database[..8224].to_vec()]
 }

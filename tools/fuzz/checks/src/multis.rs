@@ -1,6 +1,6 @@
 //! The rewriting of ZooKeeper multi requests.
 
-#[path = "../../../recovery/src/zk/client/relay/rewrite.rs"]
+#[path = "../../../../recovery/src/zk/client/relay/rewrite.rs"]
 mod rewrite;
 
 /// Rewriting changes only opcode 15 to 1, and is idempotent.

@@ -8,7 +8,7 @@ use bequest_recovery::replay::{ReplayChunk, ReplayHeader, ReplayPart};
 
 use super::source::with_crc;
 
-const FIXTURE: &[u8] = include_bytes!("../../../recovery/tests/golden/backup-1.bin");
+const FIXTURE: &[u8] = include_bytes!("../../../../recovery/tests/golden/backup-1.bin");
 
 /// The input lacks its checksum, which a fuzzer could not find. What is accepted survives being written again.
 pub fn backups(input: &[u8]) -> bool {
