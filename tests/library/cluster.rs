@@ -1,43 +1,25 @@
 use std::time::Duration;
 
 use bequest::testkit::{check_state_machine, Cluster, ClusterError};
-use bequest::{default_limits, Limits, ReadError, Typed, TypedStateMachine};
+use bequest::{default_limits, Limits, ReadError, Typed};
 
 use crate::set::{Defect, Set};
+use crate::sum::Sum;
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
-struct Counter(u64);
-
-impl TypedStateMachine for Counter {
-    type Command = u64;
-    type Answer = u64;
-    type Query = ();
-    type QueryAnswer = u64;
-
-    fn apply(&mut self, amount: u64) -> u64 {
-        self.0 += amount;
-        self.0
-    }
-
-    fn query(&self, (): ()) -> u64 {
-        self.0
-    }
-}
-
 #[test]
 fn a_typed_state_machine_conforms_and_is_volatile() -> Outcome {
-    let commands = [Typed::<Counter>::encode_command(&1)?, Typed::<Counter>::encode_command(&2)?];
+    let commands = [Typed::<Sum>::encode_command(&1)?, Typed::<Sum>::encode_command(&2)?];
     let conformance =
-        check_state_machine(|_| Typed::new(Counter(0)), &commands, &[Typed::<Counter>::encode_query(&())?])?;
+        check_state_machine(|_| Typed::new(Sum::default()), &commands, &[Typed::<Sum>::encode_query(&())?])?;
     assert!(!conformance.is_durable);
     Ok(())
 }
 
 #[tokio::test]
 async fn callers_on_the_survivor_count_exactly_through_leader_kills() -> Outcome {
-    let mut cluster = Cluster::builder(|_, _| Typed::new(Counter(0))).start().await?;
+    let mut cluster = Cluster::builder(|_, _| Typed::new(Sum::default())).start().await?;
     for round in 0..10 {
         let leader = cluster.leader().await?;
         let client = cluster.typed_client(3 - leader)?;

@@ -14,7 +14,8 @@ use bequest::testkit::{check_state_machine, Cluster, ClusterBuilder};
 use bequest::{Bytes, Limits, MachineError, Recovered, RowChange, Stamp, StateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::{eventually, TestResult};
+use crate::wait::{eventually, require};
+use crate::TestResult;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Defect {
@@ -223,7 +224,7 @@ fn a_state_machine_that_mishandles_rows_is_stopped_at_once() -> TestResult {
 async fn notes_stamps_versions_and_sessions_survive_kills_and_wipes() -> TestResult {
     let mut cluster = builder().start().await?;
     let first = cluster.client(1)?;
-    eventually("version 2", || async { first.status().version == 2 }).await;
+    eventually("version 2", async || require(first.status(), |status| status.version == 2)).await;
     let (session, command) = (first.open_session().await?, Machine::encode_command(&"once".to_owned())?);
     let request = session.request(command.clone())?;
     assert_eq!(Machine::decode_answer(&request.send().await?)?, 1);
@@ -258,8 +259,7 @@ async fn the_state_returns_from_a_snapshot_store_after_all_disks_are_wiped() -> 
     fill(&client(&cluster, 1).await, 0).await;
     let notes = client(&cluster, 1).await.read(()).await?;
     let leader = cluster.client(cluster.leader().await?)?;
-    eventually("a stored snapshot", || async { leader.status().store.is_some_and(|store| store.contents.is_some()) })
-        .await;
+    eventually("a stored snapshot", async || leader.status().store.and_then(|it| it.contents).ok_or("none")).await;
     cluster.wipe(1).await?;
     cluster.wipe(2).await?;
     cluster.restart(2).await?;

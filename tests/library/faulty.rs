@@ -21,6 +21,8 @@ use bequest::testkit::Cluster;
 use bequest::{Limits, NodeBuilder, ReasonCode, RowChange, Stamp, Status};
 use serde::{Deserialize, Serialize};
 
+use crate::wait::{eventually_within, require};
+
 const SECOND: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -207,12 +209,8 @@ impl Pair {
     }
 
     async fn until(&self, what: &str, holds: impl AsyncFn() -> bool) {
-        let began = Instant::now();
-        while !holds().await {
-            let statuses = || [1, 2].map(|node| self.cluster.client(node).ok().map(|client| client.status()));
-            assert!(began.elapsed() < TIMEOUT, "timed out: {what}: {:?}", statuses());
-            tokio::time::sleep(SECOND / 100).await;
-        }
+        let statuses = || [1, 2].map(|node| self.cluster.client(node).ok().map(|client| client.status()));
+        eventually_within(TIMEOUT, what, async || require((holds().await, statuses()), |(holds, _)| *holds)).await;
     }
 
     async fn codes_become(&self, codes: [ReasonCode; 2]) {

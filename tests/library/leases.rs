@@ -7,7 +7,8 @@ use bequest::testkit::{check_state_machine, Cluster, Rule};
 use bequest::{Typed, TypedClient, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::{eventually, TestResult};
+use crate::wait::{eventually, require};
+use crate::TestResult;
 
 const CORRECT: u8 = 0;
 const FORGETS_USES_TIME: u8 = 1;
@@ -86,7 +87,7 @@ async fn a_lease_expires_but_never_early_and_then_the_group_is_silent() -> TestR
     for node in [1, 2] {
         let (client, proposed) = (cluster.typed_client(node)?, Instant::now());
         client.propose(lease("a", 300)).await?;
-        eventually("the lease expires", || is_gone(&client, "a")).await;
+        eventually("the expiry", async || require(is_gone(&client, "a").await, |gone| *gone)).await;
         assert!(proposed.elapsed() >= Duration::from_millis(300), "{:?}", proposed.elapsed());
 
         let group = cluster.group(node)?;
@@ -96,7 +97,7 @@ async fn a_lease_expires_but_never_early_and_then_the_group_is_silent() -> TestR
         let after = applied().await?;
         // On a loaded host a failover may append its own entry, which the status shows a little later.
         if after != before {
-            eventually("only a failover writes", || async { group.status().term > term }).await;
+            eventually("the failover that wrote", async || require(group.status(), |status| status.term > term)).await;
         }
     }
     Ok(())
@@ -107,14 +108,14 @@ async fn constant_failovers_do_not_keep_a_lease_alive() -> TestResult {
     let cluster = start().await?;
     let (client, proposed) = (cluster.typed_client(1)?, Instant::now());
     client.propose(lease("a", 600)).await?;
-    let fail_over = || async {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+    let fail_over = async || {
+        tokio::time::sleep(Duration::from_millis(40)).await;
         let leader = cluster.leader().await.expect("a leader");
         // It may have lost the leadership already.
         let _ = cluster.group(leader).expect("running").hand_over().await;
-        is_gone(&client, "a").await
+        require(is_gone(&client, "a").await, |gone| *gone)
     };
-    eventually("the lease expires", fail_over).await;
+    eventually("the expiry", fail_over).await;
     assert!(proposed.elapsed() >= Duration::from_millis(600), "{:?}", proposed.elapsed());
     Ok(())
 }
@@ -134,8 +135,8 @@ async fn time_and_leases_survive_the_loss_of_both_disks() -> TestResult {
     cluster.wipe(2).await?;
     cluster.restart(2).await?;
     let client = cluster.typed_client(2)?;
-    eventually("only the long lease is left", || async { client.read(()).await.is_ok_and(|names| names == ["long"]) })
-        .await;
+    let names = async || client.read(()).await.map_err(|error| error.to_string());
+    eventually("only the long lease", async || require(names().await?, |names| *names == ["long"])).await;
     let after = client.propose(lease("b", 1)).await?.answer;
     assert!(before + Duration::from_millis(300) <= after && after <= began.elapsed(), "{before:?} {after:?}");
     Ok(())

@@ -13,16 +13,9 @@ mod leases;
 mod releases;
 mod reports;
 mod set;
-
-use std::future::Future;
-use std::time::{Duration, Instant};
+#[path = "../system/support/sum.rs"]
+mod sum;
+#[path = "../system/support/wait.rs"]
+mod wait;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
-
-async fn eventually<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !holds().await {
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}

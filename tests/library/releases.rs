@@ -9,7 +9,8 @@ use bequest::{ProposeError, Stamp, Typed, TypedClient, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 
 use crate::set::{Defect, Set};
-use crate::{eventually, TestResult};
+use crate::wait::{eventually, require};
+use crate::TestResult;
 
 const CORRECT: u8 = 0;
 const FORGETS_VERSION: u8 = 1;
@@ -103,7 +104,7 @@ async fn nodes_are_upgraded_one_at_a_time_and_keep_their_release() -> TestResult
 
     cluster.upgrade(2, |_, _| Typed::new(Sum::<2>::default())).await?;
     let client = cluster.typed_client(2)?;
-    eventually("the version rises", || async { client.client().status().version == 2 }).await;
+    eventually("version 2", async || require(client.client().status(), |status| status.version == 2)).await;
     assert_eq!(client.propose(10).await?.answer, 30);
     assert_eq!(cluster.typed_client(1)?.read(()).await?, client.read(()).await?);
     Ok(())

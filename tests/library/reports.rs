@@ -8,7 +8,8 @@ use bequest::testkit::Cluster;
 use bequest::{Client, Limits, ReasonCode, Stamp, Status, Typed, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::{eventually, TestResult};
+use crate::wait::{eventually, require};
+use crate::TestResult;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Lottery {
@@ -94,8 +95,7 @@ fn release<const MIN: u32, const MAX: u32>() -> Box<dyn bequest::StateMachine> {
 }
 
 async fn status_when(client: &Client, what: &str, holds: impl Fn(&Status) -> bool) -> Status {
-    eventually(what, || async { holds(&client.status()) }).await;
-    client.status()
+    eventually(what, async || require(client.status(), &holds)).await
 }
 
 async fn draw(client: &Client, times: usize) -> TestResult {

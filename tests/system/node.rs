@@ -16,7 +16,6 @@ mod lives;
 mod log_memory;
 mod membership;
 mod offload;
-mod pair;
 mod rate_cap;
 mod refusals;
 mod rejoin;

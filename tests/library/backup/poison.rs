@@ -14,7 +14,7 @@ use rand::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use super::{destroy, Outcome};
-use crate::eventually;
+use crate::wait::eventually;
 
 #[derive(Serialize, Deserialize)]
 enum Change {
@@ -63,8 +63,7 @@ fn divide(by: u64, note_bytes: usize) -> Change {
 async fn failed_index(cluster: &Cluster<Machine>, node: u64) -> Outcome<u64> {
     let client = cluster.client(node)?;
     let index = || client.status().reason.to_string().split_once("apply: index=")?.1.split(':').next()?.parse().ok();
-    eventually("the replica stops", || async { index().is_some() }).await;
-    Ok(index().ok_or("the reason changed")?)
+    Ok(eventually("the replica to stop", async || index().ok_or_else(|| client.status().reason)).await)
 }
 
 async fn assert_has(cluster: &mut Cluster<Machine>, values: &[u64]) -> Outcome {

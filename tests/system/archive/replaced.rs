@@ -5,11 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bequest::{default_limits, Group, Limits, MachineError, ProposeError, Restore, Snapshot, StateMachine};
+use bequest::limits::default_limits;
+use bequest::{Client, Limits, MachineError, Restore, Snapshot, StateMachine};
 use bytes::Bytes;
 
-use crate::archive::world::{caught_up, leads, noise, until, TestResult, World, LIMIT};
+use crate::archive::start;
+use crate::archive::workload::noise;
 use crate::archive::znodes::Znodes;
+use crate::support::embedded::{caught_up, leads, Replica};
+use crate::support::leader::propose_when_ready;
+use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::TestResult;
 
 /// More than a node asks for at once, so that chunks are still unread when their snapshot is replaced.
 const ROWS: u8 = 32;
@@ -24,6 +30,7 @@ struct Restores {
 }
 
 /// Rows in memory, each a chunk of its own: a command's first byte names the row.
+#[derive(Clone)]
 struct Rows {
     rows: BTreeMap<u8, Bytes>,
     restores: Arc<Restores>,
@@ -78,7 +85,7 @@ impl Restore for RowsRestore<'_> {
         restores.begun.fetch_max(self.number, SeqCst);
         let began = Instant::now();
         while restores.allowed.load(SeqCst) < self.number {
-            if began.elapsed() > LIMIT {
+            if began.elapsed() > TIMEOUT {
                 return Err(MachineError::new("never allowed to go on"));
             }
             std::thread::sleep(Duration::from_millis(1));
@@ -95,20 +102,16 @@ impl Restore for RowsRestore<'_> {
 }
 
 /// Overwrites every row until so many snapshots more were published.
-async fn overwrite(group: &Group, round: &mut u64, snapshots: u32) -> TestResult {
+async fn overwrite(client: &Client, round: &mut u64, snapshots: u32) -> TestResult {
     let began = Instant::now();
-    let (mut seen, mut published) = (group.status().snapshot, 0);
+    let (mut seen, mut published) = (client.status().snapshot_index, 0);
     while published < snapshots {
-        assert!(began.elapsed() < LIMIT, "published={published} of {snapshots}: {:#?}", group.status());
+        assert!(began.elapsed() < TIMEOUT, "published={published} of {snapshots}: {:#?}", client.status());
         *round += 1;
         let mut row = noise(*round, ROW);
         row[0] = u8::try_from(*round % u64::from(ROWS))?;
-        match group.propose(row).await {
-            Ok(_) => {}
-            Err(ProposeError::Busy { .. }) => tokio::time::sleep(Duration::from_millis(5)).await,
-            Err(error) => return Err(error.into()),
-        }
-        let snapshot = group.status().snapshot;
+        propose_when_ready(client, row).await?;
+        let snapshot = client.status().snapshot_index;
         if snapshot > seen {
             (seen, published) = (snapshot, published + 1);
         }
@@ -119,22 +122,22 @@ async fn overwrite(group: &Group, round: &mut u64, snapshots: u32) -> TestResult
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pinned_snapshot_is_kept_while_three_newer_ones_replace_it_and_the_node_catches_up() -> TestResult {
     let limits = Limits { wal_bytes: 256 << 10, ..default_limits() };
-    let world = World::start(256, limits).await?;
+    let cluster = start(limits).await?;
     let free = Arc::new(Restores { allowed: AtomicU64::new(u64::MAX), ..Restores::default() });
-    let one = world.born_with(1, Rows { rows: BTreeMap::new(), restores: free }).await?;
-    leads(&one.group).await;
+    let one = Replica::custom(cluster.builder(1), Rows { rows: BTreeMap::new(), restores: free }).await?;
+    leads(&one.client).await;
     let mut round = 0;
-    overwrite(&one.group, &mut round, 3).await?;
+    overwrite(&one.client, &mut round, 3).await?;
 
     let restores = Arc::new(Restores::default());
     let held = Rows { rows: BTreeMap::new(), restores: restores.clone() };
     let replace = async {
         for number in 1..=2 {
-            let tell = || format!("restore {number}: {:#?}", one.group.status());
-            until("a restore begins", || restores.begun.load(SeqCst) >= number, tell).await;
-            let reading = Znodes::read(&world).await?.pins;
-            overwrite(&one.group, &mut round, 3).await?;
-            let znodes = Znodes::read(&world).await?;
+            let progress = || (restores.begun.load(SeqCst), one.client.status());
+            eventually("the next restore", async || require(progress(), |(begun, _)| *begun >= number)).await;
+            let reading = Znodes::read(&cluster).await?.pins;
+            overwrite(&one.client, &mut round, 3).await?;
+            let znodes = Znodes::read(&cluster).await?;
             let pointed: Vec<_> = znodes.pointer.newest.iter().chain(&znodes.pointer.previous).collect();
             for (index, term) in &reading {
                 assert!(znodes.manifests.contains(&(*index, *term)), "pinned: {index}-{term}");
@@ -146,24 +149,17 @@ async fn a_pinned_snapshot_is_kept_while_three_newer_ones_replace_it_and_the_nod
         restores.allowed.store(u64::MAX, SeqCst);
         TestResult::Ok(())
     };
-    let (two, replaced) = tokio::join!(world.born_with(2, held), replace);
+    let (two, replaced) = tokio::join!(Replica::custom(cluster.builder(2), held), replace);
     replaced?;
     let two = two?;
-    caught_up(&two.group, &one.group).await;
+    caught_up(&two.client, &one.client).await;
     // Twice it held a state that was older than what the WAL still reaches back to, and began anew.
     let finished = restores.finished.load(SeqCst);
-    assert!(finished >= 3, "finished={finished}: {:#?}", two.group.status());
-    let (_, theirs) = two.group.read_stale("").await?;
-    assert_eq!(theirs, one.group.read("").await?);
+    assert!(finished >= 3, "finished={finished}: {:#?}", two.client.status());
+    let (_, theirs) = two.client.read_stale("").await?;
+    assert_eq!(theirs, one.group().read("").await?);
     // What was pinned goes with the next sweep.
-    overwrite(&one.group, &mut round, 1).await?;
-    let began = Instant::now();
-    loop {
-        let garbage = Znodes::read(&world).await?.garbage();
-        if garbage.is_empty() {
-            return Ok(());
-        }
-        assert!(began.elapsed() < LIMIT, "stays: {garbage:#?}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    overwrite(&one.client, &mut round, 1).await?;
+    Znodes::after_sweep(&cluster, &one.client).await;
+    Ok(())
 }

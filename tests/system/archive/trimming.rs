@@ -1,11 +1,13 @@
 //! Writes without end, leaderships without number: ZooKeeper holds what the limits allow.
 
-use std::time::Instant;
+use bequest::{Limits, ReplicaRole};
 
-use bequest::Limits;
-
-use crate::archive::world::{caught_up, contents, leads, until, Load, Replica, TestResult, World, LIMIT};
+use crate::archive::workload::{contents, Load};
 use crate::archive::znodes::Znodes;
+use crate::archive::{start, start_with_heap};
+use crate::support::embedded::{await_status, caught_up, leads, Cluster, Replica};
+use crate::support::wait::{eventually, require};
+use crate::support::TestResult;
 
 const LIMITS: Limits = Limits { wal_bytes: 512 << 10, wal_segments: 200, state_bytes: 64 << 20 };
 const KEYS: u64 = 2000;
@@ -30,75 +32,57 @@ fn within_limits(znodes: &Znodes, when: &str) {
     assert!(znodes.chunk_bytes <= chunk_bytes_max, "{when}: chunks={} most={chunk_bytes_max}", znodes.chunk_bytes);
 }
 
-/// Waits until the leader's sweep has nothing left to do, and nobody writes.
-async fn clean(world: &World, replica: &Replica) -> TestResult<Znodes> {
-    let began = Instant::now();
-    loop {
-        let znodes = Znodes::read(world).await?;
-        let garbage = znodes.garbage();
-        if garbage.is_empty() {
-            return Ok(znodes);
-        }
-        if began.elapsed() > LIMIT {
-            return Err(format!("garbage stays: {garbage:#?} {:#?}", replica.group.status()).into());
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
-}
-
 /// Writes until the leader has published so many more snapshots.
-async fn snapshots(world: &World, replica: &Replica, wanted: u32) -> TestResult<u64> {
-    let load = Load::begin(&replica.group, 64, KEYS, VALUE);
-    let mut seen = replica.group.status().snapshot;
+async fn snapshots(cluster: &Cluster, replica: &Replica, wanted: u32) -> TestResult<u64> {
+    let load = Load::begin(&replica.client, 64, KEYS, VALUE);
+    let mut seen = replica.client.status().snapshot_index;
     for round in 0..wanted {
-        let group = &replica.group;
-        let tell = || format!("round={round} {:#?}", group.status());
-        until("another snapshot", || group.status().snapshot > seen, tell).await;
-        seen = group.status().snapshot;
-        within_limits(&Znodes::read(world).await?, "under load");
+        let what = format!("snapshot {round}");
+        seen = await_status(&replica.client, &what, |status| status.snapshot_index > seen).await.snapshot_index;
+        within_limits(&Znodes::read(cluster).await?, "under load");
     }
     load.end().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn zookeeper_stays_bounded_under_endless_writes_and_many_leaderships() -> TestResult {
-    let world = World::start(256, LIMITS).await?;
-    let mut leader = world.born(1).await?;
-    leads(&leader.group).await;
-    let mut other = world.born(2).await?;
+    let cluster = start_with_heap(256, LIMITS).await?;
+    let mut leader = cluster.reborn(1).await?;
+    leads(&leader.client).await;
+    let mut other = cluster.reborn(2).await?;
     let (mut ids, mut written) = ((1, 2), 0);
     for leadership in 0..12 {
-        written += snapshots(&world, &leader, 3).await?;
-        caught_up(&other.group, &leader.group).await;
+        written += snapshots(&cluster, &leader, 3).await?;
+        caught_up(&other.client, &leader.client).await;
         match leadership % 3 {
             // Handed over, and led by the other.
             0 => {
-                leader.group.hand_over().await?;
-                leads(&other.group).await;
+                leader.client.election().resign().await?;
+                leads(&other.client).await;
                 std::mem::swap(&mut leader, &mut other);
                 ids = (ids.1, ids.0);
             }
             // Killed, and reborn with an empty disk.
             1 => {
                 drop(leader);
-                leads(&other.group).await;
+                leads(&other.client).await;
                 leader = other;
-                other = world.born(ids.0).await?;
+                other = cluster.reborn(ids.0).await?;
                 ids = (ids.1, ids.0);
             }
             // Both killed.
             _ => {
                 drop((leader, other));
-                leader = world.born(ids.0).await?;
-                leads(&leader.group).await;
-                other = world.born(ids.1).await?;
+                leader = cluster.reborn(ids.0).await?;
+                leads(&leader.client).await;
+                other = cluster.reborn(ids.1).await?;
             }
         }
-        assert!(leader.group.status().successions > 0);
+        assert!(leader.client.status().failovers > 0);
     }
     // What earlier leaderships left needs two snapshots of this one to be covered by the previous.
-    written += snapshots(&world, &leader, 3).await?;
-    let znodes = clean(&world, &leader).await?;
+    written += snapshots(&cluster, &leader, 3).await?;
+    let znodes = Znodes::after_sweep(&cluster, &leader.client).await;
     within_limits(&znodes, AT_REST);
     let pushed = written as usize * VALUE;
     eprintln!(
@@ -112,30 +96,27 @@ async fn zookeeper_stays_bounded_under_endless_writes_and_many_leaderships() -> 
         znodes.wals.len()
     );
     assert!(pushed > 10 * LIMITS.wal_bytes as usize, "too little was written to show anything: {pushed}");
-    caught_up(&other.group, &leader.group).await;
-    assert_eq!(contents(&other.group).await?, contents(&leader.group).await?);
+    caught_up(&other.client, &leader.client).await;
+    assert_eq!(contents(&other.client).await?, contents(&leader.client).await?);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaderships_that_write_nothing_leave_no_trail() -> TestResult {
-    let world = World::start(256, LIMITS).await?;
-    let (mut leader, mut other) = (world.born(1).await?, world.born(2).await?);
-    until("somebody leads", || [&leader, &other].iter().any(|replica| is_leader(replica)), String::new).await;
-    if is_leader(&other) {
+    let cluster = start(LIMITS).await?;
+    let (mut leader, mut other) = (cluster.reborn(1).await?, cluster.reborn(2).await?);
+    let roles = || [&leader, &other].map(|replica| replica.client.status().role);
+    let roles = eventually("a leader", async || require(roles(), |roles| roles.contains(&ReplicaRole::Leader))).await;
+    if roles[1] == ReplicaRole::Leader {
         std::mem::swap(&mut leader, &mut other);
     }
     for _ in 0..20 {
-        leader.group.hand_over().await?;
-        leads(&other.group).await;
+        leader.client.election().resign().await?;
+        leads(&other.client).await;
         std::mem::swap(&mut leader, &mut other);
     }
-    snapshots(&world, &leader, 3).await?;
-    let znodes = clean(&world, &leader).await?;
+    snapshots(&cluster, &leader, 3).await?;
+    let znodes = Znodes::after_sweep(&cluster, &leader.client).await;
     assert_eq!(znodes.wals.len(), 1, "only the current WAL is left: {:?}", znodes.wals.keys());
     Ok(())
-}
-
-fn is_leader(replica: &Replica) -> bool {
-    replica.group.status().role == bequest::Role::Leader
 }

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bequest::Client;
 use bequest_recovery::path::{GroupPaths, WalName};
 use bequest_recovery::record::{self, Manifest, Pin, Pointer};
-use zookeeper_client::{Client, Error};
+use zookeeper_client::Error;
 
-use crate::archive::world::{TestResult, World, CHROOT, GROUP};
+use crate::support::embedded::{Cluster, GROUP};
+use crate::support::wait::{eventually, require};
+use crate::support::TestResult;
 
 /// Every znode below the group at about one moment.
 #[derive(Debug, Default)]
@@ -29,8 +32,8 @@ pub(crate) struct Znodes {
 }
 
 impl Znodes {
-    pub(crate) async fn read(world: &World) -> TestResult<Self> {
-        let client = Client::connect(&format!("{}{CHROOT}", world.server.address())).await?;
+    pub(crate) async fn read(cluster: &Cluster) -> TestResult<Self> {
+        let client = cluster.zookeeper_client().await?;
         let paths = GroupPaths::new(GROUP);
         let mut found = Self::default();
         let mut open = vec![paths.genesis().to_owned()];
@@ -45,6 +48,15 @@ impl Znodes {
             open.extend(children.into_iter().map(|child| format!("{path}/{child}")));
         }
         Ok(found)
+    }
+
+    /// Waits until the leader has deleted all [garbage](Self::garbage). Nobody may write meanwhile.
+    pub(crate) async fn after_sweep(cluster: &Cluster, leader: &Client) -> Self {
+        eventually("the end of the sweep", async || {
+            let znodes = Self::read(cluster).await.expect("the znodes are readable");
+            require((znodes.garbage(), leader.status()), |(garbage, _)| garbage.is_empty()).map(|_| znodes)
+        })
+        .await
     }
 
     fn take(&mut self, paths: &GroupPaths, path: &str, data: Vec<u8>) -> TestResult {
@@ -85,7 +97,7 @@ impl Znodes {
     }
 
     /// What is there and should not be, once a sweep has ended and nothing was written since.
-    pub(crate) fn garbage(&self) -> Vec<String> {
+    fn garbage(&self) -> Vec<String> {
         let mut garbage = Vec::new();
         let named = self.pointer.newest.iter().chain(&self.pointer.previous);
         let pointed: BTreeSet<_> = named.map(|name| (name.index, name.term)).collect();

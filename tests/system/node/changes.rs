@@ -1,16 +1,18 @@
 //! The stream of applied changes.
 
-use bequest::{default_limits, ChangesError, Limits};
+use bequest::changes::ChangesError;
+use bequest::limits::default_limits;
+use bequest::Limits;
 
-use crate::node::pair::{pair, stays_pending, within, Replica};
-use crate::node::world::{TestResult, World};
+use crate::support::embedded::{group_of, within, Cluster, Replica};
+use crate::support::stalls::stays_pending;
+use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_change_appears_once_despite_session_retries_and_a_failover() -> TestResult {
-    let world = World::start().await?;
-    world.bootstrap().await?;
-    let (one, two) = pair(&world).await?;
-    let (client, mut live) = (two.client(), two.group.changes(0));
+    let cluster = Cluster::start().await?;
+    let (one, two) = cluster.counters().await?;
+    let (client, mut live) = (two.client.clone(), two.client.changes(0));
     assert!(stays_pending(live.next()).await);
     let (change, first) = tokio::join!(within(live.next()), client.propose("a"));
     assert_eq!(change?.index, first?.index);
@@ -21,7 +23,7 @@ async fn each_change_appears_once_despite_session_retries_and_a_failover() -> Te
     client.propose_in_session(numbers, "bb").await?;
     let third = client.propose("").await?;
     two.node.shutdown().await?;
-    for mut changes in [live, two.group.changes(second.index)] {
+    for mut changes in [live, two.client.changes(second.index)] {
         for (written, command) in [(&second, "bb"), (&third, "")] {
             let change = changes.next().await?;
             assert_eq!(
@@ -33,35 +35,35 @@ async fn each_change_appears_once_despite_session_retries_and_a_failover() -> Te
     }
 
     // A durable state machine does not apply these commands again.
-    let node = world.open(2).await?;
-    let error = node.join("orders", two.counter).await?.changes(third.index).next().await;
+    let node = cluster.open(2).await?;
+    let error = node.join("orders", two.machine).await?.client().changes(third.index).next().await;
     assert_eq!(error, Err(ChangesError::Compacted { requested: third.index, oldest: third.index + 1 }));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_reader_delays_nobody_and_missing_changes_are_an_error() -> TestResult {
-    let world = World::start().await?;
-    bequest::bootstrap(&world.address(), "orders", &[1, 2], Limits { wal_bytes: 8 << 20, ..default_limits() }).await?;
-    let one = Replica::start(world.builder(1).change_history(0)).await?;
-    let requested = one.client().propose("x").await?.index;
+    let cluster =
+        Cluster::start_with(group_of(&[1, 2]).limits(Limits { wal_bytes: 8 << 20, ..default_limits() })).await?;
+    let one = Replica::counter(cluster.builder(1).change_history(0)).await?;
+    let requested = one.client.propose("x").await?.index;
     let oldest = requested + 1;
-    assert_eq!(one.group.changes(requested).next().await, Err(ChangesError::Compacted { requested, oldest }));
+    assert_eq!(one.client.changes(requested).next().await, Err(ChangesError::Compacted { requested, oldest }));
 
-    let (mut slow, mut fast) = (one.group.changes(oldest), one.group.changes(oldest));
+    let (mut slow, mut fast) = (one.client.changes(oldest), one.client.changes(oldest));
     for _ in 0..85 {
-        let written = one.client().propose(vec![0; 400_000]).await?;
+        let written = one.client.propose(vec![0; 400_000]).await?;
         assert_eq!(within(fast.next()).await?.index, written.index);
     }
     let Err(ChangesError::Compacted { oldest, .. }) = slow.next().await else { panic!("over 32 MiB were retained") };
-    assert_eq!(one.group.changes(oldest).next().await?.answer, "1200001");
+    assert_eq!(one.client.changes(oldest).next().await?.answer, "1200001");
 
-    let two = Replica::start(world.builder(2).change_history(usize::MAX)).await?;
-    two.client().read("").await?;
-    assert!(two.counter.disk().restores > 0);
-    assert!(matches!(two.group.changes(1).next().await, Err(ChangesError::Compacted { requested: 1, .. })));
-    let mut resumed = two.group.changes(two.group.read_stale("").await?.0 + 1);
-    one.client().propose("next").await?;
+    let two = Replica::counter(cluster.builder(2).change_history(usize::MAX)).await?;
+    two.client.read("").await?;
+    assert!(two.machine.disk().restores > 0);
+    assert!(matches!(two.client.changes(1).next().await, Err(ChangesError::Compacted { requested: 1, .. })));
+    let mut resumed = two.client.changes(two.client.read_stale("").await?.0 + 1);
+    one.client.propose("next").await?;
     assert_eq!(within(resumed.next()).await?.command, "next");
     Ok(())
 }

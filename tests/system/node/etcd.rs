@@ -4,17 +4,19 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use bequest::admin::Admin;
+use bequest::admin::{BootstrapError, GroupBuilder};
 use bequest::etcd::{self, Etcd};
-use bequest::{default_limits, BootstrapError, JoinError, Limits, Node};
-use bequest_harness::client::RequestError;
-use bequest_harness::gateway::{bytes, text, Gateway};
-use serde_json::json;
+use bequest::limits::default_limits;
+use bequest::{JoinError, Limits, Node};
+use bequest_harness::gateway::{bytes, text};
+use serde_json::{json, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-use crate::node::world::{leads, TestResult, World, LIMIT};
+use crate::support::embedded::{await_status, leads, Cluster};
+use crate::support::wait::TIMEOUT;
+use crate::support::{http, TestResult};
 
 /// Node 1, serving the group `orders`.
 struct Served {
@@ -25,24 +27,29 @@ struct Served {
 }
 
 impl Served {
-    async fn start(world: &World) -> Result<Self, Box<dyn std::error::Error>> {
-        let (node, listener) = (world.open(1).await?, TcpListener::bind("127.0.0.1:0").await?);
+    async fn start(cluster: &Cluster) -> TestResult<Self> {
+        let (node, listener) = (cluster.open(1).await?, TcpListener::bind("127.0.0.1:0").await?);
         let (etcd, address) = (Etcd::join(&node, "orders").await?, listener.local_addr()?);
-        leads(etcd.group()).await;
+        leads(&etcd.group().client()).await;
         let serving = etcd.clone();
         Ok(Self { node, etcd, address, task: tokio::spawn(async move { serving.serve(listener).await }) })
     }
 
     /// Returns the handle, which must not keep the store open.
-    async fn shut_down(self) -> Result<Etcd, Box<dyn std::error::Error>> {
+    async fn shut_down(self) -> TestResult<Etcd> {
         self.node.shutdown().await?;
-        tokio::time::timeout(LIMIT, self.task).await??;
+        tokio::time::timeout(TIMEOUT, self.task).await??;
         Ok(self.etcd)
     }
 
-    async fn get(&self) -> Result<String, RequestError> {
-        let found = Gateway::new(LIMIT).call(self.address, "kv/range", &json!({ "key": bytes("key") })).await?;
-        Ok(text(&found["kvs"][0]["value"]))
+    async fn call(&self, path: &str, request: Value) -> Value {
+        let response = http::send(self.address, "POST", path, &[], request.to_string().as_bytes()).await;
+        assert_eq!(response.status, 200, "{}", response.text());
+        serde_json::from_slice(&response.body).expect("a JSON response")
+    }
+
+    async fn get(&self) -> String {
+        text(&self.call("/v3/kv/range", json!({ "key": bytes("key") })).await["kvs"][0]["value"])
     }
 }
 
@@ -54,52 +61,50 @@ fn databases(dir: &Path) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_store_is_reopened_rebuilt_if_corrupt_and_erased_with_its_group() -> TestResult {
-    let world = World::start().await?;
-    etcd::create_group(&world.address(), "orders", &[1, 2], default_limits()).await?;
-    let served = Served::start(&world).await?;
-    Gateway::new(LIMIT).call(served.address, "kv/put", &json!({ "key": bytes("key"), "value": bytes("kept") })).await?;
+    let cluster = Cluster::start_with(etcd::group_builder("orders", &[1, 2])).await?;
+    let served = Served::start(&cluster).await?;
+    served.call("/v3/kv/put", json!({ "key": bytes("key"), "value": bytes("kept") })).await;
     let _old_handle = served.shut_down().await?;
 
-    let served = Served::start(&world).await?;
-    assert_eq!(served.get().await?, "kept");
+    let served = Served::start(&cluster).await?;
+    assert_eq!(served.get().await, "kept");
     served.shut_down().await?;
 
-    let machines = world.dir(1).join("rocksdb/machines");
+    let machines = cluster.dir(1).join("rocksdb/machines");
     let [current] = &databases(&machines)[..] else { panic!("expected one store in {machines:?}") };
     fs::write(current, "corrupt")?;
-    let served = Served::start(&world).await?;
-    assert_eq!((served.get().await?.as_str(), databases(&machines).len()), ("kept", 2));
+    let served = Served::start(&cluster).await?;
+    assert_eq!((served.get().await.as_str(), databases(&machines).len()), ("kept", 2));
 
-    let admin = Admin::connect(&world.address()).await?;
+    let admin = cluster.admin().await?;
     admin.delete_group("orders", admin.group("orders").await?.uuid).await?;
-    served.etcd.group().watch_status().wait_for(|status| status.stopped.is_some()).await;
+    await_status(&served.etcd.group().client(), "the stop", |status| status.stopped.is_some()).await;
     served.shut_down().await?;
     assert_eq!(fs::read_dir(&machines)?.count(), 0);
-    etcd::create_group(&world.address(), "orders", &[1], default_limits()).await?;
-    assert_eq!(Served::start(&world).await?.get().await?, "");
+    admin.create(etcd::group_builder("orders", &[1])).await?;
+    assert_eq!(Served::start(&cluster).await?.get().await, "");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_is_joined_only_with_its_own_state_machine() -> TestResult {
-    let world = World::start().await?;
-    world.bootstrap().await?;
-    let (address, admin) = (world.address(), Admin::connect(&world.address()).await?);
-    let small = etcd::create_group(&address, "coordination", &[1], Limits { wal_bytes: 1 << 20, ..default_limits() });
-    assert!(matches!(small.await, Err(BootstrapError::Limit { what: "wal_bytes", .. })));
-    let invalid = admin.create_group_with_api("coordination", &[1], default_limits(), "../x").await;
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin().await?;
+    let small = etcd::group_builder("coordination", &[1]).limits(Limits { wal_bytes: 1 << 20, ..default_limits() });
+    assert!(matches!(admin.create(small).await, Err(BootstrapError::Limit { what: "wal_bytes", .. })));
+    let invalid = admin.create(GroupBuilder::new("coordination", &[1]).api("../x")).await;
     assert!(matches!(invalid, Err(BootstrapError::Api { .. })), "{invalid:?}");
-    etcd::create_group(&address, "coordination", &[1], default_limits()).await?;
+    admin.create(etcd::group_builder("coordination", &[1])).await?;
 
-    let node = world.open(1).await?;
+    let node = cluster.open(1).await?;
     let error = node.join_key_value("coordination").await.expect_err("an etcd group");
     assert!(matches!(&error, JoinError::OtherApi { given: None, found: Some(api), .. } if api == "etcd"), "{error}");
     let error = Etcd::join(&node, "orders").await.expect_err("a key-value group");
     assert!(error.to_string().contains("given=etcd found=kv"), "{error}");
 
     assert_eq!((node.group_api("orders").await?, node.group_api("coordination").await?), (None, Some("etcd".into())));
-    leads(Etcd::join(&node, "coordination").await?.group()).await;
-    leads(&node.join_key_value("orders").await?).await;
+    leads(&Etcd::join(&node, "coordination").await?.group().client()).await;
+    leads(&node.join_key_value("orders").await?.client()).await;
     Ok(())
 }
 
@@ -120,14 +125,13 @@ async fn a_connection_outlasts_a_burst_of_cancelled_calls() -> TestResult {
     }
     burst.extend(call(201));
 
-    let world = World::start().await?;
-    etcd::create_group(&world.address(), "orders", &[1], default_limits()).await?;
-    let served = Served::start(&world).await?;
+    let cluster = Cluster::start_with(etcd::group_builder("orders", &[1])).await?;
+    let served = Served::start(&cluster).await?;
     let mut connection = TcpStream::connect(served.address).await?;
     connection.write_all(&burst).await?;
     let mut head = [0; 9];
     while (head[3], head[8]) != (HEADERS, 201) {
-        tokio::time::timeout(LIMIT, connection.read_exact(&mut head)).await??;
+        tokio::time::timeout(TIMEOUT, connection.read_exact(&mut head)).await??;
         assert_ne!(head[3], GO_AWAY);
         connection.read_exact(&mut vec![0; u16::from_be_bytes([head[1], head[2]]).into()]).await?;
     }

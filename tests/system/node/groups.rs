@@ -1,16 +1,19 @@
 //! Several groups on one node, and a state machine of the user's own that misbehaves.
 
 use std::sync::mpsc::{channel, Receiver};
-use std::time::Duration;
 
-use bequest::{GroupError, MachineError, ProposeError, ReadError, Restore, Role, Snapshot, StateMachine};
+use bequest::admin::GroupBuilder;
+use bequest::{GroupError, MachineError, ProposeError, ReadError, ReplicaRole, Restore, Snapshot, StateMachine};
 use bytes::Bytes;
 
-use crate::node::world::{get, leads, put, TestResult, World, LIMIT};
+use crate::support::embedded::{await_status, leads, Cluster};
+use crate::support::leader::{get, put};
+use crate::support::wait::TIMEOUT;
+use crate::support::TestResult;
 
 /// Remembers the last command, in memory; one command is more than it can take, and at another it may wait to be told.
 #[derive(Default)]
-pub(crate) struct Last(Bytes, Option<Receiver<()>>);
+struct Last(Bytes, Option<Receiver<()>>);
 
 impl StateMachine for Last {
     fn apply(&mut self, _index: u64, command: &Bytes) -> Bytes {
@@ -34,59 +37,53 @@ impl StateMachine for Last {
     }
 }
 
-/// A world with the group `notes` beside its own, of these nodes.
-async fn with_notes(voters: &[u64]) -> Result<World, Box<dyn std::error::Error>> {
-    let world = World::start().await?;
-    world.bootstrap().await?;
-    bequest::bootstrap(&world.address(), "notes", voters, bequest::default_limits()).await?;
-    Ok(world)
+/// Creates the default group, and the group `notes` with these members.
+async fn with_notes(members: &[u64]) -> TestResult<Cluster> {
+    Cluster::start().await?.with_group(GroupBuilder::new("notes", members)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_of_one_node_share_its_links_and_live_each_for_itself() -> TestResult {
-    let world = with_notes(&[1, 2]).await?;
-    let (one, orders) = world.node(1).await?;
-    leads(&orders).await;
-    let notes = one.join("notes", Last::default()).await?;
+    let cluster = with_notes(&[1, 2]).await?;
+    let (one, orders) = cluster.lead(1).await?;
+    let notes = one.join("notes", Last::default()).await?.client();
     leads(&notes).await;
-    let (two, orders_two) = world.node(2).await?;
-    let notes_two = two.join("notes", Last::default()).await?;
+    let (two, orders_two) = cluster.join(2).await?;
+    let notes_two = two.join("notes", Last::default()).await?.client();
     for number in 0..50 {
         put(&orders, &format!("k{number}"), "v").await?;
-        notes.propose(format!("n{number}")).await?;
+        notes.group().propose(format!("n{number}")).await?;
     }
     // One of them moves; the other stays where it is.
-    notes.hand_over().await?;
+    notes.election().resign().await?;
     leads(&notes_two).await;
-    assert_eq!(notes_two.propose("from two").await?, "n49");
-    assert_eq!(orders.status().role, Role::Leader);
+    assert_eq!(notes_two.group().propose("from two").await?, "n49");
+    assert_eq!(orders.status().role, ReplicaRole::Leader);
     put(&orders, "k0", "still one").await?;
     // A dead process takes all of its groups with it, to the one heir.
     drop((orders, notes, one));
     leads(&orders_two).await;
-    assert_eq!(get(&orders_two, "k0").await?.as_deref(), Some("still one"));
-    assert_eq!(notes_two.read("").await?, "from two");
+    assert_eq!(get(&orders_two, "k0").await?, Some("still one".into()));
+    assert_eq!(notes_two.group().read("").await?, "from two");
     two.shutdown().await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_panics_stops_its_group_at_the_index_and_no_other() -> TestResult {
-    let world = with_notes(&[1]).await?;
-    let (one, orders) = world.node(1).await?;
-    leads(&orders).await;
-    let notes = one.join("notes", Last::default()).await?;
+    let cluster = with_notes(&[1]).await?;
+    let (one, orders) = cluster.lead(1).await?;
+    let notes = one.join("notes", Last::default()).await?.client();
     leads(&notes).await;
-    notes.propose("fine").await?;
-    let poison = tokio::time::timeout(LIMIT, notes.propose("poison")).await?.expect_err("not applied");
+    notes.group().propose("fine").await?;
+    let poison = tokio::time::timeout(TIMEOUT, notes.group().propose("poison")).await?.expect_err("not applied");
     assert_eq!(poison, ProposeError::Unknown, "another release may apply it");
-    let mut watch = notes.watch_status();
-    let stopped = tokio::time::timeout(LIMIT, watch.wait_for(|status| status.stopped.is_some())).await?;
-    let stopped = stopped.and_then(|status| status.stopped).ok_or("stopped")?;
+    let status = await_status(&notes, "the stop", |status| status.stopped.is_some()).await;
+    let stopped = status.stopped.ok_or("stopped")?;
     let named =
         matches!(&stopped, GroupError::Failed { message } if message.contains("index=") && message.contains("digest"));
     assert!(named, "{stopped}");
-    let after = notes.propose("fine again").await.expect_err("stopped");
+    let after = notes.group().propose("fine again").await.expect_err("stopped");
     assert!(matches!(after, ProposeError::Stopped(_)), "{after}");
     let after = notes.read_stale("").await.expect_err("stopped");
     assert!(matches!(after, ReadError::Stopped(_)), "{after}");
@@ -98,23 +95,21 @@ async fn a_machine_that_panics_stops_its_group_at_the_index_and_no_other() -> Te
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_never_returns_loses_its_group_to_the_other_node() -> TestResult {
-    let world = with_notes(&[1, 2]).await?;
-    let (one, _) = world.node(1).await?;
+    let cluster = with_notes(&[1, 2]).await?;
+    let (one, _) = cluster.join(1).await?;
     let (tell, told) = channel();
-    let notes = one.join("notes", Last(Bytes::new(), Some(told))).await?;
+    let notes = one.join("notes", Last(Bytes::new(), Some(told))).await?.client();
     leads(&notes).await;
-    let (two, _) = world.node(2).await?;
-    let notes_two = two.join("notes", Last::default()).await?;
-    notes.propose("fine").await?;
+    let (two, _) = cluster.join(2).await?;
+    let notes_two = two.join("notes", Last::default()).await?.client();
+    notes.group().propose("fine").await?;
     let hangs = tokio::spawn({
         let notes = notes.clone();
-        async move { notes.propose("hang").await }
+        async move { notes.group().propose("hang").await }
     });
     // It has half a minute.
-    let mut watch = notes_two.watch_status();
-    let leads = watch.wait_for(|status| status.role == Role::Leader);
-    tokio::time::timeout(Duration::from_secs(30) + LIMIT, leads).await?;
-    assert_eq!(notes_two.propose("more").await?, "hang");
+    leads(&notes_two).await;
+    assert_eq!(notes_two.group().propose("more").await?, "hang");
     let reason = notes.status().reason;
     assert!(reason.contains("the state machine does not answer"), "{reason}");
     drop(tell);

@@ -1,40 +1,55 @@
-//! The entries that need level 2: closing a session, changing the state limit, ticks and large commands.
+//! Groups at level 1, and the entries that need level 2: closing a session, state limits, ticks and large commands.
 
 use std::time::Duration;
 
-use bequest::admin::Admin;
+use bequest::limits::{default_limits, LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX};
 use bequest::storage::KvCommand;
-use bequest::{
-    default_limits, Group, KvClient, KvClientError, Limits, ProposeError, Typed, TypedStateMachine,
-    LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX,
-};
+use bequest::{Client, KvClient, KvClientError, Limits, ProposeError, Typed, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 
-use crate::node::pair::{pair, within};
-use crate::node::world::{leads, TestResult, World, LIMIT};
+use crate::support::embedded::{await_status, group_of, Cluster, Replica};
+use crate::support::wait::TIMEOUT;
+use crate::support::TestResult;
 
-async fn reaches_level_2(group: &Group) {
-    within(async {
-        while group.level() < 2 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+async fn reaches_level_2(client: &Client) {
+    await_status(client, "level 2", |status| status.level >= 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_level_1_group_fails_over_and_is_reborn_from_its_snapshot_and_wal() -> TestResult {
+    let limits = Limits { wal_bytes: 64 << 10, ..default_limits() };
+    let cluster = Cluster::start_with(group_of(&[1, 2]).level(1).limits(limits)).await?;
+    let (one, two) = cluster.counters().await?;
+    let request = two.client.open_session().await?.request("x")?;
+    request.send().await?;
+    // Several times the WAL's limit, so that the session remains only in snapshots.
+    for _ in 0..30 {
+        two.client.propose(vec![0; 10_000]).await?;
+    }
+    drop(one);
+    two.client.propose("x").await?;
+    drop(two);
+
+    for replica in &[Replica::counter(cluster.on_new_host(1)).await?, Replica::counter(cluster.on_new_host(2)).await?] {
+        assert_eq!(request.send_to(replica.group()).await?, "1");
+        assert_eq!(replica.client.read("").await?, "300002");
+        assert!(replica.machine.disk().restores > 0);
+        assert_eq!(replica.client.status().level, 1);
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_is_closed_on_any_node_but_only_at_level_2() -> TestResult {
-    let world = World::start().await?;
-    world.bootstrap().await?;
-    let (_first, leader) = world.node(1).await?;
-    leads(&leader).await;
-    let (_second, follower) = world.node(2).await?;
-    let clients = [leader, follower].map(|group| group.client().with_timeout(LIMIT));
+    let cluster = Cluster::start_with(group_of(&[1, 2]).level(1)).await?;
+    let (_first, leader) = cluster.lead(1).await?;
+    let (_second, follower) = cluster.join(2).await?;
+    let clients = [leader, follower];
     let sessions = [clients[0].open_session().await?, clients[1].open_session().await?];
     assert_eq!(sessions[1].close().await, Err(ProposeError::LevelTooLow { level: 1, required: 2 }));
     sessions[1].propose(KvCommand::put("key", "open")).await?;
 
-    Admin::connect(&world.address()).await?.upgrade("orders").await?;
+    cluster.admin().await?.upgrade("orders").await?;
     for session in sessions {
         session.propose(KvCommand::put("key", "open")).await?;
         session.close().await?;
@@ -48,14 +63,14 @@ async fn a_session_is_closed_on_any_node_but_only_at_level_2() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_applies_each_write_under_the_state_limit_of_its_time() -> TestResult {
-    let world = World::start().await?;
+    let cluster = Cluster::empty().await;
     let limits = |state_bytes| Limits { state_bytes, ..default_limits() };
-    let admin = Admin::connect(&world.address()).await?;
-    admin.create_group("orders", &[1, 2], limits(5)).await?;
-    let (first, group) = world.node(1).await?;
-    let store = KvClient::new(group.client().with_timeout(LIMIT));
+    let admin = cluster.admin().await?;
+    admin.create(group_of(&[1, 2]).limits(limits(5))).await?;
+    let (first, client) = cluster.join(1).await?;
+    let store = KvClient::new(client.clone());
     assert_eq!(store.put("a", "value").await, Err(KvClientError::StateFull { bytes: 0, limit: 5 }));
-    assert_eq!(group.proposal_bytes_max(), PROPOSAL_BYTES_MAX, "the key-value store keeps its limit at level 2");
+    assert_eq!(client.proposal_bytes_max(), PROPOSAL_BYTES_MAX, "the key-value store keeps its limit at level 2");
     admin.set_limits("orders", limits(100)).await?;
     store.put("b", "value").await?;
     admin.set_limits("orders", limits(5)).await?;
@@ -63,26 +78,27 @@ async fn a_replay_applies_each_write_under_the_state_limit_of_its_time() -> Test
     admin.set_limits("orders", limits(200)).await?;
     drop(first);
 
-    let (_second, group) = world.node(2).await?;
-    let page = KvClient::new(group.client().with_timeout(LIMIT)).scan("", None, 0).await?;
+    let (_second, client) = cluster.join(2).await?;
+    let page = KvClient::new(client.clone()).scan("", None, 0).await?;
     assert_eq!(page.pairs.into_iter().map(|pair| pair.key).collect::<Vec<_>>(), ["b"]);
-    assert_eq!(group.health().state_bytes_limit, 200);
+    assert_eq!(client.status().state_bytes_limit, 200);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_commands_fit_zookeeper_but_need_level_2() -> TestResult {
-    let world = World::start().await?;
-    world.bootstrap().await?;
-    let (_one, two) = pair(&world).await?;
-    let (command, size) = (vec![7; LARGE_PROPOSAL_BYTES_MAX], LARGE_PROPOSAL_BYTES_MAX);
-    assert_eq!(two.group.proposal_bytes_max(), PROPOSAL_BYTES_MAX);
-    let too_large = ProposeError::ProposalTooLarge { size, limit: PROPOSAL_BYTES_MAX };
-    assert_eq!(two.client().propose(command.clone()).await, Err(too_large));
+    let cluster = Cluster::start_with(group_of(&[1, 2]).level(1)).await?;
+    let (_one, two) = cluster.counters().await?;
+    let (size, limit) = (LARGE_PROPOSAL_BYTES_MAX, PROPOSAL_BYTES_MAX);
+    assert_eq!(two.client.proposal_bytes_max(), limit);
+    for size in [limit + 1, size] {
+        assert_eq!(two.client.propose(vec![7; size]).await, Err(ProposeError::ProposalTooLarge { size, limit }));
+    }
+    assert_eq!(two.client.propose(vec![7; limit]).await?.answer, limit.to_string());
 
-    Admin::connect(&world.address()).await?.upgrade("orders").await?;
-    reaches_level_2(&two.group).await;
-    assert_eq!(two.client().propose(command).await?.answer, size.to_string());
+    cluster.admin().await?.upgrade("orders").await?;
+    reaches_level_2(&two.client).await;
+    assert_eq!(two.client.propose(vec![7; size]).await?.answer, (limit + size).to_string());
     Ok(())
 }
 
@@ -113,15 +129,14 @@ impl TypedStateMachine for Stopwatch {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_machine_that_uses_time_takes_commands_only_at_level_2() -> TestResult {
-    let world = World::start().await?;
-    world.bootstrap().await?;
-    let node = world.open(1).await?;
-    let group = node.join("orders", Typed::new(Stopwatch::default())).await?;
-    let (client, command) = (group.client().with_timeout(LIMIT), Typed::<Stopwatch>::encode_command(&())?);
+    let cluster = Cluster::start_with(group_of(&[1, 2]).level(1)).await?;
+    let node = cluster.open(1).await?;
+    let client = node.join("orders", Typed::new(Stopwatch::default())).await?.client().with_timeout(TIMEOUT);
+    let command = Typed::<Stopwatch>::encode_command(&())?;
     assert_eq!(client.propose(command.clone()).await, Err(ProposeError::LevelTooLow { level: 1, required: 2 }));
 
-    Admin::connect(&world.address()).await?.upgrade("orders").await?;
-    reaches_level_2(&group).await;
+    cluster.admin().await?.upgrade("orders").await?;
+    reaches_level_2(&client).await;
     assert!(Typed::<Stopwatch>::decode_answer(&client.propose(command).await?.answer)?.is_some());
     Ok(())
 }

@@ -1,30 +1,30 @@
 //! Lives and deaths of two nodes.
 
-use bequest::{BootstrapError, Bootstrapped, JoinError};
+use bequest::admin::{BootstrapError, Bootstrapped, GroupBuilder};
+use bequest::JoinError;
 use bequest_storage::{KvCommand, KvQuery, Options, Store};
 use prost::Message;
 
-use crate::node::groups::Last;
-use crate::node::world::{get, leads, put, value, TestResult, World, LIMIT};
+use crate::support::counter::Counter;
+use crate::support::embedded::{caught_up, group_of, leads, Cluster};
+use crate::support::leader::{decode_value, get, put};
+use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_node_of_two_serves_and_its_successor_has_everything() -> TestResult {
-    let world = World::start().await?;
-    assert_eq!(world.bootstrap().await?, Bootstrapped::Created);
-    let (one, group) = world.node(1).await?;
-    leads(&group).await;
+    let cluster = Cluster::start().await?;
+    let (one, client) = cluster.lead(1).await?;
     for number in 0..100 {
-        put(&group, &format!("k{number}"), "one").await?;
+        put(&client, &format!("k{number}"), "one").await?;
     }
-    assert_eq!(get(&group, "k99").await?.as_deref(), Some("one"));
+    assert_eq!(get(&client, "k99").await?, Some("one".into()));
     // As by a crash: no handing over.
-    drop(group);
+    drop(client);
     drop(one);
 
-    let (two, group) = world.node(2).await?;
-    leads(&group).await;
+    let (two, client) = cluster.lead(2).await?;
     for number in 0..100 {
-        assert_eq!(get(&group, &format!("k{number}")).await?.as_deref(), Some("one"), "k{number}");
+        assert_eq!(get(&client, &format!("k{number}")).await?, Some("one".into()), "k{number}");
     }
     two.shutdown().await?;
     Ok(())
@@ -32,26 +32,22 @@ async fn a_lone_node_of_two_serves_and_its_successor_has_everything() -> TestRes
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_shuts_down_closes_its_session() -> TestResult {
-    let world = World::start().await?;
-    world.bootstrap().await?;
-    let (one, group) = world.node(1).await?;
-    leads(&group).await;
-    let client = zookeeper_client::Client::connect(&world.server.address().to_string()).await?;
-    let live = "/world/nodes/00000000000000000001/live";
-    assert!(client.check_stat(live).await?.is_some(), "it lives");
+    let cluster = Cluster::start().await?;
+    let (one, _) = cluster.lead(1).await?;
+    let zk = cluster.zookeeper_client().await?;
+    let live = "/nodes/00000000000000000001/live";
+    assert!(zk.check_stat(live).await?.is_some(), "it lives");
     one.shutdown().await?;
     // Without that it would be there until the session expires, in seconds. This client's server is the node's.
-    assert_eq!(client.check_stat(live).await?, None);
+    assert_eq!(zk.check_stat(live).await?, None);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_takes_over_when_the_leader_dies_and_catches_the_dead_one_up_later() -> TestResult {
-    let world = World::start().await?;
-    world.bootstrap().await?;
-    let (one, first) = world.node(1).await?;
-    leads(&first).await;
-    let (two, second) = world.node(2).await?;
+    let cluster = Cluster::start().await?;
+    let (one, first) = cluster.lead(1).await?;
+    let (two, second) = cluster.join(2).await?;
     for number in 0..100 {
         put(&first, &format!("k{number}"), "one").await?;
     }
@@ -63,19 +59,16 @@ async fn a_follower_takes_over_when_the_leader_dies_and_catches_the_dead_one_up_
     let began = std::time::Instant::now();
     drop((first, one));
     leads(&second).await;
-    eprintln!("took over after {:?}: {:?}", began.elapsed(), second.status().succession);
+    eprintln!("took over after {:?}: {:?}", began.elapsed(), second.status().last_failover);
     put(&second, "k0", "two").await?;
-    assert_eq!(get(&second, "k99").await?.as_deref(), Some("one"));
+    assert_eq!(get(&second, "k99").await?, Some("one".into()));
 
-    let (one, first) = world.node(1).await?;
-    let applied = second.status().applied;
-    let mut watch = first.watch_status();
-    let caught_up = tokio::time::timeout(LIMIT, watch.wait_for(|status| status.applied >= applied)).await;
-    assert!(caught_up.is_ok(), "{:#?}", first.status());
+    let (one, first) = cluster.join(1).await?;
+    caught_up(&first, &second).await;
     let (_, answer) = first.read_stale(KvQuery::get("k0").encode_to_vec()).await?;
-    assert_eq!(value(&answer)?.as_deref(), Some("two"));
+    assert_eq!(decode_value(answer)?, Some("two".into()));
 
-    second.hand_over().await?;
+    second.election().resign().await?;
     leads(&first).await;
     put(&first, "k0", "three").await?;
     two.shutdown().await?;
@@ -85,18 +78,16 @@ async fn a_follower_takes_over_when_the_leader_dies_and_catches_the_dead_one_up_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_s_request_takes_effect_once_also_when_retried_on_another_node() -> TestResult {
-    let world = World::start().await?;
-    world.bootstrap().await?;
-    let (one, first) = world.node(1).await?;
-    leads(&first).await;
+    let cluster = Cluster::start().await?;
+    let (one, first) = cluster.lead(1).await?;
     let session = first.open_session().await?;
     let request = session.request(KvCommand::compare_and_set("k", None, Some("mine".into())).encode_to_vec())?;
     let answer = request.send().await?;
     assert_eq!(request.send().await?, answer, "the first answer again");
-    let (two, second) = world.node(2).await?;
+    let (two, second) = cluster.join(2).await?;
     drop((first, one));
     leads(&second).await;
-    assert_eq!(request.send_to(&second).await?, answer, "also from the heir");
+    assert_eq!(request.send_to(second.group()).await?, answer, "also from the heir");
     let elsewhere = second.resume_session(session.id(), session.next_sequence());
     elsewhere.propose(KvCommand::put("k", "next").encode_to_vec()).await?;
     let gone = second.resume_session(1 << 40, 1).propose("").await.expect_err("never opened");
@@ -107,23 +98,23 @@ async fn a_session_s_request_takes_effect_once_also_when_retried_on_another_node
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_creates_nothing_and_bootstrap_twice_changes_nothing() -> TestResult {
-    let world = World::start().await?;
-    let node = world.open(1).await?;
+    let cluster = Cluster::empty().await;
+    let node = cluster.open(1).await?;
     let error = node.join_key_value("orders").await.expect_err("nothing is there");
     assert!(matches!(error, JoinError::Node(bequest::NodeError::NoSuchCluster { .. })), "{error}");
     // Nor does the first one to ask for a group take its name from those who ask when it is there.
-    let error = node.join("notes", Last::default()).await.expect_err("nothing is there");
+    let error = node.join("notes", Counter::default()).await.expect_err("nothing is there");
     assert!(matches!(error, JoinError::Node(bequest::NodeError::NoSuchCluster { .. })), "{error}");
-    assert_eq!(node.bootstrap("orders", &[1, 2]).await?, Bootstrapped::Created);
-    assert_eq!(world.bootstrap().await?, Bootstrapped::AlreadyThere);
-    let error = node.bootstrap("orders", &[1]).await.expect_err("other voters");
+    assert_eq!(cluster.create(group_of(&[1, 2])).await?, Bootstrapped::Created);
+    assert_eq!(cluster.create(group_of(&[1, 2])).await?, Bootstrapped::AlreadyThere);
+    let error = cluster.admin().await?.create(group_of(&[1])).await.expect_err("other voters");
     assert!(matches!(&error, BootstrapError::OtherVoters { found, .. } if *found == [1, 2]), "{error}");
-    let group = node.join_key_value("orders").await?;
-    leads(&group).await;
-    let error = node.join("notes", Last::default()).await.expect_err("the group is not there yet");
+    let client = node.join_key_value("orders").await?.client();
+    leads(&client).await;
+    let error = node.join("notes", Counter::default()).await.expect_err("the group is not there yet");
     assert!(matches!(error, JoinError::Group(bequest::GroupError::NoSuchGroup { .. })), "{error}");
-    node.bootstrap("notes", &[1, 2]).await?;
-    leads(&node.join("notes", Last::default()).await?).await;
+    cluster.create(GroupBuilder::new("notes", &[1, 2])).await?;
+    leads(&node.join("notes", Counter::default()).await?.client()).await;
     let error = node.join_key_value("orders").await.expect_err("twice");
     assert_eq!(error, JoinError::AlreadyJoined { name: "orders".to_owned() });
     node.shutdown().await?;
@@ -133,18 +124,18 @@ async fn joining_creates_nothing_and_bootstrap_twice_changes_nothing() -> TestRe
 // A process that ends next would otherwise tear RocksDB down under their feet, and abort.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_threads_of_a_dropped_node_have_let_go_of_its_directory() -> TestResult {
-    let world = World::start().await?;
+    let cluster = Cluster::empty().await;
     for _ in 0..10 {
-        let waiting = world.open(1).await?;
+        let waiting = cluster.open(1).await?;
         drop(waiting);
-        drop(Store::open(world.dir(1), Options::default())?);
+        drop(Store::open(cluster.dir(1), Options::default())?);
     }
-    world.bootstrap().await?;
+    cluster.create(group_of(&[1, 2])).await?;
     for _ in 0..10 {
-        let (node, group) = world.node(1).await?;
+        let (node, client) = cluster.join(1).await?;
         drop(node);
-        drop(Store::open(world.dir(1), Options::default())?);
-        drop(group);
+        drop(Store::open(cluster.dir(1), Options::default())?);
+        drop(client);
     }
     Ok(())
 }

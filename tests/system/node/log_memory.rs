@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use bequest::admin::GroupBuilder;
+use bequest::config::ConfigError;
 use bequest::replica::Options;
-use bequest::{default_limits, ConfigError, Node, OpenError, ProposeError, Role};
-use bequest_harness::Process;
+use bequest::{OpenError, ProposeError, Role};
+use bequest_harness::{Process, ZooKeeperServer};
 use tokio::task::JoinSet;
 
 use crate::node::cores::{Cores, SECOND, STEP};
 use crate::support::counter::Counter;
-use crate::node::pair::{within, ELECTION_TIMEOUT};
-use crate::node::world::{TestResult, World};
+use crate::support::embedded::{within, Cluster, ELECTION_TIMEOUT};
+use crate::support::zookeeper::ZooKeeper;
+use crate::support::TestResult;
 
 const BUDGET: u64 = 4 << 20;
 const GROUPS: usize = 64;
@@ -130,10 +133,9 @@ fn reads_and_takeovers_finish_although_hung_groups_hold_the_budget() {
 
 #[tokio::test]
 async fn a_budget_out_of_range_is_rejected() -> TestResult {
-    let dir = tempfile::tempdir()?;
-    let builder = Node::builder(1).keeper("zk://unused.invalid:1/x").listen("127.0.0.1:0").data_dir(dir.path());
+    let cluster = Cluster::empty().await;
     for bytes in [0, (16 << 20) - 1, u64::MAX] {
-        let error = builder.clone().log_memory(bytes).open().await.expect_err("out of range");
+        let error = cluster.builder(1).log_memory(bytes).open().await.expect_err("out of range");
         assert!(matches!(error, OpenError::Config(ConfigError::Field { field: "log_memory", .. })), "{error}");
     }
     Ok(())
@@ -147,23 +149,23 @@ async fn the_resident_memory_of_real_nodes_follows_the_budget() -> TestResult {
     const CHILD: &str = "LOG_MEMORY_TEST_CHILD";
     if std::env::var_os(CHILD).is_none() {
         // Other tests must not share the measured process.
-        let name = "log_memory::the_resident_memory_of_real_nodes_follows_the_budget";
+        let name = "node::log_memory::the_resident_memory_of_real_nodes_follows_the_budget";
         let child = Process::builder(std::env::current_exe()?).args([name, "--exact", "--ignored", "--nocapture"]);
         let (status, output) = child.env(CHILD, "1").run(Duration::from_secs(900)).await?;
         println!("{output}");
         assert!(status.success() && output.contains("peak_mib="));
         return Ok(());
     }
-    let world = World::start_on(bequest_harness::ZooKeeperServer::builder().heap_mb(1536).tick_ms(2000)).await?;
+    let cluster = Cluster::on(ZooKeeper::configured(ZooKeeperServer::builder().heap_mb(1536).tick_ms(2000)).await);
     let names: Vec<_> = (0..GROUPS).map(|group| format!("g{group}")).collect();
     for name in &names {
-        bequest::bootstrap(&world.address(), name, &[1, 2], default_limits()).await?;
+        cluster.create(GroupBuilder::new(name, &[1, 2])).await?;
     }
     for commands in [96, 0] {
         let (mut nodes, mut groups) = (Vec::new(), Vec::new());
         for id in [1, 2] {
-            let builder = world.builder(id).log_memory(32 << 20).early_snapshots(false).change_history(0);
-            let node = builder.configure(|config| config.election_timeout = ELECTION_TIMEOUT).open().await?;
+            let builder = cluster.builder(id).log_memory(32 << 20).early_snapshots(false).change_history(0);
+            let node = builder.election_timeout(ELECTION_TIMEOUT).open().await?;
             for name in &names {
                 groups.push(within(node.join(name, Counter::default())).await?);
             }

@@ -1,64 +1,34 @@
 //! Leaving a group, joining it again on the same node, and rebuilding a replica from its peer.
 
 use std::future::{poll_fn, Future};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bequest::admin::{Admin, GroupBuilder, RebuildError};
+use bequest::admin::{GroupBuilder, RebuildError};
 use bequest::etcd::{self, Etcd};
-use bequest::{Client, GroupError, JoinError, KvClient, Node, ProposeError, ReadError, ReasonCode, ReplicaRole};
-use bequest::{Status, TypedStateMachine};
+use bequest::{Admin, Client, GroupError, JoinError, KvClient, Node, ProposeError, ReadError, ReasonCode, ReplicaRole};
 use bequest_harness::gateway::{bytes, text, Gateway};
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use crate::support::counter::Counter;
-use crate::node::world::{TestResult, World, LIMIT};
+use crate::support::embedded::{await_status, Cluster};
+use crate::support::sum::Sum;
+use crate::support::wait::TIMEOUT;
+use crate::support::zookeeper::ZooKeeper;
+use crate::support::TestResult;
 
-/// A volatile sum. Its node adds `error` to every command, and panics on them while `fails` is set.
-#[derive(Clone, Default, Serialize, Deserialize)]
-struct Sum {
-    sum: u64,
-    #[serde(skip)]
-    error: Arc<AtomicU64>,
-    #[serde(skip)]
-    fails: Arc<AtomicBool>,
-}
-
-impl TypedStateMachine for Sum {
-    type Command = u64;
-    type Answer = u64;
-    type Query = ();
-    type QueryAnswer = u64;
-
-    fn apply(&mut self, amount: u64) -> u64 {
-        assert!(!self.fails.load(Ordering::Relaxed), "a local fault");
-        self.sum += amount + self.error.load(Ordering::Relaxed);
-        self.sum
-    }
-
-    fn query(&self, (): ()) -> u64 {
-        self.sum
-    }
-}
-
-async fn start(groups: &[&str]) -> Result<(World, Admin, [Node; 2]), Box<dyn std::error::Error>> {
-    let world = World::start().await?;
-    let admin = Admin::connect(&world.address()).await?;
+async fn start(zookeeper: ZooKeeper, groups: &[&str]) -> TestResult<(Cluster, Admin, [Node; 2])> {
+    let cluster = Cluster::on(zookeeper);
+    let admin = cluster.admin().await?;
     for name in groups {
         admin.create(GroupBuilder::new(*name, &[1, 2])).await?;
     }
-    let nodes = [world.open(1).await?, world.open(2).await?];
-    Ok((world, admin, nodes))
-}
-
-async fn until(client: &Client, wanted: impl FnMut(&Status) -> bool) -> Status {
-    let status = timeout(LIMIT, client.wait_for_status(wanted)).await.ok().flatten();
-    status.unwrap_or_else(|| panic!("not within {LIMIT:?}: {:#?}", client.status()))
+    let nodes = [cluster.open(1).await?, cluster.open(2).await?];
+    Ok((cluster, admin, nodes))
 }
 
 /// Cancels a call at its first wait, then at its second, and so on, until it completes.
@@ -87,8 +57,8 @@ async fn after_cancellations<F: Future>(call: impl Fn() -> F) -> F::Output {
 async fn rebuild(client: &Client) -> u64 {
     let mut errors = Vec::new();
     while errors.len() < 5 {
-        until(client, |status| status.is_healthy() && status.is_fully_linked()).await;
-        match timeout(LIMIT, client.rebuild()).await.expect("a rebuild ends") {
+        await_status(client, "a healthy pair", |it| it.is_healthy() && it.is_fully_linked()).await;
+        match timeout(TIMEOUT, client.rebuild()).await.expect("a rebuild ends") {
             Ok(index) => return index,
             Err(error) => errors.push(error),
         }
@@ -99,7 +69,7 @@ async fn rebuild(client: &Client) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_leaves_and_joins_again_while_its_other_group_runs() -> TestResult {
-    let (_world, _, [one, two]) = start(&["sum", "other"]).await?;
+    let (_cluster, _, [one, two]) = start(ZooKeeper::shared().await, &["sum", "other"]).await?;
     assert!(matches!(one.leave("sum").await, Err(JoinError::NotJoined { .. })));
     let other = KvClient::new(one.join_key_value("other").await?.client());
     let machine = Sum::default();
@@ -107,16 +77,17 @@ async fn a_leader_leaves_and_joins_again_while_its_other_group_runs() -> TestRes
     leaver.propose(0).await?;
     let peer = two.join_typed("sum", Sum::default()).await?;
     for round in 1..=3 {
-        until(peer.client(), |status| status.reason_code == ReasonCode::Ok).await;
+        await_status(peer.client(), "a healthy pair", |it| it.reason_code == ReasonCode::Ok).await;
         if !leaver.client().status().is_serving_leader() {
-            until(leaver.client(), |status| status.reason_code == ReasonCode::Ok).await;
+            await_status(leaver.client(), "a healthy pair", |it| it.reason_code == ReasonCode::Ok).await;
             peer.client().election().transfer_to(1).await?;
         }
         assert_eq!(leaver.propose(1).await?.answer, 2 * round - 1);
         one.leave("sum").await?;
         assert_eq!(Arc::strong_count(&machine.error), 1, "the state machine is dropped");
         assert_eq!(leaver.client().ended().await, Some(GroupError::Left));
-        let status = until(peer.client(), |status| status.reason_code == ReasonCode::PeerStopped).await;
+        let status =
+            await_status(peer.client(), "the peer's stop", |it| it.reason_code == ReasonCode::PeerStopped).await;
         assert!(status.reason.contains("left the group"), "{}", status.reason);
         peer.propose(1).await?;
         other.put("round", round.to_string()).await?;
@@ -140,18 +111,18 @@ async fn a_leader_leaves_and_joins_again_while_its_other_group_runs() -> TestRes
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_is_joined_again_after_a_failure_a_cancelled_join_and_a_deletion() -> TestResult {
-    let (_world, admin, [one, two]) = start(&["sum"]).await?;
+    let (_cluster, admin, [one, two]) = start(ZooKeeper::shared().await, &["sum"]).await?;
     let machine = Sum::default();
     let peer = two.join_typed("sum", Sum::default()).await?;
     let failing = one.join_typed("sum", machine.clone()).await?;
     machine.fails.store(true, Ordering::Relaxed);
     peer.propose(5).await?;
-    let cause = timeout(LIMIT, failing.client().ended()).await?.expect("the node is running");
+    let cause = timeout(TIMEOUT, failing.client().ended()).await?.expect("the node is running");
     assert!(cause.to_string().contains("a local fault"), "{cause}");
     assert_eq!(failing.client().rebuild().await, Err(RebuildError::Stopped(cause)));
     // The replay fails again, during the join or after it.
     if let Ok(again) = one.join_typed("sum", machine.clone()).await {
-        timeout(LIMIT, again.client().ended()).await?;
+        timeout(TIMEOUT, again.client().ended()).await?;
     }
 
     machine.fails.store(false, Ordering::Relaxed);
@@ -160,7 +131,7 @@ async fn a_group_is_joined_again_after_a_failure_a_cancelled_join_and_a_deletion
     assert_eq!(Arc::strong_count(&machine.error), 2, "the earlier state machines are dropped");
 
     admin.delete_group("sum", admin.group("sum").await?.uuid).await?;
-    assert!(matches!(timeout(LIMIT, joined.client().ended()).await?, Some(GroupError::Deleted { .. })));
+    assert!(matches!(timeout(TIMEOUT, joined.client().ended()).await?, Some(GroupError::Deleted { .. })));
     admin.create(GroupBuilder::new("sum", &[1])).await?;
     assert_eq!(one.join_typed("sum", machine).await?.propose(1).await?.answer, 1);
     Ok(())
@@ -168,23 +139,23 @@ async fn a_group_is_joined_again_after_a_failure_a_cancelled_join_and_a_deletion
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_zookeeper_leaves_and_takes_its_own_ballot_back() -> TestResult {
-    let (world, _, [one, _]) = start(&["count"]).await?;
+    let (mut cluster, _, [one, _]) = start(ZooKeeper::own().await, &["count"]).await?;
     let counter = Counter::default();
     let client = one.join("count", counter.clone()).await?.client();
     client.propose("abc").await?;
-    world.server.pause().await?;
-    let left = timeout(LIMIT, one.leave("count")).await;
-    world.server.resume()?;
+    cluster.server().pause().await?;
+    let left = timeout(TIMEOUT, one.leave("count")).await;
+    cluster.server().resume()?;
     left??;
-    let client = one.join("count", counter).await?.client().with_timeout(LIMIT);
+    let client = one.join("count", counter).await?.client().with_timeout(TIMEOUT);
     assert_eq!(client.propose("d").await?.answer, "4");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebuild_repairs_a_diverged_leader_or_follower_with_and_without_a_store() -> TestResult {
-    let (world, admin, nodes) = start(&["sum", "count"]).await?;
-    let store = format!("file://{}/store", world.scratch.path().display());
+    let (cluster, admin, nodes) = start(ZooKeeper::shared().await, &["sum", "count"]).await?;
+    let store = format!("file://{}/store", cluster.scratch.path().display());
     for name in ["sum-stored", "count-stored"] {
         admin.create(GroupBuilder::new(name, &[1, 2]).snapshot_store(&store)).await?;
     }
@@ -198,11 +169,11 @@ async fn a_rebuild_repairs_a_diverged_leader_or_follower_with_and_without_a_stor
         peer.read(()).await?;
         let written = peer.propose(1).await?;
         assert_eq!((written.answer, suspect.read(()).await?), (1, 101));
-        until(suspect.client(), |status| status.divergence.is_some()).await;
+        await_status(suspect.client(), "the divergence", |it| it.divergence.is_some()).await;
         assert!(rebuild(suspect.client()).await > written.index);
         assert_eq!((suspect.client().status().role, suspect.read(()).await?), (ReplicaRole::Follower, 1));
         for client in [suspect.client(), peer.client()] {
-            until(client, |status| status.divergence.is_none()).await;
+            await_status(client, "the repair", |it| it.divergence.is_none()).await;
         }
     }
     // The follower's durable state is wrong.
@@ -213,7 +184,10 @@ async fn a_rebuild_repairs_a_diverged_leader_or_follower_with_and_without_a_stor
         let counter = Counter::default();
         nodes[1].join(name, counter.clone()).await?.client().read("").await?;
         nodes[1].leave(name).await?;
-        until(&leader, |status| status.reason_code == ReasonCode::PeerStopped && status.is_serving_leader()).await;
+        await_status(&leader, "the peer's stop", |it| {
+            it.reason_code == ReasonCode::PeerStopped && it.is_serving_leader()
+        })
+        .await;
         assert_eq!(leader.rebuild().await, Err(RebuildError::NoPeer));
         counter.disk().sum += 100;
         let suspect = nodes[1].join(name, counter.clone()).await?.client();
@@ -226,7 +200,7 @@ async fn a_rebuild_repairs_a_diverged_leader_or_follower_with_and_without_a_stor
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_built_in_stores_are_rebuilt_and_joined_again() -> TestResult {
-    let (_world, admin, [one, two]) = start(&["kv"]).await?;
+    let (_cluster, admin, [one, two]) = start(ZooKeeper::shared().await, &["kv"]).await?;
     let kv = KvClient::new(one.join_key_value("kv").await?.client());
     let written = kv.put("key", "value").await?;
     two.join_key_value("kv").await?.client().propose("").await?;
@@ -241,7 +215,7 @@ async fn the_built_in_stores_are_rebuilt_and_joined_again() -> TestResult {
         let (etcd, listener) = (etcd.clone(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
         let address = listener.local_addr().expect("it is bound");
         tokio::spawn(async move { etcd.serve(listener).await });
-        Gateway::new(LIMIT).call(address, method, &request).await
+        Gateway::new(TIMEOUT).call(address, method, &request).await
     };
     call(&peer, "kv/put", json!({ "key": bytes("key"), "value": bytes("kept") })).await?;
     rebuild(&old.group().client()).await;

@@ -1,46 +1,37 @@
 //! Explicit settings for a snapshot store, and what the library reports about it.
 
-use std::time::Duration;
-
-use bequest::admin::{Admin, GroupBuilder};
-use bequest::{StoreLocation, StoreSettings};
+use bequest::admin::GroupBuilder;
+use bequest::config::{StoreLocation, StoreSettings};
+use bequest::Status;
 use bequest_harness::TestStore;
 
-use crate::node::world::{get, leads, put, TestResult, World};
-
-async fn until<T>(mut found: impl FnMut() -> Option<T>) -> T {
-    let poll = async {
-        loop {
-            match found() {
-                Some(found) => return found,
-                None => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(120), poll).await.expect("the condition is met in time")
-}
+use crate::support::embedded::{await_status, leads, Cluster};
+use crate::support::leader::{get, put};
+use crate::support::wait::eventually;
+use crate::support::TestResult;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_without_credentials_reports_the_remedy_and_completes_once_they_are_registered() -> TestResult {
-    let (world, store) = tokio::join!(World::start(), TestStore::shared());
-    let (world, store) = (world?, store?);
+    let (cluster, store) = tokio::join!(Cluster::empty(), TestStore::shared());
+    let store = store?;
     let location: StoreLocation = store.url().parse()?;
     let variables = store.environment().into_iter();
     let settings = variables.fold(StoreSettings::new(), |settings, (name, value)| settings.with_variable(name, value));
     settings.register(&location);
-    let admin = Admin::connect(&world.address()).await?;
+    let admin = cluster.admin().await?;
     admin.create(GroupBuilder::new("orders", &[1]).snapshot_store(&store.url())).await?;
     admin.create(GroupBuilder::new("plain", &[1])).await?;
 
-    let (node, group) = world.node(1).await?;
-    assert_eq!(node.join_key_value("plain").await?.store_status(), None);
-    leads(&group).await;
-    put(&group, "key", "value").await?;
-    let status = until(|| group.store_status().filter(|status| status.contents.is_some())).await;
+    let (node, client) = cluster.join(1).await?;
+    assert_eq!(node.join_key_value("plain").await?.client().status().store, None);
+    leads(&client).await;
+    put(&client, "key", "value").await?;
+    let has_contents = |status: &Status| status.store.as_ref().is_some_and(|store| store.contents.is_some());
+    let status = await_status(&client, "the store's contents", has_contents).await.store.ok_or("no store")?;
     assert_eq!((status.url, status.problem, status.restore), (store.url(), None, None));
     node.shutdown().await?;
-    assert_eq!(group.store_status().map(|status| status.contents), Some(None), "a stopped node is not the leader");
-    std::fs::remove_dir_all(world.dir(1))?;
+    assert_eq!(client.status().store.map(|status| status.contents), Some(None), "a stopped node is not the leader");
+    std::fs::remove_dir_all(cluster.dir(1))?;
 
     let expected = if location.bucket().is_some() {
         StoreSettings::new().register(&location);
@@ -49,18 +40,19 @@ async fn a_join_without_credentials_reports_the_remedy_and_completes_once_they_a
         store.stop().await?;
         "cannot read"
     };
-    let node = world.open(1).await?;
+    let node = cluster.open(1).await?;
     let repair = async {
-        let problem = until(|| node.monitor().overview().groups.pop()?.health.store?.problem).await;
+        let problem = || node.monitor().overview().groups.pop()?.status.store?.problem;
+        let problem = eventually("a problem with the store", async || problem().ok_or("none reported")).await;
         assert!(problem.contains(expected), "{problem}");
         settings.register(&location);
         if location.bucket().is_none() {
             store.restart().await.expect("the directory is back");
         }
     };
-    let (group, ()) = tokio::join!(node.join_key_value("orders"), repair);
-    let group = group?;
-    leads(&group).await;
-    assert_eq!(get(&group, "key").await?.as_deref(), Some("value"));
+    let (joined, ()) = tokio::join!(node.join_key_value("orders"), repair);
+    let client = joined?.client();
+    leads(&client).await;
+    assert_eq!(get(&client, "key").await?, Some("value".into()));
     Ok(())
 }

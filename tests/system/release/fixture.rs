@@ -1,24 +1,27 @@
 //! Reads `e0cc4cf.tar.gz`, which that commit wrote with ZooKeeper 3.8.0 (see `workload.rs`). Never rewrite it.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, io};
 
 use bequest::storage::{kv_answer, KvAnswer, KvCommand, KvMachine, KvOptions, KvQuery, Opened, Options, Store};
 use bequest_harness::{Installation, ZooKeeperServer};
 use bytes::{Buf, Bytes};
 use prost::Message;
-use tempfile::TempDir;
 
-use crate::release::workload::{changes, eventually, run, send_in_session, Pair, TestResult, GROUP, SESSIONS, ZOOKEEPER_DIRS};
+use crate::release::workload::{
+    changes, cluster_on, run, send_in_session, settled_leader, with_nodes, SESSIONS, ZOOKEEPER_DIRS,
+};
+use crate::support::embedded::{Cluster, GROUP};
+use crate::support::wait::eventually;
+use crate::support::TestResult;
 
-fn unpack() -> TestResult<(TempDir, [PathBuf; 2])> {
-    let dir = tempfile::tempdir()?;
+/// Returns the nodes' data directories.
+fn unpack(dir: &Path) -> TestResult<[PathBuf; 2]> {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/release/e0cc4cf.tar.gz");
-    run(Command::new("tar").args(["-xzf", archive]).current_dir(&dir))?;
-    let nodes = ["node-1", "node-2"].map(|name| dir.path().join(name));
-    Ok((dir, nodes))
+    run(Command::new("tar").args(["-xzf", archive]).current_dir(dir))?;
+    Ok(["node-1", "node-2"].map(|name| dir.join(name)))
 }
 
 fn scan() -> Vec<u8> {
@@ -36,35 +39,47 @@ fn assert_complete(scanned: Bytes, sessions: &[&'static str]) -> TestResult {
     Ok(())
 }
 
-/// Starts ZooKeeper and both nodes on an unpacked fixture. Each node must serve every key and session, and a new write.
-async fn assert_served(installation: Installation, dir: &Path) -> TestResult {
+/// Starts ZooKeeper and both nodes on the fixture, after applying `damage` to each data directory.
+///
+/// Each node must serve every key and session, and a new write.
+async fn assert_served(installation: Installation, damage: fn(&Path) -> io::Result<()>) -> TestResult<Cluster> {
     let mut server = ZooKeeperServer::builder().installation(installation).prepare()?;
+    let cluster = cluster_on(&server);
+    let dir = cluster.scratch.path();
+    unpack(dir)?.iter().try_for_each(|node| damage(node))?;
     for (to, name) in server.data_dirs().into_iter().zip(ZOOKEEPER_DIRS) {
         run(Command::new("cp").arg("-R").arg(dir.join(name).join(".")).arg(to))?;
     }
     server.restart().await?;
-    let pair = Pair::start(&server, dir).await?;
-    let [one, two] = &pair.groups;
-    for (group, other) in [(one, two), (two, one)] {
-        let scanned = eventually("leadership", async || {
-            pair.leader().await;
-            let transfer = other.hand_over().await;
-            group.read(scan()).await.map_err(|error| format!("{error}; transfer={transfer:?}"))
-        });
-        assert_complete(scanned.await, &SESSIONS)?;
-        for name in SESSIONS {
-            let mut recorded = Bytes::from(fs::read(dir.join(name))?);
-            let id = recorded.get_u64_le();
-            assert_eq!(send_in_session(group, id, name).await?, recorded, "{name}: a retry returns the first response");
+    with_nodes(&cluster, async |[one, two]| {
+        for (client, other) in [(one, two), (two, one)] {
+            let scanned = eventually("leadership", async || {
+                settled_leader([one, two]).await;
+                let transfer = other.election().resign().await;
+                client.group().read(scan()).await.map_err(|error| format!("{error}; transfer={transfer:?}"))
+            });
+            assert_complete(scanned.await, &SESSIONS)?;
+            for name in SESSIONS {
+                let mut recorded = Bytes::from(fs::read(dir.join(name))?);
+                let id = recorded.get_u64_le();
+                assert_eq!(
+                    send_in_session(client, id, name).await?,
+                    recorded,
+                    "{name}: a retry returns the first response"
+                );
+            }
+            client.group().propose(KvCommand::put(SESSIONS[0], SESSIONS[0]).encode_to_vec()).await?;
         }
-        group.propose(KvCommand::put(SESSIONS[0], SESSIONS[0]).encode_to_vec()).await?;
-    }
-    pair.shutdown().await
+        Ok(())
+    })
+    .await?;
+    Ok(cluster)
 }
 
 #[test]
 fn released_data_directories_open_whole_without_zookeeper() -> TestResult {
-    let (_dir, nodes) = unpack()?;
+    let dir = tempfile::tempdir()?;
+    let nodes = unpack(dir.path())?;
     // Node 1 was a follower, and shut down before the last write reached it.
     for (id, node, sessions) in [(1, &nodes[0], &SESSIONS[..1]), (2, &nodes[1], &SESSIONS[..])] {
         let (store, opened) = Store::open(node, Options::default())?;
@@ -84,9 +99,8 @@ fn released_data_directories_open_whole_without_zookeeper() -> TestResult {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_cluster_restarts_from_its_disks() -> TestResult {
     for installation in Installation::every()? {
-        let (dir, nodes) = unpack()?;
-        Box::pin(assert_served(installation, dir.path())).await?;
-        assert!(!nodes.iter().any(|node| node.join("damaged-1").exists()), "a directory was quarantined");
+        let cluster = Box::pin(assert_served(installation, |_| Ok(()))).await?;
+        assert!(!(1..=2).any(|id| cluster.dir(id).join("damaged-1").exists()), "a directory was quarantined");
     }
     Ok(())
 }
@@ -94,19 +108,16 @@ async fn a_released_cluster_restarts_from_its_disks() -> TestResult {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_cluster_is_reborn_from_zookeeper_alone() -> TestResult {
     for installation in Installation::every()? {
-        let (dir, nodes) = unpack()?;
-        nodes.iter().try_for_each(fs::remove_dir_all)?;
-        Box::pin(assert_served(installation, dir.path())).await?;
+        Box::pin(assert_served(installation, |node| fs::remove_dir_all(node))).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_released_state_is_restored_beside_its_compacted_log() -> TestResult {
-    let (dir, nodes) = unpack()?;
-    nodes.iter().try_for_each(|node| fs::write(node.join("rocksdb/CURRENT"), "corrupt"))?;
-    Box::pin(assert_served(Installation::every()?.remove(0), dir.path())).await?;
-    for quarantine in nodes.map(|node| node.join("damaged-1")) {
+    let corrupt = |node: &Path| fs::write(node.join("rocksdb/CURRENT"), "corrupt");
+    let cluster = Box::pin(assert_served(Installation::every()?.remove(0), corrupt)).await?;
+    for quarantine in [1, 2].map(|id| cluster.dir(id).join("damaged-1")) {
         assert!(quarantine.join("CURRENT").exists() && !quarantine.join("raft").exists());
     }
     Ok(())

@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bequest_harness::client::Client;
-use bequest_harness::{Cluster, Node, Process, ZooKeeperServer};
+use bequest_harness::{Cluster, Node, Process};
 use tokio::task::JoinSet;
 
-use crate::release::workload::{eventually, TestResult};
+use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::zookeeper::ZooKeeper;
+use crate::support::TestResult;
 
-const TIMEOUT: Duration = Duration::from_secs(90);
 const WRITERS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -101,8 +102,8 @@ enum Stop {
 async fn rolling_upgrade_under_load_loses_no_acknowledged_write() -> TestResult {
     let released = std::env::var("BEQUEST_RELEASED_BIN").or(Err("set BEQUEST_RELEASED_BIN to a released `bequest`"))?;
     let (old, new) = (Path::new(&released), Path::new(env!("CARGO_BIN_EXE_bequest")));
-    let (dir, zookeeper) = (tempfile::tempdir()?, ZooKeeperServer::builder().start().await?);
-    let mut cluster = Cluster::new(old, &format!("zk://{}/upgrade", zookeeper.address()), dir.path())?;
+    let (dir, zookeeper) = (tempfile::tempdir()?, ZooKeeper::shared().await);
+    let mut cluster = Cluster::new(old, &zookeeper.url(), dir.path())?;
     cluster.init(&["--wal-bytes", "200000"]).await?;
     cluster.start()?;
     let first = cluster.wait_until_settled(TIMEOUT).await?;

@@ -1,14 +1,16 @@
 //! A ZooKeeper with default memory settings survives a full group whose limits were derived from its heap.
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use bequest::{bootstrap, limits_for_zookeeper_heap, Limits, CHUNK_BYTES_MAX, PROPOSAL_BYTES_MAX};
+use bequest::limits::{limits_for_zookeeper_heap, CHUNK_BYTES_MAX, PROPOSAL_BYTES_MAX};
+use bequest::Limits;
 use bequest_harness::{Ensemble, Installation, ZooKeeperServer, ZooKeeperServerBuilder};
 use futures::future::try_join_all;
-use tokio::task::JoinSet;
+use futures::{stream, StreamExt, TryStreamExt};
 
-use crate::sizing::store::{Store, GROUP, POLL};
-use crate::sizing::TestResult;
+use crate::sizing::{put_key, recover, recover_key};
+use crate::support::embedded::{group_of, Cluster, Replica};
+use crate::support::TestResult;
 
 /// With their keys and framing, two such values fill a snapshot chunk exactly, which makes it a humongous object.
 const HUMONGOUS: &[usize] = &[100_000, CHUNK_BYTES_MAX - 100_000 - 22];
@@ -19,6 +21,7 @@ const OVER_A_THIRD: &[usize] = &[343 << 10];
 const LARGEST: &[usize] = &[PROPOSAL_BYTES_MAX - 32];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: fills a heap of 1 GiB"]
 async fn one_gib_survives_a_full_state_of_humongous_chunks() -> TestResult {
     survives_alone(server(1024), 1024, HUMONGOUS).await
 }
@@ -94,7 +97,7 @@ async fn groups_survive(
     let load = try_join_all(urls.iter().map(|url| fill_rewrite_and_recover(url, limits.clone(), lengths)));
     let out_of_memory = async {
         while !servers.iter().any(|server| server.log_tail().contains("OutOfMemoryError")) {
-            tokio::time::sleep(POLL * 25).await;
+            tokio::time::sleep(Duration::from_millis(500)).await;
         }
     };
     tokio::select! {
@@ -110,14 +113,14 @@ async fn groups_survive(
 /// Consecutive keys take their value lengths from `lengths` in turn.
 async fn fill_rewrite_and_recover(url: &str, limits: Limits, lengths: &'static [usize]) -> TestResult {
     let (wal_bytes, state_bytes) = (limits.wal_bytes as usize, limits.state_bytes as usize);
-    bootstrap(url, GROUP, &[1], limits).await?;
-    let store = Arc::new(Store::start(url).await?);
+    let cluster = Cluster::at(url.to_owned()).with_group(group_of(&[1]).limits(limits)).await?;
+    let replica = recover(&cluster).await?;
 
     let stride = lengths.len() as u32;
     let runs = (state_bytes / lengths.iter().map(|length| length + size_of::<u32>()).sum::<usize>()) as u32;
     let keys = runs * stride;
-    assert_eq!(write(&store, 0..keys, lengths, 0).await?, 0, "refused below the limit");
-    assert!(write(&store, keys..keys + stride, lengths, 0).await? > 0, "the state is not full");
+    assert_eq!(write(&replica, 0..keys, lengths, 0).await?, 0, "refused below the limit");
+    assert!(write(&replica, keys..keys + stride, lengths, 0).await? > 0, "the state is not full");
 
     // Enough to fill ZooKeeper's committed log and response cache. The keys are scattered, so snapshots share few chunks.
     let mut writes = ((3 * wal_bytes).max(128 << 20) / (lengths[0] + 64)) as u32;
@@ -125,27 +128,19 @@ async fn fill_rewrite_and_recover(url: &str, limits: Limits, lengths: &'static [
     while writes > 0 {
         round += 1;
         let scattered = (0..writes.min(runs)).map(|n| (u64::from(n) * 1_000_003 % u64::from(runs)) as u32 * stride);
-        assert_eq!(write(&store, scattered, lengths, round).await?, 0, "an overwrite was refused");
+        assert_eq!(write(&replica, scattered, lengths, round).await?, 0, "an overwrite was refused");
         writes = writes.saturating_sub(runs);
     }
-    assert!(store.group.status().snapshot > u64::from(keys), "no snapshot of the full state");
+    assert!(replica.client.status().snapshot_index > u64::from(keys), "no snapshot of the full state");
 
-    drop(store);
-    let recovered = Store::start(url).await?;
-    assert!(recovered.get(0).await? == Some(vec![round; lengths[0]]), "the last write was lost");
+    drop(replica);
+    assert!(recover_key(&cluster, 0).await? == Some(vec![round; lengths[0]].into()), "the last write was lost");
     Ok(())
 }
 
 /// Writes the keys concurrently and returns how many were refused with `StateFull`.
-async fn write(store: &Arc<Store>, keys: impl Iterator<Item = u32>, lengths: &[usize], byte: u8) -> TestResult<u32> {
+async fn write(replica: &Replica, keys: impl Iterator<Item = u32>, lengths: &[usize], byte: u8) -> TestResult<u32> {
     let in_flight_max = ((4 << 20) / lengths[0]).min(4096);
-    let (mut keys, mut in_flight, mut refused) = (keys.fuse(), JoinSet::new(), 0);
-    loop {
-        for key in keys.by_ref().take(in_flight_max - in_flight.len()) {
-            let (store, value) = (Arc::clone(store), vec![byte; lengths[key as usize % lengths.len()]]);
-            in_flight.spawn(async move { store.put(key, value).await });
-        }
-        let Some(stored) = in_flight.join_next().await else { return Ok(refused) };
-        refused += u32::from(!stored??);
-    }
+    let puts = stream::iter(keys).map(|key| put_key(replica, key, vec![byte; lengths[key as usize % lengths.len()]]));
+    puts.buffer_unordered(in_flight_max).try_fold(0, async |refused, stored| Ok(refused + u32::from(!stored))).await
 }

@@ -8,9 +8,10 @@ use std::time::Duration;
 use bequest_harness::{four_letter_word, Installation, Mode, Process, ZooKeeperServer, ZooKeeperServerBuilder};
 use zookeeper_client::Client;
 
-use crate::sizing::store::TIMEOUT;
-use crate::sizing::zoo_cfg::{ensemble, start, until};
-use crate::sizing::TestResult;
+use crate::sizing::zoo_cfg::{ensemble, start};
+use crate::sizing::SLOW_TIMEOUT;
+use crate::support::wait::{eventually, require};
+use crate::support::TestResult;
 
 const LAUNCHER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/FastFailover.java");
 
@@ -86,15 +87,16 @@ async fn the_launcher_detects_silence_without_waiting_for_sync_limit() -> TestRe
         start(&mut servers).await?;
         let [first, second, third] = &servers;
         let report = async |word| four_letter_word(first.address(), word).await.unwrap_or_default();
-        until("mntr has the timeout", async || report("mntr").await.contains("zk_silence_timeout_ms\t2000\n")).await;
-        until("conf has syncLimit", async || report("conf").await.contains("syncLimit=36000\n")).await;
+        for (word, line) in [("mntr", "zk_silence_timeout_ms\t2000\n"), ("conf", "syncLimit=36000\n")] {
+            eventually(line, async || require(report(word).await, |text| text.contains(line))).await;
+        }
 
         third.pause().await?;
-        until("the leader is replaced", async || leads(first).await || leads(second).await).await;
+        eventually("a new leader", async || require(leads(first).await || leads(second).await, |leads| *leads)).await;
         let (leader, follower) = if leads(first).await { (first, second) } else { (second, first) };
         follower.wait_until_serving().await?;
         follower.pause().await?;
-        until("the isolated leader steps down", async || !leads(leader).await).await;
+        eventually("the isolated leader to step down", async || require(leads(leader).await, |leads| !leads)).await;
     }
     Ok(())
 }
@@ -106,7 +108,7 @@ async fn a_leader_that_goes_silent_before_it_serves_is_replaced_after_init_limit
     let mut servers = ensemble([&server, &server, &slow(&server, "fsync", "2s")], "silenceLimit=9999\n")?;
     servers[1..].iter_mut().try_for_each(ZooKeeperServer::launch)?;
     let proposed = servers[2].dir().join("data/version-2/acceptedEpoch.tmp");
-    until("server 3 saves its epoch", async || fs::read(&proposed).is_ok_and(|epoch| epoch == b"1")).await;
+    eventually("a saved epoch", async || require(fs::read(&proposed).unwrap_or_default(), |epoch| epoch == b"1")).await;
     servers[2].pause().await?;
     start(&mut servers[..2]).await?;
     let conf = four_letter_word(servers[0].address(), "conf").await?;
@@ -121,9 +123,9 @@ async fn the_launcher_refuses_an_unknown_release_and_an_invalid_limit() -> TestR
         public class Version { public static String getFullVersion() { return "3.10.0-0a1b, built on"; } }"#;
     fs::write(dir.path().join("Version.java"), version)?;
     let java = Process::builder(installation.java()).dir(dir.path()).arg("-XX:TieredStopAtLevel=1");
-    java.clone().args(["com.sun.tools.javac.Main", "-d", ".", "Version.java"]).run(TIMEOUT).await?;
+    java.clone().args(["com.sun.tools.javac.Main", "-d", ".", "Version.java"]).run(SLOW_TIMEOUT).await?;
     let class_path = format!(".:{}", installation.class_path().display());
-    let (status, output) = java.args(["-cp", &class_path, LAUNCHER, "zoo.cfg"]).run(TIMEOUT).await?;
+    let (status, output) = java.args(["-cp", &class_path, LAUNCHER, "zoo.cfg"]).run(SLOW_TIMEOUT).await?;
     assert!(status.code() == Some(2) && output.contains("3.10.0 is not supported: use 3.8 or 3.9"), "{output}");
 
     for limit in ["1", "500ms"] {

@@ -2,14 +2,15 @@
 
 use std::fs;
 use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use bequest::{bootstrap, default_limits};
 use bequest_harness::{free_port, ZooKeeperServer, ZooKeeperServerBuilder};
 use tokio::time::sleep;
 
-use crate::sizing::store::{Store, GROUP, POLL, TIMEOUT};
-use crate::sizing::TestResult;
+use crate::sizing::{put_key, recover, recover_key, SLOW_TIMEOUT};
+use crate::support::embedded::{group_of, Cluster};
+use crate::support::wait::{eventually, require};
+use crate::support::TestResult;
 
 const ZOO_CFG: &str = include_str!("../../../examples/zoo.cfg");
 
@@ -18,13 +19,13 @@ async fn an_initialized_ensemble_serves_and_wiped_servers_cannot_form_a_quorum()
     let mut servers = ensemble([&ZooKeeperServer::builder(); 3], "")?;
     start(&mut servers).await?;
     let url = format!("zk://{}/shipped", servers[0].address());
-    bootstrap(&url, GROUP, &[1], default_limits()).await?;
-    assert!(Store::start(&url).await?.put(1, b"kept".to_vec()).await?);
+    let cluster = Cluster::at(url).with_group(group_of(&[1])).await?;
+    assert!(put_key(&recover(&cluster).await?, 1, b"kept".to_vec()).await?);
 
     // A single wiped server copies the data from the others.
     wipe(&mut servers[0]).await?;
     servers[0].restart().await?;
-    assert_eq!(Store::start(&url).await?.get(1).await?, Some(b"kept".to_vec()));
+    assert_eq!(recover_key(&cluster, 1).await?, Some("kept".into()));
 
     servers[2].kill().await?;
     let wiped = &mut servers[..2];
@@ -33,7 +34,7 @@ async fn an_initialized_ensemble_serves_and_wiped_servers_cannot_form_a_quorum()
     }
     wiped.iter_mut().try_for_each(ZooKeeperServer::launch)?;
     for server in wiped.iter() {
-        until("the server listens", async || std::net::TcpStream::connect(server.address()).is_ok()).await;
+        eventually("the client port", async || std::net::TcpStream::connect(server.address())).await;
     }
     // With `db.autocreate=true` they elect a leader within a second.
     sleep(Duration::from_secs(5)).await;
@@ -53,20 +54,21 @@ async fn old_snapshots_and_logs_are_purged() -> TestResult {
     let dir = server.dir().to_owned();
     let files = |kind: &str| fs::read_dir(dir.join(kind).join("version-2")).expect("directory").count();
     let url = format!("zk://{}/shipped", server.address());
-    bootstrap(&url, GROUP, &[1], default_limits()).await?;
-    let store = Store::start(&url).await?;
+    let cluster = Cluster::at(url).with_group(group_of(&[1])).await?;
+    let replica = recover(&cluster).await?;
     let mut key = 0;
     while files("data") < 12 {
         key += 1;
-        assert!(store.put(key, b"kept".to_vec()).await? && key < 10_000);
+        assert!(put_key(&replica, key, b"kept".to_vec()).await? && key < 10_000);
     }
-    drop(store);
+    drop(replica);
     let logs = files("log");
 
     // The hourly purge first runs at startup. The restart itself adds snapshots to the three that are retained.
     server.restart().await?;
-    until("old files are purged", async || files("data") <= 6 && files("log") < logs).await;
-    assert_eq!(Store::start(&url).await?.get(1).await?, Some(b"kept".to_vec()));
+    let is_purged = |counts: &[usize; 2]| counts[0] <= 6 && counts[1] < logs;
+    eventually("the purge", async || require(["data", "log"].map(files), is_purged)).await;
+    assert_eq!(recover_key(&cluster, 1).await?, Some("kept".into()));
     Ok(())
 }
 
@@ -88,7 +90,7 @@ async fn a_server_that_lost_either_disk_does_not_start() -> TestResult {
 async fn a_log_file_ends_at_its_size_limit_and_not_at_every_sync() -> TestResult {
     let mut server = prepare(&ZooKeeperServer::builder(), &replace(ZOO_CFG, "\nserver.", "\n#server."), 1)?;
     server.restart().await?;
-    let connector = zookeeper_client::Client::connector().with_session_timeout(TIMEOUT);
+    let connector = zookeeper_client::Client::connector().with_session_timeout(SLOW_TIMEOUT);
     let client = connector.connect(&server.address().to_string()).await?;
     for _ in 0..400 {
         client.set_data("/", &vec![1; 100 << 10], None).await?;
@@ -144,12 +146,4 @@ async fn wipe(server: &mut ZooKeeperServer) -> TestResult {
 fn replace(config: &str, from: &str, to: &str) -> String {
     assert!(config.contains(from), "zoo.cfg lacks {from:?}");
     config.replace(from, to)
-}
-
-pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let started = Instant::now();
-    while !holds().await {
-        assert!(started.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        sleep(POLL).await;
-    }
 }

@@ -1,4 +1,4 @@
-//! A durable counter that can be made to mishandle the library's rows.
+//! A durable counter that can be made to mishandle the library's rows, or to refuse snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,6 +18,7 @@ pub(crate) struct Disk {
     applied: u64,
     pub(crate) rows: BTreeMap<Bytes, Bytes>,
     pub(crate) restores: u64,
+    pub(crate) refuses_snapshots: bool,
 }
 
 /// Adds the length of each command to a sum. Clones share the disk, which outlives a node.
@@ -69,6 +70,9 @@ impl StateMachine for Counter {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
+        if self.disk().refuses_snapshots {
+            return Err(MachineError::new("snapshots are disabled"));
+        }
         Ok(Box::new(self.clone()))
     }
 
