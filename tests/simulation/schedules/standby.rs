@@ -10,7 +10,7 @@ use bequest_recovery::record;
 use super::{stage, Stage};
 use crate::genesis;
 use crate::golden::stage::CALM;
-use crate::mix::{Mix, MILLI, SECOND};
+use crate::mix::{Machines, Mix, MILLI, SECOND};
 use crate::process::number;
 
 const PLAIN: Mix = Mix { has_releases: true, ..CALM };
@@ -122,16 +122,23 @@ pub fn a_diverged_replica_never_rebuilds_itself() {
 }
 
 pub fn a_failure_is_stored_and_a_repeated_one_gets_one_new_state() {
-    stage(&PLAIN, |stage| {
-        stage.play(START);
-        for restores in [0, 1] {
-            stage.fail(2);
-            stage.play("kill n2; propose n1; until answered");
-            assert!(stage.stored_notes().failures[&2].cause.contains("bad page"));
-            stage.play(if restores == 0 { "start n2; hold n2 machine; until n2 follows" } else { "start n2; pass 1s" });
-            assert_eq!(stage.restores(), restores);
-        }
-        assert!(stage.stored_notes().failures.is_empty());
-        assert_eq!(stage.codes(), [ReasonCode::Ok; 2]);
-    });
+    const DURABLE: Mix = Mix { machines: Machines::Durable, ..PLAIN };
+    const VOLATILE: Mix = Mix { machines: Machines::Volatile, ..PLAIN };
+    // A volatile machine builds a new state from the log at each start, so it needs none from the leader.
+    for (mix, rebuilds) in [(&DURABLE, 1), (&VOLATILE, 0)] {
+        stage(mix, |stage| {
+            stage.play(START);
+            for (restart, restores) in
+                [("start n2; hold n2 machine; until n2 follows", 0), ("start n2; pass 1s", rebuilds)]
+            {
+                stage.fail(2);
+                stage.play("kill n2; propose n1; until answered");
+                assert!(stage.stored_notes().failures[&2].cause.contains("bad page"));
+                stage.play(restart);
+                assert_eq!(stage.restores(), restores);
+            }
+            assert!(stage.stored_notes().failures.is_empty());
+            assert_eq!(stage.codes(), [ReasonCode::Ok; 2]);
+        });
+    }
 }

@@ -10,7 +10,6 @@ use bequest_recovery::planted;
 use bytes::Bytes;
 
 use super::batch::{Caller, InFlight};
-use crate::error::ProposeError;
 use crate::replica::event::{NodeId, Now};
 
 /// How long a proposal waits if its caller has not said.
