@@ -15,8 +15,11 @@ async fn a_join_without_credentials_reports_the_remedy_and_completes_once_they_a
     let (cluster, store) = tokio::join!(Cluster::empty(), TestStore::shared());
     let store = store?;
     let location: StoreLocation = store.url().parse()?;
-    let variables = store.environment().into_iter();
-    let settings = variables.fold(StoreSettings::new(), |settings, (name, value)| settings.with_variable(name, value));
+    let settings_with = |wanted: fn(&str) -> bool| {
+        let variables = store.environment().into_iter().filter(|(name, _)| wanted(name));
+        variables.fold(StoreSettings::new(), |settings, (name, value)| settings.with_variable(name, value))
+    };
+    let settings = settings_with(|_| true);
     settings.register(&location);
     let admin = cluster.admin().await?;
     admin.create(GroupBuilder::new("orders", &[1]).snapshot_store(&store.url())).await?;
@@ -34,7 +37,7 @@ async fn a_join_without_credentials_reports_the_remedy_and_completes_once_they_a
     std::fs::remove_dir_all(cluster.dir(1))?;
 
     let expected = if location.bucket().is_some() {
-        StoreSettings::new().register(&location);
+        settings_with(|name| !name.contains("ACCESS_KEY")).register(&location);
         "set AWS_ACCESS_KEY_ID"
     } else {
         store.stop().await?;

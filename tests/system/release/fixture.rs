@@ -68,7 +68,9 @@ async fn assert_served(installation: Installation, damage: fn(&Path) -> io::Resu
                     "{name}: a retry returns the first response"
                 );
             }
-            client.group().propose(KvCommand::put(SESSIONS[0], SESSIONS[0]).encode_to_vec()).await?;
+            // A new leader counts each WAL bucket as full until it has listed it. With the fixture's limit of four
+            // buckets it can briefly be busy, which a `Client` waits out.
+            client.propose(KvCommand::put(SESSIONS[0], SESSIONS[0]).encode_to_vec()).await?;
         }
         Ok(())
     })
