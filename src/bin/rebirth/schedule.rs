@@ -370,13 +370,14 @@ impl<W: World> Run<W> {
     }
 
     async fn zookeeper_killed(&mut self) -> Result<()> {
+        let term = self.status(self.leader().await?).await.map(|status| status.term);
         let fault = self.ledger.clock().now();
         let which = self.world.kill_zookeeper().await?;
         self.journal.tell(format!("killed {which}"));
         self.linger(100, 700).await;
         self.world.restart_zookeeper().await?;
         self.journal.tell("restarted ZooKeeper");
-        self.succeeded("h: ZooKeeper killed and restarted", fault).await?;
+        self.observed("h: ZooKeeper killed and restarted", fault, term).await?;
         self.leader_verified().await
     }
 
@@ -424,15 +425,16 @@ impl<W: World> Run<W> {
 
     /// Waits until clients are served again after a fault that ended a leadership, and records what it took.
     async fn succeeded(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
-        self.observed(kind, fault, true).await
+        self.observed(kind, fault, Some(0)).await
     }
 
     /// Waits until clients are served after a fault that need not have ended a leadership.
     async fn undisturbed(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
-        self.observed(kind, fault, false).await
+        self.observed(kind, fault, None).await
     }
 
-    async fn observed(&mut self, kind: &'static str, fault: Moment, succession: bool) -> Result<()> {
+    /// Records the downtime, and the phases of the leader's failover if its term is above `term`.
+    async fn observed(&mut self, kind: &'static str, fault: Moment, term: Option<u64>) -> Result<()> {
         // Not from the fault on: what was acknowledged before it took effect says nothing.
         self.served_since(self.ledger.clock().now(), self.patience).await?;
         tokio::time::sleep(SETTLE).await;
@@ -440,7 +442,8 @@ impl<W: World> Run<W> {
         let leader = self.leader().await?;
         let id = self.id(leader);
         let mut told = format!("serving after {:.1} ms of downtime; leader is node {id}", downtime.as_secs_f64() * 1e3);
-        let succession = if succession { self.status(leader).await.map(|status| status.succession) } else { None };
+        let is_new = |status: &Status| term.is_some_and(|term| status.term > term);
+        let succession = self.status(leader).await.filter(is_new).map(|status| status.succession);
         if let Some(Succession { entries, bytes: replayed, detect_us, seal_us, read_us, replay_us, stand_us }) =
             succession
         {
