@@ -1,9 +1,9 @@
-//! Checks that every fault in `docs/internals/faults.md` cites tests that exist.
+//! Checks that every fault in `tests/faults.md` cites tests that exist.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
-const PAGE: &str = include_str!("../../docs/internals/faults.md");
+const PAGE: &str = include_str!("../faults.md");
 
 /// The two cells of every row in the tables whose first column has this title.
 fn rows(title: &str) -> Vec<(&'static str, &'static str)> {

@@ -33,7 +33,8 @@ A flag overrides its environment variable.
 SIZE is a number of bytes, or has a unit: 64MiB and 64M are powers of 1024, 64MB is a power of 1000.
 TIME needs a unit: 150ms, 1.5s, 2min.";
 
-/// A replicated key-value store for two nodes: Raft with its write-ahead log (WAL) in ZooKeeper.
+/// A two-node server with etcd's API or a key-value API, and the tools to operate any bequest group. It runs Raft with
+/// its write-ahead log (WAL) in ZooKeeper.
 // The options do not implement `Debug`, because `--zk` may contain a password.
 #[derive(Parser)]
 #[command(name = "bequest", version)]
