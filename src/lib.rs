@@ -52,7 +52,8 @@
 //! |---|---|---|
 //! | `node-lite` | [`Node`], for your own state machine | no |
 //! | `node` (default) | `node-lite` and a key-value store on RocksDB (`Node::join_key_value`) | yes |
-//! | `etcd` (default) | `node` and the module `etcd`: etcd's v3 API and coordination recipes | yes |
+//! | `http` (default) | `node-lite` and `NodeBuilder::http`: a port for probes, metrics and the `bequest` commands | no |
+//! | `etcd` (default) | `node`, `http` and the module `etcd`: etcd's v3 API and coordination recipes | yes |
 //! | `object-store` (default) | `node-lite` and snapshot stores on S3 or in a shared directory (`config::StoreSettings`) | no |
 //! | `kerberos` | `node-lite` and Kerberos authentication to ZooKeeper, on the system's GSSAPI library | libclang |
 //! | `programs` (default) | `etcd`, `object-store` and the programs `bequest` and `rebirth` | yes |
@@ -87,7 +88,7 @@ mod node;
 mod node_id;
 #[cfg(feature = "node-lite")]
 mod ops;
-#[cfg(feature = "etcd")]
+#[cfg(feature = "http")]
 mod port;
 // For fuzzers and the tests that replay their corpora: public, so that the fuzzers' own crate reaches it, and absent
 // from every other build.
@@ -117,6 +118,8 @@ pub mod config {
     pub use bequest_recovery::store::{Location as StoreLocation, LocationError as StoreLocationError};
 
     pub use crate::driver::disk::DiskSync;
+    #[cfg(feature = "http")]
+    pub use crate::node::http::HttpPort;
     pub use crate::node::settings::ConfigError;
 }
 
@@ -143,8 +146,8 @@ pub use state_machine::traits::{MachineError, Recovered, Restore, RowChange, Sna
 #[doc(inline)]
 pub use {
     bequest_recovery::record::Limits,
-    client::typed_client::{TypedClient, TypedError},
     client::{changes, forward::Committed, group::Group, handle::Client, session},
+    client::{messages::TypedError, typed_client::TypedClient},
     driver::monitor::status::{ReplicaRole, Status},
     node::error::{JoinError, OpenError},
     node::{builder::NodeBuilder, running::Node},
@@ -157,9 +160,13 @@ pub use {
 pub use compat::*;
 
 // For the programs, the simulator and the fuzzers.
-#[cfg(feature = "etcd")]
+#[cfg(feature = "http")]
 #[doc(hidden)]
-pub use port::PortServer;
+pub use {
+    ops::http::operator::{Operator, SoleGroup},
+    ops::http::operator_routes,
+    port::PortServer,
+};
 #[doc(hidden)]
 pub use state_machine::{applier as apply, sessions};
 #[cfg(feature = "node-lite")]

@@ -1,7 +1,7 @@
 //! Metrics, a status page and diagnostics.
 //!
 //! A running node has a [`Monitor`], and its leader can rehearse a failover with [`drill()`]. [`inspect()`] and
-//! [`doctor()`] need no node.
+//! [`doctor()`] need no node. `NodeBuilder::http` serves the metrics, the page and drills on a port.
 //!
 //! ```no_run
 //! # async fn example(node: &bequest::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -31,7 +31,7 @@ pub use crate::compat::monitoring::doctor_with_read_limit;
 pub use crate::driver::monitor::failovers::{Failover, Takeover};
 pub use crate::driver::net::counters::PeerCounters;
 #[doc(hidden)]
-pub use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY};
+pub use crate::ops::monitor::advice::{DIVERGED_REMEDY, HELD_BACK_REMEDY, NO_ROUTES_REMEDY};
 #[doc(inline)]
 pub use crate::replica::status::{
     Divergence, FailoverCause, RestoreProgress, StoreContents, StoreStatus, SuccessionReport as FailoverReport,

@@ -6,11 +6,12 @@
 mod admission;
 mod batching;
 mod connection;
+mod etcd;
 mod overload;
 pub(crate) mod preface;
 mod request_body;
 mod socket;
-#[cfg(test)]
+#[cfg(all(test, feature = "etcd"))]
 mod tests;
 mod unread;
 
@@ -21,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use bequest_etcd::Server;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
@@ -40,10 +40,11 @@ use crate::security::{guard, ClientPort};
 /// Time after which a silent connection is closed. The outcome of a request in flight is then unknown.
 const IDLE_MAX: Duration = Duration::from_secs(120);
 /// Time for clients to learn of a shutdown, so that they reopen their streams on another node.
+#[cfg(feature = "etcd")]
 const GOAWAY_TIME: Duration = Duration::from_millis(250);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Serves HTTP/1.1 and HTTP/2 on one port, for `Etcd::serve_with` and `bequest serve`. Clones share the server.
+/// Serves HTTP/1.1 and HTTP/2 on one port. Clones share the server.
 #[derive(Clone, Debug)]
 pub struct PortServer(Arc<Shared>);
 
@@ -88,23 +89,31 @@ impl PortServer {
     }
 
     /// Stops accepting, asks clients to send no further requests, and waits up to `limit` for the connections to end.
-    ///
-    /// `etcd`'s streams would never end by themselves, so it is shut down. Its other calls complete.
-    pub async fn drain(&self, etcd: Option<&Server>, limit: Duration) {
+    pub(crate) async fn close(&self, limit: Duration) {
         self.0.advance(Phase::Closing);
-        let closed = async {
-            if let Some(etcd) = etcd {
-                let _ = timeout(GOAWAY_TIME, self.0.reached(Phase::Closed)).await;
-                etcd.shutdown();
-            }
-            self.0.reached(Phase::Closed).await;
-        };
-        if timeout(limit, closed).await.is_err() {
+        if timeout(limit, self.0.reached(Phase::Closed)).await.is_err() {
             tracing::debug!("client connections are still open");
         }
     }
 
-    /// Serves `router` behind the [`guard`], until a [`drain`](Self::drain) has ended the last connection.
+    /// Closes the port within `limit`.
+    ///
+    /// `etcd`'s streams would never end by themselves, so it is shut down. Its other calls complete.
+    #[cfg(feature = "etcd")]
+    pub async fn drain(&self, etcd: Option<&bequest_etcd::Server>, mut limit: Duration) {
+        if let Some(etcd) = etcd {
+            self.close(GOAWAY_TIME.min(limit)).await;
+            limit = limit.saturating_sub(GOAWAY_TIME);
+            etcd.shutdown();
+        }
+        self.close(limit).await;
+    }
+
+    pub(crate) fn security(&self) -> &ClientPort {
+        &self.0.security
+    }
+
+    /// Serves `router` behind the [`guard`], until the port is closed and its last connection has ended.
     ///
     /// Dropping the future closes all connections.
     pub async fn serve(self, listener: TcpListener, router: Router) {

@@ -27,7 +27,7 @@
 //! connections stay open.
 
 mod credentials;
-#[cfg(feature = "etcd")]
+#[cfg(feature = "http")]
 mod guard;
 
 #[doc(inline)]
@@ -42,6 +42,8 @@ pub use bequest_security::{
 };
 pub use credentials::Credentials;
 #[cfg(feature = "etcd")]
+pub use guard::etcd::with_login;
+#[cfg(feature = "http")]
+pub use guard::guard;
+#[cfg(feature = "http")]
 pub(crate) use guard::is_health_check;
-#[cfg(feature = "etcd")]
-pub use guard::{guard, with_login};

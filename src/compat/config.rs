@@ -93,9 +93,10 @@ impl NodeBuilder {
 
     /// Superseded by the method for each setting.
     #[must_use]
-    pub fn configure(self, change: impl FnOnce(&mut NodeConfig)) -> Self {
+    pub fn configure(mut self, change: impl FnOnce(&mut NodeConfig)) -> Self {
         let mut config = NodeConfig::of(self.settings.clone());
         change(&mut config);
-        Self { settings: config.apply_to(self.settings) }
+        self.settings = config.apply_to(self.settings);
+        self
     }
 }

@@ -1,10 +1,14 @@
 //! [`NodeBuilder`]: one method for each setting of a node.
 
+#[cfg(feature = "http")]
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::error::OpenError;
+#[cfg(feature = "http")]
+use super::http::{HttpPort, HttpServer};
 use super::running::Node;
 use super::settings::{RawAddress, Settings};
 use crate::driver::disk::DiskSync;
@@ -17,7 +21,11 @@ impl Node {
     /// [`zookeeper`](NodeBuilder::zookeeper), [`listen`](NodeBuilder::listen) and [`data_dir`](NodeBuilder::data_dir)
     /// are required.
     pub fn builder(id: u64) -> NodeBuilder {
-        NodeBuilder { settings: Settings::new(id) }
+        NodeBuilder {
+            settings: Settings::new(id),
+            #[cfg(feature = "http")]
+            http: None,
+        }
     }
 }
 
@@ -25,6 +33,9 @@ impl Node {
 #[derive(Clone, Debug)]
 pub struct NodeBuilder {
     pub(crate) settings: Settings,
+    /// The wrappers keep the builder `Clone` and `UnwindSafe`.
+    #[cfg(feature = "http")]
+    http: Option<Arc<AssertUnwindSafe<HttpPort>>>,
 }
 
 impl NodeBuilder {
@@ -66,6 +77,29 @@ impl NodeBuilder {
     #[must_use]
     pub fn client_address(mut self, text: impl Into<String>) -> Self {
         self.settings.client_address = text.into();
+        self
+    }
+
+    /// Serves the operator's routes of `bequest serve` for every group that this node joins. Requires the `http` feature.
+    ///
+    /// | Route | Without `?group=NAME` |
+    /// |---|---|
+    /// | `GET /health`, `GET /readyz` | Pass if every group does, and there is one |
+    /// | `GET /livez` | Passes unless every group has stopped or stalled |
+    /// | `GET /status` | Lists each group's status under `groups` |
+    /// | `GET /leader` | Refused if there are several groups |
+    /// | `GET /metrics`, `GET /ui` | Always cover all groups |
+    /// | `POST /leader/transfer`, `POST /rebuild` | Always name their group in the body |
+    ///
+    /// `bequest doctor`, `drill` and `rebuild` look for them at the [`client_address`](Self::client_address). That
+    /// defaults to this port; for a wildcard, on the host that peers dial.
+    ///
+    /// The port responds while [`open`](Self::open) waits for ZooKeeper. [`Node::shutdown`] first gives open requests
+    /// up to 5 s.
+    #[cfg(feature = "http")]
+    #[must_use]
+    pub fn http(mut self, port: HttpPort) -> Self {
+        self.http = Some(Arc::new(AssertUnwindSafe(port)));
         self
     }
 
@@ -232,6 +266,16 @@ impl NodeBuilder {
         self
     }
 
+    /// Transfers leaderships to ready standbys until the nodes lead equally many groups, within one. Off by default.
+    ///
+    /// It takes effect between nodes that both have it on. [`open`](Self::open) fails if
+    /// [`lead_near_zookeeper`](Self::lead_near_zookeeper) is on too.
+    #[must_use]
+    pub fn spread_leaders(mut self, enabled: bool) -> Self {
+        self.settings.spread_leaders = enabled;
+        self
+    }
+
     /// Slows writers down while no live standby could take over within this time. Off by default.
     ///
     /// A standby that is down, is recovering or has applied nothing for 2 s is not waited for. It applies to the groups
@@ -293,6 +337,19 @@ impl NodeBuilder {
     /// # Errors
     /// See [`OpenError`].
     pub async fn open(self) -> Result<Node, OpenError> {
+        #[cfg(feature = "http")]
+        if let Some(port) = self.http {
+            return Box::pin(open_with_http(self.settings, port.0.clone())).await;
+        }
         Node::start(self.settings).await
     }
+}
+
+#[cfg(feature = "http")]
+async fn open_with_http(mut settings: Settings, port: HttpPort) -> Result<Node, OpenError> {
+    let server = HttpServer::start(port, &mut settings).await?;
+    let mut node = Node::start(settings).await?;
+    server.operator.opened(node.monitor());
+    node.http = Some(AssertUnwindSafe(Box::new(server)));
+    Ok(node)
 }

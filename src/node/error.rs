@@ -40,6 +40,15 @@ pub enum OpenError {
     /// An earlier release read the ZooKeeper address as a different path, and a cluster may exist there.
     #[error(transparent)]
     AmbiguousAddress(BootstrapError),
+    /// The HTTP port cannot be listened on.
+    #[error("cannot listen for HTTP: address={address} cause={source}; stop what uses it, or choose another")]
+    #[non_exhaustive]
+    HttpListen {
+        /// The address.
+        address: String,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
 }
 
 /// An error from [`Node::join`](crate::Node::join) or [`Node::leave`](crate::Node::leave).

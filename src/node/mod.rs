@@ -5,6 +5,8 @@ pub(crate) mod cluster;
 mod erase;
 pub(crate) mod error;
 mod history;
+#[cfg(feature = "http")]
+pub(crate) mod http;
 mod join_budget;
 mod local_store;
 mod open;

@@ -12,6 +12,8 @@ use tokio::sync::watch;
 
 use super::cluster::Metadata;
 use super::error::{JoinError, OpenError};
+#[cfg(feature = "http")]
+use super::http::HttpServer;
 use super::join_budget::{JoinBudget, Loaded};
 use super::open::{open, Components};
 use super::replicas::{Replicas, Reserved};
@@ -68,6 +70,8 @@ pub struct Node {
     groups: Mutex<Groups>,
     store: bequest_storage::Store,
     stopping_since: OnceLock<Instant>,
+    #[cfg(feature = "http")]
+    pub(super) http: Option<std::panic::AssertUnwindSafe<Box<HttpServer>>>,
 }
 
 struct Groups {
@@ -114,6 +118,8 @@ impl Node {
             groups: Mutex::new(Groups { local, threads }),
             store,
             stopping_since: OnceLock::new(),
+            #[cfg(feature = "http")]
+            http: None,
         };
         if running {
             let registered = state.wait_for(|state| *state != NodeState::Starting).await.map(|state| state.clone());
@@ -136,6 +142,12 @@ impl Node {
     /// Returns the `host:port` that peers dial. A configured port 0 is replaced by the bound port.
     pub fn peer_address(&self) -> &str {
         &self.peer_address
+    }
+
+    /// Returns the address that the [HTTP port](crate::NodeBuilder::http) is bound to, if the node has one.
+    #[cfg(feature = "http")]
+    pub fn http_address(&self) -> Option<std::net::SocketAddr> {
+        self.http.as_ref().map(|server| server.address)
     }
 
     /// Starts this node's replica of an existing group, and replays from ZooKeeper what it lacks.
@@ -308,7 +320,7 @@ impl Node {
             Some(error) => return Err(JoinError::Group(error)),
         }
         reserved.joined();
-        Ok(Group::new(Shared {
+        let group = Group::new(Shared {
             name,
             uuid,
             number,
@@ -323,7 +335,9 @@ impl Node {
             command_bytes_max,
             stale_reads: Group::stale_reads(),
             status,
-        }))
+        });
+        self.monitor.add_handle(&group);
+        Ok(group)
     }
 
     /// Recovers the state machine, and loads the local log.
@@ -491,6 +505,10 @@ impl Node {
     /// The cause, if the node had already failed.
     pub async fn shutdown(self) -> Result<(), NodeError> {
         self.wait_for_standbys().await;
+        #[cfg(feature = "http")]
+        if let Some(server) = &self.http {
+            server.drain().await;
+        }
         let began = Instant::now();
         // A node that is waiting for its cluster has no event loop yet.
         if self.groups().threads.waiting.is_none() {

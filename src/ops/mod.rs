@@ -7,6 +7,8 @@ mod connection;
 pub(crate) mod detect;
 mod footprint;
 pub(crate) mod group_builder;
+#[cfg(feature = "http")]
+pub(crate) mod http;
 pub(crate) mod monitor;
 mod quota;
 pub(crate) mod store_access;

@@ -25,7 +25,7 @@ use super::preface::Scanned;
 use super::request_body::RequestBody;
 use super::socket::{IdleExemption, Socket};
 use super::unread::{Limit, Unread, STREAM_BYTES};
-use super::{Phase, Shared};
+use super::{etcd, Phase, Shared};
 use crate::security::{is_health_check, Caller};
 
 /// Pings keep a quiet HTTP/2 connection from reaching the idle timeout, and detect a dead client.
@@ -39,7 +39,7 @@ const CANCELLED_STREAMS_MAX: usize = 4096;
 /// ratio, flow control first stops a stream of the smallest gRPC messages, such as a burst of lease renewals.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 128 * STREAM_WINDOW_BYTES;
-/// Outside etcd's API, only requests without an effect have larger responses, which can therefore still be refused.
+/// A larger response can still be refused, if its request had no effect.
 const SMALL_RESPONSE_BYTES_MAX: usize = 4 << 10;
 /// Like the health checks, these are served on a port that is full.
 const OPERATOR_PATHS: [&str; 6] = ["/metrics", "/status", "/ui", "/version", "/leader/transfer", "/rebuild"];
@@ -51,13 +51,13 @@ struct Connection {
     router: Router,
     caller: Caller,
     place: Place,
-    etcd: bequest_etcd::Connection,
+    etcd: etcd::Connection,
     unread: Arc<Unread>,
     exemption: IdleExemption,
 }
 
 pub(super) async fn serve(port: Arc<Shared>, router: Router, stream: TcpStream, from: SocketAddr, place: Place) {
-    let (abort, etcd, streams) = (place.abort.clone(), bequest_etcd::Connection::default(), Streams::default());
+    let (abort, etcd, streams) = (place.abort.clone(), etcd::Connection::default(), Streams::default());
     tokio::select! {
         () = streams.clone().batch(Box::pin(run(port, router, stream, from, place, etcd.clone(), streams))) => {}
         () = abort.notified() => {}
@@ -71,7 +71,7 @@ async fn run(
     stream: TcpStream,
     from: SocketAddr,
     place: Place,
-    etcd: bequest_etcd::Connection,
+    etcd: etcd::Connection,
     streams: Streams,
 ) {
     let (exemption, unread) = (IdleExemption::default(), Unread::new(port.unread_bytes.clone()));
@@ -118,6 +118,7 @@ impl Connection {
         request.extensions_mut().insert(self.caller);
         request.extensions_mut().insert(self.etcd.clone());
         let (api, is_http2) = (Api::of(&request), request.version() == Version::HTTP_2);
+        let is_read = request.method().is_safe();
         let checked = self.check(&request, api);
         // The gateway's watches and locks, and a rebuild, may be silent for any length of time. HTTP/1.1 has no pings.
         let may_be_silent = api == Api::Gateway || request.uri().path() == "/rebuild";
@@ -130,7 +131,8 @@ impl Connection {
         };
         let size = response.body().size_hint().exact().map(|size| size as usize);
         let is_large = size.is_some_and(|size| size > SMALL_RESPONSE_BYTES_MAX);
-        if is_large && api == Api::Http && !self.unread.has_room(size.unwrap_or(0), self.limit()) {
+        let had_no_effect = is_read || response.status().is_client_error();
+        if is_large && had_no_effect && api == Api::Http && !self.unread.has_room(size.unwrap_or(0), self.limit()) {
             response = self.refuse(Overload::UnreadResponses, api);
         }
         let (head, body) = response.into_parts();
@@ -211,7 +213,7 @@ impl Api {
         let is_grpc = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/grpc");
         match request.uri().path() {
             path if is_health_check(request.method(), path) || OPERATOR_PATHS.contains(&path) => Self::Operator,
-            path if !bequest_etcd::is_call(path) => Self::Http,
+            path if !etcd::is_call(path) => Self::Http,
             _ if request.headers().get(header::CONTENT_TYPE).is_some_and(is_grpc) => Self::Grpc,
             _ => Self::Gateway,
         }

@@ -42,7 +42,7 @@ impl Port {
             (listener.local_addr().expect("bound"), PortServer::with_limits(security, 32, IDLE_MAX));
         let router = Router::new()
             .route("/health", get("healthy"))
-            .route("/large", get(LARGE))
+            .route("/large", any(LARGE))
             .route("/small", get(&LARGE[..4000]))
             .route("/refused", any(StatusCode::FORBIDDEN))
             .fallback(|body: Bytes| async { body });
@@ -261,6 +261,16 @@ async fn unread_responses_of_any_size_are_limited_for_each_connection() {
         drop(unread);
         until(|| port.server.0.unread_bytes.load(Ordering::Relaxed) < 1 << 20).await;
         assert_eq!(call(&mut slow, path).await.status(), 200);
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_took_effect_is_not_reported_as_refused() {
+    let port = Port::ready(ClientPort::default()).await;
+    port.server.0.unread_bytes.fetch_add(unread::Limit::ADMITTED.node_bytes, Ordering::Relaxed);
+    for (method, status) in [("GET", " 503 "), ("POST", " 200 ")] {
+        let head = read_head(&mut port.send(format!("{method} /large HTTP/1.1\r\n\r\n")).await).await;
+        assert!(head.contains(status), "{method}: {head}");
     }
 }
 

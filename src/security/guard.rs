@@ -1,6 +1,7 @@
 //! Checks the credentials of every request on the client port, before any handler sees it.
 
-use std::time::Duration;
+#[cfg(feature = "etcd")]
+pub(super) mod etcd;
 
 use axum::body::{to_bytes, Body};
 use axum::extract::{Request, State};
@@ -8,18 +9,10 @@ use axum::http::{header, HeaderValue, Method, StatusCode, Version};
 use axum::middleware::{from_fn_with_state, Next};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
-use bequest_etcd::proto::path::HEALTH_CHECK;
-use bequest_etcd::ServerConfig;
 use bequest_security::{Access, Caller, Cause, ClientPort, Refusal};
 use serde_json::{json, Map, Value};
 
-/// Anybody can send a login or a health check, so it must not hold the server's request memory.
-const OPEN_CALL_BYTES_MAX: usize = 4096;
-const OPEN_CALL_TIMEOUT: Duration = Duration::from_secs(5);
-const GRPC_INVALID_ARGUMENT: &str = "3";
-const GRPC_PERMISSION_DENIED: &str = "7";
-
-/// Makes all routes of `router` require the credentials of `port`, if it has any. Requires the `etcd` feature.
+/// Makes all routes of `router` require the credentials of `port`, if it has any. Requires the `http` feature.
 ///
 /// The server must add each connection's [`Caller`] to its requests as an extension; requests without one fail.
 ///
@@ -36,51 +29,30 @@ pub fn guard(router: Router, port: &ClientPort) -> Router {
     }
 }
 
-/// Lets etcd clients log in with any user name and one of the tokens of `port` as the password.
-pub fn with_login(config: ServerConfig, port: &ClientPort) -> ServerConfig {
-    match port.tokens().cloned() {
-        Some(tokens) => config.login(move |password| tokens.access(password.as_bytes()).is_some()),
-        None => config,
-    }
-}
-
 async fn check(
     State(port): State<ClientPort>,
     Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
 ) -> Response {
-    let (path, is_read) = (request.uri().path(), is_read(request.method()));
-    // etcd's calls are all POST. Its handlers know which of them write.
-    let is_etcd = bequest_etcd::is_call(path);
-    let record = |refusal: &Refusal| port.refusals().record(refusal, caller.address);
+    let (method, path) = (request.method(), request.uri().path());
+    #[cfg(feature = "etcd")]
+    if bequest_etcd::is_call(path) {
+        return etcd::check(&port, caller, request, next).await;
+    }
     let refusal = match port.authenticate(&caller, request.headers()) {
         Ok(Access::ReadWrite) => return next.run(request).await,
-        Ok(_) if is_read || is_etcd => {
-            let response = next.run(read_only(request)).await;
-            if fails_with(&response, StatusCode::FORBIDDEN, GRPC_PERMISSION_DENIED) {
-                record(&Cause::ReadOnly.into());
-            }
-            return response;
+        Ok(_) if is_read(method) => {
+            #[cfg(feature = "etcd")]
+            let request = etcd::read_only(request);
+            return next.run(request).await;
         }
         Ok(_) => Cause::ReadOnly.into(),
-        Err(_) if is_etcd && is_health_check(request.method(), path) => return open_call(request, next).await,
-        Err(_) if is_health_check(request.method(), path) => return without_reason(next.run(request).await).await,
-        Err(_) if bequest_etcd::is_login(path) && port.tokens().is_some() => {
-            let response = open_call(request, next).await;
-            if fails_with(&response, StatusCode::BAD_REQUEST, GRPC_INVALID_ARGUMENT) {
-                record(&Cause::BadToken.into());
-            }
-            return response;
-        }
+        Err(_) if is_health_check(method, path) => return without_reason(next.run(request).await).await,
         Err(refusal) => refusal,
     };
-    record(&refusal);
-    if is_etcd {
-        refuse_etcd(&request, &refusal)
-    } else {
-        refuse(&port, &request, &refusal)
-    }
+    port.refusals().record(&refusal, caller.address);
+    refuse(&port, &request, &refusal)
 }
 
 fn is_read(method: &Method) -> bool {
@@ -90,37 +62,11 @@ fn is_read(method: &Method) -> bool {
 /// Load balancers and kubelet probes have no credentials.
 pub(crate) fn is_health_check(method: &Method, path: &str) -> bool {
     match path {
-        HEALTH_CHECK => true,
+        #[cfg(feature = "etcd")]
+        bequest_etcd::proto::path::HEALTH_CHECK => true,
         "/health" | "/leader" | "/livez" | "/readyz" => is_read(method),
         _ => is_read(method) && (path.starts_with("/livez/") || path.starts_with("/readyz/")),
     }
-}
-
-fn read_only(mut request: Request) -> Request {
-    request.extensions_mut().insert(bequest_etcd::Access::ReadOnly);
-    request
-}
-
-async fn open_call(request: Request, next: Next) -> Response {
-    let (head, body) = request.into_parts();
-    match tokio::time::timeout(OPEN_CALL_TIMEOUT, to_bytes(body, OPEN_CALL_BYTES_MAX)).await {
-        Ok(Ok(bytes)) => next.run(read_only(Request::from_parts(head, bytes.into()))).await,
-        _ => bequest_etcd::unauthenticated(&head.headers),
-    }
-}
-
-/// A gRPC call that fails before its first message has its status in the headers.
-fn fails_with(response: &Response, http: StatusCode, grpc: &str) -> bool {
-    response.status() == http || response.headers().get("grpc-status").is_some_and(|status| status == grpc)
-}
-
-fn refuse_etcd(request: &Request, refusal: &Refusal) -> Response {
-    let mut response = bequest_etcd::unauthenticated(request.headers());
-    // Clients match etcd's message for an invalid token, and log in again. Without a token, that message misleads.
-    if let (Cause::NoCredentials, Some(message)) = (refusal.cause(), response.headers_mut().get_mut("grpc-message")) {
-        *message = HeaderValue::from_static("a client certificate or token is required");
-    }
-    response
 }
 
 fn refuse(port: &ClientPort, request: &Request, refusal: &Refusal) -> Response {

@@ -1,6 +1,6 @@
 //! `bequest doctor`: prints the findings about an ensemble and its groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use hyper::Method;
 use serde_json::{json, Value};
 
-use crate::drill::{has_client_port, Nodes};
+use crate::drill::{parse, NoRoutes, Nodes};
 use crate::logging::print;
 use crate::options::{ClientSecurity, Doctor, Inspect};
 
@@ -51,32 +51,43 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
         return Ok(());
     }
     let admin = Admin::connect(zk).await?;
+    let mut without_routes = BTreeMap::new();
     for group in groups {
         // The check `members` has reported a failure to read them, and the nodes that are down.
-        let members = admin.members(&group).await.unwrap_or_default();
+        let mut members = admin.members(&group).await.unwrap_or_default();
+        let leader = members.iter().find(|member| member.is_leader).map(|member| member.node);
+        members.retain(|member| !without_routes.contains_key(&member.node));
         let statuses = futures::future::join_all(members.iter().map(|node| status(&group, node, security))).await;
         let mut latencies = Vec::new();
         for (member, status) in members.iter().zip(statuses) {
+            if let Some(NoRoutes(cause)) = status.as_ref().err().and_then(|error| error.downcast_ref()) {
+                without_routes.insert(member.node, cause.clone());
+                continue;
+            }
             let status = status.map_err(|error| format!("{error:#}"));
             if with_store.contains(&group) {
                 diagnosis.add_store_report(&group, member.node, status.clone().and_then(store_problem));
             }
-            if member.is_live && has_client_port(member) {
+            if member.is_live {
                 latencies.push((member.node, status.and_then(zookeeper_latency)));
             }
         }
-        let leader = members.iter().find(|member| member.is_leader).map(|member| member.node);
         diagnosis.add_node_latencies(&group, leader, &latencies);
     }
+    diagnosis.add_nodes_without_routes(&without_routes);
     Ok(())
 }
 
 async fn status(group: &str, member: &MemberInfo, security: &ClientSecurity) -> Result<Value> {
     ensure!(member.is_live, "it is not running");
-    ensure!(has_client_port(member), "it has no client port");
     let nodes = Nodes { group, credentials: security.load()? };
-    let status = nodes.send(member, Method::GET, "/status", Bytes::new(), STATUS_TIMEOUT).await?;
-    let status: Value = serde_json::from_slice(&status)?;
+    let status =
+        nodes.send(member, Method::GET, &format!("/status?group={group}"), Bytes::new(), STATUS_TIMEOUT).await?;
+    let status: Value = parse(&status)?;
+    ensure!(
+        status["node"].is_u64() && status["group"].is_string(),
+        NoRoutes("unexpected response to /status".to_owned())
+    );
     ensure!(status["group"] == group && status["node"] == member.node, "its address serves another node");
     Ok(status)
 }

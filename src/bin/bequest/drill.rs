@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure, Context, Result};
 use bequest::admin::{Admin, MemberInfo};
+use bequest::monitor::NO_ROUTES_REMEDY;
 use bequest::security::ClientCredentials;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
@@ -58,8 +60,14 @@ pub(crate) async fn drill(Drill { place, to, format, security }: Drill) -> Resul
     Ok(())
 }
 
-pub(crate) fn has_client_port(member: &MemberInfo) -> bool {
-    member.addresses.as_ref().is_some_and(|addresses| !addresses.client.is_empty())
+/// Why nothing that serves the operator's routes was found at a node's client address.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; {NO_ROUTES_REMEDY}")]
+pub(crate) struct NoRoutes(pub(crate) String);
+
+/// Parses a successful response, which may come from a service's own route of the same path.
+pub(crate) fn parse<T: DeserializeOwned>(response: &[u8]) -> Result<T> {
+    Ok(serde_json::from_slice(response).map_err(|error| NoRoutes(format!("unexpected response: {error}")))?)
 }
 
 /// The client ports of a group's nodes.
@@ -93,13 +101,14 @@ impl Nodes<'_> {
             bail!("it has stopped: {cause}");
         }
         ensure!(member.level > Some(1), "it runs the first release, which cannot take part");
-        self.send(member, Method::GET, "/health", Bytes::new(), HEALTH_TIMEOUT).await.map(drop)
+        let path = format!("/health?group={}", self.group);
+        self.send(member, Method::GET, &path, Bytes::new(), HEALTH_TIMEOUT).await.map(drop)
     }
 
     async fn transfer(&self, from: &MemberInfo, to: &MemberInfo) -> Result<Transfer> {
         let body = json!({ "group": self.group, "to": to.node }).to_string().into();
         let response = self.send(from, Method::POST, "/leader/transfer", body, TRANSFER_TIMEOUT).await?;
-        serde_json::from_slice(&response).context("unexpected response")
+        parse(&response)
     }
 
     /// Returns the body of a successful response.
@@ -113,7 +122,7 @@ impl Nodes<'_> {
     ) -> Result<Bytes> {
         let address =
             node.addresses.as_ref().map(|addresses| addresses.client.as_str()).filter(|text| !text.is_empty());
-        let address = address.context("it has no client address; an embedded node calls bequest::monitor::drill")?;
+        let address = address.ok_or_else(|| NoRoutes("it has no client address".to_owned()))?;
         let host = address.split_once("://").map_or(address, |(_, host)| host);
         let mut request = Request::builder().method(method).uri(path).header(HOST, host);
         if let Some(token) = self.credentials.current_token() {
@@ -121,7 +130,11 @@ impl Nodes<'_> {
         }
         let request = request.header(CONTENT_TYPE, "application/json").body(Full::new(body));
         let exchange = async { tokio::time::timeout(limit, self.exchange(address, request?)).await? };
-        let (status, body) = exchange.await.with_context(|| format!("no response from {address:?}"))?;
+        let (status, body) =
+            exchange.await.map_err(|error| NoRoutes(format!("no response from {address:?}: {error:#}")))?;
+        if matches!(status, StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) {
+            bail!(NoRoutes(format!("{address:?} does not serve {path}")));
+        }
         if !status.is_success() {
             let refusal: Value = serde_json::from_slice(&body).unwrap_or_default();
             let reason = refusal["reason"].as_str().or(refusal["error"].as_str()).unwrap_or_default();

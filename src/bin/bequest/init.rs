@@ -22,6 +22,10 @@ pub(crate) async fn init(options: Init) -> Result<()> {
     let heap_mib = match admin.create(builder).await {
         Ok(Bootstrapped::Created) => {
             print(&format!("group {group} is created, with nodes {:?}", options.voters.concat()));
+            if built_in(&options).is_none() {
+                let api = &options.api;
+                print(&format!("Only a service with the API label {api} can join it. `bequest serve` runs kv or etcd."));
+            }
             let limits = admin.group(group).await?.limits;
             store::report_settings(store, &limits);
             snapshots.heap_mib(&limits)
@@ -37,7 +41,7 @@ pub(crate) async fn init(options: Init) -> Result<()> {
         Err(BootstrapError::OtherApi { found, .. }) => bail!(
             "group has another API: name={group} given={} found={}; pass the existing one with --api, or choose another \
              --group. A group's API cannot change",
-            options.api.name(),
+            options.api,
             found.as_deref().unwrap_or(Api::KeyValue.name())
         ),
         Err(error) => return Err(error.into()),
@@ -51,18 +55,26 @@ pub(crate) async fn init(options: Init) -> Result<()> {
     Ok(())
 }
 
+/// Returns `None` for the label of a service that embeds the library.
+fn built_in(options: &Init) -> Option<Api> {
+    [Api::KeyValue, Api::Etcd].into_iter().find(|api| options.api.eq_ignore_ascii_case(api.name()))
+}
+
 /// Those of `limits` that no flag has set may be lowered.
 fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
     let (group, voters) = (&options.place.group, options.voters.concat());
-    if let (Level::Two, Api::Etcd) = (options.level, options.api) {
+    if let (Level::Two, Some(Api::Etcd)) = (options.level, built_in(options)) {
         limits::check_for_etcd(&limits)?;
     }
-    let mut builder = match (options.level, options.api, &options.snapshot_store) {
-        (Level::One, Api::Etcd, _) => bail!("--api etcd needs a group of level 2; omit --level 1"),
+    let mut builder = match (options.level, built_in(options), &options.snapshot_store) {
+        (Level::One, Some(Api::Etcd) | None, _) => {
+            bail!("--api {} needs a group of level 2; omit --level 1", options.api)
+        }
         (Level::One, _, Some(_)) => bail!("--snapshot-store needs a group of level 2; omit --level 1"),
-        (Level::One, Api::KeyValue, None) => GroupBuilder::new(group, &voters).level(1),
-        (Level::Two, Api::KeyValue, _) => GroupBuilder::new(group, &voters),
-        (Level::Two, Api::Etcd, _) => bequest::etcd::group_builder(group, &voters),
+        (Level::One, Some(Api::KeyValue), None) => GroupBuilder::new(group, &voters).level(1),
+        (Level::Two, Some(Api::KeyValue), _) => GroupBuilder::new(group, &voters),
+        (Level::Two, None, _) => GroupBuilder::new(group, &voters).api(&options.api),
+        (Level::Two, Some(Api::Etcd), _) => bequest::etcd::group_builder(group, &voters),
     };
     if let Some(url) = &options.snapshot_store {
         builder = builder.snapshot_store(url);

@@ -8,7 +8,7 @@ use hyper::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::drill::{has_client_port, Nodes};
+use crate::drill::{parse, Nodes};
 use crate::logging::print;
 use crate::options::{MemberChange, Rebuild};
 
@@ -27,11 +27,10 @@ pub(crate) async fn rebuild(Rebuild { member: MemberChange { node, place }, secu
     let member = members.iter().find(|member| member.node == node);
     let member = member.with_context(|| format!("not a member: node={node} members={ids:?}; choose one of them"))?;
     ensure!(member.is_live, "node {node} is not running; start it first");
-    ensure!(has_client_port(member), "node {node} has no client address; an embedded node calls Client::rebuild");
     let body = json!({ "group": place.group, "node": node }).to_string().into();
     let response = nodes.send(member, Method::POST, "/rebuild", body, TIMEOUT).await;
     let response = response.with_context(|| format!("node {node} did not confirm the rebuild"))?;
-    let Rebuilt { snapshot_index } = serde_json::from_slice(&response).context("unexpected response")?;
+    let Rebuilt { snapshot_index } = parse(&response)?;
     let index: u64 = snapshot_index.parse().context("unexpected response")?;
     print(&format!("rebuilt node {node} from the snapshot at index {index}"));
     Ok(())

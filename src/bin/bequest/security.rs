@@ -1,7 +1,5 @@
 //! The security of a running node: its certificates, tokens and ZooKeeper credentials.
 
-mod metrics;
-
 use anyhow::Result;
 use bequest::security::{ClientPort, PeerTls, ZooKeeperSecurity};
 
@@ -11,7 +9,7 @@ use crate::options::Serve;
 pub(crate) struct Security {
     pub(crate) peers: Option<PeerTls>,
     pub(crate) clients: ClientPort,
-    zookeeper: ZooKeeperSecurity,
+    pub(crate) zookeeper: ZooKeeperSecurity,
 }
 
 impl Security {

@@ -10,13 +10,13 @@ use anyhow::{anyhow, ensure, Context, Result};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::{Group, GroupError, JoinError, Node, PortServer};
+use bequest::{Group, GroupError, JoinError, Node, Operator, PortServer};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
 
+use super::http::collectors::{DroppedLines, EtcdServer};
 use super::http::{self, Service};
 use super::options::{self, format_size, Serve};
-use super::process::Process;
 use super::security::Security;
 use super::signals;
 
@@ -39,16 +39,16 @@ pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> 
     let mut shutdown = signals::shutdown()?;
     let port = PortServer::new(security.clients.clone());
     let keeper = options.place.cluster.without_credentials();
-    let service = Service::new(options.node, options.place.group.clone(), keeper, log_lines_dropped);
+    let service = Service::new(options.node, options.place.group.clone(), Arc::clone(&log_lines_dropped));
     let service = Arc::new(service.with_forwarding(options.forward).with_join_timeout(etcd_config(&options).timeout()));
-    service.monitoring.register(security.clone());
-    service.monitoring.register(port.clone());
-    service.monitoring.register(Process::new());
+    let operator = Arc::new(Operator::new(options.node, keeper, Some(service.clone())));
+    operator.register(DroppedLines(log_lines_dropped));
+    operator.register_port(&port, security.peers.clone(), security.zookeeper.clone());
     // Listens before the node is ready, and says so: a supervisor sees a node that waits for ZooKeeper as alive.
-    tokio::spawn(port.clone().serve(listener, http::router(Arc::clone(&service))));
+    tokio::spawn(port.clone().serve(listener, http::router(Arc::clone(&service), &operator)));
 
     let (node, group) = tokio::select! {
-        started = start(&options, &security, &http, &service) => started?,
+        started = start(&options, &security, &http, &service, &operator) => started?,
         // Whatever was begun ends with the future.
         () = &mut shutdown => {
             tracing::info!("shutdown requested during startup");
@@ -106,7 +106,13 @@ fn is_loopback(address: &str) -> bool {
         || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
-async fn start(options: &Serve, security: &Security, http: &str, service: &Service) -> Result<(Node, Group)> {
+async fn start(
+    options: &Serve,
+    security: &Security,
+    http: &str,
+    service: &Service,
+    operator: &Operator,
+) -> Result<(Node, Group)> {
     let Serve { place, node, listen, advertise, data_dir, election_timeout, beat, session_timeout, sync_disk, .. } =
         options;
     let mut builder =
@@ -133,9 +139,8 @@ async fn start(options: &Serve, security: &Security, http: &str, service: &Servi
         .disk_sync(if *sync_disk { DiskSync::BeforeAcknowledging } else { DiskSync::Background })
         .open()
         .await?;
-    service.connected();
-    service.monitoring.opened(node.monitor());
-    let joined = join(&node, options, security, service).await.map_err(|error| match error {
+    operator.opened(node.monitor());
+    let joined = join(&node, options, security, service, operator).await.map_err(|error| match error {
         JoinError::Group(error) => with_remedy(error, &place.group),
         other => other.into(),
     });
@@ -150,7 +155,13 @@ async fn start(options: &Serve, security: &Security, http: &str, service: &Servi
 }
 
 /// Joins the group with the state machine that its API label names, and starts to serve it.
-async fn join(node: &Node, options: &Serve, security: &Security, service: &Service) -> Result<Group, JoinError> {
+async fn join(
+    node: &Node,
+    options: &Serve,
+    security: &Security,
+    service: &Service,
+    operator: &Operator,
+) -> Result<Group, JoinError> {
     let name = &options.place.group;
     if node.group_api(name).await?.as_deref() != Some(etcd::API) {
         // This refuses any other label.
@@ -163,6 +174,7 @@ async fn join(node: &Node, options: &Serve, security: &Security, service: &Servi
         let (limit, needed) = (format_size(wal_bytes), format_size(etcd::WAL_BYTES_MIN));
         tracing::warn!(%limit, %needed, "the WAL is too small for large requests; raise it with `bequest group limits`");
     }
+    operator.register(EtcdServer(etcd.server().clone()));
     service.joined_etcd(etcd);
     Ok(group)
 }

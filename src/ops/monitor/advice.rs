@@ -17,6 +17,11 @@ pub(crate) const UNREADY_REMEDY: &str =
 #[doc(hidden)]
 pub const HELD_BACK_REMEDY: &str = "run the newer state machine on those nodes, or remove them from the group";
 
+/// What to do about a node whose client address does not serve the operator's routes.
+#[doc(hidden)]
+pub const NO_ROUTES_REMEDY: &str = "if the node embeds the library, open it with NodeBuilder::http (feature `http`) \
+    and keep that port as its client address. Otherwise check its release, its address and the TLS options";
+
 /// Returns the members that keep a group at `version` although another member supports more.
 ///
 /// `members` has each one's id and highest version. A member whose version is unknown holds the group back too.

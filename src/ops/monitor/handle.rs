@@ -1,6 +1,6 @@
 //! [`Monitor`]: reads a node's statistics without involving its Raft thread.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use bequest_recovery::address::Address;
@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::metrics::{encode_text, Encoder, GroupCounts};
 use super::overview::{GroupOverview, Overview, ZooKeeperOverview};
 use super::replica_report;
+use crate::client::group::Group;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
@@ -27,6 +28,8 @@ type JoinedGroup = (String, watch::Receiver<Observations>);
 #[derive(Debug, Default)]
 struct Groups {
     joined: Vec<JoinedGroup>,
+    /// Those of `joined` whose join has completed.
+    handles: HashMap<String, Group>,
     /// The groups that the node has left or failed to join, with the causes, oldest first.
     absent: VecDeque<(String, String)>,
 }
@@ -34,6 +37,7 @@ struct Groups {
 impl Groups {
     fn forget(&mut self, name: &str) {
         self.joined.retain(|(other, _)| other != name);
+        self.handles.remove(name);
         self.absent.retain(|(other, _)| other != name);
     }
 }
@@ -68,6 +72,24 @@ impl Monitor {
         let mut groups = lock(&self.groups);
         groups.forget(name);
         groups.joined.push((name.to_owned(), status));
+    }
+
+    pub(crate) fn add_handle(&self, group: &Group) {
+        lock(&self.groups).handles.insert(group.name().to_owned(), group.clone());
+    }
+
+    /// Returns all replicas or the one with this name, each with its handle once its join has completed.
+    #[cfg(feature = "http")]
+    pub(crate) fn replicas(&self, only: Option<&str>) -> Vec<(GroupOverview, Option<Group>)> {
+        let groups = lock(&self.groups);
+        let replica = |(name, seen): &JoinedGroup| {
+            (GroupOverview::new(self.node, name, &seen.borrow()), groups.handles.get(name).cloned())
+        };
+        groups.joined.iter().filter(|(name, _)| only.is_none_or(|only| only == name)).map(replica).collect()
+    }
+
+    pub(crate) fn zookeeper(&self) -> ZooKeeperOverview {
+        ZooKeeperOverview::new(&self.address, &self.zookeeper)
     }
 
     /// Records why the node has no replica of a group. Its reports show that replica as stopped.
@@ -116,8 +138,7 @@ impl Monitor {
             (GroupOverview::new(self.node, name, &seen), extra(&seen))
         };
         let (groups, extras) = lock(&self.groups).joined.iter().map(sample).unzip();
-        let zookeeper = ZooKeeperOverview::new(&self.address, &self.zookeeper);
-        (Overview { node: self.node, zookeeper, peers: self.peers.read(), groups }, extras)
+        (Overview { node: self.node, zookeeper: self.zookeeper(), peers: self.peers.read(), groups }, extras)
     }
 }
 

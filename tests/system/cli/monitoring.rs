@@ -3,6 +3,7 @@
 mod browser;
 pub(crate) mod doctor;
 mod drill;
+mod embedded;
 mod etcd;
 mod metrics;
 mod page;

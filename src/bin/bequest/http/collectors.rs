@@ -11,7 +11,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 #[derive(Debug)]
-pub(super) struct DroppedLines(pub(super) Arc<AtomicU64>);
+pub(crate) struct DroppedLines(pub(crate) Arc<AtomicU64>);
 
 impl Collector for DroppedLines {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -21,7 +21,7 @@ impl Collector for DroppedLines {
 }
 
 #[derive(Debug)]
-pub(super) struct EtcdServer(pub(super) Server);
+pub(crate) struct EtcdServer(pub(crate) Server);
 
 impl Collector for EtcdServer {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {

@@ -1,6 +1,9 @@
 //! The doctor's findings.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
+
+use crate::ops::monitor::advice::NO_ROUTES_REMEDY;
 
 /// The remedy for a node that could not be asked.
 pub(super) const ASK_AGAIN: &str =
@@ -80,6 +83,17 @@ impl Diagnosis {
             ),
         });
         self.sort();
+    }
+
+    /// Adds one finding for all nodes that could not be asked about any group, each with its cause.
+    #[doc(hidden)]
+    pub fn add_nodes_without_routes(&mut self, causes: &BTreeMap<u64, String>) {
+        let causes: Vec<_> = causes.iter().map(|(node, cause)| format!("node {node} ({cause})")).collect();
+        if !causes.is_empty() {
+            let message = format!("cannot see the ZooKeeper latency or the store access of {}", causes.join(", "));
+            self.findings.push(Check::new("node_latency").unchecked(message, NO_ROUTES_REMEDY));
+            self.sort();
+        }
     }
 
     pub(super) fn sort(&mut self) {

@@ -207,7 +207,7 @@ async fn the_leader_s_routes_show_who_holds_the_version_back_and_why_no_node_cou
     assert!(!page.contains("<b>full") && !page.contains('\x1b'), "{page}");
     output_until(zk, "member list", |output| output.contains(SHOWN)).await;
     check(command(zk, "drill"), 1, "node 2: it has stopped").await;
-    check(command(zk, "rebuild 2"), 1, "an embedded node calls Client::rebuild").await;
+    check(command(zk, "rebuild 2"), 1, "NodeBuilder::http").await;
     check(command(zk, "rebuild 1"), 1, "409 Conflict").await;
 }
 

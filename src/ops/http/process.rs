@@ -12,14 +12,14 @@ use rustix::process::{getrlimit, Resource};
 use rustix::time::{clock_gettime, ClockId};
 
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(super) struct Process {
     started: SystemTime,
 }
 
 impl Process {
     /// Call this when the process starts.
     #[allow(clippy::disallowed_methods, reason = "the metric is a date")]
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { started: SystemTime::now() }
     }
 }

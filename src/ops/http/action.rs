@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{header, HeaderMap, StatusCode};
-use axum::response::{IntoResponse, Response};
-use axum::Json;
-use bequest::Group;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 
+use super::operator::Operator;
 use super::refusal::Refusal;
-use super::Service;
+use crate::client::group::Group;
 
 const BODY_BYTES_MAX: usize = 1024;
 /// The connection's idle timeout does not apply to a rebuild.
@@ -26,24 +23,22 @@ pub(super) trait Action: DeserializeOwned {
     fn group(&self) -> &str;
 }
 
-/// Returns the group and the request, or the response that refuses it.
-pub(super) async fn accept<'a, A: Action>(
-    service: &'a Service,
+/// Returns the group and the request.
+pub(super) async fn accept<A: Action>(
+    operator: &Operator,
     headers: &HeaderMap,
     body: Body,
-) -> Result<(&'a Group, A), Response> {
+) -> Result<(Group, A), Refusal> {
     if let Some((status, reason)) = refuse_browsers(headers) {
-        return Err(failure(status, "forbidden", reason));
+        return Err(Refusal::new(status, "forbidden", reason));
     }
-    let parsed = tokio::time::timeout(BODY_TIMEOUT, parse(service, body)).await;
-    let parsed = parsed.map_err(|_| Refusal::TooSlow { limit: BODY_TIMEOUT }.into_response())?;
-    let action = parsed.map_err(|reason| Refusal::BadRequest { reason }.into_response())?;
-    // Not `Service::group`, which refuses a group with etcd's API.
-    Ok((service.group.get().ok_or_else(|| Refusal::Starting.into_response())?, action))
-}
-
-pub(super) fn failure(status: StatusCode, code: &str, reason: impl ToString) -> Response {
-    (status, Json(json!({ "error": code, "reason": reason.to_string() }))).into_response()
+    let parsed = tokio::time::timeout(BODY_TIMEOUT, parse::<A>(body)).await;
+    let action = parsed.map_err(|_| Refusal::TooSlow { limit: BODY_TIMEOUT })?.map_err(Refusal::bad_request)?;
+    let replica = operator.replica(action.group())?;
+    let stopped = replica.status().and_then(|status| status.stopped.as_ref());
+    let refusal =
+        stopped.map_or(Refusal::Starting, |cause| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "stopped", cause));
+    Ok((replica.group.ok_or(refusal)?, action))
 }
 
 /// A page on another site could otherwise use the network position or the client certificate of an operator's browser.
@@ -62,17 +57,9 @@ fn refuse_browsers(headers: &HeaderMap) -> Option<(StatusCode, &'static str)> {
     (!is_json).then_some((StatusCode::UNSUPPORTED_MEDIA_TYPE, "send the header Content-Type: application/json"))
 }
 
-async fn parse<A: Action>(service: &Service, body: Body) -> Result<A, String> {
+async fn parse<A: Action>(body: Body) -> Result<A, String> {
     let expected =
         |error: &dyn std::fmt::Display| format!("expected {} in at most {BODY_BYTES_MAX} bytes: {error}", A::FORM);
     let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await.map_err(|error| expected(&error))?;
-    let action: A = serde_json::from_slice(&body).map_err(|error| expected(&error))?;
-    if action.group() != service.name {
-        return Err(format!(
-            "this node serves another group: requested={:?} served={:?}",
-            action.group(),
-            service.name
-        ));
-    }
-    Ok(action)
+    serde_json::from_slice(&body).map_err(|error| expected(&error))
 }

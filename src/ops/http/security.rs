@@ -3,14 +3,20 @@
 use std::fmt;
 use std::time::UNIX_EPOCH;
 
-use bequest::security::{ClientTls, FileStatus, PeerTls, ServerTls, Tokens};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::MetricType;
 
-use super::Security;
+use crate::security::{ClientPort, ClientTls, FileStatus, PeerTls, ServerTls, Tokens, ZooKeeperSecurity};
+
+#[derive(Debug)]
+pub(super) struct Security {
+    pub(super) peers: Option<PeerTls>,
+    pub(super) clients: ClientPort,
+    pub(super) zookeeper: ZooKeeperSecurity,
+}
 
 impl Collector for Security {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {

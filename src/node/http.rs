@@ -1,0 +1,164 @@
+//! The HTTP port of an embedded node: its settings and its threads.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use axum::Router;
+use tokio::net::{lookup_host, TcpListener};
+use tokio::runtime::{Builder, Runtime};
+
+use super::error::OpenError;
+use super::settings::{endpoint, Settings};
+use crate::driver::runtime;
+use crate::ops::http::operator::Operator;
+use crate::ops::http::operator_routes;
+use crate::port::PortServer;
+use crate::security::ClientPort;
+
+/// Time for open requests to complete in a graceful shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the threads to exit. A handler of the service may block one.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Extend = dyn Fn(Router) -> Router + Send + Sync;
+
+/// The settings of [`NodeBuilder::http`](crate::NodeBuilder::http).
+///
+/// ```no_run
+/// use bequest::config::HttpPort;
+/// use bequest::security::{ClientPort, Tokens};
+///
+/// # async fn example(builder: bequest::NodeBuilder) -> Result<(), Box<dyn std::error::Error>> {
+/// let port = HttpPort::new("10.0.0.1:8001")
+///     .security(ClientPort::default().with_tokens(Tokens::load("tokens")?))
+///     .routes(|routes| routes.route("/hello", axum::routing::get("hello")));
+/// let node = builder.http(port).open().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+#[must_use]
+#[non_exhaustive]
+pub struct HttpPort {
+    listen: String,
+    security: ClientPort,
+    extend: Option<Arc<Extend>>,
+}
+
+impl HttpPort {
+    /// Listens on `host:port`. With port 0 the system picks one; see [`Node::http_address`](crate::Node::http_address).
+    pub fn new(listen: impl Into<String>) -> Self {
+        Self { listen: listen.into(), security: ClientPort::default(), extend: None }
+    }
+
+    /// Sets TLS and [authentication](crate::security::guard) for all routes. By default there is neither.
+    pub fn security(self, security: ClientPort) -> Self {
+        Self { security, ..self }
+    }
+
+    /// Lets `extend` add the service's own routes and layers to the port's axum 0.8 router. Replaces an earlier call.
+    ///
+    /// Requests can arrive before any group is joined. Handlers run on the port's Tokio runtime, which then has one
+    /// thread per CPU.
+    pub fn routes(self, extend: impl Fn(Router) -> Router + Send + Sync + 'static) -> Self {
+        Self { extend: Some(Arc::new(extend)), ..self }
+    }
+}
+
+impl fmt::Debug for HttpPort {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("HttpPort").field("listen", &self.listen).finish_non_exhaustive()
+    }
+}
+
+/// A port that is being served. Dropping it closes the listener and all connections.
+pub(super) struct HttpServer {
+    pub(super) address: SocketAddr,
+    pub(super) operator: Arc<Operator>,
+    port: PortServer,
+    _workers: Workers,
+}
+
+impl HttpServer {
+    /// Starts to serve, and makes the port the node's client address unless it has one.
+    pub(super) async fn start(options: HttpPort, settings: &mut Settings) -> Result<Self, OpenError> {
+        let HttpPort { listen, security, extend } = options;
+        let (zookeeper, listen) = (settings.check()?, endpoint::listen("http", &listen)?);
+        let workers = Workers::start(extend.is_some()).map_err(OpenError::Thread)?;
+        let bound = workers.runtime().spawn(bind(listen.to_owned())).await.unwrap_or_else(|error| Err(error.into()));
+        let (address, listener) =
+            bound.map_err(|source| OpenError::HttpListen { address: listen.to_owned(), source })?;
+        security.warn_if_exposed(address);
+        if settings.client_address.is_empty() {
+            let scheme = if security.tls().is_some() { "https://" } else { "" };
+            settings.client_address =
+                format!("{scheme}{}", advertised(listen, &settings.advertised(0), address.port()));
+        }
+        let port = PortServer::new(security.with_connections_max(PortServer::connections_max()));
+        port.set_ready();
+        let operator = Arc::new(Operator::new(settings.id, zookeeper.to_string(), None));
+        operator.register_port(&port, settings.peer_tls.clone(), settings.credentials.for_zookeeper(&zookeeper));
+        let routes = operator_routes(&operator, extend.as_deref().unwrap_or(&|routes| routes));
+        workers.runtime().spawn(port.clone().serve(listener, routes));
+        Ok(Self { address, operator, port, _workers: workers })
+    }
+
+    /// Stops accepting, and lets open requests complete.
+    pub(super) async fn drain(&self) {
+        runtime::within(self.port.close(DRAIN_TIMEOUT)).await;
+    }
+}
+
+async fn bind(listen: String) -> io::Result<(SocketAddr, TcpListener)> {
+    // One fixed choice: falling back to ::1 when 127.0.0.1 is taken would split clients between two programs.
+    let address = lookup_host(listen).await?.min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
+    let listener = TcpListener::bind(address).await?;
+    Ok((listener.local_addr()?, listener))
+}
+
+/// Keeps the host as it was given, because the certificate names it.
+fn advertised(listen: &str, peer_address: &str, port: u16) -> String {
+    let address = if endpoint::is_wildcard(listen) { peer_address } else { listen };
+    format!("{}:{port}", address.rsplit_once(':').map_or(address, |(host, _)| host))
+}
+
+/// The port's own runtime, so that it works on any executor and requests cannot delay heartbeats.
+struct Workers(Option<Runtime>);
+
+impl Workers {
+    fn start(one_per_cpu: bool) -> io::Result<Self> {
+        let mut builder = Builder::new_multi_thread();
+        if !one_per_cpu {
+            builder.worker_threads(1);
+        }
+        Ok(Self(Some(builder.thread_name("bequest-http").enable_all().build()?)))
+    }
+
+    fn runtime(&self) -> &Runtime {
+        self.0.as_ref().expect("there until dropped")
+    }
+}
+
+impl Drop for Workers {
+    /// Waits, so that a reopened node finds the port free. Tokio allows that only outside a runtime.
+    fn drop(&mut self) {
+        let wait = || self.0.take().map(|runtime| runtime.shutdown_timeout(EXIT_TIMEOUT));
+        std::thread::scope(|scope| drop(std::thread::Builder::new().spawn_scoped(scope, wait)));
+        // The system has refused that thread.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_wildcard_is_advertised_as_the_host_that_peers_dial() {
+        for (listen, expected) in [("0.0.0.0:0", "peer:80"), ("[::]:80", "peer:80"), ("[::1]:0", "[::1]:80")] {
+            assert_eq!(super::advertised(listen, "peer:7001", 80), expected);
+        }
+    }
+}

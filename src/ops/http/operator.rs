@@ -1,0 +1,171 @@
+//! What the operator's routes know about their node, from before it is open.
+
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+
+use axum::extract::Query;
+use axum::http::{StatusCode, Uri};
+use prometheus_client::collector::Collector;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use super::process::Process;
+use super::refusal::Refusal;
+use super::security::Security;
+use crate::client::group::Group;
+use crate::driver::monitor::status::Status;
+use crate::ops::monitor::handle::Monitor;
+use crate::ops::monitor::metrics::encode_text;
+use crate::ops::monitor::overview::GroupOverview;
+use crate::port::PortServer;
+use crate::replica::status::{Mode, ReasonCode};
+use crate::security::{PeerTls, ZooKeeperSecurity};
+
+/// What `bequest serve` adds about its one group, which requests then need not name.
+pub trait SoleGroup: std::fmt::Debug + Send + Sync {
+    /// The group's name.
+    fn name(&self) -> &str;
+    /// Whether the server passes requests to the group.
+    fn is_joined(&self) -> bool;
+    /// Whether the group has etcd's API.
+    fn is_etcd(&self) -> bool;
+    /// Whether the replica has become ready for clients since the start.
+    fn has_caught_up(&self) -> bool;
+    /// The number of log lines that the program has dropped.
+    fn log_lines_dropped(&self) -> u64;
+}
+
+/// The state of the operator's routes.
+#[derive(Debug)]
+pub struct Operator {
+    pub(super) node: u64,
+    pub(super) sole: Option<Arc<dyn SoleGroup>>,
+    pub(super) monitor: OnceLock<Monitor>,
+    zookeeper_address: String,
+    registry: RwLock<Registry>,
+    joined: Gauge,
+    http_errors: Family<[(&'static str, u16); 1], Counter>,
+}
+
+/// A replica as one request sees it. The default stands for a node that has none yet.
+#[derive(Default)]
+pub(super) struct Replica {
+    /// Known before the join completes.
+    pub(super) overview: Option<GroupOverview>,
+    pub(super) group: Option<Group>,
+}
+
+impl Replica {
+    pub(super) fn status(&self) -> Option<&Status> {
+        self.overview.as_ref().map(|overview| &overview.status)
+    }
+
+    /// The overview, once the join has succeeded or failed.
+    pub(super) fn started(&self) -> Option<&GroupOverview> {
+        self.overview.as_ref().filter(|overview| self.group.is_some() || overview.status.stopped.is_some())
+    }
+
+    pub(super) fn is_healthy(&self) -> bool {
+        self.started().is_some_and(|overview| overview.status.is_healthy())
+    }
+}
+
+impl Operator {
+    /// Describes a node that waits for ZooKeeper. The address must not contain credentials.
+    pub fn new(node: u64, zookeeper_address: String, sole: Option<Arc<dyn SoleGroup>>) -> Self {
+        let (mut registry, joined) = (Registry::default(), Gauge::default());
+        let http_errors = Family::<_, Counter>::default();
+        // Alerts watch these, and Prometheus would miss the first increase of a new series.
+        for code in [503, 504, 507] {
+            drop(http_errors.get_or_create(&[("code", code)]));
+        }
+        registry.register("bequest_joined", "Whether the node has joined its group", joined.clone());
+        registry.register("bequest_http_errors", "HTTP responses with a status of 400 or more", http_errors.clone());
+        registry.register_collector(Box::new(Process::new()));
+        Self { node, sole, monitor: OnceLock::new(), zookeeper_address, registry: registry.into(), joined, http_errors }
+    }
+
+    /// Adds metrics to `/metrics`.
+    pub fn register(&self, collector: impl Collector) {
+        self.registry.write().unwrap_or_else(PoisonError::into_inner).register_collector(Box::new(collector));
+    }
+
+    /// Adds the metrics of the port, and of the node's certificates and credentials.
+    pub fn register_port(&self, port: &PortServer, peers: Option<PeerTls>, zookeeper: ZooKeeperSecurity) {
+        self.register(Security { peers, clients: port.security().clone(), zookeeper });
+        self.register(port.clone());
+    }
+
+    /// Call this once, when the node is open.
+    pub fn opened(&self, monitor: Monitor) {
+        self.register(self.monitor.get_or_init(|| monitor).clone());
+    }
+
+    pub(super) fn count(&self, status: StatusCode) {
+        if status.as_u16() >= 400 {
+            self.http_errors.get_or_create(&[("code", status.as_u16())]).inc();
+        }
+    }
+
+    pub(super) fn metrics(&self) -> String {
+        self.joined.set(self.replicas(None).iter().all(|replica| replica.group.is_some()).into());
+        encode_text(&self.registry.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn is_etcd(&self) -> bool {
+        self.sole.as_ref().is_some_and(|sole| sole.is_etcd())
+    }
+
+    /// Mode and reason while a group is not joined.
+    pub(super) fn waits(&self) -> (Mode, ReasonCode, String) {
+        if self.monitor.get().is_some() {
+            return (Mode::Recovering, ReasonCode::Starting, "joining the group".to_owned());
+        }
+        let reason = format!("waiting for zookeeper at {}", self.zookeeper_address);
+        (Mode::NoKeeper, ReasonCode::ZooKeeperUnavailable, reason)
+    }
+
+    /// Returns the replica that `?group=` names, or else all. The result is never empty.
+    pub(super) fn select(&self, uri: &Uri) -> Result<Vec<Replica>, Refusal> {
+        match parameter(uri, "group").as_slice() {
+            [] => Ok(self.replicas(None)),
+            [name] => Ok(vec![self.replica(name)?]),
+            names => Err(Refusal::bad_request(format!("too many groups: given={} limit=1; name one", names.len()))),
+        }
+    }
+
+    pub(super) fn replica(&self, name: &str) -> Result<Replica, Refusal> {
+        let replica = self.replicas(Some(name)).remove(0);
+        match self.sole.as_ref().map(|sole| sole.name()) {
+            Some(served) if served != name => Err(Refusal::bad_request(format!(
+                "this node serves another group: requested={name:?} served={served:?}"
+            ))),
+            // It may be about to, so this is no 404.
+            None if replica.overview.is_none() => {
+                let reason =
+                    format!("this node has not joined the group: requested={name:?}; /status lists its groups");
+                Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "not_joined", reason))
+            }
+            _ => Ok(replica),
+        }
+    }
+
+    fn replicas(&self, only: Option<&str>) -> Vec<Replica> {
+        let is_served = self.sole.as_ref().is_none_or(|sole| sole.is_joined());
+        let found = self.monitor.get().map(|monitor| monitor.replicas(only)).unwrap_or_default();
+        if found.is_empty() {
+            return vec![Replica::default()];
+        }
+        let found = found.into_iter();
+        found
+            .map(|(overview, group)| Replica { overview: Some(overview), group: group.filter(|_| is_served) })
+            .collect()
+    }
+}
+
+/// Returns the values of a query parameter.
+pub(super) fn parameter(uri: &Uri, name: &str) -> Vec<String> {
+    let pairs = Query::<Vec<(String, String)>>::try_from_uri(uri).map(|Query(pairs)| pairs).unwrap_or_default();
+    pairs.into_iter().filter(|(key, _)| key == name).map(|(_, value)| value).collect()
+}

@@ -1,0 +1,22 @@
+//! What the port needs from etcd's server. Without that feature, no request is one of its calls.
+
+#[cfg(not(feature = "etcd"))]
+pub(super) use absent::{is_call, Connection};
+#[cfg(feature = "etcd")]
+pub(super) use bequest_etcd::{is_call, Connection};
+
+#[cfg(not(feature = "etcd"))]
+mod absent {
+    #[derive(Clone, Default)]
+    pub(crate) struct Connection(());
+
+    impl Connection {
+        pub(crate) async fn evicted(&self) {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    pub(crate) fn is_call(_path: &str) -> bool {
+        false
+    }
+}

@@ -1,0 +1,169 @@
+//! The operator's routes and commands on nodes that embed the library.
+
+use std::future::IntoFuture;
+use std::sync::Arc;
+
+use axum::routing::get;
+use bequest::admin::GroupBuilder;
+use bequest::config::HttpPort;
+use bequest::security::{ClientPort, ServerTls, Tokens};
+use bequest::{Node, OpenError, TypedClient};
+use bequest_harness::Authority;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Barrier;
+
+use crate::support::embedded::{await_status, leads, within, Cluster, ELECTION_TIMEOUT, GROUP};
+use crate::support::http::{get_until, send};
+use crate::support::program::{address, check, command, run};
+use crate::support::sum::Sum;
+use crate::support::wait::{eventually, require};
+use crate::support::TestResult;
+
+const CALL: &str = "NodeBuilder::http";
+
+async fn two_groups() -> TestResult<Cluster> {
+    let cluster = Cluster::start().await?.with_group(GroupBuilder::new("later", &[1, 2])).await?;
+    Ok(cluster.with_settings(|node| node.election_timeout(ELECTION_TIMEOUT)))
+}
+
+async fn open(cluster: &Cluster, id: u64, port: HttpPort) -> Result<Node, OpenError> {
+    Box::pin(cluster.builder(id).http(port).open()).await
+}
+
+/// Joins both nodes so that the first leads, and returns the second's client.
+async fn join(nodes: &[Node; 2], group: &str) -> TestResult<TypedClient<Sum>> {
+    let leader = nodes[0].join_typed(group, Sum::default()).await?;
+    leads(leader.client()).await;
+    let follower = nodes[1].join_typed(group, Sum::default()).await?;
+    follower.propose(1).await?;
+    await_status(leader.client(), "a standby", |status| status.is_fully_linked()).await;
+    Ok(follower)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_port_serves_every_group_through_a_restart_and_a_rebirth() -> TestResult {
+    let (cluster, ports) = (two_groups().await?, [address(), address()]);
+    let [one, two] = ports.map(|port| HttpPort::new(port.to_string()));
+    let ask = async |path| send(ports[0], "GET", path, &[], b"").await;
+    for round in 1..=3 {
+        let nodes = [open(&cluster, 1, one.clone()).await?, open(&cluster, 2, two.clone()).await?];
+        assert_eq!([ask("/livez").await.status, ask("/readyz").await.status], [200, 503]);
+        join(&nodes, GROUP).await?;
+        assert_eq!(ask("/leader").await.status, 200);
+        assert_eq!(ask("/health?group=later").await.json()["error"], "not_joined");
+        let later = join(&nodes, "later").await?;
+        for (path, status, part) in [
+            ("/health", 200, "\"healthy\":true"),
+            ("/readyz", 200, "ok"),
+            ("/leader", 400, "add ?group=NAME"),
+            ("/leader?group=later", 200, "\"is_leader\":true"),
+            ("/status?group=later&group=orders", 400, "limit=1"),
+            ("/metrics", 200, "group=\"later\""),
+            ("/metrics", 200, "bequest_joined 1"),
+            ("/ui", 200, "later"),
+        ] {
+            let response = ask(path).await;
+            assert!(response.status == status && response.text().contains(part), "{path}: {}", response.text());
+        }
+        assert_eq!(ask("/status").await.json()["groups"][1]["group"], "later");
+        check(command(&cluster.url, "drill --group later"), 0, "node 1 leads again").await;
+        check(command(&cluster.url, "rebuild 2 --group later"), 0, "rebuilt node 2").await;
+        assert_eq!(later.read(()).await?, round);
+        drop(nodes);
+        if round == 2 {
+            (1..=2).try_for_each(|id| std::fs::remove_dir_all(cluster.dir(id)))?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_group_fails_readiness_but_not_liveness_until_it_is_left() -> TestResult {
+    let (cluster, faulty) = (two_groups().await?, Sum::default());
+    let node = open(&cluster, 1, HttpPort::new("127.0.0.1:0")).await?;
+    let port = node.http_address().expect("a port");
+    leads(node.join_typed(GROUP, Sum::default()).await?.client()).await;
+    faulty.fails.store(true, std::sync::atomic::Ordering::Relaxed);
+    drop(node.join_typed("later", faulty).await?.propose(1).await);
+    let health = get_until(port, "/health", |response| response.json()["reason_code"] == "stopped").await;
+    assert!(health.status == 503 && health.text().contains("group later: "), "{}", health.text());
+    for (path, status) in
+        [("/livez", 200), ("/livez?group=later", 503), ("/readyz", 503), ("/readyz?group=orders", 200)]
+    {
+        assert_eq!(send(port, "GET", path, &[], b"").await.status, status, "{path}");
+    }
+    node.leave("later").await?;
+    assert_eq!(send(port, "GET", "/readyz", &[], b"").await.status, 200);
+    node.join_typed("later", Sum::default()).await?;
+    get_until(port, "/leader?group=later", |response| response.status == 200).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_name_the_call_and_then_work_with_tls_and_tokens() -> TestResult {
+    let (cluster, other) = (two_groups().await?, TcpListener::bind("127.0.0.1:0").await?);
+    let first = cluster.builder(1).client_address(other.local_addr()?.to_string());
+    tokio::spawn(axum::serve(other, axum::Router::new()).into_future());
+    let nodes = [Box::pin(first.open()).await?, cluster.open(2).await?];
+    join(&nodes, GROUP).await?;
+    join(&nodes, "later").await?;
+    for line in ["drill", "rebuild 1", "rebuild 2"] {
+        check(command(&cluster.url, line).args(["--group", GROUP]), 1, CALL).await;
+    }
+    let (_, report) = run(command(&cluster.url, "doctor")).await;
+    assert_eq!([CALL, "node_latency"].map(|part| report.matches(part).count()), [1, 1], "{report}");
+    drop(nodes);
+
+    let [ca, tokens, token] = ["ca", "tokens", "token"].map(|name| cluster.scratch.path().join(name));
+    std::fs::write(&tokens, "read-write writer-0123456789-0123456789")?;
+    std::fs::write(&token, "writer-0123456789-0123456789")?;
+    let ca = Authority::create(ca);
+    let own = ca.issue("node", &["127.0.0.1"]);
+    let security = ClientPort::default().with_tls(ServerTls::load(&own.certificate, &own.key, None)?);
+    let port = HttpPort::new("127.0.0.1:0").security(security.with_tokens(Tokens::load(tokens)?));
+    let nodes = [open(&cluster, 1, port.clone()).await?, open(&cluster, 2, port).await?];
+    join(&nodes, GROUP).await?;
+    let anonymous = |line| command(&cluster.url, line).args(["--group", GROUP, "--cacert"]).arg(ca.ca());
+    for line in ["drill", "rebuild 2"] {
+        check(anonymous(line), 1, "401 Unauthorized").await;
+        check(anonymous(line).arg("--token-file").arg(&token), 0, "node 2").await;
+    }
+    let (_, report) = run(anonymous("doctor").arg("--token-file").arg(&token)).await;
+    assert!(report.contains("node 1 takes") && !report.contains(CALL), "{report}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_completes_the_requests_of_the_services_own_routes() -> TestResult {
+    let (cluster, port, step) = (Cluster::start().await?, address(), Arc::new(Barrier::new(2)));
+    let handler_step = step.clone();
+    let slow = get(move || async move {
+        handler_step.wait().await;
+        handler_step.wait().await;
+        "done"
+    });
+    let http = HttpPort::new(port.to_string()).routes(move |routes| routes.route("/slow", slow.clone()));
+    let node = open(&cluster, 1, http.clone()).await?;
+    let taken = open(&cluster, 2, http).await;
+    assert!(matches!(taken, Err(OpenError::HttpListen { .. })), "{taken:?}");
+    let request = tokio::spawn(send(port, "GET", "/slow", &[], b""));
+    within(step.wait()).await;
+    let shutdown = tokio::spawn(node.shutdown());
+    eventually("a closed port", async || require(TcpStream::connect(port).await, Result::is_err).map(drop)).await;
+    within(step.wait()).await;
+    assert_eq!(request.await?.text(), "done");
+    Ok(shutdown.await??)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_port_responds_while_the_node_waits_for_zookeeper() -> TestResult {
+    let (silent, port) = (TcpListener::bind("127.0.0.1:0").await?, address());
+    let cluster = Cluster::at(format!("zk://user:s3cr3t@{}/test", silent.local_addr()?));
+    let health = tokio::select! {
+        opened = open(&cluster, 1, HttpPort::new(port.to_string())) => panic!("{opened:?}"),
+        health = get_until(port, "/health", |response| response.status == 503) => health.text(),
+    };
+    assert!(health.contains("waiting for zookeeper") && !health.contains("s3cr3t"), "{health}");
+    // The cancelled call has released the port.
+    Ok(TcpListener::bind(port).await.map(drop)?)
+}
