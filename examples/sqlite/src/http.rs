@@ -1,39 +1,33 @@
-//! The HTTP API. Every route works on every node.
+//! The routes for SQL, which work on every node. The library serves the operator's.
 
 use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::routing::{get, post};
+use axum::routing::post;
 use axum::{Json, Router};
 use bequest::durable::DurableClient;
 use bequest::{ProposeError, TypedError};
 use serde_json::{json, Value};
+use tokio::sync::SetOnce;
 
 use crate::{Database, Error, Readers};
 
-#[derive(Clone)]
-struct Service {
-    database: DurableClient<Database>,
-    readers: Arc<Readers>,
-}
+/// A node's replica. Requests wait until it is set.
+pub type Replica = Arc<SetOnce<(DurableClient<Database>, Arc<Readers>)>>;
 
 type Reply = (StatusCode, Json<Value>);
 
-/// Returns the routes of a replica. `readers` must read that replica's file.
-pub fn routes(database: DurableClient<Database>, readers: Arc<Readers>) -> Router {
-    Router::new()
-        .route("/execute", post(execute))
-        .route("/query", post(query))
-        .route("/health", get(health))
-        .route("/rebuild", post(rebuild))
-        .with_state(Service { database, readers })
+/// Returns the routes for SQL. The readers must read that replica's file.
+pub fn routes(replica: Replica) -> Router {
+    Router::new().route("/execute", post(execute)).route("/query", post(query)).with_state(replica)
 }
 
-async fn execute(State(service): State<Service>, body: Bytes) -> Result<Json<Value>, Reply> {
+async fn execute(State(replica): State<Replica>, body: Bytes) -> Result<Json<Value>, Reply> {
     let transaction = serde_json::from_slice(&body).map_err(bad_request)?;
-    let written = service.database.propose(transaction).await.map_err(|error| match error {
+    let (database, _) = replica.wait().await;
+    let written = database.propose(transaction).await.map_err(|error| match error {
         TypedError::Codec(_) => bad_request(error),
         TypedError::Propose(ProposeError::ProposalTooLarge { .. }) => failure(StatusCode::PAYLOAD_TOO_LARGE, error),
         TypedError::Propose(ProposeError::Unknown) => failure(StatusCode::GATEWAY_TIMEOUT, error),
@@ -43,34 +37,16 @@ async fn execute(State(service): State<Service>, body: Bytes) -> Result<Json<Val
     Ok(Json(json!({ "index": written.index, "results": written.answer.map_err(bad_request)? })))
 }
 
-async fn query(State(service): State<Service>, body: Bytes) -> Result<Json<Value>, Reply> {
+async fn query(State(replica): State<Replica>, body: Bytes) -> Result<Json<Value>, Reply> {
     let statement = serde_json::from_slice(&body).map_err(bad_request)?;
+    let (database, readers) = replica.wait().await;
     // After the barrier, the local file has every write that any node acknowledged before this request.
-    let index = service.database.client().barrier().await.map_err(unavailable)?;
-    let outcome = service.readers.query(statement).await.map_err(|error| match error {
+    let index = database.client().barrier().await.map_err(unavailable)?;
+    let outcome = readers.clone().query(statement).await.map_err(|error| match error {
         Error::Rejected(_) | Error::TooBig => bad_request(error),
         Error::Local(_) => failure(StatusCode::INTERNAL_SERVER_ERROR, error),
     })?;
     Ok(Json(json!({ "index": index, "columns": outcome.columns, "rows": outcome.rows })))
-}
-
-async fn health(State(service): State<Service>) -> Reply {
-    let status = service.database.client().status();
-    let report = json!({
-        "role": status.role.as_str(),
-        "healthy": status.is_healthy(),
-        "code": status.reason_code.as_str(),
-        "reason": status.reason,
-        "applied": status.applied_index,
-        "bytes": status.state_bytes,
-        "version": status.version,
-        "diverged_at": status.divergence.as_ref().map(|divergence| divergence.index),
-    });
-    (if status.is_healthy() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(report))
-}
-
-async fn rebuild(State(service): State<Service>) -> Result<Json<Value>, Reply> {
-    Ok(Json(json!({ "index": service.database.client().rebuild().await.map_err(unavailable)? })))
 }
 
 fn bad_request(error: impl ToString) -> Reply {

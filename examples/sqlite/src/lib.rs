@@ -1,6 +1,7 @@
 //! A replicated SQLite database over HTTP. `adapter.rs` makes [`Database`] a state machine, and [`routes`] serves it.
 
 mod adapter;
+mod compat;
 mod database;
 mod digest;
 mod foreign_keys;
@@ -14,8 +15,9 @@ mod transaction;
 mod verify;
 mod wal;
 
+pub use compat::with_earlier_forms;
 pub use database::{Database, Settings};
-pub use http::routes;
+pub use http::{routes, Replica};
 pub use import::import;
 pub use readers::Readers;
 pub use sql::{Error, Outcome, Statement};

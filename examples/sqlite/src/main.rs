@@ -1,25 +1,24 @@
 //! The program: `init` creates the group, and `serve` runs one of its nodes.
 
-use std::future::IntoFuture;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{anyhow, Context, Result};
+use anyhow::{anyhow, Result};
 use bequest::admin::{create_from, GroupBuilder};
+use bequest::config::HttpPort;
+use bequest::security::{ClientPort, ServerTls, Tokens};
 use bequest::{durable, limits, Admin, Node};
-use bequest_sqlite::{import, routes, Database, Readers, Settings};
+use bequest_sqlite::{import, routes, with_earlier_forms, Database, Readers, Replica, Settings};
 use clap::{value_parser, Args, Parser};
 use tokio::signal::unix::{signal, SignalKind};
-use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
 /// The API label, which keeps other programs from joining the group.
 const API: &str = "sqlite";
 const READER_THREADS: usize = 8;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A replicated SQLite database over HTTP.
 #[derive(Parser)]
@@ -74,9 +73,18 @@ struct Serve {
     /// The HOST:PORT for the other nodes.
     #[arg(long)]
     listen: String,
-    /// The HOST:PORT for clients.
+    /// The HOST:PORT for clients and operators.
     #[arg(long)]
     http: String,
+    /// Serves HTTPS with this PEM certificate.
+    #[arg(long, value_name = "FILE", requires = "http_key")]
+    http_cert: Option<PathBuf>,
+    /// The certificate's PEM key.
+    #[arg(long, value_name = "FILE", requires = "http_cert")]
+    http_key: Option<PathBuf>,
+    /// Requires the tokens in this file, as `bequest serve` does. SQL needs a read-write token.
+    #[arg(long, value_name = "FILE")]
+    http_tokens: Option<PathBuf>,
     /// The newest version of the service to run. The group upgrades once every node allows it.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..=3))]
     max_version: u32,
@@ -118,14 +126,24 @@ async fn init(options: Init) -> Result<()> {
     Ok(())
 }
 
+fn http_port(options: &Serve, replica: Replica) -> Result<HttpPort> {
+    let (id, mut security) = (options.id, ClientPort::default());
+    if let Some((certificate, key)) = options.http_cert.as_ref().zip(options.http_key.as_ref()) {
+        security = security.with_tls(ServerTls::load(certificate, key, None)?);
+    }
+    if let Some(path) = &options.http_tokens {
+        security = security.with_tokens(Tokens::load(path)?);
+    }
+    let port = HttpPort::new(&options.http).security(security);
+    Ok(port.routes(move |operator| with_earlier_forms(operator, id, replica.clone()).merge(routes(replica.clone()))))
+}
+
 async fn serve(options: Serve) -> Result<()> {
-    let listener = tokio::net::TcpListener::bind(&options.http).await;
-    let listener = listener.with_context(|| format!("cannot listen on {}", options.http))?;
-    let address = listener.local_addr()?;
+    let replica = Replica::default();
     let node = Node::builder(options.id)
+        .http(http_port(&options, replica.clone())?)
         .zookeeper(options.group.zk)
         .listen(options.listen)
-        .client_address(address.to_string())
         .data_dir(options.dir)
         .fast_failover(Duration::from_millis(30))
         .log_memory(64 << 20)
@@ -144,10 +162,8 @@ async fn serve(options: Serve) -> Result<()> {
     let readers = Readers::new(path.wait().clone(), READER_THREADS, QUERY_TIMEOUT);
 
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let (stop, stopped) = oneshot::channel::<()>();
-    let server = axum::serve(listener, routes(database.clone(), readers));
-    let server = tokio::spawn(server.with_graceful_shutdown(async { drop(stopped.await) }).into_future());
-    println!("listening on {address}");
+    assert!(replica.set((database.clone(), readers)).is_ok(), "the group is joined once");
+    println!("listening on {}", node.http_address().expect("the node has a port"));
     let result = tokio::select! {
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
@@ -155,7 +171,5 @@ async fn serve(options: Serve) -> Result<()> {
         Some(cause) = database.client().ended() => Err(anyhow!("the replica has stopped: {cause}")),
     };
     // Open requests finish first. The shutdown then transfers leadership.
-    drop(stop);
-    let _ = tokio::time::timeout(DRAIN_TIMEOUT, server).await;
     result.and(node.shutdown().await.map_err(Into::into))
 }

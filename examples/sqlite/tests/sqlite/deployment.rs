@@ -94,6 +94,17 @@ impl Deployment {
 
     /// Passes further arguments to `init`.
     pub(crate) async fn start_with(store: StoreKind, wal_mib: u32, version: u32, arguments: &[&str]) -> Self {
+        let mut this = Self::without_group(store, wal_mib).await;
+        let init = this.command("init").args(["--store", &this.store.url(), "--wal-limit-mib", &wal_mib.to_string()]);
+        let (status, output) = init.args(arguments).run(TIMEOUT).await.unwrap();
+        assert!(status.success(), "{output}");
+        (0..2).for_each(|node| this.spawn(node, version));
+        this.leader().await;
+        this
+    }
+
+    /// Starts only ZooKeeper and the store.
+    pub(crate) async fn without_group(store: StoreKind, wal_mib: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
         // The heap that the manual gives for a group with a store.
         let zookeeper = ZooKeeperServer::builder().heap_mb(750 + 3 * wal_mib).start();
@@ -101,14 +112,8 @@ impl Deployment {
         let (zookeeper, store) = tokio::try_join!(zookeeper, TestStore::start_in(store, &store_dir)).unwrap();
         let addresses = || [free_address().unwrap(), free_address().unwrap()];
         let api = Api { client: HttpClient::new(TIMEOUT), addresses: addresses() };
-        let mut this =
-            Self { api, peak_bytes: [0; 2], processes: [None, None], peers: addresses(), store, zookeeper, dir };
-        let init = this.command("init").args(["--store", &this.store.url(), "--wal-limit-mib", &wal_mib.to_string()]);
-        let (status, output) = init.args(arguments).run(TIMEOUT).await.unwrap();
-        assert!(status.success(), "{output}");
-        (0..2).for_each(|node| this.spawn(node, version));
-        this.leader().await;
-        this
+
+        Self { api, peak_bytes: [0; 2], processes: [None, None], peers: addresses(), store, zookeeper, dir }
     }
 
     pub(crate) fn zk(&self) -> String {

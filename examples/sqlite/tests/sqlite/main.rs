@@ -5,6 +5,7 @@ mod differential;
 mod files;
 mod machine;
 mod migrations;
+mod operator;
 mod proof;
 mod replica;
 mod service;
