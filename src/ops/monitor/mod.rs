@@ -10,3 +10,4 @@ pub(crate) mod overview;
 pub(crate) mod page;
 mod replica_report;
 pub(crate) mod reports;
+pub(crate) mod status_fields;
