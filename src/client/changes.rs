@@ -1,26 +1,30 @@
 //! The stream of commands that this node has applied. [`Client::changes`](crate::Client::changes) opens one.
 
+use std::marker::PhantomData;
+
 use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::group::Group;
+use super::messages::Messages;
 use crate::driver::apply::{ChangeLog, Page};
 use crate::driver::monitor::status::ReplicaRole;
 use crate::error::GroupError;
+use crate::state_machine::typed::codec::{self, CodecError};
 
 /// A command that the state machine has applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Change {
+pub struct Change<C = Bytes, A = Bytes> {
     /// Its log index, which is the same on every node. Indexes have gaps, because not every entry is a command.
     pub index: u64,
     /// The command, as it was proposed.
-    pub command: Bytes,
+    pub command: C,
     /// The state machine's response. It may say that the command was rejected and changed nothing.
-    pub answer: Bytes,
+    pub answer: A,
 }
 
-/// An error that ends a stream of [`Changes`].
+/// An error from a stream of changes. All but `Undecodable` end it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangesError {
@@ -40,6 +44,15 @@ pub enum ChangesError {
     /// The node was shut down. Resume on another node.
     #[error("node is shut down")]
     ShutDown,
+    /// A command took effect, but [`TypedChanges`] cannot decode it or its answer. The stream continues after it.
+    #[error("change cannot be decoded: index={index} cause={cause}; read the state and resume after its index")]
+    #[non_exhaustive]
+    Undecodable {
+        /// The index of the command.
+        index: u64,
+        /// What is wrong.
+        cause: CodecError,
+    },
 }
 
 /// A stream of applied commands, each once and in log order. Created by [`Client::changes`](crate::Client::changes).
@@ -100,5 +113,39 @@ impl std::fmt::Debug for Changes {
             .field("group", &self.group)
             .field("next_index", &self.next_index)
             .finish_non_exhaustive()
+    }
+}
+
+/// The [`Changes`] of a [`TypedClient`](crate::TypedClient). It omits proposed bytes that were no typed command, because
+/// they had no effect.
+pub struct TypedChanges<M> {
+    changes: Changes,
+    machine: PhantomData<fn() -> M>,
+}
+
+impl<M: Messages> TypedChanges<M> {
+    pub(super) fn new(changes: Changes) -> Self {
+        Self { changes, machine: PhantomData }
+    }
+
+    /// Waits for the next change. Cancel safe.
+    ///
+    /// # Errors
+    /// See [`ChangesError`].
+    pub async fn next(&mut self) -> Result<Change<M::Command, M::Answer>, ChangesError> {
+        loop {
+            let Change { index, command, answer } = self.changes.next().await?;
+            if codec::is_marked(&command) {
+                let undecodable = |cause| ChangesError::Undecodable { index, cause };
+                let command = codec::decode(&command).map_err(undecodable)?;
+                return Ok(Change { index, command, answer: codec::decode(&answer).map_err(undecodable)? });
+            }
+        }
+    }
+}
+
+impl<M> std::fmt::Debug for TypedChanges<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("TypedChanges").field(&self.changes).finish()
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod handle;
 pub(crate) mod health;
 #[cfg(feature = "node")]
 pub(crate) mod kv_client;
+pub(crate) mod messages;
 pub(crate) mod quota;
 mod sequence;
 pub mod session;

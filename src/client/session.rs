@@ -1,17 +1,20 @@
 //! Client sessions, for retrying a write safely. [`Client::open_session`](crate::Client::open_session) opens one.
 
+use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::forward;
+use super::forward::{self, Committed};
 use super::group::Group;
+use super::messages::{decode_answer, Messages, TypedError};
 use super::sequence::Sequences;
 use crate::command::Command;
 #[doc(inline)]
 pub use crate::command::SessionRequest;
 use crate::error::ProposeError;
+use crate::state_machine::typed::codec;
 
 /// A client session, whose requests take effect at most once even if they are retried.
 ///
@@ -63,7 +66,11 @@ impl Session {
     /// # Errors
     /// As for [`Client::close_session`](crate::Client::close_session).
     pub async fn close(&self) -> Result<(), ProposeError> {
-        forward::close_session(&self.group, self.forward_timeout.unwrap_or(forward::DEFAULT_TIMEOUT), self.id).await
+        forward::close_session(&self.group, self.timeout(), self.id).await
+    }
+
+    fn timeout(&self) -> Duration {
+        self.forward_timeout.unwrap_or(forward::DEFAULT_TIMEOUT)
     }
 
     fn numbers(&self) -> MutexGuard<'_, Sequences> {
@@ -120,5 +127,84 @@ impl Request {
 impl Drop for Request {
     fn drop(&mut self) {
         self.session.numbers().settle(self.sequence);
+    }
+}
+
+/// A [`Session`] of a [`TypedClient`](crate::TypedClient).
+pub struct TypedSession<M> {
+    session: Session,
+    machine: PhantomData<fn() -> M>,
+}
+
+impl<M: Messages> TypedSession<M> {
+    pub(super) fn new(session: Session) -> Self {
+        Self { session, machine: PhantomData }
+    }
+
+    /// The session's id; see [`Session::id`].
+    pub fn id(&self) -> u64 {
+        self.session.id()
+    }
+
+    /// Returns the next request's sequence number; see [`Session::next_sequence`].
+    pub fn next_sequence(&self) -> u64 {
+        self.session.next_sequence()
+    }
+
+    /// Encodes and numbers a command, which can then be sent repeatedly; see [`Session::request`].
+    ///
+    /// # Errors
+    /// `Propose` or `Codec`. Neither uses up a sequence number.
+    pub fn request(&self, command: M::Command) -> Result<TypedRequest<M>, TypedError> {
+        Ok(TypedRequest { request: self.session.request(codec::encode_command(&command)?)?, machine: PhantomData })
+    }
+
+    /// Closes the session; see [`Session::close`].
+    ///
+    /// # Errors
+    /// `Propose`.
+    pub async fn close(&self) -> Result<(), TypedError> {
+        Ok(self.session.close().await?)
+    }
+}
+
+impl<M> Clone for TypedSession<M> {
+    fn clone(&self) -> Self {
+        Self { session: self.session.clone(), machine: PhantomData }
+    }
+}
+
+impl<M> std::fmt::Debug for TypedSession<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("TypedSession").field(&self.session).finish()
+    }
+}
+
+/// A [`Request`] of a [`TypedSession`].
+pub struct TypedRequest<M> {
+    request: Request,
+    machine: PhantomData<fn() -> M>,
+}
+
+impl<M: Messages> TypedRequest<M> {
+    /// Sends one attempt; see [`Request::send`]. A retry returns the original answer with a later index.
+    ///
+    /// # Errors
+    /// `Propose` or `AnswerLost`.
+    pub async fn send(&self) -> Result<Committed<M::Answer>, TypedError> {
+        let Request { session, command, .. } = &self.request;
+        let attempt = Command::InSession(self.numbers(), command.clone());
+        decode_answer(forward::write(&session.group, session.timeout(), attempt).await?)
+    }
+
+    /// Returns the numbers for a [retry on another node](crate::TypedClient::propose_in_session).
+    pub fn numbers(&self) -> SessionRequest {
+        self.request.numbers()
+    }
+}
+
+impl<M> std::fmt::Debug for TypedRequest<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("TypedRequest").field(&self.request).finish()
     }
 }

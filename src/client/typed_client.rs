@@ -1,85 +1,28 @@
-//! A [`Client`] for a [`TypedStateMachine`] or a [`DurableStateMachine`].
+//! A [`Client`] for a typed or durable state machine.
 
 use std::any::type_name;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
-use serde::Serialize;
-
+use super::changes::TypedChanges;
 use super::forward::Committed;
 use super::handle::Client;
-use crate::durable::{Durable, DurableStateMachine};
-use crate::error::{ProposeError, ReadError};
-use crate::state_machine::typed::codec::{self, CodecError};
-use crate::state_machine::typed::{TypedStateMachine, TYPE_QUERY};
-
-/// The types that a [`TypedClient`] exchanges with its group. Not exported, so that nothing else implements it.
-pub trait Messages {
-    /// A change to the state.
-    type Command: Serialize + DeserializeOwned;
-    /// The result of a command.
-    type Answer: DeserializeOwned;
-    /// A read-only request.
-    type Query: Serialize;
-    /// The result of a query.
-    type QueryAnswer: DeserializeOwned;
-}
-
-impl<M: TypedStateMachine> Messages for M {
-    type Command = M::Command;
-    type Answer = M::Answer;
-    type Query = M::Query;
-    type QueryAnswer = M::QueryAnswer;
-}
-
-impl<M: DurableStateMachine> Messages for Durable<M> {
-    type Command = M::Command;
-    type Answer = M::Answer;
-    type Query = M::Query;
-    type QueryAnswer = M::QueryAnswer;
-}
+use super::messages::{decode_answer, Messages, TypedError};
+use super::session::{SessionRequest, TypedSession};
+use crate::error::ReadError;
+use crate::state_machine::typed::{codec, TYPE_QUERY};
 
 /// A handle for typed writes and reads on any node, with the guarantees of [`Client`].
 ///
-/// `M` is a [`TypedStateMachine`] or a [`Durable`]. [`Node::join_typed`](crate::Node::join_typed) and
-/// [`durable::join`](crate::durable::join) return one.
+/// `M` is a [`TypedStateMachine`](crate::TypedStateMachine) or a [`Durable`](crate::durable::Durable).
+/// [`Node::join_typed`](crate::Node::join_typed) and [`durable::join`](crate::durable::join) return one.
 pub struct TypedClient<M> {
     client: Client,
     machine: PhantomData<fn() -> M>,
 }
 
-/// An error from a [`TypedClient`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum TypedError {
-    /// A write failed. The cause says whether it may have taken effect.
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-    /// A read failed.
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    /// A command, a query or a query's answer does not survive encoding. Nothing was changed.
-    #[error(transparent)]
-    Codec(#[from] CodecError),
-    /// The command took effect, but its answer does not survive encoding. Do not retry.
-    #[error("command was applied at index={index}, but its answer was lost: {cause}")]
-    AnswerLost {
-        /// The index of the command.
-        index: u64,
-        /// What is wrong with the answer.
-        cause: CodecError,
-    },
-    /// The group runs a different state machine on this node.
-    #[error("group runs another state machine: expected={expected}; use the type that the group was joined with")]
-    WrongMachine {
-        /// The name of the requested type.
-        expected: &'static str,
-    },
-}
-
 impl<M: Messages> TypedClient<M> {
-    /// Wraps the client of a group that was joined with a [`Typed<M>`](crate::Typed), or with the [`Durable`] `M`.
+    /// Wraps the client of a group that was joined with a [`Typed<M>`](crate::Typed), or with the `Durable` `M`.
     ///
     /// # Errors
     /// `WrongMachine` if the group runs anything else, and `Read` if the local replica cannot be queried.
@@ -103,7 +46,7 @@ impl<M: Messages> TypedClient<M> {
         Self::unchecked(self.client.with_timeout(timeout))
     }
 
-    /// Returns the underlying client, for the status, the election and the change stream.
+    /// Returns the underlying client, for the status and the election.
     pub fn client(&self) -> &Client {
         &self.client
     }
@@ -114,9 +57,36 @@ impl<M: Messages> TypedClient<M> {
     /// `Propose`, `Codec` or `AnswerLost`.
     pub async fn propose(&self, command: M::Command) -> Result<Committed<M::Answer>, TypedError> {
         let command = codec::encode_command(&command)?;
-        let Committed { index, answer } = self.client.propose(command).await?;
-        let answer = codec::decode(&answer).map_err(|cause| TypedError::AnswerLost { index, cause })?;
-        Ok(Committed { index, answer })
+        decode_answer(self.client.propose(command).await?)
+    }
+
+    /// Opens a session, whose requests can be retried safely; see [`Client::open_session`].
+    ///
+    /// # Errors
+    /// `Propose`.
+    pub async fn open_session(&self) -> Result<TypedSession<M>, TypedError> {
+        Ok(TypedSession::new(self.client.open_session().await?))
+    }
+
+    /// Resumes a session that was opened on any node of this group; see [`Client::resume_session`].
+    pub fn resume_session(&self, session: u64, next_sequence: u64) -> TypedSession<M> {
+        TypedSession::new(self.client.resume_session(session, next_sequence))
+    }
+
+    /// Sends one attempt of a session request that the caller has numbered; see [`Client::propose_in_session`].
+    ///
+    /// A retry must encode to the same bytes, or it fails with `SequenceReused`. Two equal `HashMap`s may not, so use a
+    /// `BTreeMap` in such commands.
+    ///
+    /// # Errors
+    /// `Propose`, `Codec` or `AnswerLost`.
+    pub async fn propose_in_session(
+        &self,
+        request: SessionRequest,
+        command: M::Command,
+    ) -> Result<Committed<M::Answer>, TypedError> {
+        let command = codec::encode_command(&command)?;
+        decode_answer(self.client.propose_in_session(request, command).await?)
     }
 
     /// Runs a linearizable query; see [`Client::read`].
@@ -135,6 +105,21 @@ impl<M: Messages> TypedClient<M> {
     pub async fn read_at(&self, index: u64, query: M::Query) -> Result<M::QueryAnswer, TypedError> {
         let query = codec::encode(&query)?;
         Ok(codec::decode(&self.client.read_at(index, query).await?)?)
+    }
+
+    /// Queries this node's state at once, and returns the applied index and the result; see [`Client::read_stale`].
+    ///
+    /// # Errors
+    /// `Read` or `Codec`.
+    pub async fn read_stale(&self, query: M::Query) -> Result<(u64, M::QueryAnswer), TypedError> {
+        let query = codec::encode(&query)?;
+        let (index, answer) = self.client.read_stale(query).await?;
+        Ok((index, codec::decode(&answer)?))
+    }
+
+    /// Returns a stream of the commands that this node applies at index `from` or later; see [`Client::changes`].
+    pub fn changes(&self, from: u64) -> TypedChanges<M> {
+        TypedChanges::new(self.client.changes(from))
     }
 }
 

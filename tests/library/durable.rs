@@ -226,7 +226,7 @@ async fn notes_stamps_versions_and_sessions_survive_kills_and_wipes() -> TestRes
     let first = cluster.client(1)?;
     eventually("version 2", async || require(first.status(), |status| status.version == 2)).await;
     let (session, command) = (first.open_session().await?, Machine::encode_command(&"once".to_owned())?);
-    let request = session.request(command.clone())?;
+    let request = session.request(command)?;
     assert_eq!(Machine::decode_answer(&request.send().await?)?, 1);
 
     let leader = cluster.leader().await?;
@@ -244,8 +244,8 @@ async fn notes_stamps_versions_and_sessions_survive_kills_and_wipes() -> TestRes
         }
         cluster.restart(leader).await?;
         let client = client(&cluster, leader).await;
-        let retried = client.client().propose_in_session(request.numbers(), command.clone()).await?;
-        assert_eq!((Machine::decode_answer(&retried.answer)?, &client.read(()).await?), (1, &notes));
+        let retried = client.propose_in_session(request.numbers(), "once".to_owned()).await?;
+        assert_eq!((retried.answer, &client.read(()).await?), (1, &notes));
     }
     Ok(())
 }

@@ -61,7 +61,7 @@ pub(crate) fn apply<C: DeserializeOwned, A: Serialize>(
     }))
 }
 
-pub(super) fn is_marked(bytes: &[u8]) -> bool {
+pub(crate) fn is_marked(bytes: &[u8]) -> bool {
     bytes.starts_with(MARKER)
 }
 

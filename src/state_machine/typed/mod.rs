@@ -106,7 +106,7 @@ pub trait TypedStateMachine: Clone + Serialize + DeserializeOwned + Send + 'stat
 
 /// Adapts a [`TypedStateMachine`] to [`StateMachine`].
 ///
-/// Its associated functions convert values for the interfaces that use bytes, such as sessions and the change stream.
+/// Its associated functions convert values for the interfaces that use bytes, such as the test kit and backups.
 /// Proposed bytes that are not an encoded command have no effect on any replica.
 #[derive(Clone, Debug, Default)]
 pub struct Typed<M>(M);

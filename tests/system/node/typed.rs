@@ -2,12 +2,14 @@
 
 use std::marker::PhantomData;
 
+use bequest::changes::ChangesError;
 use bequest::limits::default_limits;
 use bequest::storage::Options;
-use bequest::{KvClient, KvClientError, Limits, ReplicaRole, TypedClient, TypedError, TypedStateMachine};
+use bequest::{KvClient, KvClientError, Limits, ProposeError, ReplicaRole, TypedClient, TypedError, TypedStateMachine};
 use serde::{de::DeserializeOwned, Deserialize, Serialize};
+use serde_json::json;
 
-use crate::support::embedded::{await_status, group_of, leads, Cluster};
+use crate::support::embedded::{await_status, group_of, leads, within, Cluster};
 use crate::support::wait::TIMEOUT;
 use crate::support::TestResult;
 
@@ -53,6 +55,107 @@ async fn a_typed_follower_restores_a_snapshot_and_serves_callers() -> TestResult
     let members = client.election().members().await?;
     let peers: Vec<_> = members.into_iter().filter_map(|member| Some(member.addresses?.peer)).collect();
     assert_eq!(peers, [first.peer_address(), second.peer_address()]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn typed_sessions_streams_and_stale_reads_survive_a_snapshot_a_restart_and_a_rebirth() -> TestResult {
+    let limits = Limits { wal_bytes: 256 << 10, ..default_limits() };
+    let cluster = Cluster::start_with(group_of(&[1, 2]).limits(limits)).await?;
+    let (first, second) = (cluster.open(1).await?, cluster.open(2).await?);
+    let leader = first.join_typed("orders", Count::<String>::default()).await?.with_timeout(TIMEOUT);
+    leads(leader.client()).await;
+    let follower = second.join_typed("orders", Count::<String>::default()).await?.with_timeout(TIMEOUT);
+    let (session, mut changes) = (follower.open_session().await?, follower.changes(0));
+    let request = session.request("once".into())?;
+    let once = request.send().await?;
+    assert_eq!([once.answer, request.send().await?.answer], [1, 1]);
+    leader.client().propose("not a typed command").await?;
+    first.shutdown().await?;
+    let next = follower.propose("next".into()).await?;
+    for (written, command) in [(once, "once"), (next, "next")] {
+        let change = within(changes.next()).await?;
+        assert_eq!((change.index, &*change.command, change.answer), (written.index, command, written.answer));
+    }
+    // Three times the WAL's size, so the session survives only in a snapshot.
+    for _ in 0..48 {
+        follower.propose("x".repeat(16 << 10)).await?;
+    }
+    second.shutdown().await?;
+
+    for (round, builder) in (0..).zip([cluster.builder(2), cluster.on_new_host(1)]) {
+        let node = builder.open().await?;
+        let client = node.join_typed("orders", Count::<String>::default()).await?.with_timeout(TIMEOUT);
+        assert_eq!(client.propose_in_session(request.numbers(), "once".into()).await?.answer, 1);
+        assert!(matches!(client.changes(1).next().await, Err(ChangesError::Compacted { .. })));
+        let (index, count) = client.read_stale(()).await?;
+        client.propose("more".into()).await?;
+        assert_eq!([count, within(client.changes(index + 1).next()).await?.answer], [50 + round, 51 + round]);
+        if round == 1 {
+            let resumed = client.resume_session(session.id(), session.next_sequence());
+            let last = resumed.request("last".into())?;
+            assert_eq!(last.send().await?.answer, 53);
+            resumed.close().await?;
+            assert!(matches!(last.send().await, Err(TypedError::Propose(ProposeError::SessionGone { .. }))));
+        }
+        node.shutdown().await?;
+    }
+    Ok(())
+}
+
+/// Wraps each command in `Some`. `Some(None)` cannot be encoded.
+#[derive(Clone, Serialize, Deserialize)]
+struct Wrap;
+
+impl TypedStateMachine for Wrap {
+    type Command = Option<Option<u8>>;
+    type Answer = Option<Self::Command>;
+    type Query = ();
+    type QueryAnswer = ();
+
+    fn apply(&mut self, command: Self::Command) -> Self::Answer {
+        Some(command)
+    }
+
+    fn query(&self, (): ()) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_cannot_be_encoded_ends_neither_a_session_nor_a_stream() -> TestResult {
+    let cluster = Cluster::start().await?;
+    let node = cluster.open(1).await?;
+    let client = node.join_typed("orders", Wrap).await?.with_timeout(TIMEOUT);
+    let (session, mut changes) = (client.open_session().await?, client.changes(0));
+    assert!(matches!(session.request(Some(None)), Err(TypedError::Codec(_))));
+    assert_eq!(session.next_sequence(), 1);
+    let sent = session.request(None)?.send().await;
+    let Err(TypedError::AnswerLost { index: lost, .. }) = sent else { panic!("{sent:?}") };
+    session.request(Some(Some(7)))?.send().await?;
+    assert!(matches!(within(changes.next()).await, Err(ChangesError::Undecodable { index, .. }) if index == lost));
+    assert_eq!(within(changes.next()).await?.command, Some(Some(7)));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_status_serializes_with_the_names_of_the_status_route() -> TestResult {
+    let cluster = Cluster::start().await?;
+    let (node, client) = cluster.lead(1).await?;
+    let mut status = client.status();
+    (status.role, status.applied_index, status.wal_bytes) = (ReplicaRole::Candidate, u64::MAX, 7);
+    let found = serde_json::to_value(&status)?;
+    for (path, expected) in [
+        ("/role", json!("successor")),
+        ("/healthy", json!(false)),
+        ("/leader/peer", json!(node.peer_address())),
+        ("/applied", json!(u64::MAX)),
+        ("/exact/applied", json!("18446744073709551615")),
+        ("/wal/bytes", json!(7)),
+        ("/limits/wal_bytes", json!(default_limits().wal_bytes)),
+        ("/succession/seal_us", json!(status.last_failover.seal.as_micros())),
+        ("/store", json!(null)),
+    ] {
+        assert_eq!(found.pointer(path), Some(&expected), "{path} in {found}");
+    }
     Ok(())
 }
 

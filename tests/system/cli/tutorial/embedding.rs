@@ -9,7 +9,7 @@ use bequest::backup::{BackupJob, RestoreJob};
 use bequest::election::LeaderDetector;
 use bequest::etcd::{self, Etcd};
 use bequest::testkit::{check_state_machine, Cluster};
-use bequest::{Admin, KvClient, Node, ProposeError, Typed, TypedStateMachine};
+use bequest::{Admin, KvClient, Node, ProposeError, Typed, TypedError, TypedStateMachine};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
@@ -122,22 +122,22 @@ async fn one_node_runs_every_kind_of_group() -> TestResult {
     assert_eq!(counter.read(()).await?, 5);
     assert_eq!(counter.read_at(written.index, ()).await?, 5);
 
-    let session = counter.client().open_session().await?;
-    let request = session.request(Typed::<Counter>::encode_command(&10)?)?;
-    let answer = loop {
+    let session = counter.open_session().await?;
+    let request = session.request(10)?;
+    let retried = loop {
         match request.send().await {
-            Err(ProposeError::Unknown) => continue,
+            Err(TypedError::Propose(ProposeError::Unknown)) => continue,
             outcome => break outcome?,
         }
     };
-    assert_eq!(Typed::<Counter>::decode_answer(&answer)?, 15);
+    assert_eq!(retried.answer, 15);
 
     let status = counter.client().status();
     println!("role={} healthy={} reason={}", status.role.as_str(), status.is_healthy(), status.reason);
 
-    let mut changes = counter.client().changes(written.index);
+    let mut changes = counter.changes(written.index);
     let change = changes.next().await?;
-    assert_eq!(Typed::<Counter>::decode_command(&change.command)?, 5);
+    assert_eq!(change.command, 5);
 
     let mut detector = LeaderDetector::new(zk, "counter")?;
     let address = detector.next().await?.map(|leader| leader.addresses.client);

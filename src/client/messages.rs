@@ -1,0 +1,72 @@
+//! The types that typed calls exchange with a group, and their errors.
+
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+
+use super::forward::Committed;
+use crate::error::{ProposeError, ReadError};
+use crate::state_machine::durable::adapter::Durable;
+use crate::state_machine::durable::DurableStateMachine;
+use crate::state_machine::typed::codec::{self, CodecError};
+use crate::state_machine::typed::TypedStateMachine;
+
+/// The types that a typed client exchanges with its group. Not exported, so that nothing else implements it.
+pub trait Messages {
+    /// A change to the state.
+    type Command: Serialize + DeserializeOwned;
+    /// The result of a command.
+    type Answer: DeserializeOwned;
+    /// A read-only request.
+    type Query: Serialize;
+    /// The result of a query.
+    type QueryAnswer: DeserializeOwned;
+}
+
+impl<M: TypedStateMachine> Messages for M {
+    type Command = M::Command;
+    type Answer = M::Answer;
+    type Query = M::Query;
+    type QueryAnswer = M::QueryAnswer;
+}
+
+impl<M: DurableStateMachine> Messages for Durable<M> {
+    type Command = M::Command;
+    type Answer = M::Answer;
+    type Query = M::Query;
+    type QueryAnswer = M::QueryAnswer;
+}
+
+/// An error from a [`TypedClient`](crate::TypedClient).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TypedError {
+    /// A write failed. The cause says whether it may have taken effect.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// A read failed.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// A command, a query or a query's answer does not survive encoding. Nothing was changed.
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+    /// The command took effect, but its answer does not survive encoding. Do not retry.
+    #[error("command was applied at index={index}, but its answer was lost: {cause}")]
+    AnswerLost {
+        /// The index of the command.
+        index: u64,
+        /// What is wrong with the answer.
+        cause: CodecError,
+    },
+    /// The group runs a different state machine on this node.
+    #[error("group runs another state machine: expected={expected}; use the type that the group was joined with")]
+    WrongMachine {
+        /// The name of the requested type.
+        expected: &'static str,
+    },
+}
+
+pub(super) fn decode_answer<A: DeserializeOwned>(written: Committed) -> Result<Committed<A>, TypedError> {
+    let Committed { index, answer } = written;
+    let answer = codec::decode(&answer).map_err(|cause| TypedError::AnswerLost { index, cause })?;
+    Ok(Committed { index, answer })
+}
