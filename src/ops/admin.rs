@@ -145,6 +145,24 @@ impl Admin {
         Ok(groups)
     }
 
+    /// Returns the sorted names of the groups that are not known to be deleted, to back up or change each of them.
+    ///
+    /// Unlike [`groups`](Self::groups), it includes a group that cannot be read, which then does not hold up the others.
+    ///
+    /// # Errors
+    /// If the cluster does not exist, or its groups cannot be listed.
+    pub async fn group_names(&self) -> Result<Vec<String>, AdminError> {
+        let mut names = Vec::new();
+        for name in admin::group_names(&self.connection.operation()).await? {
+            match self.group(&name).await {
+                Ok(group) if group.is_deleted => {}
+                Err(error @ AdminError::NoAnswer { .. }) => return Err(error),
+                _ => names.push(name),
+            }
+        }
+        Ok(names)
+    }
+
     /// Returns the Java heap that every ZooKeeper server needs for all groups of the cluster, in bytes.
     ///
     /// # Errors

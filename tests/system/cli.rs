@@ -1,6 +1,7 @@
 //! The programs, as a user meets them: real processes on a real ZooKeeper.
 
 mod admin;
+mod all_groups;
 mod backup;
 mod conditional;
 mod dev;

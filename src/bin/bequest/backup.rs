@@ -1,5 +1,6 @@
 //! `bequest backup`, `bequest entries` and `bequest restore`.
 
+mod directory;
 mod entries;
 mod import;
 
@@ -13,7 +14,7 @@ use anyhow::{bail, Context, Result};
 use bequest::admin::Admin;
 use bequest::backup::{
     self, format_indexes, BackupInfo, BackupJob, Dropped, ImportJob, Imported, Progress, RescueJob, Rescued,
-    RestoreJob, Stage,
+    RestoreJob, Restored, Stage,
 };
 use serde_json::Value;
 
@@ -21,13 +22,16 @@ use crate::limits::Snapshots;
 use crate::logging::print;
 use crate::options::{format_size, Api, Backup, LimitOptions, Restore};
 use crate::output::Row;
-use crate::{limits, signals};
+use crate::{all_groups, limits, signals};
 pub(crate) use entries::entries;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn backup(options: Backup) -> Result<()> {
-    let Backup { cluster, group, output, verify, format, data_dir, limits, import } = &options;
+    let Backup { cluster, group, output, verify, format, data_dir, limits, import, all_groups } = &options;
+    if *all_groups {
+        return until_signal(backup_all(&options), "some groups were not reached, so repeat the command").await;
+    }
     let print = if output.as_deref().is_some_and(is_stdout) { print_to_stderr } else { print };
     let work = async {
         match (verify, data_dir, cluster, output.clone()) {
@@ -49,6 +53,26 @@ pub(crate) async fn backup(options: Backup) -> Result<()> {
     print(&if format.json { row.json().to_string() } else { format!("{outcome}: {}", row.text()) });
     caveats(&info).for_each(|line| warn(&line, format.json, print));
     Ok(())
+}
+
+async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup) -> Result<()> {
+    if let Some(dir) = verify {
+        let verify = async |name: &str| {
+            let info = directory::verify(dir, name).await?;
+            caveats(&info).for_each(|line| tracing::warn!("{line}"));
+            Ok(describe(&info))
+        };
+        return all_groups::run(&directory::read_list(dir)?, "verified", format.json, verify).await;
+    }
+    let (Some(cluster), Some(dir)) = (cluster, output) else { bail!("pass --output with --zk, or pass --verify") };
+    let admin = Admin::connect(&cluster.zk).await?;
+    let names = all_groups::names(&admin).await?;
+    directory::write_list(dir, &names)?;
+    let save = async |name: &str| {
+        let job = BackupJob::new(name, directory::file(dir, name)).on_progress(log_progress());
+        Ok(describe(&job.run(&admin).await?))
+    };
+    all_groups::run(&names, "backed up", format.json, save).await
 }
 
 /// The backup may reach standard output under any name, such as that of a link.
@@ -74,35 +98,15 @@ async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions)
 }
 
 pub(crate) async fn restore(options: Restore) -> Result<()> {
-    let Restore { cluster, input, epoch, to_index, group, voters, snapshot_store, cap, format } = options;
-    let mut job = RestoreJob::new(input, epoch)
-        .zk_bytes_per_second(cap.zk_bytes_per_second)
-        .zk_transactions_per_second(cap.zk_transactions_per_second)
-        .on_progress(log_progress());
-    if let Some(index) = to_index {
-        job = job.up_to(index);
+    let Restore { cluster, input, epoch, to_index, group, format, all_groups, .. } = &options;
+    let remedy = "repeat the command to finish the restore";
+    if *all_groups {
+        return until_signal(restore_all(&options), remedy).await;
     }
-    if let Some(name) = group {
-        job = job.name(name);
-    }
-    if !voters.is_empty() {
-        job = job.members(&voters.concat());
-    }
-    if let Some(url) = snapshot_store {
-        job = job.snapshot_store(url);
-    }
+    let job = restore_job(&options, input, group.as_deref());
     let work = async { Ok(job.run(&Admin::connect(&cluster.zk).await?).await?) };
-    let (restored, info) = until_signal(work, "repeat the command to finish the restore").await?;
-    let mut row = Row(vec![
-        ("name", restored.name.into()),
-        ("members", restored.members.into()),
-        ("epoch", epoch.into()),
-        ("first_index", restored.first_index.to_string().into()),
-        ("backup_index", info.index.to_string().into()),
-        ("uuid", restored.uuid.to_string().into()),
-        ("snapshot_store", restored.snapshot_store.clone().into()),
-    ]);
-    row.0.extend(describe_import(&info));
+    let (restored, info) = until_signal(work, remedy).await?;
+    let mut row = describe_restored(&restored, *epoch, &info);
     if let Some((index, Dropped { indexes, entries, commands, .. })) = to_index.zip(info.dropped.as_ref()) {
         row.0.extend([
             ("to_index", index.to_string().into()),
@@ -130,6 +134,67 @@ pub(crate) async fn restore(options: Restore) -> Result<()> {
     }
     caveats(&info).for_each(|line| warn(&line, format.json, print));
     Ok(())
+}
+
+async fn restore_all(options: &Restore) -> Result<()> {
+    let Restore { cluster, input: dir, epoch, format, .. } = options;
+    let names = directory::read_list(dir)?;
+    let admin = Admin::connect(&cluster.zk).await?;
+    let restore = async |name: &str| {
+        directory::verify(dir, name).await?;
+        let (restored, info) = restore_job(options, &directory::file(dir, name), None).run(&admin).await?;
+        // These go to the log, which names the group.
+        if restored.snapshot_store.is_none() {
+            warn_if_store_dropped(&info, restored.limits.state_bytes, true);
+        }
+        caveats(&info).for_each(|line| tracing::warn!("{line}"));
+        let mut row = describe_restored(&restored, *epoch, &info);
+        row.0.push(("changed", (!restored.was_complete).into()));
+        Ok(row)
+    };
+    all_groups::run(&names, "restored", format.json, restore).await?;
+    if !format.json {
+        print(
+            "A node that moves here from another cluster needs a new data directory. `bequest doctor` checks \
+             ZooKeeper's heap. Never serve the source groups again.",
+        );
+    }
+    Ok(())
+}
+
+fn restore_job(options: &Restore, input: &Path, group: Option<&str>) -> RestoreJob {
+    let Restore { epoch, to_index, voters, snapshot_store, cap, .. } = options;
+    let mut job = RestoreJob::new(input, *epoch)
+        .zk_bytes_per_second(cap.zk_bytes_per_second)
+        .zk_transactions_per_second(cap.zk_transactions_per_second)
+        .on_progress(log_progress());
+    if let Some(index) = to_index {
+        job = job.up_to(*index);
+    }
+    if let Some(name) = group {
+        job = job.name(name);
+    }
+    if !voters.is_empty() {
+        job = job.members(&voters.concat());
+    }
+    if let Some(url) = snapshot_store {
+        job = job.snapshot_store(url);
+    }
+    job
+}
+
+fn describe_restored(restored: &Restored, epoch: u64, info: &BackupInfo) -> Row {
+    let mut row = Row(vec![
+        ("name", restored.name.clone().into()),
+        ("members", restored.members.clone().into()),
+        ("epoch", epoch.into()),
+        ("first_index", restored.first_index.to_string().into()),
+        ("backup_index", info.index.to_string().into()),
+        ("uuid", restored.uuid.to_string().into()),
+        ("snapshot_store", restored.snapshot_store.clone().into()),
+    ]);
+    row.0.extend(describe_import(info));
+    row
 }
 
 /// Indexes and terms are strings, because a JSON number above 2^53 loses digits in many parsers.

@@ -1,6 +1,7 @@
 //! `bequest`: administers groups, and runs the nodes of a key-value or etcd group.
 #![forbid(unsafe_code)]
 
+mod all_groups;
 mod backup;
 mod completions;
 mod dev;
@@ -16,7 +17,6 @@ mod logging;
 mod member;
 mod options;
 mod output;
-mod process;
 mod rebuild;
 mod recipes;
 mod secure;

@@ -4,20 +4,26 @@ use anyhow::Result;
 use bequest::admin::{Admin, MemberInfo};
 use serde_json::Value;
 
+use crate::all_groups;
 use crate::logging::print;
 use crate::options::{Format, Member, MemberChange, Place};
 use crate::output::{print_list, Row};
 
 pub(crate) async fn member(command: Member) -> Result<()> {
     match command {
-        Member::Add(change) => add(change).await,
-        Member::Remove(change) => remove(change).await,
+        Member::Add { change, all_groups } => add(change, all_groups).await,
+        Member::Remove { change, all_groups } => remove(change, all_groups).await,
         Member::List { place, format } => list(place, format).await,
     }
 }
 
-async fn add(MemberChange { node, place: Place { cluster, group } }: MemberChange) -> Result<()> {
-    print(&if Admin::connect(&cluster.zk).await?.add_member(&group, node).await? {
+async fn add(MemberChange { node, place: Place { cluster, group } }: MemberChange, all_groups: bool) -> Result<()> {
+    let admin = Admin::connect(&cluster.zk).await?;
+    if all_groups {
+        let add = async |group: &str| Ok(admin.add_member(group, node).await?);
+        return change_all(&admin, &format!("node {node} is a member of"), add).await;
+    }
+    print(&if admin.add_member(&group, node).await? {
         format!("added node {node} to group {group}; start it with `bequest serve --node {node}`")
     } else {
         format!("node {node} is already a member of group {group}; nothing changed")
@@ -25,18 +31,35 @@ async fn add(MemberChange { node, place: Place { cluster, group } }: MemberChang
     Ok(())
 }
 
-async fn remove(MemberChange { node, place: Place { cluster, group } }: MemberChange) -> Result<()> {
+async fn remove(MemberChange { node, place: Place { cluster, group } }: MemberChange, all_groups: bool) -> Result<()> {
     let admin = Admin::connect(&cluster.zk).await?;
+    if all_groups {
+        let remove = async |group: &str| {
+            let is_changed = admin.remove_member(group, node).await?;
+            warn_if_unavailable(&admin, group).await;
+            Ok(is_changed)
+        };
+        return change_all(&admin, &format!("node {node} is absent from"), remove).await;
+    }
     print(&if admin.remove_member(&group, node).await? {
         format!("removed node {node} from group {group}")
     } else {
         format!("node {node} is not a member of group {group}; nothing changed")
     });
-    // The change is durable, so a failure of this check must not fail the command.
-    if admin.members(&group).await.is_ok_and(|members| !members.iter().any(MemberInfo::is_running)) {
+    warn_if_unavailable(&admin, &group).await;
+    Ok(())
+}
+
+async fn change_all(admin: &Admin, outcome: &str, change: impl AsyncFn(&str) -> Result<bool>) -> Result<()> {
+    let report = async |name: &str| Ok(Row(vec![("name", name.into()), ("changed", change(name).await?.into())]));
+    all_groups::run(&all_groups::names(admin).await?, outcome, false, report).await
+}
+
+/// The change is durable, so a failure of this check must not fail the command.
+async fn warn_if_unavailable(admin: &Admin, group: &str) {
+    if admin.members(group).await.is_ok_and(|members| !members.iter().any(MemberInfo::is_running)) {
         tracing::warn!(group, "no remaining member is running; the group is unavailable until one starts");
     }
-    Ok(())
 }
 
 async fn list(place: Place, format: Format) -> Result<()> {

@@ -21,9 +21,10 @@ pub(crate) struct Init {
     /// Format level of a new group. At level 2, members and limits can change. Nodes of the first release need level 1.
     #[arg(long, value_name = "LEVEL", default_value = "2", value_parser = level, env = "BEQUEST_LEVEL")]
     pub(crate) level: Level,
-    /// API that the group's nodes serve: kv (keys over HTTP) or etcd (etcd's v3 API). It cannot change.
-    #[arg(long, value_name = "API", default_value = "kv", value_parser = api, env = "BEQUEST_API")]
-    pub(crate) api: Api,
+    /// API that the group's nodes serve: kv (keys over HTTP), etcd (etcd's v3 API), or the API label of a service that
+    /// embeds the library. It cannot change.
+    #[arg(long, value_name = "API", default_value = "kv", value_parser = values::text, env = "BEQUEST_API")]
+    pub(crate) api: String,
     /// Object store for snapshots and older WAL: s3://bucket/prefix or file:///shared/dir. It allows a state of up to
     /// 1TiB, and cannot change. Credentials come from the AWS_* variables [default: ZooKeeper holds everything]
     #[arg(long, value_name = "URL", value_parser = values::store_url, env = "BEQUEST_SNAPSHOT_STORE")]
@@ -85,9 +86,21 @@ pub(crate) struct Leader {
 #[derive(Subcommand)]
 pub(crate) enum Member {
     /// Add a node. Once started, it catches up and can become the leader. Safe to repeat.
-    Add(MemberChange),
+    Add {
+        #[command(flatten)]
+        change: MemberChange,
+        /// Add it to every group of the cluster, one after another.
+        #[arg(long)]
+        all_groups: bool,
+    },
     /// Remove a node, whether it runs or not. The last member cannot be removed. Safe to repeat.
-    Remove(MemberChange),
+    Remove {
+        #[command(flatten)]
+        change: MemberChange,
+        /// Remove it from every group of the cluster, one after another.
+        #[arg(long)]
+        all_groups: bool,
+    },
     /// List the nodes with their liveness, the highest level that they support, and their addresses.
     List {
         #[command(flatten)]

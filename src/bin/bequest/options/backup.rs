@@ -19,6 +19,10 @@ pub(crate) struct Backup {
     /// Group name, case-sensitive.
     #[arg(long, value_name = "NAME", default_value = "kv", value_parser = values::text, env = "BEQUEST_GROUP")]
     pub(crate) group: String,
+    /// Take every group of the cluster, one after another. --output or --verify then names a directory. A group that
+    /// fails keeps its earlier file.
+    #[arg(long, conflicts_with_all = ["data_dir", "from_etcd", "LimitOptions"])]
+    pub(crate) all_groups: bool,
     /// File or pipe to write, or - for standard output. An existing file is replaced once the new backup is complete.
     #[arg(long, value_name = "FILE", value_parser = file("/dev/stdout"), required_unless_present = "verify")]
     pub(crate) output: Option<PathBuf>,
@@ -71,6 +75,9 @@ pub(crate) struct Restore {
     /// Name of the new group [default: the name in the backup]
     #[arg(long, value_name = "NAME", value_parser = values::text, env = "BEQUEST_GROUP")]
     pub(crate) group: Option<String>,
+    /// Restore every group of `bequest backup --all-groups`, with the same options. --input then names its directory.
+    #[arg(long, conflicts_with = "to_index")]
+    pub(crate) all_groups: bool,
     /// IDs of the new group's nodes, such as 1,2 [default: the members in the backup]
     // No environment variable: the one for `init` may predate changes of the members.
     #[arg(long, value_name = "IDS", value_parser = values::node_ids)]

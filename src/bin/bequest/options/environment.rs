@@ -31,7 +31,17 @@ pub(super) fn prepare(command: Command) -> Command {
 /// # Errors
 /// If it would be unsafe to continue without one of them.
 pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
+    check_all_groups(innermost(command, matches).1)?;
     Ok([empty::check(command, matches)?, check_names(command, matches)?].concat())
+}
+
+/// `--all-groups` overrides the group's variable. A conflict that is declared to clap would refuse that too.
+fn check_all_groups(matches: &ArgMatches) -> Result<(), clap::Error> {
+    let is_all = matches!(matches.try_get_one("all_groups"), Ok(Some(true)));
+    if is_all && matches.value_source("group") == Some(ValueSource::CommandLine) {
+        return Err(clap::Error::raw(ErrorKind::ArgumentConflict, "pass either --group or --all-groups\n"));
+    }
+    Ok(())
 }
 
 /// Returns a warning for each variable that looks like a setting and is not one.

@@ -1,0 +1,92 @@
+//! `--all-groups`: runs a command for one group after another, and reports each of them.
+
+use anyhow::{anyhow, ensure, Error, Result};
+use bequest::admin::{Admin, AdminError, BootstrapError};
+use bequest::backup::{BackupError, ExportError, RestoreError};
+use tracing::Instrument;
+
+use crate::logging::print;
+use crate::output::{print_list, Row};
+
+/// Fails if there is no group, because a script would take that for success.
+pub(crate) async fn names(admin: &Admin) -> Result<Vec<String>> {
+    let names = admin.group_names().await?;
+    ensure!(!names.is_empty(), "the cluster has no groups; check the ZooKeeper path");
+    Ok(names)
+}
+
+/// Prints a row for every group, and then fails if `action` failed for any. `outcome` says what it does to a group.
+pub(crate) async fn run(
+    names: &[String],
+    outcome: &str,
+    is_json: bool,
+    action: impl AsyncFn(&str) -> Result<Row>,
+) -> Result<()> {
+    let (mut rows, mut failed, mut is_unreachable) = (Vec::new(), Vec::new(), false);
+    for name in names {
+        // Otherwise each remaining group would wait for its own timeout.
+        let result = if is_unreachable {
+            Err(anyhow!("not attempted, because zookeeper did not answer"))
+        } else {
+            Box::pin(action(name)).instrument(tracing::warn_span!("group", name)).await
+        };
+        let row = result.unwrap_or_else(|error| {
+            is_unreachable |= is_no_answer(&error);
+            failed.push(name);
+            Row(vec![("name", name.as_str().into()), ("error", format!("{error:#}").into())])
+        });
+        if is_json {
+            rows.push(row);
+        } else {
+            print(&row.text());
+        }
+    }
+    if is_json {
+        print_list("groups", rows.into_iter(), true);
+    } else {
+        print(&format!("{outcome} {} of {} groups", names.len() - failed.len(), names.len()));
+    }
+    ensure!(
+        failed.is_empty(),
+        "{} of {} groups failed: first={}; fix the reported errors, then repeat the command",
+        failed.len(),
+        names.len(),
+        failed[0]
+    );
+    Ok(())
+}
+
+fn is_no_answer(error: &Error) -> bool {
+    let cause = match error.downcast_ref() {
+        Some(BackupError::Bootstrap(BootstrapError::NoAnswer { .. })) => return true,
+        Some(BackupError::Export(ExportError::Admin(cause)) | BackupError::Restore(RestoreError::Admin(cause))) => {
+            Some(cause)
+        }
+        _ => error.downcast_ref(),
+    };
+    matches!(cause, Some(AdminError::NoAnswer { .. }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_unreachable_zookeeper_ends_the_attempts() {
+        let tried = RefCell::new(String::new());
+        let action = async |name: &str| {
+            tried.borrow_mut().push_str(name);
+            let cause = match name {
+                "a" => AdminError::Restoring { name: name.to_owned() },
+                "c" => AdminError::NoAnswer { address: String::new(), last: String::new() },
+                _ => return Ok(Row(Vec::new())),
+            };
+            Err(BackupError::Export(cause.into()).into())
+        };
+        let error = run(&["a", "b", "c", "d"].map(String::from), "done", true, action).await.expect_err("failures");
+        assert!(error.to_string().starts_with("3 of 4 groups failed: first=a;"), "{error}");
+        assert_eq!(*tried.borrow(), "abc");
+    }
+}

@@ -1,0 +1,70 @@
+//! The backup of all groups: a directory with an ordinary backup of each, and a list of their names.
+//!
+//! The list is written first. A restore therefore notices a missing file, and ignores that of a deleted group.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::Write;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{ensure, Context, Result};
+use bequest::backup::BackupInfo;
+use bequest_recovery::path::valid_group_name;
+use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
+
+const LIST: &str = "groups.json";
+const FORMAT: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct List {
+    format: u32,
+    groups: Vec<String>,
+}
+
+/// Creates `dir` if its parent exists, and durably replaces its list.
+pub(super) fn write_list(dir: &Path, groups: &[String]) -> Result<()> {
+    let write = || -> Result<()> {
+        if !dir.is_dir() {
+            DirBuilder::new().mode(0o700).create(dir)?;
+            File::open(dir.join(".."))?.sync_all()?;
+        }
+        let mut file = NamedTempFile::with_prefix_in(".bequest-backup-", dir)?;
+        writeln!(file, "{}", serde_json::to_string(&List { format: FORMAT, groups: groups.to_vec() })?)?;
+        file.as_file().sync_all()?;
+        file.persist(dir.join(LIST))?;
+        Ok(File::open(dir)?.sync_all()?)
+    };
+    write().with_context(|| format!("--all-groups needs a writable directory: path={}", dir.display()))
+}
+
+pub(super) fn read_list(dir: &Path) -> Result<Vec<String>> {
+    let path = dir.join(LIST);
+    let read = || {
+        let List { format, groups } = serde_json::from_slice(&fs::read(&path)?)?;
+        ensure!(format == FORMAT, "unknown format={format}, expected {FORMAT}; use a newer release");
+        ensure!(!groups.is_empty(), "it lists no group");
+        for name in &groups {
+            ensure!(valid_group_name(name), "bad group name: name={name:?}");
+        }
+        Ok(groups)
+    };
+    read().with_context(|| format!("expected a directory from `bequest backup --all-groups`: path={}", path.display()))
+}
+
+pub(super) fn file(dir: &Path, group: &str) -> PathBuf {
+    dir.join(format!("{group}.backup"))
+}
+
+/// Checks that a group's file is intact, and is not that of another group.
+pub(super) async fn verify(dir: &Path, group: &str) -> Result<BackupInfo> {
+    let path = file(dir, group);
+    let info = bequest::backup::verify(&path).await?;
+    ensure!(
+        info.name == group,
+        "backup is of another group: path={} found={}; replace it with a backup of {group}",
+        path.display(),
+        info.name
+    );
+    Ok(info)
+}
