@@ -33,9 +33,10 @@ pub fn requests(data: &[u8]) -> bool {
     let Ok(request) = request.body(Body::from(body)) else {
         return false;
     };
-    let service = Arc::new(Service::new(1, "orders".to_owned(), "zk://h:2181/x".to_owned(), Arc::default()));
+    let service = Arc::new(Service::new(1, "orders".to_owned(), Arc::default()));
+    let operator = Arc::new(bequest::Operator::new(1, "zk://h:2181/x".to_owned(), Some(service.clone())));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-    let response = runtime.block_on(router(service).oneshot(request)).expect("the router answers");
+    let response = runtime.block_on(router(service, &operator).oneshot(request)).expect("the router answers");
     assert_ne!(response.status(), StatusCode::INTERNAL_SERVER_ERROR, "{response:?}");
     matches!(response.status(), StatusCode::OK | StatusCode::SERVICE_UNAVAILABLE)
 }
