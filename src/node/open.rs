@@ -115,6 +115,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
         config: core_config(settings, peer_address.clone(), nonce, cluster),
         fast_timeout: settings.fast_failover,
         lead_near_zookeeper: settings.lead_near_zookeeper,
+        spread_leaders: settings.spread_leaders,
         compare_digests: settings.compare_digests,
         takeover_bound: settings.takeover_bound,
         early_snapshots: settings.early_snapshots,

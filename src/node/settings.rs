@@ -64,6 +64,7 @@ pub(crate) struct Settings {
     pub(crate) poll: Duration,
     pub(crate) is_candidate: bool,
     pub(crate) lead_near_zookeeper: bool,
+    pub(crate) spread_leaders: bool,
     pub(crate) compare_digests: bool,
     pub(crate) takeover_bound: Option<Duration>,
     pub(crate) early_snapshots: bool,
@@ -100,6 +101,7 @@ impl Settings {
             poll: Duration::from_secs(2),
             is_candidate: true,
             lead_near_zookeeper: false,
+            spread_leaders: false,
             compare_digests: true,
             takeover_bound: None,
             early_snapshots: true,
@@ -124,6 +126,8 @@ impl Settings {
         require(!self.data_dir.as_os_str().is_empty(), "data_dir", self.data_dir.display(), "a directory")?;
         self.check_timers()?;
         self.check_sizes()?;
+        let remedy = "a node has one placement policy: turn off this or lead_near_zookeeper";
+        require(!(self.spread_leaders && self.lead_near_zookeeper), "spread_leaders", true, remedy)?;
         check_rate_cap(self.rate_cap)?;
         check_storage(&self.storage)?;
         if let Some(node) = self.peer_tls.as_ref().map(PeerTls::node) {
@@ -264,6 +268,13 @@ mod tests {
     #[test]
     fn the_defaults_make_sense() {
         assert_eq!(config().check().map(|address| address.chroot), Ok("/x".to_owned()));
+    }
+
+    #[test]
+    fn two_placement_policies_are_refused() {
+        let both = Settings { spread_leaders: true, lead_near_zookeeper: true, ..config() };
+        let error = both.check().expect_err("they would undo each other").to_string();
+        assert!(error.contains("spread_leaders") && error.contains("lead_near_zookeeper"), "{error}");
     }
 
     #[test]

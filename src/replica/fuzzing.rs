@@ -229,7 +229,7 @@ mod tests {
                 groups: vec![GroupLast { group: group.clone(), last: u64::MAX }],
                 newborns: vec![GroupLast { group: group.clone(), last: u64::MAX }],
             }),
-            Body::HandOver(HandOver { group: group.clone(), version: 4, is_for_latency: false }),
+            Body::HandOver(HandOver { group: group.clone(), version: 4, is_placement: false }),
             Body::Fetch(version.clone()),
             Body::StoreCheck(StoreCheck { group: group.clone(), version: 1, bytes: u64::MAX }),
             Body::StoreChecked(StoreChecked { group: group.clone(), version: 1, is_writable: true }),
@@ -260,7 +260,7 @@ mod tests {
             forward(ForwardBody::ReadReply(ReadIndex { origin: 9, number: 1, index: u64::MAX })),
             Body::Beat(Beat { best_latency_micros: Some(22_000), ..Beat::default() }),
             Body::LeadRequest(LeadRequest { ballots: vec![version], median_latency_micros: 11_000 }),
-            Body::HandOver(HandOver { group: group.clone(), version: 4, is_for_latency: true }),
+            Body::HandOver(HandOver { group: group.clone(), version: 4, is_placement: true }),
             Body::Report(ReplicaReport {
                 group: group.clone(),
                 wants_report: true,

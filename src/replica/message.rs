@@ -54,7 +54,7 @@ pub(crate) enum Body {
     /// The answer to that.
     #[prost(message, tag = "10")]
     StoreChecked(StoreChecked),
-    /// A follower that is nearer to ZooKeeper asks for the leadership. Sent only in answer to a heartbeat with a latency.
+    /// A follower that is nearer to ZooKeeper, or leads fewer groups, asks for the leadership.
     #[prost(message, tag = "11")]
     LeadRequest(LeadRequest),
     /// The condition of the sender's replica. Older releases ignore it.
@@ -140,7 +140,7 @@ pub(crate) struct HandOver {
     pub(crate) version: i32,
     /// The transfer answers a [`LeadRequest`].
     #[prost(bool, tag = "3")]
-    pub(crate) is_for_latency: bool,
+    pub(crate) is_placement: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -148,7 +148,7 @@ pub(crate) struct LeadRequest {
     /// The receiver's ballots that the sender is ready to take.
     #[prost(message, repeated, tag = "1")]
     pub(crate) ballots: Vec<GroupVersion>,
-    /// The median duration of the sender's ZooKeeper transactions.
+    /// The median duration of the sender's ZooKeeper transactions, or the maximum if it spreads leaders.
     #[prost(uint64, tag = "2")]
     pub(crate) median_latency_micros: u64,
 }
@@ -295,7 +295,7 @@ pub(crate) struct Beat {
     /// The silence after which the sender may be challenged, in microseconds, if it uses fast timers.
     #[prost(uint64, optional, tag = "3")]
     pub(crate) fast_timeout_micros: Option<u64>,
-    /// The duration of the sender's fastest recent ZooKeeper transaction, if it takes part in leadership placement.
+    /// The duration of the sender's fastest recent ZooKeeper transaction, if it places leaders near ZooKeeper.
     #[prost(uint64, optional, tag = "4")]
     pub(crate) best_latency_micros: Option<u64>,
 }

@@ -56,7 +56,7 @@
 //! 6. **First commit.** It appends an entry of its own term, and serves once that is committed.
 //!
 //! A transfer replaces step 1 by the leader's request (`group/leader/transfer.rs`). A follower that is nearer to
-//! ZooKeeper can ask for one (`node/placement.rs`).
+//! ZooKeeper, or leads fewer groups, can ask for one (`node/placement.rs`).
 //!
 //! # One membership change
 //!

@@ -15,6 +15,8 @@ pub struct Options {
     pub fast_timeout: Option<Duration>,
     /// Moves leadership to the node whose ZooKeeper transactions are clearly faster, among those that have this on.
     pub lead_near_zookeeper: bool,
+    /// Evens out how many groups each node leads, among those that have this on. It overrides `lead_near_zookeeper`.
+    pub spread_leaders: bool,
     /// Makes replicas tell their peers whether they have stopped, and what [their state machines](super::input::MachineReport)
     /// report.
     pub replica_reports: bool,

@@ -50,6 +50,9 @@ impl World {
         if self.mix.site_distance > 0 {
             self.must_settle();
         }
+        if !self.mix.spreading_nodes.is_empty() {
+            self.must_spread();
+        }
         if self.mix.store.is_some() {
             self.must_repair();
             self.must_collect();

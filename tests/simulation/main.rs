@@ -52,6 +52,7 @@ mod sessions;
 mod shrink;
 mod shrunk;
 mod sites;
+mod spread;
 mod steps;
 mod store;
 #[path = "../model/succession/mod.rs"]
@@ -73,6 +74,8 @@ use mix::SEEDS;
 use shrink::{class, Ended, Trial};
 
 const STEPS: u64 = 5_000;
+const SPREAD_SEEDS: u64 = 16;
+const SPREAD_STEPS: u64 = 30_000;
 const THREADS: usize = 2;
 // So many failures, each of its own kind, are shrunk.
 const SHRUNK_MAX: usize = 3;
@@ -150,6 +153,19 @@ fn every_seed_keeps_the_invariants() {
     assert!(seeds < SEEDS || missing.is_empty(), "faults that never struck in a step: {missing:?}");
     let impossible = counts.blows.impossible();
     assert!(impossible.is_empty(), "faults that cannot strike in a step, and did: {impossible:?}");
+}
+
+#[test]
+fn leaders_spread_after_random_faults() {
+    let seeds = 0..setting("BEQUEST_SEEDS").unwrap_or(SPREAD_SEEDS);
+    for (seed, mix) in seeds.zip(mix::SPREADS.iter().cycle()) {
+        let Ended { failure, .. } = Trial { mix, steps: SPREAD_STEPS, ..of_seed(seed) }.run(false);
+        let name = mix.name;
+        assert_eq!(
+            failure, None,
+            "replay one_seed with BEQUEST_MIX={name} BEQUEST_STEPS={SPREAD_STEPS} BEQUEST_SEED={seed}"
+        );
+    }
 }
 
 #[test]

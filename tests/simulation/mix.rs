@@ -5,7 +5,7 @@ mod kinds;
 
 pub use fault::Fault;
 use kinds::{CAPS, EXTENSIONS, SITES, STORES};
-pub use kinds::{MIXES, QUIET};
+pub use kinds::{MIXES, QUIET, SPREADS};
 
 /// Microseconds of simulated time.
 pub type Micros = u64;
@@ -168,6 +168,8 @@ pub struct Mix {
     pub disturbs_replicas: bool,
     pub fast_timeout: Option<Micros>,
     pub lead_near_zookeeper: bool,
+    /// The nodes that spread leaders instead.
+    pub spreading_nodes: &'static [u64],
     /// Whether the cores are driven through the superseded setters and getters.
     pub uses_released_calls: bool,
     /// Whether every command grants a lease in group time. The mix must not make clocks run fast then.
@@ -236,7 +238,7 @@ pub struct Mix {
 
 /// A mix by its name.
 pub fn named(name: &str) -> Option<&'static Mix> {
-    MIXES.iter().chain(EXTENSIONS).chain(STORES).chain(SITES).chain(CAPS).find(|mix| mix.name == name)
+    MIXES.iter().chain(EXTENSIONS).chain(STORES).chain(SITES).chain(CAPS).chain(SPREADS).find(|mix| mix.name == name)
 }
 
 /// Blocks of seeds rotate through the lists of mixes. The planted bugs depend on the first block, which a new

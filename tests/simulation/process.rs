@@ -180,6 +180,7 @@ impl World {
         let mut options = Options::default();
         options.fast_timeout = self.mix.fast_timeout.map(Duration::from_micros);
         options.lead_near_zookeeper = self.mix.lead_near_zookeeper && !self.network.without_features.contains(&node);
+        options.spread_leaders = self.mix.spreading_nodes.contains(&node);
         options.early_snapshot_interval = self.mix.early_snapshots.map(Duration::from_micros);
         options.early_snapshot_floor_bytes = 16 << 10;
         options.replica_reports = self.mix.has_releases;

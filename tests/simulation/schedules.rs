@@ -21,6 +21,7 @@ mod repair;
 mod seals;
 mod service;
 mod sessions;
+mod spread;
 mod standby;
 mod store;
 mod store_failover;
@@ -113,6 +114,14 @@ schedules! {
     placement::a_node_whose_disk_hung_does_not_ask_for_the_leadership,
     placement::a_node_without_the_store_does_not_ask_for_the_leadership,
     placement::many_groups_move_with_one_measurement,
+    spread::leaders_spread_again_after_a_rolling_restart_and_a_rebirth,
+    spread::an_odd_group_stays_where_it_is,
+    spread::several_leaders_do_not_overload_one_new_node,
+    spread::no_group_moves_between_nodes_with_different_policies,
+    spread::no_group_is_spread_to_a_standby_that_is_not_ready,
+    spread::spreading_skips_diverged_and_withdrawn_replicas,
+    spread::another_group_makes_up_for_a_requested_transfer,
+    spread::leaders_spread_whichever_node_dies_during_a_round,
     sessions::appends_of_an_abandoned_session_take_effect_once,
     sessions::a_live_znode_that_an_abandoned_session_takes_is_created_again,
     membership::all_members_are_replaced_without_failing_a_call,

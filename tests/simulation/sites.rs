@@ -106,14 +106,13 @@ impl World {
                 world.leaders(group).iter().any(|(pid, its)| *its == term && Some(distance(pid)) == nearest)
             })
         };
-        let terms = |world: &Self| world.groups.iter().map(|group| group.mirror.ballot.0.term).collect::<Vec<_>>();
         // The faults' late requests and silent connections may still depose a leader.
         self.run(u64::MAX, self.now + 3 * SECOND, |_| false);
         let is_placed = !self.mix.lead_near_zookeeper || self.run(u64::MAX, self.now + SETTLES_WITHIN, is_placed);
         assert!(is_placed, "leadership stays far from zookeeper: {}", self.situation());
-        let settled = terms(self);
+        let settled = self.terms();
         self.run(u64::MAX, self.now + STAYS_FOR, |_| false);
-        assert_eq!(terms(self), settled, "leadership flaps: {}", self.situation());
+        assert_eq!(self.terms(), settled, "leadership flaps: {}", self.situation());
         self.must_own_live_znodes();
     }
 

@@ -19,6 +19,7 @@ mod offload;
 mod rate_cap;
 mod refusals;
 mod rejoin;
+mod spread;
 mod store_admin;
 mod store_status;
 mod typed;

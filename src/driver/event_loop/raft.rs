@@ -71,6 +71,7 @@ pub(crate) struct Driver {
     pub(crate) config: Config,
     pub(crate) fast_timeout: Option<Duration>,
     pub(crate) lead_near_zookeeper: bool,
+    pub(crate) spread_leaders: bool,
     pub(crate) compare_digests: bool,
     pub(crate) early_snapshots: bool,
     pub(crate) log_memory: u64,
@@ -149,6 +150,7 @@ pub(super) async fn run(driver: Driver) {
         config,
         fast_timeout,
         lead_near_zookeeper,
+        spread_leaders,
         compare_digests,
         takeover_bound,
         early_snapshots,
@@ -172,6 +174,7 @@ pub(super) async fn run(driver: Driver) {
     let options = Options {
         fast_timeout,
         lead_near_zookeeper,
+        spread_leaders,
         replica_reports: true,
         takeover_bound,
         early_snapshot_interval: early_snapshots.then_some(EARLY_SNAPSHOT_INTERVAL),

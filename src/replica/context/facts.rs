@@ -95,6 +95,7 @@ pub(crate) struct Facts {
     pub(crate) groups: u32,
     /// Whether replicas report their condition to their peers.
     pub(crate) sends_reports: bool,
+    pub(crate) spreads_leaders: bool,
     pub(crate) takeover_bound: Option<Duration>,
     pub(crate) fast: FastTimers,
     pub(crate) sizes: Sizes,

@@ -81,6 +81,7 @@ impl Environment {
         }
         facts.sizes = options.entry_bytes_max.map_or(facts.sizes, Sizes::new);
         facts.sends_reports |= options.replica_reports;
+        facts.spreads_leaders |= options.spread_leaders;
         facts.takeover_bound = options.takeover_bound.or(facts.takeover_bound);
         facts.store.has_client |= options.has_store_client;
         facts.store.pack_bytes = options.pack_bytes.unwrap_or(facts.store.pack_bytes).min(PACK_BYTES);

@@ -52,7 +52,7 @@ impl Failover {
     pub(super) fn seal(shared: &mut Shared, cx: &mut Context<'_>, cause: Cause) -> Self {
         let own = cx.facts.registered.expect("only a registered node decides to seal");
         let old = shared.ballot.current();
-        let cause = shared.placement.refine(cause, old.version);
+        let cause = shared.placement.refine(cx, cause, old.version);
         let new = Ballot {
             format: FORMAT,
             uuid: shared.info.uuid().to_bytes(),

@@ -344,16 +344,16 @@ impl Replica {
         }
     }
 
-    /// Whether to ask the peer, which is further from ZooKeeper, for this version of the ballot.
+    /// Whether to ask the peer, which placement has chosen, for this version of the ballot.
     pub(crate) fn wants_leadership(&self, cx: &Context<'_>, peer: NodeId, version: i32) -> bool {
         self.role.kind() == Role::Follower && self.shared.ballot.names(peer, version) && self.shared.may_volunteer(cx)
     }
 
-    /// A peer that is nearer to ZooKeeper asks for this version of the ballot. Returns whether a transfer starts.
+    /// A peer that placement favours asks for this version of the ballot. Returns whether a transfer starts.
     pub(crate) fn leadership_requested(&mut self, cx: &Context<'_>, peer: NodeId, version: i32) -> bool {
         let starts = self.role.held_ballot().is_some_and(|held| held.version == version)
             && self.role.is_steady()
-            && self.shared.standbys(cx).any(|linked| linked == peer)
+            && self.shared.ready_standbys(cx).any(|ready| ready == peer)
             && self.lag(peer).is_some_and(|lag| lag < CAUGHT_UP_ENTRIES)
             && self.shared.placement.try_transfer(cx, version);
         if starts {
@@ -601,6 +601,14 @@ impl Replica {
 
     pub(crate) fn may_hold_ballot(&self) -> bool {
         self.role.may_hold_ballot()
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.role.leads()
+    }
+
+    pub(crate) fn is_transferring(&self) -> bool {
+        self.role.leads() && !self.role.is_steady()
     }
 
     pub(crate) fn is_stopped(&self) -> bool {

@@ -39,7 +39,7 @@ pub(super) fn peer_registered(
 pub(super) fn event(
     env: &mut Environment,
     replicas: &mut Replicas,
-    placement: Option<&mut Placement>,
+    placement: &mut Placement,
     peer: NodeId,
     event: LinkEvent,
 ) {
@@ -61,7 +61,7 @@ pub(super) fn event(
     }
 }
 
-pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas, placement: Option<&Placement>) {
+pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas, placement: &Placement) {
     let (mut beat, facts) = (replicas.heartbeat(cx), cx.facts);
     // A needless failover would restart a large snapshot, and its chunks delay the answer to a challenge.
     // An upload that the rate cap paces takes long, but delays nothing.
@@ -69,7 +69,7 @@ pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas, pla
     // A leader that is reconnecting to ZooKeeper cannot answer a challenge at all.
     let fast_timeout = facts.fast.timeout(cx.config, facts.groups).filter(|_| facts.connected && !is_loaded);
     beat.fast_timeout_micros = fast_timeout.map(|timeout| timeout.as_micros() as u64);
-    let latency = placement.and_then(|placement| placement.latency.best(cx));
+    let latency = placement.latency().and_then(|latency| latency.best(cx));
     beat.best_latency_micros = latency.map(|latency| latency.as_micros() as u64);
     for peer in facts.peers.keys().filter(|peer| facts.is_linked(**peer)) {
         cx.send(*peer, Body::Beat(beat.clone()));
@@ -96,13 +96,7 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     replicas.each(env, |replica, cx| replica.link_up(cx, peer, incarnation));
 }
 
-fn receive(
-    env: &mut Environment,
-    replicas: &mut Replicas,
-    placement: Option<&mut Placement>,
-    peer: NodeId,
-    bytes: Bytes,
-) {
+fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Placement, peer: NodeId, bytes: Bytes) {
     let (Ok(envelope), Some(own)) = (Envelope::decode(bytes), env.facts.incarnation()) else { return };
     let interval = env.facts.heartbeat_interval(&env.config);
     let Some(state) = env.facts.peers.get_mut(&peer) else { return };
@@ -123,9 +117,7 @@ fn receive(
         Some(Body::Beat(beat)) => {
             state.fast_timeout = beat.fast_timeout_micros.map(Duration::from_micros);
             state.pace.beat(env.now, interval, env.config.election_timeout);
-            if let Some(placement) = placement {
-                placement.heartbeat(&mut env.context(), replicas, peer, &beat);
-            }
+            placement.heartbeat(&mut env.context(), replicas, peer, &beat);
             for (ballots, news) in [(beat.leading, HolderNews::Serving), (beat.succeeding, HolderNews::Recovering)] {
                 for ballot in ballots {
                     replicas
@@ -149,11 +141,7 @@ fn receive(
         Some(Body::HandOver(request)) => {
             replicas.with_uuid(env, &request.group, |replica, cx| replica.asked_to_lead(cx, peer, &request));
         }
-        Some(Body::LeadRequest(request)) => {
-            if let Some(placement) = placement {
-                placement.request(env, replicas, peer, &request);
-            }
-        }
+        Some(Body::LeadRequest(request)) => placement.request(env, replicas, peer, &request),
         Some(Body::Fetch(ballot)) => {
             replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_catch_up(cx, peer, ballot.version));
         }

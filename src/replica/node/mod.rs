@@ -37,8 +37,7 @@ pub struct Core {
     env: Environment,
     registry: Registry,
     challenges: Challenges,
-    /// Set if [`Options::lead_near_zookeeper`] is on.
-    placement: Option<Placement>,
+    placement: Placement,
     replicas: Replicas,
     last_heartbeat: Now,
     shutdown: Shutdown,
@@ -57,7 +56,7 @@ impl Core {
             env,
             registry: Registry::new(),
             challenges: Challenges::default(),
-            placement: options.lead_near_zookeeper.then(Placement::default),
+            placement: Placement::new(options),
             replicas: Replicas::default(),
             last_heartbeat: Now::default(),
             shutdown: Shutdown::default(),
@@ -150,7 +149,7 @@ impl Core {
         match event {
             Event::Tick => {}
             Event::Keeper(event) => self.zookeeper_event(event),
-            Event::Link(peer, event) => links::event(env, replicas, placement.as_mut(), peer, event),
+            Event::Link(peer, event) => links::event(env, replicas, placement, peer, event),
             Event::Probed { nonce } => {
                 let news = self.registry.probed(&mut env.context(), nonce);
                 self.registry_news(news);
@@ -189,9 +188,7 @@ impl Core {
                 facts.session = Some(session);
                 facts.connect(now);
                 facts.session_timeout = Duration::from_millis(timeout_ms);
-                if let Some(placement) = &mut self.placement {
-                    placement.connected(&mut self.env.context());
-                }
+                self.placement.connected(&mut self.env.context());
                 self.registry.connected(&mut self.env.context());
                 if self.env.facts.registered.is_some() {
                     self.resume();
@@ -235,8 +232,8 @@ impl Core {
         // Probes must not change the timeouts of a follower, which otherwise writes nothing.
         if is_done && !matches!(owner, Owner::LatencyProbe) {
             env.facts.wrote(env.now, sent);
-            if let Some(placement) = &mut self.placement {
-                placement.latency.transaction_succeeded(env.now, sent);
+            if let Some(latency) = self.placement.latency_mut() {
+                latency.transaction_succeeded(env.now, sent);
             }
         }
         if owner.is_append() && matches!(outcome, Outcome::Ok(_)) {
@@ -262,8 +259,8 @@ impl Core {
                 }
             }
             Owner::LatencyProbe => {
-                if let Some(placement) = &mut self.placement {
-                    placement.latency.probe_ended(env.now, sent, is_done);
+                if let Some(latency) = self.placement.latency_mut() {
+                    latency.probe_ended(env.now, sent, is_done);
                 }
             }
             Owner::Group(group, call) => {
@@ -317,12 +314,12 @@ impl Core {
             }
         }
         self.challenges.tick(cx);
-        if let Some(placement) = &mut self.placement {
-            placement.latency.tick(cx);
+        if let Some(latency) = self.placement.latency_mut() {
+            latency.tick(cx);
         }
         if cx.now.since(self.last_heartbeat) >= cx.facts.heartbeat_interval(cx.config) {
             self.last_heartbeat = cx.now;
-            links::send_heartbeats(cx, &mut self.replicas, self.placement.as_ref());
+            links::send_heartbeats(cx, &mut self.replicas, &self.placement);
         }
     }
 
@@ -332,7 +329,7 @@ impl Core {
             self.registry.wake_at(config.poll),
             self.challenges.wake_at(config.poll),
             Some(self.last_heartbeat + self.env.facts.heartbeat_interval(config)),
-            self.placement.as_ref().and_then(|placement| placement.latency.wake_at(&self.env.facts)),
+            self.placement.latency().and_then(|latency| latency.wake_at(&self.env.facts)),
             self.shutdown.wake_at(),
             self.replicas.wake_at(),
         ];

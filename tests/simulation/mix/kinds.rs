@@ -93,6 +93,7 @@ const TWO: Mix = Mix {
     disturbs_replicas: false,
     fast_timeout: None,
     lead_near_zookeeper: false,
+    spreading_nodes: &[],
     uses_released_calls: false,
     uses_time: false,
     has_releases: false,
@@ -587,6 +588,26 @@ pub const CAPS: &[Mix] = &[
     },
     Mix { name: "standby-store", has_releases: true, corrupt_states: 50, nodes: 3, ..STORE },
     Mix { name: "caps-store", rate_cap: Some((24 << 10, 40)), steers_elections: true, ..STORE },
+];
+
+/// Faults are far enough apart for leaders to spread between them.
+const SPREAD: Mix = Mix {
+    name: "spread",
+    groups: 5,
+    clients: 1,
+    spreading_nodes: &[1, 2, 3],
+    think: delay(0, 500 * MILLI),
+    calm: delay(5 * MILLI, 3 * SECOND),
+    killed_in_step: 1,
+    ..FORWARDING
+};
+
+/// The runs that spread leaders. They have a test of their own, and no block of seeds.
+pub const SPREADS: &[Mix] = &[
+    SPREAD,
+    Mix { name: "spread-three", nodes: 3, groups: 7, has_releases: true, ..SPREAD },
+    Mix { name: "spread-links", dropped: 500, duplicated: 1_000, reordered: 1_000, stale: 1_000, ..SPREAD },
+    Mix { name: "spread-mixed", nodes: 3, spreading_nodes: &[1, 3], lead_near_zookeeper: true, ..SPREAD },
 ];
 
 /// Two nodes, no fault and no client: what happens is what a scenario does.

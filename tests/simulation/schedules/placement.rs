@@ -20,7 +20,7 @@ const SETTLES_WITHIN: Micros = 3 * SECOND;
 
 impl Stage {
     /// Sets how long each node's transactions take, in milliseconds.
-    fn set_latencies(&mut self, latencies: &[u64]) {
+    pub(super) fn set_latencies(&mut self, latencies: &[u64]) {
         let one_way = latencies.iter().map(|latency| (latency * MILLI / 2).saturating_sub(self.0.mix.keeper.min));
         self.0.keepers.distances = (1..).zip(one_way).collect();
     }

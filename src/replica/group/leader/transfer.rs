@@ -48,8 +48,8 @@ impl Transfer {
         if sent == engine.last() && self.asked_at.is_none() {
             self.asked_at = Some(cx.now);
             let (group, version) = (shared.info.uuid().to_bytes(), ballot.version);
-            let is_for_latency = shared.placement.is_transferring(version);
-            cx.send(peer, Body::HandOver(HandOver { group, version, is_for_latency }));
+            let is_placement = shared.placement.is_transferring(version);
+            cx.send(peer, Body::HandOver(HandOver { group, version, is_placement }));
         }
         Ok(())
     }

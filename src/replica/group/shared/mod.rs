@@ -357,6 +357,7 @@ impl Shared {
         self.is_fit_to_lead(cx)
             && self.store_probe.problem().is_none()
             && self.append_failures.failed_at().is_none()
+            && self.divergence(cx).is_none()
             && self.placement.may_request(cx.now)
     }
 

@@ -1,4 +1,4 @@
-//! Restrains one group's moves towards ZooKeeper, so that they do not repeat or undo transfers with other causes.
+//! Restrains one group's moves by placement, so that they do not repeat or undo transfers with other causes.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const GRACE: Duration = Duration::from_secs(300);
 const BACK_OFF_MIN: Duration = Duration::from_secs(5);
 const BACK_OFF_MAX: Duration = Duration::from_secs(600);
 
-/// The last transfer that this node has made for latency.
+/// The last transfer that this node has made for placement.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     at: Now,
@@ -28,7 +28,7 @@ struct Received {
     version: i32,
     from: NodeId,
     incarnation: Option<Incarnation>,
-    is_for_latency: bool,
+    is_placement: bool,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ impl PlacementHistory {
     pub(crate) fn try_transfer(&mut self, cx: &Context<'_>, version: i32) -> bool {
         // A leader that transferred because it was shutting down has lost its link, and may have the group back.
         let is_in_grace = |received: Received| {
-            !received.is_for_latency
+            !received.is_placement
                 && cx.now.since(received.at) < GRACE
                 && cx.facts.link(received.from) == received.incarnation
         };
@@ -65,21 +65,21 @@ impl PlacementHistory {
         true
     }
 
-    /// Whether this node transfers the ballot with this version for latency.
+    /// Whether this node transfers the ballot with this version for placement.
     pub(crate) fn is_transferring(&self, version: i32) -> bool {
         self.sent.is_some_and(|sent| sent.version == version)
     }
 
     pub(crate) fn asked_to_lead(&mut self, cx: &Context<'_>, from: NodeId, request: &HandOver) {
-        let HandOver { version, is_for_latency, .. } = *request;
+        let HandOver { version, is_placement, .. } = *request;
         let incarnation = cx.facts.peers.get(&from).and_then(|peer| peer.known);
-        self.received = Some(Received { at: cx.now, version, from, incarnation, is_for_latency });
+        self.received = Some(Received { at: cx.now, version, from, incarnation, is_placement });
     }
 
     /// Tells a transfer for latency from other transfers. `version` is that of the ballot to be sealed.
-    pub(crate) fn refine(&self, cause: Cause, version: i32) -> Cause {
-        match self.received {
-            Some(last) if cause == Cause::HandOver && last.version == version && last.is_for_latency => Cause::Nearer,
+    pub(crate) fn refine(&self, cx: &Context<'_>, cause: Cause, version: i32) -> Cause {
+        match self.received.filter(|_| !cx.facts.spreads_leaders) {
+            Some(last) if cause == Cause::HandOver && last.version == version && last.is_placement => Cause::Nearer,
             _ => cause,
         }
     }
