@@ -40,10 +40,10 @@ impl Outcome {
     fn printed(&self) -> String {
         let mut text: String = self.failure().iter().chain(&self.about).map(|line| format!("{line}\n")).collect();
         text += &self.text;
-        text.push_str("\nratios and goals: median (min..max)\n");
+        text.push_str("\nsummary: median (min..max)\n");
         for ratio in &self.ratios {
             // Writing to a string cannot fail.
-            let _ = writeln!(text, "{:<88}{:>24}  {}", ratio.name, told(Some(ratio.spread), 2), ratio.verdict());
+            let _ = writeln!(text, "{:<88}{:>24}", ratio.name, told(Some(ratio.spread), 2));
         }
         text
     }
@@ -196,6 +196,7 @@ mod tests {
         let (about, html) = (vec!["seed <7>".to_owned()], Html::default().paragraph("plots"));
         let outcome =
             Outcome { name: "append", about, text: String::new(), html, ratios, json: Value::Null, ended: Ok(()) };
+        assert!(outcome.printed().ends_with("18.00 (17.00..19.00)\n"), "a goal is printed: {}", outcome.printed());
         let page = page("all", &["a machine".to_owned()], &[outcome]);
         for told in ["seed &lt;7&gt;", "ours &lt; theirs", "18.00", "met: at least 10", "<p>plots</p>", "a machine"] {
             assert!(page.contains(told), "{told}: {page}");

@@ -40,7 +40,7 @@ const DONE_TIME: Duration = Duration::from_secs(4);
 /// They are not when they took less than this share of a core.
 const BUSY_SHARE: f64 = 0.1;
 /// It is not waited for longer.
-const LIMIT: Duration = Duration::from_secs(120);
+pub(crate) const LIMIT: Duration = Duration::from_secs(120);
 /// What Linux calls the threads of Java's compilers.
 const COMPILERS: [&str; 2] = ["C1 CompilerThre", "C2 CompilerThre"];
 
@@ -63,10 +63,16 @@ pub(crate) async fn start_warm(options: &Common, dir: &Path) -> Result<ZooKeeper
 
 /// Gives servers the requests that everybody who is measured makes, until Java compiles no more. Not for a short look.
 pub(crate) async fn warm_up(servers: &[ZooKeeperServer], options: &Common) -> Result<()> {
+    warm_up_within(servers, options, LIMIT).await
+}
+
+/// [`warm_up`] with another time limit.
+pub(crate) async fn warm_up_within(servers: &[ZooKeeperServer], options: &Common, limit: Duration) -> Result<()> {
     if options.quick {
         return Ok(());
     }
-    let mut compiling = Compiling::on(servers);
+    println!("warming up ZooKeeper for up to {limit:?}");
+    let mut compiling = Compiling::on(servers).within(limit);
     let first = servers.first().context("no server")?;
     let client = connect(first).await?;
     client.create(FOLDER, b"", &OPTIONS).await?;
@@ -101,6 +107,7 @@ async fn connect(server: &ZooKeeperServer) -> Result<Client> {
 pub(crate) struct Compiling {
     servers: Vec<u32>,
     began: Instant,
+    limit: Duration,
     /// The last look, and the seconds that each thread of the compilers had been busy then.
     before: Option<(Instant, BTreeMap<u32, f64>)>,
 }
@@ -108,13 +115,23 @@ pub(crate) struct Compiling {
 impl Compiling {
     /// On these servers, from now on.
     pub(crate) fn on(servers: &[ZooKeeperServer]) -> Self {
-        Self { servers: servers.iter().filter_map(ZooKeeperServer::pid).collect(), began: Instant::now(), before: None }
+        Self {
+            servers: servers.iter().filter_map(ZooKeeperServer::pid).collect(),
+            began: Instant::now(),
+            limit: LIMIT,
+            before: None,
+        }
+    }
+
+    /// Sets the time after which the load ends anyway.
+    pub(crate) fn within(self, limit: Duration) -> Self {
+        Self { limit, ..self }
     }
 
     /// Whether there is to be more load: at first, and then if the compilers have taken a share of the processors since, that
     /// others would miss. Not for ever.
     pub(crate) fn goes_on(&mut self) -> bool {
-        if self.began.elapsed() >= LIMIT {
+        if self.began.elapsed() >= self.limit {
             return false;
         }
         let threads = self.servers.iter().copied().flat_map(busy_threads);
@@ -130,7 +147,7 @@ impl Compiling {
     /// How long it took, in words.
     pub(crate) fn told(&self) -> String {
         let took = self.began.elapsed();
-        format!("{took:.0?}{}", if took < LIMIT { "" } else { ", JIT compilation still active" })
+        format!("{took:.0?}{}", if took < self.limit { "" } else { ", JIT compilation still active" })
     }
 }
 

@@ -44,6 +44,7 @@ async fn bench(arguments: &[&str]) -> (String, Value) {
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert!(status.success(), "{status}:\n{output}");
     println!("{output}");
+    assert!(!["goal", "met: ", "missed: "].iter().any(|word| output.contains(word)), "goals are printed");
     let report = std::fs::read_to_string(&report).expect("the report is written");
     assert!(report.contains("<svg") || ["etcd", "sites"].contains(&arguments[0]), "the report has plots");
     for outside in ["http:", "https:", "<script"] {
@@ -212,6 +213,15 @@ async fn several_groups_serve_again_after_a_death_and_write_nothing_while_idle()
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
+async fn the_failover_of_groups_is_compared_with_and_without_spreading() {
+    let (output, json) = bench(&["groups", "--groups", "9", "--spread"]).await;
+    let spreading = &json["measurements"][0]["runs"][0]["spreading"];
+    assert!(["with_ms", "without_ms"].iter().all(|name| spreading[name].as_f64() > Some(0.0)), "{spreading}");
+    assert!(output.contains("9 groups: idle failover, with / without spreading"), "{output}");
+}
+
 async fn store(kind: &str) {
     let (output, json) = bench(&["store", "--store", kind, "--program", &node_program()]).await;
     let row = &json["measurements"][1];
@@ -223,8 +233,9 @@ async fn store(kind: &str) {
     // One killed leader, two nodes before the rebirth and two after it.
     let peaks = row["node_peaks_mib"].as_array().expect("peaks");
     assert!(peaks.len() == 5 && peaks.iter().all(|peak| number(peak) > 0), "{row}");
-    let verdicts = output.lines().filter(|line| line.starts_with("16 MiB: ") && line.contains(": at most"));
-    assert_eq!(verdicts.count(), 5, "{output}");
+    let goals = json["ratios"].as_array().expect("ratios").iter().filter(|ratio| ratio["bound"]["at_most"].is_number());
+    let goals = goals.filter(|ratio| ratio["name"].as_str().is_some_and(|name| name.starts_with("16 MiB: ")));
+    assert_eq!(goals.count(), 5, "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

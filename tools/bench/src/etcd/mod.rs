@@ -34,7 +34,7 @@ const WARM_UP_MAX: Duration = Duration::from_secs(75);
 pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) common: Common,
-    /// The etcd program; by default the one in PATH. The goals apply to version 3.5.
+    /// The etcd program; by default the one in PATH. The report's goals apply to version 3.5.
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
     /// The bequest program; by default the one beside this program.
@@ -110,7 +110,6 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
         format!("{} repetitions of {} s; the systems take turns", plan.repeat, plan.timing.seconds),
         format!("watch delivery: from sending a put to its event at each of {} watch streams", plan.watchers),
         format!("memory: the largest node after all other measurements, with {}", plan.occupancy),
-        format!("the goals apply to a full run against etcd 3.5{}", if has_goals { "" } else { ", which this is not" }),
     ];
     let mut figures = Figures::default();
     warm_up(&systems, &ensemble, options.common.quick).await?;

@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 
-use crate::options::{seconds, within, Common};
+use crate::options::{chosen, seconds, within, Common};
 use crate::outcome::{worth_telling, Outcome};
 use crate::plan::turns;
-use crate::warm::Compiling;
+use crate::warm::{self, Compiling};
 use plan::{Contender, Death};
 use results::Row;
 use scene::Scene;
@@ -24,11 +24,19 @@ const SERVERS_MIN: u32 = 3;
 /// Deaths after which it is decided whether there must be more for practice.
 const PRACTICE: usize = 5;
 
+/// The defaults of `--brief`. Its faults need no privileges.
+const BRIEF_KINDS: [Death; 2] = [Death::Kill, Death::Stop];
+const BRIEF_DEATHS: u32 = 5;
+const BRIEF_WARM_UP: Duration = Duration::from_secs(20);
+
 /// How to let leaders die.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) common: Common,
+    /// Compares with etcd in under three minutes: a shorter warm-up, then five killed and five paused leaders each.
+    #[arg(long, conflicts_with = "quick")]
+    brief: bool,
     /// Faults per kind and system; 100 by default.
     #[arg(long, value_name = "DEATHS", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     deaths: Option<u32>,
@@ -53,7 +61,7 @@ pub(crate) struct Options {
     /// Election timeout of etcd-fast, whose heartbeat interval is 10 ms. etcd requires at least five intervals.
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(50..=1000))]
     etcd_timeout: u32,
-    /// Runs the nodes with --fast-failover, and applies its goals to the faults stop and link.
+    /// Runs the nodes with --fast-failover.
     #[arg(long)]
     fast_failover: bool,
     /// Runs the nodes with mutual TLS between them, to ZooKeeper and on their client ports.
@@ -67,11 +75,24 @@ pub(crate) struct Options {
 impl Options {
     /// Whether a host has to lose its network.
     pub(crate) fn wants_links(&self) -> bool {
-        self.kinds.is_empty() || self.kinds.contains(&Death::Link)
+        self.kinds().contains(&Death::Link)
+    }
+
+    fn kinds(&self) -> Vec<Death> {
+        chosen(&self.kinds, if self.brief { &BRIEF_KINDS } else { &Death::ALL })
+    }
+
+    /// The limit of ZooKeeper's warm-up, and that of the unmeasured failovers.
+    fn warm_up_limit(&self) -> Duration {
+        if self.brief {
+            BRIEF_WARM_UP
+        } else {
+            warm::LIMIT
+        }
     }
 
     fn deaths(&self) -> u32 {
-        self.deaths.unwrap_or(if self.common.quick { 1 } else { 100 })
+        self.deaths.or(self.brief.then_some(BRIEF_DEATHS)).unwrap_or(if self.common.quick { 1 } else { 100 })
     }
 
     fn fast_timers(&self) -> [String; 4] {
@@ -97,7 +118,7 @@ impl Options {
     /// Who dies how, in each round.
     fn entries(&self, links: bool) -> Vec<(Death, Contender)> {
         let wanted = |death: &Death| {
-            (self.kinds.is_empty() || self.kinds.contains(death))
+            self.kinds().contains(death)
                 && (links || *death != Death::Link)
                 && (self.servers >= SERVERS_MIN || *death != Death::Keeper)
         };
@@ -110,17 +131,18 @@ impl Options {
 }
 
 /// Lets our nodes die until ZooKeeper compiles no more: it does so anew where the load is another one than before.
-async fn practise(scene: &mut Scene, entries: &[(Death, Contender)]) -> Result<()> {
+async fn practise(scene: &mut Scene, entries: &[(Death, Contender)], limit: Duration) -> Result<()> {
     let is_ours = |(death, who): &&(Death, Contender)| *who == Contender::Bequest && *death != Death::Keeper;
     let ours: Vec<_> = entries.iter().filter(is_ours).collect();
     if ours.is_empty() {
         return Ok(());
     }
-    let (mut compiling, mut deaths) = (Compiling::on(scene.keepers()), 0);
+    let (mut compiling, mut deaths) = (Compiling::on(scene.keepers()).within(limit), 0);
     while compiling.goes_on() {
         for (death, contender) in ours.iter().copied().cycle().take(PRACTICE) {
             scene.die(*death, *contender).await?;
             deaths += 1;
+            println!("warm-up: failover {deaths}");
         }
     }
     println!("warm-up: {deaths} failovers in {}", compiling.told());
@@ -140,12 +162,13 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
     left_out.iter().for_each(|line| println!("{line}"));
     let entries = options.entries(links.is_ok());
     anyhow::ensure!(!entries.is_empty(), "no fault is selected: check --kinds, --only and --servers");
+    println!("starting the servers");
     let mut scene = Scene::start(options, links.is_ok(), &dir.join("failover"), seed).await?;
     let mut rows: Vec<Row> = entries.iter().map(|(death, contender)| Row::new(*death, *contender)).collect();
     let deaths = options.deaths();
     println!("{deaths} rounds of {} faults, each taking at least {:?}", entries.len(), options.rest());
     if !options.common.quick {
-        practise(&mut scene, &entries).await?;
+        practise(&mut scene, &entries, options.warm_up_limit()).await?;
     }
     // A server of ZooKeeper that comes back is cold, so nobody else dies after the first of them did.
     let (last, first): (Vec<_>, Vec<_>) = (0..entries.len()).partition(|at| entries[*at].0 == Death::Keeper);
@@ -156,10 +179,10 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
                 let felt = scene.die(death, contender).await;
                 let felt =
                     felt.with_context(|| format!("{} ({}), round {}", death.title(), contender.name(), round + 1))?;
-                println!("{:>4}  {:<38}{:<12}{:>10.1} ms", round + 1, death.title(), contender.name(), {
-                    felt.downtime.as_secs_f64() * 1e3
-                });
                 rows[part[turn]].add(&felt);
+                let done: usize = rows.iter().map(|row| row.downtimes.len()).sum();
+                let (total, millis) = (entries.len() * deaths as usize, felt.downtime.as_secs_f64() * 1e3);
+                println!("{done:>4}/{total}  {:<38}{:<12}{millis:>10.1} ms", death.title(), contender.name());
             }
         }
         Ok(())
@@ -180,6 +203,11 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
         "downtime: the longest time between two acknowledged writes around a fault, over all writers".to_owned(),
         "before: the same in the 0.3 s before a fault, as a baseline".to_owned(),
     ];
+    if options.brief {
+        about.push(
+            "brief: a short warm-up; `bench sites` measures the loss of a host with its ZooKeeper server".to_owned(),
+        );
+    }
     about.extend(left_out);
     Ok(Outcome {
         name: "failover",

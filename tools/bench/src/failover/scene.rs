@@ -19,7 +19,7 @@ use crate::served::{launch, status, SETTLE_TIMEOUT};
 use crate::services::{Bare, Members, Nodes};
 use crate::tls;
 use crate::values::Values;
-use crate::warm::{keeper, warm_up};
+use crate::warm::{keeper, warm_up_within};
 use crate::writers::{Ack, Service, Writers};
 
 /// After the first write that follows a death, so that a second outage of the same death counts too; and as long before it, when
@@ -196,7 +196,7 @@ impl Scene {
         let server = tls::zookeeper(authority.as_ref(), keeper(&options.common), &addresses);
         let builder = Ensemble::builder(options.servers()).server(server);
         let ensemble = builder.hosts(hosts).dir(dir.join("zookeeper")).start().await?;
-        warm_up(ensemble.servers(), &options.common).await?;
+        warm_up_within(ensemble.servers(), &options.common, options.warm_up_limit()).await?;
         let mut versions = [Some(ensemble.servers()[0].info().await?.version), None];
         let takes_part = |contender| options.entries(links).iter().any(|(_, who)| *who == contender);
         let values = Values::printable(seed);

@@ -27,6 +27,7 @@ const JOINERS: usize = 16;
 const KEYS: u64 = 64_000;
 /// A thousand groups take their time to be joined.
 const START_LIMIT: Duration = Duration::from_secs(3600);
+const SPREAD_LIMIT: Duration = Duration::from_secs(300);
 const SERVE_LIMIT: Duration = Duration::from_secs(120);
 /// How often a node looks whether it holds a leadership that it should give back.
 const LOOK: Duration = Duration::from_millis(500);
@@ -53,12 +54,15 @@ pub(crate) struct Place {
     /// Seeds the values.
     #[arg(long)]
     pub(crate) seed: u64,
+    /// Spreads the leaders instead.
+    #[arg(long)]
+    pub(crate) spread: bool,
 }
 
 impl Place {
     /// Arguments that start it.
     pub(crate) fn arguments(&self) -> Vec<std::ffi::OsString> {
-        let Self { id, keeper, disk, groups, control, seed } = self;
+        let Self { id, keeper, disk, groups, control, seed, spread } = self;
         let pairs: [(&str, std::ffi::OsString); 6] = [
             ("--id", id.to_string().into()),
             ("--keeper", keeper.into()),
@@ -70,6 +74,7 @@ impl Place {
         [std::ffi::OsString::from("host")]
             .into_iter()
             .chain(pairs.into_iter().flat_map(|(name, value)| [name.into(), value]))
+            .chain(spread.then(|| "--spread".into()))
             .collect()
     }
 }
@@ -86,6 +91,8 @@ pub(crate) enum Order {
     Lead,
     /// Wait until it leads every group, each followed by the other node.
     Pair,
+    /// Wait until it leads half of the groups, and follows in the others.
+    LeadHalf,
     /// Make a load on all groups.
     Measure(Case, Timing),
     /// Write to every group until each has acknowledged.
@@ -110,10 +117,10 @@ pub(crate) async fn host(place: &Place) -> Result<()> {
     let builder = Node::builder(place.id).zookeeper(&place.keeper).listen(format!("127.0.0.1:{port}"));
     // What was answered counts until the core has heard of it.
     let builder = builder.proposals_in_flight(2 * IN_FLIGHT_MAX).proposal_bytes_in_flight(IN_FLIGHT_MAX * 1024);
-    let node = Arc::new(builder.data_dir(&place.disk).open().await?);
+    let node = Arc::new(builder.spread_leaders(place.spread).data_dir(&place.disk).open().await?);
     let groups = join(&node, place.groups).await?;
     let all = Arc::new(All { groups, values: Values::new(place.seed) });
-    if place.id != 1 {
+    if place.id != 1 && !place.spread {
         tokio::spawn(give_back(all.clone()));
     }
     let (orders, mut answers) = TcpStream::connect(place.control).await?.into_split();
@@ -174,6 +181,7 @@ async fn obey(all: &Arc<All>, numbers: &Arc<AtomicU64>, order: Order) -> Result<
             let full = |status: &Status| status.role == ReplicaRole::Leader && status.is_fully_linked();
             all.wait_for(full).await?;
         }
+        Order::LeadHalf => all.lead_half().await?,
         Order::Measure(case, timing) => {
             let measured = load::measure(all, numbers, case, timing).await?;
             return Ok(Answer { measured, ..Answer::default() });
@@ -201,6 +209,22 @@ impl All {
         let waited = tokio::time::timeout(START_LIMIT, held).await;
         let missing = || self.groups.iter().filter(|group| !holds(&group.client().status())).count();
         waited.with_context(|| format!("{} of {} groups are not ready", missing(), self.groups.len()))?
+    }
+
+    async fn lead_half(&self) -> Result<()> {
+        let began = Instant::now();
+        let count = |role| self.groups.iter().filter(|group| group.client().status().role == role).count();
+        loop {
+            let (led, followed, all) = (count(ReplicaRole::Leader), count(ReplicaRole::Follower), self.groups.len());
+            if led + followed == all && led.abs_diff(followed) <= 1 {
+                return Ok(());
+            }
+            anyhow::ensure!(
+                began.elapsed() < SPREAD_LIMIT,
+                "a node leads {led} of {all} groups after {SPREAD_LIMIT:?}"
+            );
+            tokio::time::sleep(LOOK).await;
+        }
     }
 
     /// Writes to every group until it has acknowledged; milliseconds, ascending.

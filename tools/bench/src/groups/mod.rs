@@ -65,6 +65,9 @@ pub(crate) struct Options {
     /// Number of repetitions; 3 by default.
     #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..=1000))]
     repeat: Option<u32>,
+    /// Also compares the failover of idle groups with and without leaders that are spread over both nodes.
+    #[arg(long)]
+    spread: bool,
 }
 
 impl Options {
@@ -106,6 +109,15 @@ struct Run {
     all_serve: f64,
     /// The same of each group, counted from the order to write.
     served: Vec<f64>,
+    /// Measured with `--spread`.
+    spreading: Option<Spreading>,
+}
+
+/// The time from a node's death until every group had acknowledged a write, with and without spread leaders.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+struct Spreading {
+    with_ms: f64,
+    without_ms: f64,
 }
 
 /// What was measured under one load.
@@ -153,7 +165,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
             for turn in turns(groups.len(), seed.wrapping_add(u64::from(repetition))) {
                 let count = groups[turn];
                 let dir = dir.join(format!("groups-{count}-{repetition}"));
-                let run = run(count, options, &dir, seed).await;
+                let run = run(count, options, &dir, seed, repetition).await;
                 let run = run.with_context(|| format!("{count} groups, repetition {}", repetition + 1))?;
                 println!(
                 "{count:>5} groups: ready after {:.1} s; idle {:.2} writes/s; {:.0?} writes/s; all serve after {:.0} ms",
@@ -172,7 +184,7 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
     rows.retain(|row| !row.runs.is_empty());
     let ended = worth_telling(ended, !rows.is_empty())?;
     let timing = options.timing();
-    let about = vec![
+    let mut about = vec![
         format!("{} repetitions; each begins with a new ZooKeeper and new nodes", options.repeat()),
         format!("idle: {:?} without a request; ZooKeeper's transactions are counted by its zxid", options.idle()),
         "per group: the cost of one more idle group, between the lowest and the highest count".to_owned(),
@@ -180,6 +192,11 @@ pub(crate) async fn measure(options: &Options, dir: &Path, seed: u64) -> Result<
         "fault: kill -9 of the node that leads all groups; each is written to until it acknowledges".to_owned(),
         "both nodes are processes with the library; the load is made in the leader's".to_owned(),
     ];
+    if options.spread {
+        about.push(
+            "idle failover: new groups and nodes; the killed node leads half with spreading, else all".to_owned(),
+        );
+    }
     Ok(Outcome {
         name: "groups",
         about,
@@ -198,10 +215,11 @@ struct Host {
 }
 
 impl Host {
-    async fn start(id: u64, keeper: &str, groups: usize, dir: &Path, seed: u64) -> Result<Self> {
+    async fn start(id: u64, keeper: &str, groups: usize, dir: &Path, seed: u64, spread: bool) -> Result<Self> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
         let disk = dir.join(format!("node-{id}"));
-        let place = Place { id, keeper: keeper.to_owned(), disk, groups, control: listener.local_addr()?, seed };
+        let place =
+            Place { id, keeper: keeper.to_owned(), disk, groups, control: listener.local_addr()?, seed, spread };
         let program = std::env::current_exe().context("cannot find this program")?;
         let builder = Process::builder(program).name(format!("node {id}")).args(place.arguments());
         let process = builder.log(dir.join(format!("node-{id}.log"))).spawn()?;
@@ -236,15 +254,12 @@ impl Host {
     }
 }
 
-async fn run(groups: usize, options: &Options, dir: &Path, seed: u64) -> Result<Run> {
+async fn run(groups: usize, options: &Options, dir: &Path, seed: u64, repetition: u32) -> Result<Run> {
     std::fs::create_dir_all(dir).context("cannot make a folder")?;
     let server = start_warm(&options.common, dir).await?;
     let zk = format!("zk://{}/groups", server.address());
     let began = Instant::now();
-    create(&zk, groups).await.context("the groups are not created")?;
-    let mut leader = Host::start(1, &zk, groups, dir, seed).await?;
-    leader.order(Order::Lead).await?;
-    let mut follower = Host::start(2, &zk, groups, dir, seed).await?;
+    let (mut leader, follower) = start_pair(&zk, groups, dir, seed, false).await?;
     leader.order(Order::Pair).await?;
     let start = began.elapsed().as_secs_f64();
 
@@ -269,12 +284,54 @@ async fn run(groups: usize, options: &Options, dir: &Path, seed: u64) -> Result<
     // Whoever was not able to lead all the time gets back what it lost.
     leader.order(Order::Pair).await?;
 
+    let (all_serve, served) = fail_over(leader, follower).await?;
+    let spreading = match options.spread {
+        true => Some(compare_spreading(&server, groups, dir, seed, repetition).await?),
+        false => None,
+    };
+    Ok(Run { start, idle_writes, idle_cpu, idle, loads, all_serve, served, spreading })
+}
+
+/// Each side gets new groups and nodes, and they take turns to go first.
+async fn compare_spreading(
+    server: &ZooKeeperServer,
+    groups: usize,
+    dir: &Path,
+    seed: u64,
+    repetition: u32,
+) -> Result<Spreading> {
+    let mut times = Spreading::default();
+    let mut sides = [("with", true, &mut times.with_ms), ("without", false, &mut times.without_ms)];
+    sides.rotate_left(repetition as usize % 2);
+    for (side, spread, millis) in sides {
+        let (zk, dir) = (format!("zk://{}/{side}", server.address()), dir.join(side));
+        std::fs::create_dir_all(&dir).context("cannot make a folder")?;
+        let (mut leader, follower) = start_pair(&zk, groups, &dir, seed, spread).await?;
+        let placed = if spread { Order::LeadHalf } else { Order::Pair };
+        leader.order(placed).await?;
+        quiet(server).await?;
+        leader.order(placed).await?;
+        (*millis, _) = fail_over(leader, follower).await?;
+        println!("{groups:>5} groups: idle failover {side} spreading: {millis:.0} ms");
+    }
+    Ok(times)
+}
+
+/// Creates the groups, and starts the second node once the first leads them all.
+async fn start_pair(zk: &str, groups: usize, dir: &Path, seed: u64, spread: bool) -> Result<(Host, Host)> {
+    create(zk, groups).await.context("the groups are not created")?;
+    let mut leader = Host::start(1, zk, groups, dir, seed, spread).await?;
+    leader.order(Order::Lead).await?;
+    Ok((leader, Host::start(2, zk, groups, dir, seed, spread).await?))
+}
+
+/// Kills the leader. Returns [`Run::all_serve`] and [`Run::served`].
+async fn fail_over(leader: Host, mut follower: Host) -> Result<(f64, Vec<f64>)> {
     let death = Instant::now();
     leader.process.kill_now()?;
     follower.tell(Order::ServeAll).await?;
     let served = follower.answer().await?.served;
-    let all_serve = death.elapsed().as_secs_f64() * 1e3;
-    Ok(Run { start, idle_writes, idle_cpu, idle, loads, all_serve, served })
+    Ok((death.elapsed().as_secs_f64() * 1e3, served))
 }
 
 async fn create(zk: &str, groups: usize) -> Result<()> {

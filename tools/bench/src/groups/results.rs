@@ -3,7 +3,7 @@
 use bequest_harness::report::{plot, Html, Line};
 use bequest_harness::stats::{percentile, Spread};
 
-use super::{Row, Run};
+use super::{Row, Run, Spreading};
 use crate::results::{told, Bound, Ratio};
 
 pub(super) fn ratios(rows: &[Row]) -> Vec<Ratio> {
@@ -16,6 +16,11 @@ pub(super) fn ratios(rows: &[Row]) -> Vec<Ratio> {
         };
         add("idle writes to ZooKeeper per second", row.spread(|run| run.idle_writes), Some(Bound::AtMost(1.0)));
         add("ms until all serve after a death", row.spread(|run| run.all_serve), Some(Bound::AtMost(2000.0)));
+        let of = |figure: fn(Spreading) -> f64| Spread::of(row.runs.iter().filter_map(|run| run.spreading).map(figure));
+        add("idle failover without spreading, ms", of(|times| times.without_ms), None);
+        add("idle failover with spreading, ms", of(|times| times.with_ms), None);
+        let goal = (row.groups >= 1000).then_some(Bound::AtMost(0.6));
+        add("idle failover, with / without spreading", of(|times| times.with_ms / times.without_ms), goal);
         if let Some(one) = one.filter(|one| one.groups != row.groups) {
             let mut beside = |own: usize, of_one: usize, bound: Option<Bound>| {
                 let rate = |run: &Run, load: usize| run.loads[load].measured.per_second();
@@ -201,6 +206,7 @@ mod tests {
             }],
             all_serve,
             served: vec![1.0, all_serve],
+            spreading: None,
         };
         let rows = [
             Row { groups: 1, runs: vec![run(1000, 9.0), run(500, 9.0)] },

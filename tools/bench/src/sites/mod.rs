@@ -44,7 +44,7 @@ pub(crate) struct Options {
     /// Seconds of load before each measurement; 3 by default.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     rest: Option<f64>,
-    /// The etcd program; by default the one in PATH. The goals were set for version 3.5.
+    /// The etcd program; by default the one in PATH. The report's goals were set for version 3.5.
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
     /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
