@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bequest::admin::GroupBuilder;
@@ -22,12 +23,16 @@ fn names() -> impl Iterator<Item = String> {
 }
 
 async fn start(builder: NodeBuilder) -> TestResult<(Node, Vec<Client>)> {
-    let node = Box::pin(builder.spread_leaders(true).election_timeout(ELECTION_TIMEOUT).open()).await?;
+    let node = Arc::new(Box::pin(builder.spread_leaders(true).election_timeout(ELECTION_TIMEOUT).open()).await?);
+    let joins = names().map(|name| {
+        let node = node.clone();
+        tokio::spawn(async move { node.join(&name, Counter::default()).await })
+    });
     let mut clients = Vec::new();
-    for name in names() {
-        clients.push(node.join(&name, Counter::default()).await?.client().with_timeout(TIMEOUT));
+    for join in joins.collect::<Vec<_>>() {
+        clients.push(join.await??.client().with_timeout(TIMEOUT));
     }
-    Ok((node, clients))
+    Ok((Arc::into_inner(node).expect("the joins have ended"), clients))
 }
 
 /// Writes to and reads from every group until `work` ends. No call is retried, and each write must count once.
