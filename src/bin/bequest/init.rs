@@ -73,6 +73,9 @@ fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
         (Level::One, _, Some(_)) => bail!("--snapshot-store needs a group of level 2; omit --level 1"),
         (Level::One, Some(Api::KeyValue), None) => GroupBuilder::new(group, &voters).level(1),
         (Level::Two, Some(Api::KeyValue), _) => GroupBuilder::new(group, &voters),
+        (Level::Two, None, _) if strsim::osa_distance(&options.api.to_lowercase(), Api::Etcd.name()) == 1 => {
+            bail!("--api {:?} looks like a misspelt etcd; correct it, or use Admin::create for that label", options.api)
+        }
         (Level::Two, None, _) => GroupBuilder::new(group, &voters).api(&options.api),
         (Level::Two, Some(Api::Etcd), _) => bequest::etcd::group_builder(group, &voters),
     };

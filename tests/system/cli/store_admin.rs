@@ -78,6 +78,7 @@ async fn init_tests_the_store_and_compares_it_when_repeated() {
     check(with_store("--level 1"), 1, "omit --level 1").await;
     check(with_store("--state-bytes 1025GiB"), 1, "1 to 1099511627776").await;
     check(with_store("--api etcd --wal-bytes 1MiB"), 1, "too small for etcd").await;
+    check(init("--api ectd"), 1, "misspelt etcd").await;
     check(init("--state-bytes 2GiB"), 1, "--snapshot-store").await;
     check(init("--state-bytes 2GiB --zk-heap 2GiB"), 1, "--snapshot-store").await;
 
