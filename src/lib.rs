@@ -160,6 +160,11 @@ pub use {
 pub use compat::*;
 
 // For the programs, the simulator and the fuzzers.
+#[doc(hidden)]
+pub use state_machine::{applier as apply, sessions};
+#[cfg(feature = "node-lite")]
+#[doc(hidden)]
+pub use {bequest_recovery::keeper::Reason, bequest_recovery::record::RecordError, node::settings::endpoint};
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub use {
@@ -167,8 +172,3 @@ pub use {
     ops::http::operator_routes,
     port::PortServer,
 };
-#[doc(hidden)]
-pub use state_machine::{applier as apply, sessions};
-#[cfg(feature = "node-lite")]
-#[doc(hidden)]
-pub use {bequest_recovery::keeper::Reason, bequest_recovery::record::RecordError, node::settings::endpoint};

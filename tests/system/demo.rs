@@ -76,6 +76,8 @@ async fn nothing_is_lost_however_the_nodes_die() {
         assert_eq!(results["succeeded"], true, "{installation:?}: {results}");
         let steps = results["steps"].as_array().map_or(0, Vec::len);
         assert_eq!(steps, 9, "every step but j ran: {results}");
+        let [g, h] = [6, 7].map(|step| &results["steps"][step]["outages"][0]["succession"]);
+        assert!(g.is_object() && h != g, "step h reports no failover but its own: {results}");
         assert!(results["totals"]["acked"].as_u64() > Some(100), "{results}");
     }
 }
