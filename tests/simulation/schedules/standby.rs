@@ -128,6 +128,7 @@ pub fn a_failure_is_stored_and_a_repeated_one_gets_one_new_state() {
     for (mix, rebuilds) in [(&DURABLE, 1), (&VOLATILE, 0)] {
         stage(mix, |stage| {
             stage.play(START);
+            stage.0.disks.get_mut(&Stage::place(2)).expect("it has run").flush_machines();
             for (restart, restores) in
                 [("start n2; hold n2 machine; until n2 follows", 0), ("start n2; pass 1s", rebuilds)]
             {

@@ -272,7 +272,7 @@ async fn a_group_without_a_store_is_restored_into_s3_and_backed_up_from_there() 
     check(run(&first, "doctor"), 0, "all 1 objects of the newest manifest exist").await;
     check(run(&first, "backup --output 1"), 0, "epoch=1").await;
     check(run(&second, "restore --input 1 --epoch 2 --voters 1 --snapshot-store URL"), 0, "restored").await;
-    let mut node = Member::new(1, &second, dir.path());
+    let mut node = Member::new(1, &second, &dir.path().join("nodes"));
     node.environment.extend(store.environment());
     node.start();
     get_until(node.http, "/kv/x", |read| read.body == value(1)).await;
