@@ -33,6 +33,8 @@ struct Observed {
     granted_timeout: Option<Duration>,
     /// The result of the last attempt to reach the server.
     attempt: Option<String>,
+    /// Whether that attempt ended with an error.
+    has_failed: bool,
     /// Whether the TLS or SASL handshake of that attempt failed.
     is_rejected: bool,
     /// The socket error that ended the last connection, unless the client closed it.
@@ -47,12 +49,12 @@ impl Diagnostics {
     }
 
     pub(super) fn dialling(&self) {
-        self.record_attempt("no response");
+        self.record_pending("no response");
     }
 
     #[cfg(feature = "kerberos")]
     pub(super) fn awaiting_ticket(&self) {
-        self.record_attempt("no Kerberos ticket in time (check that the KDC and DNS are reachable)");
+        self.record_pending("no Kerberos ticket in time (check that the KDC and DNS are reachable)");
     }
 
     pub(super) fn dial_failed(&self, error: &io::Error) {
@@ -65,6 +67,7 @@ impl Diagnostics {
             }
             _ => self.record_attempt(&error.to_string()),
         }
+        self.observed().has_failed = true;
         // The operating system reports a firewall's denial with the same kind.
         self.observed().is_rejected = error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none();
     }
@@ -145,12 +148,36 @@ impl Diagnostics {
         }
     }
 
+    /// Keeps the previous attempt's error, because the library may give up just after it has begun another.
+    fn record_pending(&self, awaited: &str) {
+        let has_failed = self.observed().has_failed;
+        if !has_failed {
+            self.record_attempt(awaited);
+        }
+    }
+
     fn record_attempt(&self, result: &str) {
         let mut observed = self.observed();
-        (observed.attempt, observed.is_rejected) = (Some(result.to_owned()), false);
+        (observed.attempt, observed.has_failed, observed.is_rejected) = (Some(result.to_owned()), false, false);
     }
 
     fn observed(&self) -> MutexGuard<'_, Observed> {
         self.observed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unfinished_attempt_does_not_hide_the_last_error() {
+        let diagnostics = Diagnostics::new("mock", Duration::ZERO);
+        diagnostics.dial_failed(&io::Error::other("unknown name"));
+        diagnostics.dialling();
+        assert_eq!(diagnostics.connect_failure(), "mock: unknown name");
+        diagnostics.connected(Duration::ZERO);
+        diagnostics.dialling();
+        assert_eq!(diagnostics.connect_failure(), "mock: no response");
     }
 }
