@@ -10,8 +10,12 @@ use crate::support::program::check;
 use crate::support::wait::{eventually, require, TIMEOUT};
 
 /// Prints each signal, and then its process ID once it handles them.
-const REPORTER: &str = r#"for s in HUP USR1 USR2 WINCH; do trap "echo got-$s" $s; done; trap 'echo got-TERM; exit 9' TERM
-echo "ready $$ ."; while :; do sleep 600 & wait; done"#;
+///
+/// The child starts before the traps. One that is forked later can lose a SIGTERM that arrives before its exec, and the
+/// supervisor would then wait for the whole grace period.
+const REPORTER: &str = r#"sleep 600 &
+for s in HUP USR1 USR2 WINCH; do trap "echo got-$s" $s; done; trap 'echo got-TERM; exit 9' TERM
+echo "ready $$ ."; until wait; do :; done"#;
 
 impl Jobs {
     /// The test itself may run under `nohup`.
