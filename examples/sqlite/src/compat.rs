@@ -1,4 +1,6 @@
-//! Keeps the forms that `/health` and `/rebuild` had in release 0.1.1. A new service needs none of this.
+//! Keeps the forms that `routes`, `/health` and `/rebuild` had in release 0.1.1. A new service needs none of this.
+
+use std::sync::Arc;
 
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
@@ -6,12 +8,34 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{from_fn_with_state, Next};
 use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
 use axum::{Json, Router};
+use bequest::durable::DurableClient;
 use serde_json::{json, Value};
+use tokio::sync::SetOnce;
 
-use crate::http::Replica;
+use crate::http::{sql_routes, unavailable, Replica};
+use crate::{Database, Readers};
 
 const REBUILD_BYTES_MAX: usize = 1024;
+
+/// Superseded by [`sql_routes`] on the node's own HTTP port.
+#[doc(hidden)]
+pub fn routes(database: DurableClient<Database>, readers: Arc<Readers>) -> Router {
+    let replica = Arc::new(SetOnce::from((database, readers)));
+    let report = |State(replica): State<Replica>| async move {
+        let status = replica.wait().await.0.client().status();
+        let code = if status.is_healthy() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let body = json!({ "reason_code": status.reason_code.as_str(), "reason": status.reason });
+        health(&replica, (code, Json(body)).into_response()).await
+    };
+    let rebuild = |State(replica): State<Replica>| async move {
+        let rebuilt = replica.wait().await.0.client().rebuild().await;
+        rebuilt.map(|index| Json(json!({ "index": index }))).map_err(unavailable)
+    };
+    let operator = Router::new().route("/health", get(report)).route("/rebuild", post(rebuild));
+    sql_routes(replica.clone()).merge(operator.with_state(replica))
+}
 
 /// Adapts the library's routes on the node with this id.
 pub fn with_earlier_forms(routes: Router, node: u64, replica: Replica) -> Router {

@@ -17,10 +17,10 @@ use crate::{Database, Error, Readers};
 /// A node's replica. Requests wait until it is set.
 pub type Replica = Arc<SetOnce<(DurableClient<Database>, Arc<Readers>)>>;
 
-type Reply = (StatusCode, Json<Value>);
+pub(crate) type Reply = (StatusCode, Json<Value>);
 
 /// Returns the routes for SQL. The readers must read that replica's file.
-pub fn routes(replica: Replica) -> Router {
+pub fn sql_routes(replica: Replica) -> Router {
     Router::new().route("/execute", post(execute)).route("/query", post(query)).with_state(replica)
 }
 
@@ -53,7 +53,7 @@ fn bad_request(error: impl ToString) -> Reply {
     failure(StatusCode::BAD_REQUEST, error)
 }
 
-fn unavailable(error: impl ToString) -> Reply {
+pub(crate) fn unavailable(error: impl ToString) -> Reply {
     failure(StatusCode::SERVICE_UNAVAILABLE, error)
 }
 

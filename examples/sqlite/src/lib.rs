@@ -1,4 +1,4 @@
-//! A replicated SQLite database over HTTP. `adapter.rs` makes [`Database`] a state machine, and [`routes`] serves it.
+//! A replicated SQLite database over HTTP. `adapter.rs` makes [`Database`] a state machine, and [`sql_routes`] serves it.
 
 mod adapter;
 mod compat;
@@ -15,9 +15,9 @@ mod transaction;
 mod verify;
 mod wal;
 
-pub use compat::with_earlier_forms;
+pub use compat::{routes, with_earlier_forms};
 pub use database::{Database, Settings};
-pub use http::{routes, Replica};
+pub use http::{sql_routes, Replica};
 pub use import::import;
 pub use readers::Readers;
 pub use sql::{Error, Outcome, Statement};

@@ -10,7 +10,7 @@ use bequest::admin::{create_from, GroupBuilder};
 use bequest::config::HttpPort;
 use bequest::security::{ClientPort, ServerTls, Tokens};
 use bequest::{durable, limits, Admin, Node};
-use bequest_sqlite::{import, routes, with_earlier_forms, Database, Readers, Replica, Settings};
+use bequest_sqlite::{import, sql_routes, with_earlier_forms, Database, Readers, Replica, Settings};
 use clap::{value_parser, Args, Parser};
 use tokio::signal::unix::{signal, SignalKind};
 use tracing_subscriber::EnvFilter;
@@ -135,7 +135,8 @@ fn http_port(options: &Serve, replica: Replica) -> Result<HttpPort> {
         security = security.with_tokens(Tokens::load(path)?);
     }
     let port = HttpPort::new(&options.http).security(security);
-    Ok(port.routes(move |operator| with_earlier_forms(operator, id, replica.clone()).merge(routes(replica.clone()))))
+    Ok(port
+        .routes(move |operator| with_earlier_forms(operator, id, replica.clone()).merge(sql_routes(replica.clone()))))
 }
 
 async fn serve(options: Serve) -> Result<()> {

@@ -18,7 +18,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Clone)]
 pub(crate) struct Api {
     client: HttpClient,
-    addresses: [SocketAddr; 2],
+    pub(crate) addresses: [SocketAddr; 2],
 }
 
 impl Api {
