@@ -182,6 +182,19 @@ async fn sites_are_apart_and_each_row_loses_the_leaders_that_it_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "nightly: a benchmark run"]
+async fn no_system_acknowledges_a_write_while_all_disks_stall() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("skipped: loop devices need root");
+    }
+    let (_, json) =
+        bench(&["sites", "--rows=all-disks-stall", "--only=bequest,etcd", "--program", &node_program()]).await;
+    for system in 0..2 {
+        assert!(json["measurements"][system]["figures"]["downtime_ms"][0].as_f64() > Some(300.0), "{json}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "a minute of lost sites; needs network namespaces and /dev/net/tun"]
 async fn sites_are_filled_first_and_run_with_or_without_the_launcher() {
     let program = node_program();

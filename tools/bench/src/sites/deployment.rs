@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, ensure, Result};
 use bequest_harness::{node_program, Cluster, Ensemble, Mode};
 
+use super::disks::Disks;
 use super::network::{self, SITES};
 use super::Options;
 use crate::counters::Counters;
@@ -34,12 +35,19 @@ pub(super) struct Deployment {
 
 impl Deployment {
     /// Starts ZooKeeper and creates a group with etcd's API. The nodes do not run yet.
-    pub(super) async fn start(options: &Options, dir: &Path) -> Result<Self> {
+    pub(super) async fn start(options: &Options, dir: &Path, disks: &Disks) -> Result<Self> {
         let program = node_program(options.program.as_deref())?;
+        for site in SITES {
+            for name in ["data", "transactions"] {
+                disks.place(site, &dir.join(format!("zookeeper/{}/{name}", site + 1)))?;
+            }
+        }
         let builder = Ensemble::builder(SITES.len() as u32).server(keeper(&options.common));
         let ensemble = builder.hosts(SITES.map(network::host)).dir(dir.join("zookeeper")).start().await?;
         let mut cluster = Cluster::new(&program, &format!("zk://{}/sites", ensemble.addresses()), dir)?;
-        for (node, (ip, prefix)) in cluster.nodes.iter_mut().zip(NODE_SITES.map(network::host)) {
+        for (node, site) in cluster.nodes.iter_mut().zip(NODE_SITES) {
+            let (ip, prefix) = network::host(site);
+            disks.place(site, &node.data_dir)?;
             node.listen = SocketAddr::new(ip, 7070);
             node.set_http(SocketAddr::new(ip, 8080));
             node.prefix = prefix;

@@ -1,6 +1,7 @@
 //! `sites`: latency and downtime in three sites, each with a ZooKeeper server and an etcd member, two with a node.
 
 mod deployment;
+mod disks;
 mod fill;
 mod network;
 mod results;
@@ -19,6 +20,7 @@ use crate::options::{chosen, seconds, size_in_words, within, Common};
 use crate::outcome::{worth_telling, Outcome};
 use crate::values::Values;
 use deployment::Deployment;
+use disks::Disks;
 use fill::Fill;
 use network::{Network, SITES};
 use results::Samples;
@@ -32,7 +34,7 @@ pub(crate) struct Options {
     pub(crate) common: Common,
     #[command(flatten)]
     fill: Fill,
-    /// Only these rows, separated by commas.
+    /// Only these rows, separated by commas. Those that stall disks need root, and run only if named.
     #[arg(long, value_name = "ROWS", value_delimiter = ',')]
     rows: Vec<Row>,
     /// Only these systems, separated by commas.
@@ -73,6 +75,12 @@ enum Row {
     SilentFollower,
     /// The third site is lost, with ZooKeeper's leader.
     ThirdSiteFar,
+    /// The leader's disk stalls for 0.8 s, with ZooKeeper's leader.
+    LeaderDiskStalls,
+    /// The leader's disk stalls for 15 s, with ZooKeeper's leader.
+    LeaderDiskHangs,
+    /// Every disk stalls for 0.8 s.
+    AllDisksStall,
 }
 
 impl Row {
@@ -81,13 +89,23 @@ impl Row {
         matches!(self, Self::LatencyFar | Self::LeaderSiteFar | Self::SilentFollower | Self::ThirdSiteFar)
     }
 
+    fn stalls_disks(self) -> bool {
+        matches!(self, Self::LeaderDiskStalls | Self::LeaderDiskHangs | Self::AllDisksStall)
+    }
+
+    /// The fault of a row that stalls disks.
+    fn stall(self, disks: &Disks, leader: usize) -> Fault<'_> {
+        let sites = if self == Self::AllDisksStall { &SITES[..] } else { &SITES[leader..=leader] };
+        Fault::Stall(disks, sites, Duration::from_millis(if self == Self::LeaderDiskHangs { 15_000 } else { 800 }))
+    }
+
     /// The row that etcd is measured in. Its sites differ only in who leads.
     fn for_etcd(self) -> Option<Self> {
         match self {
             Self::LatencyNear | Self::LatencyFar => Some(Self::LatencyNear),
             Self::LeaderSiteNear | Self::LeaderSiteFar => Some(Self::LeaderSiteNear),
             Self::FollowerSite | Self::ThirdSiteNear | Self::ThirdSiteFar => Some(Self::FollowerSite),
-            Self::Partition => Some(self),
+            Self::Partition | Self::LeaderDiskStalls | Self::LeaderDiskHangs | Self::AllDisksStall => Some(self),
             Self::SilentFollower => None,
         }
     }
@@ -128,6 +146,7 @@ fn name(value: impl ValueEnum) -> String {
 
 struct Run {
     rows: Vec<Row>,
+    disks: Disks,
     repeat: usize,
     rest: Duration,
     values: Values,
@@ -140,8 +159,10 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
     links.clone().and_then(|()| network::available()).map_err(anyhow::Error::msg).context("cannot create the sites")?;
     let _network = Network::create().await.context("cannot create the sites")?;
     let (repeat, rest) = if options.common.quick { (1, 0.5) } else { (3, 3.0) };
+    let default_rows: Vec<Row> = Row::value_variants().iter().copied().filter(|row| !row.stalls_disks()).collect();
     let mut run = Run {
-        rows: chosen(&options.rows, Row::value_variants()),
+        rows: chosen(&options.rows, &default_rows),
+        disks: if options.rows.iter().any(|row| row.stalls_disks()) { Disks::mount(dir)? } else { Disks::default() },
         repeat: options.repeat.unwrap_or(repeat),
         rest: Duration::from_secs_f64(options.rest.unwrap_or(rest)),
         values: Values::new(seed),
@@ -176,7 +197,11 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
 
 impl Run {
     async fn etcd(&mut self, contender: Contender, options: &Options, dir: &Path) -> Result<()> {
-        let builder = Etcd::builder(SITES.len(), dir.join(name(contender))).program(options.etcd.clone());
+        let dir = dir.join(name(contender));
+        for site in SITES {
+            self.disks.place(site, &dir.join(format!("etcd-{}/data", site + 1)))?;
+        }
+        let builder = Etcd::builder(SITES.len(), dir).program(options.etcd.clone());
         // Without --fill, this is etcd's default of 2 GiB.
         let builder = builder.args([format!("--quota-backend-bytes={}", options.fill.state_limit().saturating_mul(4))]);
         let etcd = builder.args(contender.arguments().iter().copied()).hosts(SITES.map(network::host)).start().await?;
@@ -192,6 +217,7 @@ impl Run {
                 Row::LatencyNear => clients.latency(leader).await,
                 Row::LeaderSiteNear => clients.downtime(Fault::Unplug(leader), None).await,
                 Row::Partition => clients.downtime(Fault::Partition([leader, follower]), None).await,
+                _ if row.stalls_disks() => clients.downtime(row.stall(&self.disks, leader), None).await,
                 _ => clients.downtime(Fault::Unplug(follower), None).await,
             };
             self.samples.add(row, contender, figures.with_context(|| name(row))?);
@@ -200,7 +226,7 @@ impl Run {
     }
 
     async fn bequest(&mut self, contenders: &[Contender], options: &Options, dir: &Path) -> Result<()> {
-        let mut deployment = Deployment::start(options, dir).await?;
+        let mut deployment = Deployment::start(options, dir, &self.disks).await?;
         let version = deployment.ensemble.servers()[0].wait_until_serving().await?.version;
         for contender in contenders {
             self.describe(*contender, &format!("ZooKeeper {version}, `bequest serve`"));
@@ -262,6 +288,9 @@ impl Run {
                 Row::ThirdSiteNear | Row::ThirdSiteFar => Some(Fault::Unplug(deployment::THIRD_SITE)),
                 Row::Partition => Some(Fault::Partition([leader, follower])),
                 Row::SilentFollower => Some(Fault::Pause(&ensemble.servers()[deployment::NODE_SITES[turn]])),
+                Row::LeaderDiskStalls | Row::LeaderDiskHangs | Row::AllDisksStall => {
+                    Some(row.stall(&self.disks, leader))
+                }
             };
             let figures = match fault {
                 Some(fault) => clients.downtime(fault, Some(ensemble)).await?,

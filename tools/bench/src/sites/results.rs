@@ -42,7 +42,7 @@ impl Samples {
     /// Records and prints one measurement.
     pub(super) fn add(&mut self, row: Row, contender: Contender, figures: Vec<(Figure, f64)>) {
         let line: String = figures.iter().map(|(figure, value)| format!("  {figure:?} {value:.1}")).collect();
-        println!("{:<18}{:<13}{line}", name(row), name(contender));
+        println!("{:<20}{:<13}{line}", name(row), name(contender));
         let samples = self.0.entry((row, contender)).or_default();
         figures.into_iter().for_each(|(figure, value)| samples.entry(figure).or_default().push(value));
     }

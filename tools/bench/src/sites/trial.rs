@@ -11,6 +11,7 @@ use bequest_harness::stats::Spread;
 use bequest_harness::{longest_gap, Ensemble, ZooKeeperServer};
 use serde_json::{json, Value};
 
+use super::disks::Disks;
 use super::network;
 use super::results::Figure;
 use crate::grpc::Connection;
@@ -33,6 +34,8 @@ pub(super) enum Fault<'a> {
     Unplug(usize),
     Partition([usize; 2]),
     Pause(&'a ZooKeeperServer),
+    /// Ends by itself after this time.
+    Stall(&'a Disks, &'a [usize], Duration),
 }
 
 impl Fault<'_> {
@@ -41,6 +44,7 @@ impl Fault<'_> {
             Self::Unplug(site) => network::unplug(site),
             Self::Partition(sites) => network::partition(sites, true),
             Self::Pause(server) => Ok(server.pause().await?),
+            Self::Stall(disks, sites, time) => sites.iter().try_for_each(|site| disks.stall(*site, time)),
         }
     }
 
@@ -49,6 +53,7 @@ impl Fault<'_> {
             Self::Unplug(site) => network::plug(site),
             Self::Partition(sites) => network::partition(sites, false),
             Self::Pause(server) => Ok(server.resume()?),
+            Self::Stall(..) => Ok(()),
         }
     }
 
@@ -122,6 +127,9 @@ impl Clients {
         let from = Instant::now();
         fault.begin().await?;
         let (struck, mut until) = (Instant::now(), from + FAULT);
+        if let Fault::Stall(.., time) = fault {
+            until = struck + time + FAULT;
+        }
         for (_, probe) in &probes {
             until = until.max(wait(probe, |ack| ack.began >= struck).await?.ended + WATCH);
         }
