@@ -134,8 +134,10 @@ async fn rolling_upgrade_under_load_loses_no_acknowledged_write() -> TestResult 
         load.verify(&cluster, step).await?;
         if step == "upgrade the follower" {
             let (is_rebuilt, output) = rebuild(&cluster.nodes[at]).await?;
-            assert!(!is_rebuilt && output.contains("runs an older release"), "{output}");
-            load.verify(&cluster, "refused rebuild").await?;
+            let knows_rebuild = std::process::Command::new(old).args(["help", "rebuild"]).output()?.status.success();
+            assert_eq!(is_rebuilt, knows_rebuild, "{output}");
+            assert!(is_rebuilt || output.contains("runs an older release"), "{output}");
+            load.verify(&cluster, "rebuild from the old leader").await?;
         }
     }
 
