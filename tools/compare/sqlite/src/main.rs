@@ -1,4 +1,33 @@
-//! Benchmarks `examples/sqlite` beside hiqlite. `docs/reference/performance.md` describes the method.
+//! Benchmarks `examples/sqlite` beside hiqlite 0.15.3, on loopback and in under four
+//! minutes. It is outside the workspace and needs Rust 1.95. `--quick` only checks that it works. `--dir` moves the data
+//! from `/var/tmp`; on a tmpfs, syncs cost nothing.
+//!
+//! ```sh
+//! scripts/cargo build --release -p bequest-sqlite
+//! cargo run --release --manifest-path tools/compare/sqlite/Cargo.toml --target-dir target/compare -- \
+//!     run target/release/bequest-sqlite
+//! ```
+//!
+//! | System | Processes | A write is acknowledged | SQLite's `synchronous` |
+//! |---|---|---|---|
+//! | `example` | Two nodes, and three ZooKeeper servers with `examples/zoo.cfg` | Once two ZooKeeper servers have synced it | `NORMAL` |
+//! | `hiqlite` | Three nodes with the default settings | Before any sync. The log is synced every 200 ms, so a power failure can lose acknowledged writes. | `OFF` |
+//! | `hiqlite-sync` | The same with `LogSync::Immediate` | Once two nodes have synced it | `OFF` |
+//!
+//! hiqlite has the features `sqlite` and `auto-heal`, and runs behind the example's routes on the same HTTP server. All
+//! systems stay up during the run and take turns. ZooKeeper's JVMs first get 20 s of load to warm up.
+//!
+//! - **Load** is closed-loop over HTTP/1.1, from one thread. Each request inserts one row of about 100 bytes. After every
+//!   trial, a linearizable count must equal the acknowledged inserts, and the table is emptied.
+//! - **Throughput** is measured at the leader with 1, 64 and 256 clients, in three rounds of 2 s in rotating order.
+//! - **Latency** is that of one client at the leader: alone, beside a linearizable query of about 5 s on the leader, and
+//!   beside a busy thread of the benchmark. The query keeps one core busy. The thread takes as much CPU without using the
+//!   database, so it shows how much of the difference is competition for cores.
+//! - **Failover** is the longest gap between one client's acknowledgements after SIGKILL of the leader. The client writes
+//!   to a follower and retries 1 ms after an error. Every 50 ms without an acknowledgement, it also sends the insert to the
+//!   next survivor. There are three kills, and each node has caught up before the next. The example sets `fast_failover` to
+//!   30 ms. hiqlite keeps its default election timeout of 1.5 to 3 s. Its gap includes the time that its embedded client
+//!   takes to find the new leader, which it looks for five times at intervals of 1 s, and then every 5 s.
 
 mod deployment;
 mod front;
