@@ -73,14 +73,12 @@ impl Wire {
         }
     }
 
-    pub(super) async fn stream<R: Message>(
-        self,
-        mut responses: Messages<R>,
-        outlet: Outlet,
-    ) -> Result<Response, Status> {
+    pub(super) async fn stream<R: Message>(self, responses: Messages<R>, outlet: Outlet) -> Result<Response, Status> {
         match self {
             Self::Grpc => Ok(grpc::stream(responses, outlet)),
             Self::Json => {
+                // An empty stream is polled again after its end.
+                let mut responses = responses.fuse();
                 // An early error needs an HTTP status: Patroni takes a 200 without a TTL for a lost lease.
                 let first = responses.next().await.transpose()?;
                 Ok(gateway::stream(stream::iter(first.map(Ok)).chain(responses).boxed(), outlet))

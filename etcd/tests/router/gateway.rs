@@ -76,6 +76,16 @@ async fn a_watch_outlives_its_request_and_sends_one_message_per_chunk() {
 }
 
 #[tokio::test]
+async fn a_keepalive_without_a_request_gets_an_empty_response() {
+    let node = Node::new();
+    for (kind, body) in [("application/json", ""), ("application/json", " \n"), ("application/grpc", "")] {
+        let response = node.post(path::LEASE_KEEP_ALIVE, kind, body).await;
+        assert_eq!(response.status(), 200, "{kind} {body:?}");
+        assert_eq!(soon(response.into_body().collect()).await.unwrap().to_bytes(), "", "{kind} {body:?}");
+    }
+}
+
+#[tokio::test]
 async fn bad_requests_are_refused_with_the_reason() {
     let node = Node::new();
     let nested = |levels: usize| {
