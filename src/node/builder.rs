@@ -209,7 +209,7 @@ impl NodeBuilder {
     /// Sets whether this node's leaders take a snapshot once replaying the WAL would take longer than restoring the state.
     ///
     /// The default is `true`, which keeps a rebirth short. Such snapshots are at least a second apart and run at most 5%
-    /// of the time. With `false`, only the WAL limits trigger snapshots.
+    /// of the time. The WAL limits, offloading, version rises, repairs and rebuilds trigger snapshots either way.
     #[must_use]
     pub fn early_snapshots(mut self, enabled: bool) -> Self {
         self.settings.early_snapshots = enabled;

@@ -92,7 +92,7 @@
 //! | `raft` | raft-rs, its in-memory log, and validation of its messages |
 //! | `context` | what every handler can use in a step: time, node-wide facts, ZooKeeper requests |
 //! | `message`, `liveness` | what nodes send each other, directly and through ZooKeeper |
-//! | [`Options`], [`input`], [`output`], [`event`], [`status`] | the interface to the driver |
+//! | [`Options`], [`input`], [`output`], [`event`], [`status`], `notice` | the interface to the driver |
 
 mod context;
 pub mod event;
@@ -103,6 +103,7 @@ pub mod input;
 mod liveness;
 mod message;
 mod node;
+pub(crate) mod notice;
 mod options;
 pub mod output;
 mod raft;

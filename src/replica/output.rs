@@ -7,6 +7,7 @@ use bequest_recovery::record::{Addresses, Limits};
 
 use super::event::{Effect, GroupNumber, NodeId, Now, Token};
 use super::input::StoreCall;
+use super::notice::Notice;
 use super::status::{Divergence, FailoverCause, ReasonCode, StoreStatus, Unready};
 pub use crate::error::RebuildError;
 
@@ -28,6 +29,8 @@ pub struct Output {
     pub log_memory_used: u64,
     /// For how long, in total, the [caps](super::RateCap) on bytes and on transactions have delayed requests.
     pub cap_delays: [Duration; 2],
+    #[cfg_attr(not(feature = "node-lite"), allow(dead_code, reason = "only the driver reads notices"))]
+    pub(crate) notices: Vec<(GroupNumber, Notice)>,
 }
 
 /// The rest of a group's status, as of the end of the step.

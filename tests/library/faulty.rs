@@ -217,6 +217,14 @@ impl Pair {
         self.until(&format!("{codes:?}"), async || [1, 2].map(|node| self.status(node).reason_code) == codes).await;
     }
 
+    /// Waits until node 1 has counted this cause.
+    async fn counts(&self, metric: &str, cause: &str) {
+        let series = format!(r#"bequest_{metric}_total{{group="test",cause="{cause}"}} "#);
+        let monitor = self.cluster.node(1).expect("a running node").monitor();
+        let is_counted = |line: &str| line.strip_prefix(&series).is_some_and(|count| count != "0");
+        self.until(&series, async || monitor.metrics().lines().any(is_counted)).await;
+    }
+
     async fn push(&self, node: u64, number: u64) -> Result<u64> {
         Ok(self.client(node).propose((number, String::new())).await?.index)
     }

@@ -156,8 +156,8 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_LEAD_NEAR_ZOOKEEPER")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     pub(crate) lead_near_zookeeper: bool,
-    /// Take a snapshot once replaying the WAL would take longer than restoring the state. If false, only the WAL limits
-    /// trigger snapshots.
+    /// Take a snapshot once replaying the WAL would take longer than restoring the state. The WAL limits,
+    /// offloading, version rises, repairs and rebuilds trigger snapshots either way.
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_EARLY_SNAPSHOTS")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
     pub(crate) early_snapshots: bool,

@@ -23,6 +23,7 @@ use crate::driver::apply::{Machine, MachineJob, Occasion, ProposeAnswer, ReadAns
 use crate::driver::disk::{Disk, DiskJob};
 use crate::driver::inbox::Input;
 use crate::driver::monitor::log_relay;
+use crate::driver::monitor::notice_log::NoticeLog;
 use crate::driver::monitor::publisher::Publisher;
 use crate::driver::monitor::watchdog::{Watchdog, RESET_INTERVAL};
 use crate::driver::monitor::zookeeper::ZooKeeperMeter;
@@ -198,6 +199,7 @@ pub(super) async fn run(driver: Driver) {
         stores,
         watchdog,
         meter,
+        notice_log: NoticeLog::default(),
         state: &state,
         began: Instant::now(),
         turn_began: Now::default(),
@@ -247,6 +249,7 @@ struct EventLoop<'a> {
     stores: Stores,
     watchdog: Watchdog,
     meter: ZooKeeperMeter,
+    notice_log: NoticeLog,
     state: &'a watch::Sender<NodeState>,
     began: Instant,
     /// The time for measurements, so that a write costs no reading of the clock.
@@ -328,6 +331,11 @@ impl EventLoop<'_> {
         self.call_permits = None;
         self.wake_at = output.wake_at;
         self.meter.set_cap_delays(output.cap_delays);
+        for (number, notice) in output.notices {
+            if let Some(group) = self.groups.get(&number) {
+                group.status.record_notice(&mut self.notice_log, now, notice);
+            }
+        }
         // Details go first, so that whoever a status wakes finds those that belong to it.
         for (number, details) in &output.groups {
             if let Some(group) = self.groups.get_mut(number) {

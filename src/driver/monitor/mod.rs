@@ -4,6 +4,7 @@ pub(crate) mod failovers;
 pub(crate) mod health;
 mod latency;
 pub(crate) mod log_relay;
+pub(crate) mod notice_log;
 pub(crate) mod publisher;
 mod restore_log;
 pub(crate) mod statistics;

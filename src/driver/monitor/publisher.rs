@@ -10,10 +10,13 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::watch;
 
 use super::health::Observations;
+use super::notice_log::NoticeLog;
 use super::restore_log::RestoreLog;
 use super::status::{is_nearly_full, ReplicaRole, Status};
 use crate::driver::sync::lock;
 use crate::error::{GroupError, NodeError};
+use crate::replica::event::Now;
+use crate::replica::notice::Notice;
 use crate::replica::output::GroupDetails;
 use crate::replica::status::{FailoverCause, GroupStatus, Mode, ReasonCode, Role, StoreStatus};
 
@@ -68,6 +71,14 @@ impl Publisher {
             if status.snapshot != reported.snapshot_index {
                 statistics.snapshot_seen = Instant::now();
             }
+            false
+        });
+    }
+
+    pub(crate) fn record_notice(&self, log: &mut NoticeLog, now: Now, notice: Notice) {
+        log.log(now, &self.name, notice);
+        self.sender.send_if_modified(|current| {
+            current.statistics.count(notice);
             false
         });
     }
@@ -178,7 +189,7 @@ fn log_role(group: &str, status: &GroupStatus) {
         }
         Role::Successor => tracing::info!(term, group, reason = status.reason, "became candidate"),
         Role::Leader => tracing::info!(term, group, "became leader"),
-        Role::Resigning => tracing::info!(term, group, "stepping down"),
+        Role::Resigning => tracing::info!(term, group, reason = status.reason, "stepping down"),
         // `group_stopped` logs this with the cause.
         Role::Stopped => {}
     }

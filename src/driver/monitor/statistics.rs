@@ -1,22 +1,27 @@
 //! What is recorded about one group for metrics and the status page.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::failovers::FailoverLog;
 use super::latency::latency_histogram;
 use crate::error::{ProposeError, ReadError};
+use crate::replica::notice::{Notice, SnapshotCause, StepDownCause};
 use crate::replica::MemberLink;
 
 /// One group's statistics. Changing them does not wake the watches of its status.
 #[derive(Debug)]
 pub(crate) struct GroupStatistics {
     pub(crate) commit_latency: Histogram,
-    pub(crate) write_refusals: Refusals,
-    pub(crate) read_refusals: Refusals,
+    pub(crate) write_refusals: Counts,
+    pub(crate) read_refusals: Counts,
     pub(crate) failovers: FailoverLog,
+    pub(crate) step_downs: Counts,
+    pub(crate) snapshots: Counts,
+    pub(crate) snapshot_bytes: u64,
+    pub(crate) snapshot_time: Duration,
     pub(crate) members: Vec<MemberLink>,
     /// When this node first saw the newest snapshot, or joined the group.
     pub(crate) snapshot_seen: Instant,
@@ -26,9 +31,13 @@ impl Default for GroupStatistics {
     fn default() -> Self {
         Self {
             commit_latency: latency_histogram(),
-            write_refusals: Refusals::new(&["not_leader", "busy", "too_large", "unknown", "stopped", "invalid"]),
-            read_refusals: Refusals::new(&["not_leader", "busy", "stopped", "invalid"]),
+            write_refusals: Counts::new(&["not_leader", "busy", "too_large", "unknown", "stopped", "invalid"]),
+            read_refusals: Counts::new(&["not_leader", "busy", "stopped", "invalid"]),
             failovers: FailoverLog::default(),
+            step_downs: Counts::new(StepDownCause::LABELS),
+            snapshots: Counts::new(SnapshotCause::LABELS),
+            snapshot_bytes: 0,
+            snapshot_time: Duration::ZERO,
             members: Vec::new(),
             snapshot_seen: Instant::now(),
         }
@@ -36,6 +45,17 @@ impl Default for GroupStatistics {
 }
 
 impl GroupStatistics {
+    pub(super) fn count(&mut self, notice: Notice) {
+        match notice {
+            Notice::StepDown { cause, .. } => self.step_downs.count(cause.label()),
+            Notice::Snapshot { cause, bytes, took, .. } => {
+                self.snapshots.count(cause.label());
+                self.snapshot_bytes += bytes;
+                self.snapshot_time += took;
+            }
+        }
+    }
+
     pub(crate) fn write_failed(&self, error: &ProposeError) {
         self.write_refusals.count(match error {
             ProposeError::NotLeader { .. } => "not_leader",
@@ -59,9 +79,9 @@ impl GroupStatistics {
 
 /// Counts by reason. Every reason is exported from the start, or Prometheus would miss its first increase.
 #[derive(Debug)]
-pub(crate) struct Refusals(Vec<(&'static str, AtomicU64)>);
+pub(crate) struct Counts(Vec<(&'static str, AtomicU64)>);
 
-impl Refusals {
+impl Counts {
     fn new(reasons: &[&'static str]) -> Self {
         Self(reasons.iter().map(|reason| (*reason, AtomicU64::new(0))).collect())
     }

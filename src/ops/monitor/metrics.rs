@@ -45,7 +45,10 @@ pub fn encode_text(registry: &Registry) -> String {
 pub(super) struct GroupCounts {
     commit_latency: Histogram,
     refusals: Vec<(&'static str, &'static str, u64)>,
-    failovers: Vec<(FailoverCause, u64)>,
+    /// In the order of [`CAUSE_COUNTERS`].
+    causes: [Vec<(&'static str, u64)>; 3],
+    snapshot_bytes: u64,
+    snapshot_seconds: f64,
     failover_durations: Vec<(FailoverCause, Histogram)>,
     last_takeover: Option<Takeover>,
 }
@@ -58,7 +61,13 @@ impl GroupCounts {
         Self {
             commit_latency: statistics.commit_latency.clone(),
             refusals: writes.chain(reads).collect(),
-            failovers: failovers.counts().to_vec(),
+            causes: [
+                failovers.counts().map(|(cause, count)| (cause.as_str(), count)).to_vec(),
+                statistics.step_downs.counts().collect(),
+                statistics.snapshots.counts().collect(),
+            ],
+            snapshot_bytes: statistics.snapshot_bytes,
+            snapshot_seconds: statistics.snapshot_time.as_secs_f64(),
             failover_durations: failovers.by_cause.iter().map(|(cause, _, times)| (*cause, times.clone())).collect(),
             last_takeover: failovers.last_takeover,
         }
@@ -68,6 +77,12 @@ impl GroupCounts {
 /// Label values are not escaped. They are numbers, fixed words and validated group names.
 type Labels = Vec<(&'static str, String)>;
 type Gauge = (&'static str, &'static str, fn(&GroupOverview) -> Option<u64>);
+
+const CAUSE_COUNTERS: [(&str, &str); 3] = [
+    ("failovers", "Times that this node became the leader."),
+    ("step_downs", "Times that this node lost or gave up the leadership."),
+    ("snapshots", "Snapshots that this node has published."),
+];
 
 const GROUP_GAUGES: [Gauge; 25] = [
     ("healthy", "Whether the replica is a working leader or follower.", |g| Some(g.status.is_healthy().into())),
@@ -204,11 +219,18 @@ impl Encoder<'_> {
             })
         });
         self.family("refusals", "Writes and reads that returned an error on this node.", refusals)?;
+        for (at, (name, help)) in CAUSE_COUNTERS.into_iter().enumerate() {
+            let samples = groups().flat_map(|(g, counts)| {
+                let sample = move |&(cause, count)| (labels(g, [("cause", cause)]), ConstCounter::new(count));
+                counts.causes[at].iter().map(sample)
+            });
+            self.family(name, help, samples)?;
+        }
+        let sizes = groups().map(|(g, counts)| (labels(g, []), ConstCounter::new(counts.snapshot_bytes)));
+        self.family("snapshot_bytes", "The size of the snapshots that this node has published.", sizes)?;
+        let times = groups().map(|(g, counts)| (labels(g, []), ConstCounter::new(counts.snapshot_seconds)));
+        self.family("snapshot_seconds", "Time that this node took to publish its snapshots.", times)?;
         let by_cause = |g, cause: &FailoverCause| labels(g, [("cause", cause.as_str())]);
-        let failovers = groups().flat_map(|(g, counts)| {
-            counts.failovers.iter().map(move |(cause, count)| (by_cause(g, cause), ConstCounter::new(*count)))
-        });
-        self.family("failovers", "Times that this node became the leader.", failovers)?;
         let durations = groups().flat_map(|(g, counts)| {
             counts.failover_durations.iter().map(move |(cause, times)| (by_cause(g, cause), times.clone()))
         });

@@ -24,6 +24,7 @@ use bequest_recovery::pack::PACK_BYTES;
 
 use super::event::{Config, Effect, GroupNumber, NodeId, Now, Token};
 use super::message::{Body, Envelope, REPORTS};
+use super::notice::Notice;
 use super::Options;
 use crate::error::RebuildError;
 use calls::Calls;
@@ -54,14 +55,15 @@ pub(crate) struct Environment {
     pub(crate) detailed: BTreeMap<GroupNumber, bool>,
     /// The rebuilds that have ended in the current step.
     pub(crate) rebuilds: Vec<(Token, Result<u64, RebuildError>)>,
+    pub(crate) notices: Vec<(GroupNumber, Notice)>,
     random: Random,
 }
 
 impl Environment {
     pub(crate) fn new(config: Config) -> Self {
         let random = Random::new(config.seed);
-        let (now, facts, calls, effects, detailed, rebuilds) = Default::default();
-        Self { now, config, facts, calls, effects, detailed, rebuilds, random }
+        let (now, facts, calls, effects, detailed, rebuilds, notices) = Default::default();
+        Self { now, config, facts, calls, effects, detailed, rebuilds, notices, random }
     }
 
     /// Applies the options that are on, and leaves the others as they are.
@@ -88,8 +90,8 @@ impl Environment {
     }
 
     pub(crate) fn context(&mut self) -> Context<'_> {
-        let Self { now, config, facts, calls, effects, detailed, rebuilds, random } = self;
-        Context { now: *now, config, random, facts, calls, effects, detailed, rebuilds }
+        let Self { now, config, facts, calls, effects, detailed, rebuilds, notices, random } = self;
+        Context { now: *now, config, random, facts, calls, effects, detailed, rebuilds, notices }
     }
 }
 
@@ -104,6 +106,7 @@ pub(crate) struct Context<'a> {
     effects: &'a mut Vec<Effect>,
     detailed: &'a mut BTreeMap<GroupNumber, bool>,
     rebuilds: &'a mut Vec<(Token, Result<u64, RebuildError>)>,
+    notices: &'a mut Vec<(GroupNumber, Notice)>,
 }
 
 impl Context<'_> {
@@ -118,6 +121,10 @@ impl Context<'_> {
 
     pub(crate) fn rebuild_ended(&mut self, token: Token, result: Result<u64, RebuildError>) {
         self.rebuilds.push((token, result));
+    }
+
+    pub(crate) fn notify(&mut self, group: GroupNumber, notice: Notice) {
+        self.notices.push((group, notice));
     }
 
     /// Sends a request to ZooKeeper. Its outcome is routed to `owner`.

@@ -97,7 +97,7 @@ impl Candidate {
         // An even newer ballot may have been seen while the outcome was unknown.
         self.ballot_changed(shared, cx)?;
         if cx.facts.shutting_down || shared.is_leaving {
-            self.hand_over(cx)?;
+            self.hand_over(shared, cx)?;
         }
         STAY
     }
@@ -265,7 +265,7 @@ impl RoleState for Candidate {
         on_fast_path && cx.facts.usable() && shared.may_lead(cx) && shared.log.is_running()
     }
 
-    fn hand_over(&mut self, _: &Context<'_>) -> Step {
+    fn hand_over(&mut self, _: &Shared, _: &Context<'_>) -> Step {
         if self.catch_up().is_some_and(CatchUp::is_cancellable) {
             return Break(Transition::Resign(Condition::HandedOver));
         }

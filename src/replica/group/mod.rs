@@ -105,7 +105,7 @@ impl Replica {
     }
 
     pub(crate) fn hand_over(&mut self, cx: &mut Context<'_>) {
-        self.run(cx, |role, _, cx| role.hand_over(cx));
+        self.run(cx, |role, shared, cx| role.hand_over(shared, cx));
     }
 
     pub(crate) fn input(&mut self, cx: &mut Context<'_>, input: GroupInput) {
@@ -227,9 +227,9 @@ impl Replica {
         }
     }
 
-    pub(crate) fn store_checked(&mut self, cx: &Context<'_>, peer: NodeId, answer: &StoreChecked) {
+    pub(crate) fn store_checked(&mut self, cx: &mut Context<'_>, peer: NodeId, answer: &StoreChecked) {
         if self.role.held_ballot().is_some_and(|held| held.version == answer.version) {
-            self.role.store_checked(&mut self.shared, cx, peer, answer.is_writable);
+            self.run(cx, |role, shared, cx| role.store_checked(shared, cx, peer, answer.is_writable));
         }
     }
 

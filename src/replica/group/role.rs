@@ -277,7 +277,9 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     }
 
     /// A follower has answered whether it can write to the snapshot store.
-    fn store_checked(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, is_writable: bool) {}
+    fn store_checked(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, is_writable: bool) -> Step {
+        STAY
+    }
 
     // Callers and the state machine.
 
@@ -301,7 +303,7 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     }
 
     /// A caller or a shutdown wants this node to give up the leadership.
-    fn hand_over(&mut self, cx: &Context<'_>) -> Step {
+    fn hand_over(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
         STAY
     }
 

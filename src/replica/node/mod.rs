@@ -123,10 +123,11 @@ impl Core {
         while let Some((group, has_members)) = self.env.detailed.pop_first() {
             groups.extend(self.details(group, has_members).map(|details| (group, details)));
         }
-        let Environment { effects, calls, rebuilds, .. } = &mut self.env;
+        let Environment { effects, calls, rebuilds, notices, .. } = &mut self.env;
         let (store_calls, log_memory_used) = (calls.store.take_unsent(), calls.memory.total());
-        let (effects, rebuilds) = (std::mem::take(effects), std::mem::take(rebuilds));
-        Output { effects, store_calls, groups, rebuilds, wake_at, log_memory_used, cap_delays: calls.cap.delays() }
+        let (effects, rebuilds, notices) = (std::mem::take(effects), std::mem::take(rebuilds), std::mem::take(notices));
+        let cap_delays = calls.cap.delays();
+        Output { effects, store_calls, groups, rebuilds, wake_at, log_memory_used, cap_delays, notices }
     }
 
     fn details(&self, group: GroupNumber, has_members: bool) -> Option<GroupDetails> {

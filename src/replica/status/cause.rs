@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FailoverCause {
-    /// The leader transferred its leadership, on request or because it was shutting down.
+    /// The leader transferred its leadership: on request, in a shutdown, or to a healthier follower.
     Transfer,
     /// Nobody held the ballot: the group was new or reconfigured, or its leader had resigned.
     Vacant,

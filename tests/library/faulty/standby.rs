@@ -65,6 +65,38 @@ async fn a_leader_that_cannot_take_snapshots_transfers_the_leadership() -> Resul
     pair.host(1).cannot_copy = true;
     pair.fill(2).await?;
     assert_eq!(pair.cluster.leader().await?, 2);
+    pair.counts("step_downs", "snapshot_failing").await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_slow_leader_yields() -> Result<()> {
+    let pair = Pair::start().await?;
+    pair.host(1).apply_time = SECOND;
+    try_join_all((1..=100).map(|number| pair.push(2, number))).await?;
+    pair.counts("step_downs", "slow").await;
+    pair.host(1).apply_time = Default::default();
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_operators_actions_are_counted_by_cause() -> Result<()> {
+    let pair = Pair::start().await?;
+    pair.diverge(2, 7).await?;
+    pair.client(2).client().rebuild().await?;
+    pair.counts("snapshots", "rebuild").await;
+    pair.counts("snapshots", "outdated").await;
+    pair.codes_become([ReasonCode::Ok; 2]).await;
+    pair.client(1).client().rebuild().await?;
+    pair.counts("step_downs", "rebuild").await;
+
+    let pair = Pair::start().await?;
+    pair.client(1).client().election().leave().await?;
+    pair.counts("step_downs", "withdrawn").await;
+
+    let pair = Pair::start().await?;
+    pair.cluster.admin().set_limits("test", bequest::limits::default_limits()).await?;
+    pair.counts("step_downs", "deposed").await;
     Ok(())
 }
 

@@ -43,6 +43,7 @@ async fn a_corrupt_leader_publishes_nothing_and_is_rebuilt() -> Result<()> {
     pair.host(1).corrupts_next = true;
     pair.push(1, 7).await?;
     pair.fill(2).await?;
+    pair.counts("step_downs", "corrupt").await;
     pair.codes_become([ReasonCode::Ok; 2]).await;
     assert_eq!(pair.read(1).await?, Some(vec![7]));
     assert_eq!(pair.rebirth().await?, Some(vec![7]));
@@ -109,6 +110,7 @@ async fn a_few_slow_commands_cause_a_snapshot() -> Result<()> {
         pair.push(1, number).await?;
     }
     pair.until("a snapshot", async || pair.status(1).snapshot_index > 0).await;
+    pair.counts("snapshots", "early").await;
     Ok(())
 }
 

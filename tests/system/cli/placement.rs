@@ -25,5 +25,6 @@ async fn leadership_moves_to_the_node_that_is_nearer_to_zookeeper() {
     let is_counted =
         |line: &str| line.starts_with("bequest_failovers_total{") && line.ends_with("\"near_zookeeper\"} 1");
     get_until(nodes[1].http, "/metrics", |metrics| metrics.text().lines().any(is_counted)).await;
+    nodes[0].wait_for_log("cause=placement term=", 1).await;
     assert_eq!(send(nodes[1].http, "GET", "/kv/x", &[], b"").await.text(), "1");
 }

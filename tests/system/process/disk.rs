@@ -139,6 +139,7 @@ async fn a_leader_whose_disk_hangs_gives_the_group_to_the_other_node() {
     cluster.nodes[follower].wait_for("role", "leader").await;
     cluster.nodes[leader].wait_for("role", "follower").await;
     cluster.nodes[leader].wait_for("reason", "every node is linked; the local disk does not answer").await;
+    cluster.nodes[leader].wait_for_log("cause=disk_stalled term=", 1).await;
     drop(hung);
     cluster.nodes[leader].wait_for("reason", "every node is linked").await;
     cluster.nothing_is_lost().await;

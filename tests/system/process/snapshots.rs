@@ -111,6 +111,7 @@ async fn the_leader_replaces_the_chunks_that_a_follower_cannot_read() {
     cluster.nodes[follower].start();
     cluster.nothing_is_lost().await;
     cluster.nodes[1 - follower].wait_for_log("snapshot_corrupt", 1).await;
+    cluster.nodes[1 - follower].wait_for_log("cause=repair index=", 1).await;
     cluster.kill_nodes().await;
     cluster.nodes.iter().for_each(|node| node.wipe());
     cluster.start_nodes().await;

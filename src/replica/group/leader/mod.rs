@@ -40,6 +40,7 @@ use crate::replica::context::{Context, Lane, RoleCall, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, RaftBytes};
+use crate::replica::notice::{first_cause, Notice, StepDownCause};
 use crate::replica::status::{Role, StoreStatus};
 use append::Appender;
 use clock::Clock;
@@ -256,6 +257,15 @@ impl Leader {
         match result {
             Ok(()) => STAY,
             Err(Exit::Fenced) => self.fenced(shared, cx),
+            Err(Exit::Yield(peer, cause)) => {
+                shared.yields.record(cx.now);
+                // Placement checks the store by itself.
+                if cause != StepDownCause::StoreUnavailable {
+                    shared.placement.stalled(cx.now);
+                }
+                self.transfer = Some(Transfer::new(cx, Some(peer), cause));
+                STAY
+            }
             Err(Exit::Resign(why)) => Break(Transition::Resign(why)),
             Err(Exit::Fail(error)) => Break(Transition::Fail(error)),
         }
@@ -291,35 +301,38 @@ impl Leader {
             && shared.standbys(cx).all(|peer| engine.is_up_to_date(peer, acknowledged))
     }
 
-    /// Transfers the leadership to a ready standby if this node is too slow, or cannot take snapshots.
+    /// Why this leader should resign or yield now. `writer` is a follower that has just written to the store while this
+    /// node cannot, with the time of its first success.
     ///
-    /// The delay grows with each such transfer, in case the cause is the same on every node.
-    fn yield_if_outdone(&mut self, shared: &mut Shared, cx: &Context<'_>) {
-        let has_never_answered = shared.lag.is_excessive() && shared.apply.applied() < self.first_index;
-        let is_slow = shared.lag.is_excessive() && shared.lag.is_moving();
-        let is_unable = has_never_answered || is_slow || self.snapshotter.machine_fails(cx);
-        let may_yield = is_unable && self.serving && self.transfer.is_none() && cx.facts.sends_reports;
-        let Some(peer) = may_yield.then(|| shared.ready_standbys(cx).next()).flatten() else {
-            self.outdone_since = None;
-            return;
-        };
-        let waited = cx.now.since(*self.outdone_since.get_or_insert(cx.now));
-        if has_never_answered || waited >= shared.store_transfers.delay(cx.now) {
-            shared.store_transfers.record(cx.now);
-            shared.placement.stalled(cx.now);
-            self.transfer_to(shared, cx, peer);
-        }
-    }
-
-    fn reason_to_resign(&self, shared: &Shared, cx: &Context<'_>) -> Option<Condition> {
-        if self.transfer.is_some_and(|transfer| transfer.has_timed_out(cx)) {
-            Some(Condition::TransferTimedOut)
-        } else if cx.facts.cut_off(cx.now) {
+    /// The delay before yielding grows each time, in case the cause is the same on every node.
+    fn reason_to_step_down(
+        &mut self,
+        shared: &Shared,
+        cx: &Context<'_>,
+        writer: Option<(NodeId, Now)>,
+    ) -> Option<Exit> {
+        let resignation = first_cause([
+            (self.transfer.is_some_and(|transfer| transfer.has_timed_out(cx)), Condition::TransferTimedOut),
             // Safety does not need this, but callers should look for another leader.
-            Some(Condition::SessionExpired)
-        } else {
-            shared.reason_to_yield(cx).map(Condition::Stalled)
+            (cx.facts.cut_off(cx.now), Condition::SessionExpired),
+        ]);
+        let resignation = resignation.or(shared.reason_to_yield(cx).map(Condition::Stalled));
+        if resignation.is_some() || !self.serving || self.transfer.is_some() {
+            return resignation.map(Exit::Resign);
         }
+        let has_lasted = |since: Now| cx.now.since(since) >= shared.yields.delay(cx.now);
+        let writer = writer.filter(|(_, since)| has_lasted(*since) || planted!(FirstStoreAnswerSuffices));
+        if let Some(peer) = writer.and_then(|(writer, _)| shared.standbys(cx).find(|peer| *peer == writer)) {
+            return Some(Exit::Yield(peer, StepDownCause::StoreUnavailable));
+        }
+        let has_never_answered = shared.lag.is_excessive() && shared.apply.applied() < self.first_index;
+        let cause = first_cause([
+            (has_never_answered || (shared.lag.is_excessive() && shared.lag.is_moving()), StepDownCause::Slow),
+            (self.snapshotter.machine_fails(cx), StepDownCause::SnapshotFailing),
+        ]);
+        let peer = cause.filter(|_| cx.facts.sends_reports).and_then(|_| shared.ready_standbys(cx).next());
+        self.outdone_since = peer.map(|_| self.outdone_since.unwrap_or(cx.now));
+        (has_never_answered || has_lasted(self.outdone_since?)).then_some(Exit::Yield(peer?, cause?))
     }
 }
 
@@ -379,6 +392,8 @@ impl RoleState for Leader {
         self.proposals.abandon(shared, cx);
         if self.serving {
             cx.push(Effect::Leadership(shared.info.number(), false));
+            let cause = self.transfer.map_or(shared.status.condition().step_down_cause(), |transfer| transfer.cause);
+            cx.notify(shared.info.number(), Notice::StepDown { cause, term: self.failover.ballot().term });
         }
         self.reads.reject(shared, cx);
         shared.reject_batch(cx);
@@ -408,8 +423,7 @@ impl RoleState for Leader {
             // A pause of the whole process is no stall of the disk or the state machine.
             shared.watchdog.advance(shared.log.engine(), &shared.apply, elapsed.min(interval * 2));
         }
-        self.yield_if_outdone(shared, cx);
-        self.reason_to_resign(shared, cx).map_or(STAY, |why| Break(Transition::Resign(why)))
+        self.reason_to_step_down(shared, cx, None).map_or(STAY, |exit| self.exit_on(Err(exit), shared, cx))
     }
 
     fn connected(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
@@ -461,13 +475,12 @@ impl RoleState for Leader {
         STAY
     }
 
-    fn store_checked(&mut self, shared: &mut Shared, cx: &Context<'_>, peer: NodeId, is_writable: bool) {
+    fn store_checked(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, is_writable: bool) -> Step {
         if is_writable {
             self.snapshotter.expedite_uploads(cx.now);
         }
-        if self.store_failover.answered(shared, cx.now, peer, is_writable) {
-            self.transfer_to(shared, cx, peer);
-        }
+        let writer = self.store_failover.answered(shared, cx.now, peer, is_writable).map(|since| (peer, since));
+        self.reason_to_step_down(shared, cx, writer).map_or(STAY, |exit| self.exit_on(Err(exit), shared, cx))
     }
 
     fn poll(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
@@ -560,14 +573,14 @@ impl RoleState for Leader {
         self.reads.push(cx, &self.appender, Reader::Local(token), self.read_index(shared))
     }
 
-    fn hand_over(&mut self, cx: &Context<'_>) -> Step {
-        self.transfer.get_or_insert(Transfer::new(cx, None));
+    fn hand_over(&mut self, shared: &Shared, cx: &Context<'_>) -> Step {
+        self.transfer.get_or_insert(Transfer::requested(shared, cx, None));
         STAY
     }
 
     fn transfer_to(&mut self, shared: &Shared, cx: &Context<'_>, peer: NodeId) {
         if shared.standbys(cx).any(|linked| linked == peer) {
-            self.transfer.get_or_insert(Transfer::new(cx, Some(peer)));
+            self.transfer.get_or_insert(Transfer::requested(shared, cx, Some(peer)));
         }
     }
 

@@ -39,8 +39,8 @@ impl ReportReader {
 pub(super) struct ZnodeRepair {
     /// The last reports that were acted on.
     handled: Vec<BadZnode>,
-    /// The text for the status, and the number of snapshots that remain to be published.
-    running: Option<(String, u32)>,
+    /// The text for the status, and the index that the previous snapshot must reach.
+    running: Option<(String, u64)>,
 }
 
 impl ZnodeRepair {
@@ -56,7 +56,8 @@ impl ZnodeRepair {
         if znode.index >= shared.snapshots.previous_index() {
             let cause =
                 format!("another node cannot read a znode: path={}; replacing it with new snapshots", znode.path);
-            self.running = Some((cause, 2 + u32::from(is_taking)));
+            let suspect = if is_taking { shared.log.last_index() } else { shared.snapshots.newest().index };
+            self.running = Some((cause, suspect + 1));
         }
         // Each peer has one report at a time.
         if self.handled.len() == shared.info.voters().len() {
@@ -65,11 +66,15 @@ impl ZnodeRepair {
         self.handled.push(znode);
     }
 
-    pub(super) fn published(&mut self) {
-        self.running = self.running.take().and_then(|(cause, left)| (left > 1).then(|| (cause, left - 1)));
+    pub(super) fn floor(&self) -> Option<u64> {
+        self.running.as_ref().map(|(_, floor)| *floor)
     }
 
-    /// What is being replaced. A snapshot is due as long as there is something.
+    pub(super) fn published(&mut self, shared: &Shared) {
+        self.running.take_if(|(_, floor)| *floor <= shared.snapshots.previous_index());
+    }
+
+    /// What is being replaced.
     pub(super) fn cause(&self) -> Option<&str> {
         self.running.as_ref().map(|(cause, _)| cause.as_str())
     }

@@ -2,6 +2,7 @@
 //!
 //! [`Archive`] implements the protocol. This file connects it to the state machine and to the [`Schedule`].
 //! In a group with a store, the [`Offloader`] uploads the data, and the archive only publishes manifests.
+//! [`Snapshotter::due`] is the policy.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use super::snapshot_schedule::Schedule;
 use crate::replica::context::{Context, Lane, RoleCall, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::group::shared::{Report, Shared, VersionedBallot};
+use crate::replica::notice::{first_cause, Notice, SnapshotCause};
 use crate::replica::status::{StoreContents, StoreStatus};
 
 /// How many chunks the state machine may send before the first is stored.
@@ -50,6 +52,8 @@ pub(super) struct Snapshotter {
     is_incomplete: bool,
     /// The size of the current snapshot so far.
     chunk_bytes: u64,
+    /// Why and when the last snapshot for ZooKeeper was started.
+    started: Option<(SnapshotCause, Now)>,
 }
 
 impl Snapshotter {
@@ -69,6 +73,7 @@ impl Snapshotter {
             elected_at: cx.now,
             is_incomplete: false,
             chunk_bytes: 0,
+            started: None,
         }
     }
 
@@ -91,13 +96,6 @@ impl Snapshotter {
     pub(super) fn progressed(&mut self, now: Now) {
         self.schedule.progressed(now);
         self.offloader.iter_mut().for_each(|offloader| offloader.snapshot_progressed(now));
-    }
-
-    /// Whether the newest snapshot or its fallback is one that the group's notes want replaced.
-    fn is_outdated(&self, shared: &Shared, index: u64) -> bool {
-        let (floor, previous) = (shared.notes.get().snapshot_floor, shared.snapshots.previous_index());
-        let oldest = self.archive.catalog().map_or(previous, |catalog| catalog.snapshots[0].end.index.min(previous));
-        oldest < floor && floor <= index + 1 && self.archive.idle()
     }
 
     /// Refuses a snapshot for which ZooKeeper's heap was not sized. One that is no larger than the last is allowed, so
@@ -135,12 +133,18 @@ impl Snapshotter {
     /// Takes a peer's request for a snapshot to rebuild from.
     pub(super) fn request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
         let problem = self.store_problem().or(self.problem(cx)).map(str::to_owned);
-        self.requests.received(shared, cx, (peer, nonce), self.state_index(shared), problem);
+        self.requests.received(shared, cx, (peer, nonce), self.newest_state(shared), problem);
     }
 
     /// The index of the newest published state. With a store, the manifest may be further, by its log.
-    fn state_index(&self, shared: &Shared) -> u64 {
+    fn newest_state(&self, shared: &Shared) -> u64 {
         self.archive.catalog().map_or(shared.snapshots.newest().index, |catalog| catalog.snapshot().end.index)
+    }
+
+    /// The index of the oldest state that a restore may fall back to. It is exact only while the archive is idle.
+    fn oldest_state(&self, shared: &Shared) -> u64 {
+        let previous = shared.snapshots.previous_index();
+        self.archive.catalog().map_or(previous, |catalog| catalog.snapshots[0].end.index.min(previous))
     }
 
     /// If this node cannot write to the store: the size of the largest object that waits for it.
@@ -194,29 +198,43 @@ impl Snapshotter {
         self.archive.acknowledged(segments);
     }
 
-    /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
-    pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
-        let (group, is_full) = (shared.info.number(), self.schedule.wal_is_full(shared, &self.archive));
-        let is_requested = self.requests.floor().is_some_and(|floor| index >= floor) || self.is_outdated(shared, index);
-        let mut is_wanted = self.znode_repair.cause().is_some() || (is_requested && self.offloader.is_none());
-        let mut floor = shared.snapshots.newest().index;
+    /// Why a snapshot at `index` is due. With a store, that is a manifest, which may add only log.
+    ///
+    /// Three causes are floors: snapshots are taken until a stored index reaches them.
+    fn due(&mut self, shared: &Shared, cx: &mut Context<'_>, index: u64, is_early: bool) -> Option<SnapshotCause> {
+        use SnapshotCause::{Early, Offload, Outdated, Rebuild, Repair, WalFull, WalGrowth};
+        // A floor waits for the state machine, except for one index that a no-op can add.
+        let is_below = |stored: u64, floor: u64| stored < floor && floor <= index + 1;
+        let mut wanted = first_cause([
+            // The request has logged its own no-op.
+            (self.requests.floor().is_some_and(|floor| floor <= index), Rebuild),
+            (self.archive.idle() && is_below(self.oldest_state(shared), shared.notes.get().snapshot_floor), Outdated),
+        ]);
         if let Some(offloader) = &mut self.offloader {
             offloader.review(shared, cx, &self.archive);
             offloader.measure(shared, cx, &self.archive, self.schedule.grown_bytes());
-            if is_requested {
-                offloader.require_snapshot();
-            }
-            (is_wanted, floor) = (is_wanted || offloader.wants_publication(cx.now), offloader.floor(shared));
+            let is_costly = is_early && early_snapshot::is_costly(shared, &self.archive);
+            offloader.require_snapshot(wanted.or(is_costly.then_some(Early)));
+            wanted = offloader.wants_publication(cx.now).then_some(Offload);
         }
+        wanted.or(first_cause([
+            (self.znode_repair.floor().is_some_and(|floor| is_below(shared.snapshots.previous_index(), floor)), Repair),
+            (self.schedule.wal_is_full(shared, &self.archive), WalFull),
+            (self.schedule.wal_has_grown(shared, &self.archive), WalGrowth),
+            (is_early, Early),
+        ]))
+    }
+
+    /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
+    pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
+        let (group, is_full) = (shared.info.number(), self.schedule.wal_is_full(shared, &self.archive));
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
-        let is_due = is_full || is_wanted || is_early || self.schedule.wal_has_grown(shared, &self.archive);
-        if is_early && early_snapshot::is_costly(shared, &self.archive) {
-            self.offloader.iter_mut().for_each(|offloader| offloader.require_snapshot());
-        }
-        if is_due && self.may_start(cx) {
-            if index > floor && (is_full || cx.calls.uploads.allow(group, cx.now)) {
-                self.start(shared, cx, index);
-            } else if (is_full || is_wanted) && shared.log.last_index() == floor && self.archive.deletes() {
+        if let Some(cause) = self.due(shared, cx, index, is_early).filter(|_| self.may_start(cx)) {
+            let taken = shared.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
+            let can_wait = matches!(cause, SnapshotCause::WalGrowth | SnapshotCause::Early);
+            if index > taken && (is_full || cx.calls.uploads.allow(group, cx.now)) {
+                self.start(shared, cx, index, cause);
+            } else if !can_wait && shared.log.last_index() == taken && self.archive.deletes() {
                 // The WAL is trimmed up to the previous snapshot, so it takes one more, which needs a new index.
                 // While deletions fail, that would go on forever.
                 propose_no_op(shared);
@@ -248,18 +266,19 @@ impl Snapshotter {
         }
     }
 
-    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) {
+    fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64, cause: SnapshotCause) {
         let group = shared.info.number();
-        if let Err(cause) = self.check_size(shared, shared.apply.state_bytes()) {
+        if let Err(error) = self.check_size(shared, shared.apply.state_bytes()) {
             self.is_incomplete = false;
             self.schedule.started(cx.now);
-            return self.schedule.failed(cx.now, &cause);
+            return self.schedule.failed(cx.now, &error);
         }
         if let Some(offloader) = &mut self.offloader {
             if !offloader.begin(shared, cx, &self.archive, index) {
                 return;
             }
         } else {
+            self.started = Some((cause, cx.now));
             cx.push(Effect::SnapshotTake { group, upload: shared.snapshots.next_upload_id(), credit: INITIAL_CREDIT });
         }
         cx.calls.uploads.started(group, cx.now, self.archive.newest_bytes() + bytes_since_snapshot(shared));
@@ -390,11 +409,15 @@ impl Snapshotter {
                     cx.calls.uploads.ended(group);
                     shared.snapshots.published(pointer);
                     self.schedule.published(bytes_since_snapshot(shared));
-                    self.offloader.iter_mut().for_each(|offloader| offloader.published(shared, cx.now));
-                    self.znode_repair.published();
-                    self.requests.published(shared, cx, self.state_index(shared));
+                    self.offloader.iter_mut().for_each(|offloader| offloader.published(shared, cx));
+                    if let Some((cause, at)) = self.started.take() {
+                        let (index, bytes) = (self.newest_state(shared), self.archive.newest_bytes());
+                        cx.notify(group, Notice::Snapshot { cause, index, bytes, took: cx.now.since(at) });
+                    }
+                    self.znode_repair.published(shared);
+                    self.requests.published(shared, cx, self.newest_state(shared));
                     if !self.is_incomplete {
-                        shared.store_transfers.clear();
+                        shared.yields.clear();
                     }
                     shared.compact(cx);
                 }

@@ -40,20 +40,14 @@ impl StoreFailover {
         *self = Self::default();
     }
 
-    /// Takes a follower's answer. Returns whether to transfer the leadership to it.
-    pub(super) fn answered(&mut self, shared: &mut Shared, now: Now, peer: NodeId, is_writable: bool) -> bool {
+    /// Takes a follower's answer. Returns since when it has been able to write while this leader could not.
+    pub(super) fn answered(&mut self, shared: &mut Shared, now: Now, peer: NodeId, is_writable: bool) -> Option<Now> {
         if self.asked_at.is_none() || !(is_writable || planted!(AnyFollowerHasTheStore)) {
             self.writable_since.remove(&peer);
-            return false;
+            return None;
         }
         // The outage may have ended for this node too.
         shared.store_probe.expedite();
-        let since = *self.writable_since.entry(peer).or_insert(now);
-        let is_due = now.since(since) >= shared.store_transfers.delay(now) || planted!(FirstStoreAnswerSuffices);
-        if is_due {
-            shared.store_transfers.record(now);
-            self.reset();
-        }
-        is_due
+        Some(*self.writable_since.entry(peer).or_insert(now))
     }
 }

@@ -9,6 +9,7 @@ use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::{Condition, Shared, VersionedBallot};
 use crate::replica::message::{Body, HandOver};
+use crate::replica::notice::{first_cause, StepDownCause};
 
 /// After this long the leader resigns, whether or not it has asked a follower.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,13 +20,26 @@ const SEAL_TIME: Duration = Duration::from_millis(2);
 pub(super) struct Transfer {
     /// Without a target, any follower will do.
     target: Option<NodeId>,
+    pub(super) cause: StepDownCause,
     started_at: Now,
     asked_at: Option<Now>,
 }
 
 impl Transfer {
-    pub(super) fn new(cx: &Context<'_>, target: Option<NodeId>) -> Self {
-        Self { target, started_at: cx.now, asked_at: None }
+    pub(super) fn new(cx: &Context<'_>, target: Option<NodeId>, cause: StepDownCause) -> Self {
+        Self { target, cause, started_at: cx.now, asked_at: None }
+    }
+
+    /// A transfer that the leader was asked for. The replica's state shows who asked.
+    pub(super) fn requested(shared: &Shared, cx: &Context<'_>, target: Option<NodeId>) -> Self {
+        let cause = first_cause([
+            (cx.facts.shutting_down, StepDownCause::Shutdown),
+            (shared.is_leaving || !shared.apply.is_candidate(), StepDownCause::Withdrawn),
+            (shared.rebuild.is_running() && shared.rebuild.corruption().is_some(), StepDownCause::Corrupt),
+            (shared.rebuild.is_running(), StepDownCause::Rebuild),
+            (shared.placement.is_transferring(shared.ballot.current().version), StepDownCause::Placement),
+        ]);
+        Self::new(cx, target, cause.unwrap_or(StepDownCause::Requested))
     }
 
     /// Asks the ready follower with the longest log, or else any, once it has been sent everything. Without a follower,

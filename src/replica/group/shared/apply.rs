@@ -65,6 +65,10 @@ impl ApplyProgress {
         self.ready_to_lead && self.is_candidate
     }
 
+    pub(crate) fn is_candidate(&self) -> bool {
+        self.is_candidate
+    }
+
     pub(crate) fn set_candidate(&mut self, is_candidate: bool) {
         self.is_candidate = is_candidate;
     }

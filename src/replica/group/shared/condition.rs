@@ -4,6 +4,7 @@ use bequest_recovery::keeper::Reason;
 use thiserror::Error;
 
 use crate::error::GroupError;
+use crate::replica::notice::StepDownCause;
 use crate::replica::status::FailoverCause;
 
 /// Why a node seals.
@@ -100,4 +101,18 @@ pub(crate) enum Condition {
     VacateRefused(Reason),
     #[error(transparent)]
     Failed(GroupError),
+}
+
+impl Condition {
+    /// Classifies the condition in which a leadership has ended without a transfer.
+    pub(crate) fn step_down_cause(&self) -> StepDownCause {
+        match self {
+            Self::Stalled(Stall::Disk) => StepDownCause::DiskStalled,
+            Self::Stalled(Stall::StateMachine) => StepDownCause::StateMachineStalled,
+            Self::SessionExpired => StepDownCause::ZooKeeperUnreachable,
+            Self::AppendRefused { .. } | Self::FenceRefused(_) => StepDownCause::ZooKeeperRefused,
+            Self::Failed(_) => StepDownCause::Stopped,
+            _ => StepDownCause::Deposed,
+        }
+    }
 }

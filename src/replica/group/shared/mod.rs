@@ -24,9 +24,9 @@ mod reporter;
 mod retention;
 mod snapshots;
 mod store_probe;
-mod store_transfers;
 mod waiters;
 mod watchdog;
+mod yields;
 
 use bequest_recovery::{planted, store};
 
@@ -71,10 +71,10 @@ pub(super) use snapshots::BadObject;
 use snapshots::SnapshotState;
 pub(super) use store_probe::ObjectFailures;
 use store_probe::StoreProbe;
-use store_transfers::StoreTransfers;
 pub(super) use waiters::Waiters;
 pub(super) use watchdog::Fitness;
 use watchdog::Watchdog;
+use yields::Yields;
 
 /// A replica with fewer unapplied entries than this can take over without a noticeable delay.
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 8_192;
@@ -101,7 +101,7 @@ pub(crate) struct Shared {
     /// The first index of the last term in which this replica led.
     pub(super) led_from: u64,
     pub(super) store_probe: StoreProbe,
-    pub(super) store_transfers: StoreTransfers,
+    pub(super) yields: Yields,
     pub(super) placement: PlacementHistory,
     pub(super) reports: PeerReports,
     pub(super) backlog: Backlog,
@@ -134,7 +134,7 @@ impl Shared {
             lag: Lag::default(),
             led_from: 0,
             store_probe: StoreProbe::default(),
-            store_transfers: StoreTransfers::default(),
+            yields: Yields::default(),
             placement: PlacementHistory::default(),
             reports: PeerReports::default(),
             backlog: Backlog::default(),

@@ -98,6 +98,10 @@ impl StatusReporter {
         self.condition = Condition::NoLeader;
     }
 
+    pub(crate) fn condition(&self) -> &Condition {
+        &self.condition
+    }
+
     pub(crate) fn count_proposal(&mut self) {
         self.status.proposals += 1;
         self.counters_changed = true;

@@ -37,6 +37,8 @@ async fn a_drill_under_load_returns_the_leadership_and_loses_nothing() {
         assert_eq!((&transfer["from"], &transfer["to"]), (&json!(from.id), &json!(to.id)), "{report}");
         assert!(transfer["downtime_us"].as_u64() > Some(0), "{report}");
         scrape_until(to.http, r#"failovers_total{group="kv",cause="transfer"}"#, |count| count == 1.0).await;
+        scrape_until(from.http, r#"step_downs_total{group="kv",cause="requested"}"#, |count| count == 1.0).await;
+        from.wait_for_log(r#"leader stepped down group="kv" cause=requested term="#, 1).await;
     }
     let keys = || async { send(leader.http, "GET", "/kv?limit=10000", &[], b"").await.json()["entries"].take() };
     let before = keys().await;

@@ -82,6 +82,8 @@ async fn metrics_follow_writes_lag_a_failover_and_an_outage() {
         (r#"refusals_total{group="kv",operation="write",reason="too_large"}"#, 1),
         (r#"http_errors_total{code="413"}"#, 1),
         (r#"failovers_total{group="kv",cause="vacant"}"#, 1),
+        (r#"step_downs_total{group="kv",cause="slow"}"#, 0),
+        (r#"snapshots_total{group="kv",cause="wal_growth"}"#, 0),
         (r#"wal_limit_bytes{group="kv"}"#, 256 << 10),
         (r#"state_limit_bytes{group="kv"}"#, 4 << 20),
         ("zookeeper_connected", 1),
@@ -94,6 +96,11 @@ async fn metrics_follow_writes_lag_a_failover_and_an_outage() {
         assert!(value(&scrape, series) > Some(0.0), "{series} in {scrape}");
     }
     write_until_two_snapshots(first).await;
+    let scrape = scrape_until(first, r#"snapshots_total{group="kv",cause="wal_growth"}"#, |count| count > 0.0).await;
+    for series in [r#"snapshot_bytes_total{group="kv"}"#, r#"snapshot_seconds_total{group="kv"}"#] {
+        assert!(value(&scrape, series) > Some(0.0), "{series} in {scrape}");
+    }
+    single.nodes[0].wait_for_log(r#"snapshot published group="kv" cause=wal_growth index="#, 1).await;
 
     // With this timeout, only the leader's death causes a failover.
     let lag = r#"follower_lag_entries{group="kv",peer="2"}"#;
@@ -127,6 +134,7 @@ async fn metrics_follow_writes_lag_a_failover_and_an_outage() {
     scrape_until(second, "zookeeper_connected", |connected| connected == 0.0).await;
     let scrape = scrape_until(second, r#"healthy{group="kv"}"#, |healthy| healthy == 0.0).await;
     assert!(value(&scrape, "zookeeper_disconnects_total") >= Some(1.0), "{scrape}");
+    single.nodes[1].wait_for_log("cause=zookeeper_unreachable term=", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

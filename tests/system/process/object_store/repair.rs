@@ -42,6 +42,7 @@ async fn a_follower_waits_for_the_leader_to_replace_unreadable_objects() {
 
     stage.cluster.nodes[leader].process().resume().expect("it is paused");
     stage.cluster.nothing_is_lost().await;
+    stage.cluster.nodes[leader].wait_for_log("cause=repair index=", 1).await;
     stage.cluster.nodes[leader].wait_for_log("snapshot_corrupt", 1).await;
     stage.cluster.nodes[leader].wait_for("reason_code", "ok").await;
     stage.must_survive_the_loss_of_both_disks().await;
@@ -75,6 +76,8 @@ async fn a_leader_that_alone_cannot_write_to_the_store_transfers_its_leadership(
     cluster.nodes[1].start();
     cluster.write(2 * WAL_BYTES / VALUE, VALUE).await;
     assert_eq!(cluster.settled().await, (1, 0));
+    cluster.nodes[0].wait_for_log("cause=store_unavailable term=", 1).await;
+    cluster.nodes[1].wait_for_log("cause=offload index=", 1).await;
     cluster.nodes[0].wait_for("reason_code", UNAVAILABLE).await;
     cluster.nothing_is_lost().await;
 }

@@ -25,6 +25,7 @@ use bequest_recovery::store::Reply;
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, Now};
 use crate::replica::group::shared::{BadObject, Shared, VersionedBallot};
+use crate::replica::notice::{first_cause, Notice, SnapshotCause};
 use collector::{Collector, Keep};
 use log_upload::LogUpload;
 use packs::Packs;
@@ -72,8 +73,8 @@ pub(super) struct Offloader {
 /// What the newest manifests ask for, whatever the size of the WAL.
 #[derive(Clone, Copy, Debug, Default)]
 struct Needs {
-    /// There is no catalog yet, it names an unreadable object, or a peer has asked for a snapshot.
-    snapshot: bool,
+    /// Why the next manifest needs a snapshot, rather than only more log.
+    snapshot: Option<SnapshotCause>,
     /// The previous snapshot still occupies ZooKeeper, or names an unreadable object.
     publication: bool,
 }
@@ -100,9 +101,9 @@ impl Offloader {
         }
     }
 
-    /// The index that the next manifest must exceed.
-    pub(super) fn floor(&self, shared: &Shared) -> u64 {
-        self.attempted.max(shared.snapshots.newest().index)
+    /// An index that the next manifest must exceed.
+    pub(super) fn attempted(&self) -> u64 {
+        self.attempted
     }
 
     /// Takes the size of the WAL after the newest manifest. Without a catalog, only a snapshot can shorten it.
@@ -116,28 +117,29 @@ impl Offloader {
             _ if self.due_at.is_some_and(|at| at <= now) => true,
             Some(snapshot) => snapshot.extent().is_some(),
             None if self.snapshot_failures > PROMPT_RETRIES => false,
-            None => (self.needs.snapshot || self.needs.publication) && self.may_retry_snapshot(now),
+            None => (self.needs.snapshot.is_some() || self.needs.publication) && self.may_retry_snapshot(now),
         }
     }
 
-    /// Makes a snapshot due until the next publication, however little log there is.
-    pub(super) fn require_snapshot(&mut self) {
-        self.needs.snapshot = true;
+    /// A cause makes a snapshot due until the next publication, however little log there is.
+    pub(super) fn require_snapshot(&mut self, cause: Option<SnapshotCause>) {
+        self.needs.snapshot = cause.or(self.needs.snapshot);
     }
 
     /// Starts the uploads for a manifest at `index` or later. Returns whether they will lead to one.
     ///
-    /// The archive must be idle, and `index` applied and above the [floor](Self::floor).
+    /// The archive must be idle, and `index` applied and above every published or attempted manifest.
     pub(super) fn begin(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, index: u64) -> bool {
         let catalog = basis(shared, archive);
         let unpacked = |catalog: &Catalog| shared.log.engine().log().bytes_behind(catalog.end().index);
-        let is_due = self.needs.snapshot || catalog.is_none_or(|old| policy::snapshot_is_due(old, unpacked(old)));
-        if is_due && self.snapshot.is_none() && self.may_retry_snapshot(cx.now) {
+        let has_grown = catalog.is_none_or(|old| policy::snapshot_is_due(old, unpacked(old)));
+        let cause = self.needs.snapshot.or(has_grown.then_some(SnapshotCause::Offload));
+        if let Some(cause) = cause.filter(|_| self.snapshot.is_none() && self.may_retry_snapshot(cx.now)) {
             if !shared.acquire_pack(cx) {
                 return false;
             }
             let id = self.open_upload();
-            self.snapshot = Some(SnapshotUpload::start(shared, cx, id));
+            self.snapshot = Some(SnapshotUpload::start(shared, cx, id, cause));
         }
         let Some(catalog) = catalog else { return self.snapshot.is_some() };
         // A full catalog waits for the snapshot that will shorten it.
@@ -209,8 +211,13 @@ impl Offloader {
     }
 
     /// The pointer has moved, so no earlier attempt to move it can succeed any more.
-    pub(super) fn published(&mut self, shared: &Shared, now: Now) {
-        (self.trigger, self.due_at) = (Trigger::new(shared, now), None);
+    pub(super) fn published(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        let included = self.finished_snapshot().filter(|extent| self.in_doubt.contains(&extent.upload));
+        if let (Some(upload), Some(Extent { end, bytes, .. })) = (&self.snapshot, included) {
+            let (cause, took) = (upload.cause, cx.now.since(upload.started_at));
+            cx.notify(shared.info.number(), Notice::Snapshot { cause, index: end.index, bytes, took });
+        }
+        (self.trigger, self.due_at) = (Trigger::new(shared, cx.now), None);
         self.in_doubt.clear();
         (self.log, self.is_stale, self.needs) = (None, true, Needs::default());
     }
@@ -336,10 +343,8 @@ impl Offloader {
         }
         let defect = |catalog: Option<&Catalog>| catalog?.extents().find_map(|it| shared.snapshots.bad_object(it));
         let (newest, previous) = (defect(catalog), defect(archive.previous_catalog()));
-        self.needs = Needs {
-            snapshot: catalog.is_none() || newest.is_some(),
-            publication: archive.keeps_chunks() || previous.is_some(),
-        };
+        let causes = [(newest.is_some(), SnapshotCause::Repair), (catalog.is_none(), SnapshotCause::Offload)];
+        self.needs = Needs { snapshot: first_cause(causes), publication: archive.keeps_chunks() || previous.is_some() };
         self.corruption = newest.or(previous).map(|BadObject { name, what }| {
             let url = shared.store_url();
             format!("unreadable in the snapshot store: object={url}/{name} {what}; replacing it with a new snapshot")

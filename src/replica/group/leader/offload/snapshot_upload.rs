@@ -11,6 +11,7 @@ use super::packs::Packs;
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, Now};
 use crate::replica::group::shared::Shared;
+use crate::replica::notice::SnapshotCause;
 
 /// How many chunks the state machine may send ahead.
 const CREDIT: u32 = 8;
@@ -22,6 +23,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct SnapshotUpload {
     pub(super) packs: Packs,
+    pub(super) cause: SnapshotCause,
     pub(super) started_at: Now,
     /// The number by which the state machine knows it.
     number: u64,
@@ -39,11 +41,12 @@ pub(super) struct SnapshotUpload {
 
 impl SnapshotUpload {
     /// Asks the state machine for a snapshot. The caller has acquired the first pack.
-    pub(super) fn start(shared: &mut Shared, cx: &mut Context<'_>, id: UploadId) -> Self {
+    pub(super) fn start(shared: &mut Shared, cx: &mut Context<'_>, id: UploadId, cause: SnapshotCause) -> Self {
         let number = shared.snapshots.next_upload_id();
         cx.push(Effect::SnapshotTake { group: shared.info.number(), upload: number, credit: CREDIT });
         Self {
             packs: Packs::new(id),
+            cause,
             started_at: cx.now,
             number,
             end: None,

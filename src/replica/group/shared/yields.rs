@@ -10,14 +10,14 @@ const DOUBLINGS_MAX: u32 = 7;
 /// Transfers are forgotten after this time. It exceeds the longest turn of two nodes.
 const MEMORY: Duration = Duration::from_secs(1_800);
 
-/// The transfers that this node has made since it last published a snapshot.
+/// How often this node has yielded to a healthier follower since it last published a snapshot.
 #[derive(Debug, Default)]
-pub(crate) struct StoreTransfers {
+pub(crate) struct Yields {
     count: u32,
     last_at: Now,
 }
 
-impl StoreTransfers {
+impl Yields {
     pub(crate) fn delay(&self, now: Now) -> Duration {
         DELAY * (1 << self.recent(now).min(DOUBLINGS_MAX))
     }
