@@ -15,14 +15,14 @@ use bytes::Bytes;
 use super::audit::SessionAudit;
 use super::binding::{self, Binding};
 use super::digest::{Digests, EntryDigest};
-use super::limit::StateLimit;
+use super::limit::{StateLimit, LIMIT_ROW};
 use super::preamble::{encode_rows, write_preamble, Header, Preamble};
 use super::run::Run;
 use super::sessions::{Admission, SessionTable};
 use super::stamp::Stamp;
-use super::time::GroupTime;
+use super::time::{GroupTime, TIME_ROW};
 use super::traits::{MachineError, ProgressProbe, Restore, Snapshot, StateMachine};
-use super::version::{self, GroupVersion, FIRST_VERSION};
+use super::version::{GroupVersion, FIRST_VERSION, VERSION_ROW};
 use crate::command::{Command, Control, Payload, SessionRequest};
 use crate::error::{GroupError, ProposeError, ReadError};
 use crate::replica::event::{Apply, Token};
@@ -128,8 +128,8 @@ impl Applier {
     ) -> Result<(Self, Option<SessionAudit>), GroupError> {
         let mut recovered = guard("recover", || machine.recover())?.map_err(|error| failure(&error))?;
         let stored = Binding::take_from(&mut recovered.rows)?;
-        let state_limit = StateLimit::take_from(&mut recovered.rows)?;
-        let time = GroupTime::take_from(&mut recovered.rows)?;
+        let state_limit = StateLimit::new(LIMIT_ROW.take_from(&mut recovered.rows)?);
+        let time = GroupTime { row: TIME_ROW.take_from(&mut recovered.rows)? };
         let uses_time = guard("uses_time", || machine.uses_time())?;
         let uses_stamps = guard("uses_stamps", || machine.uses_stamps())?;
         let supported = guard("supported_versions", || machine.supported_versions())?;
@@ -220,7 +220,7 @@ impl Applier {
 
     /// Returns the state limit in bytes, if an applied entry has set it.
     pub fn state_limit(&self) -> Option<u64> {
-        self.state_limit.get()
+        self.state_limit.row.get()
     }
 
     /// Applies consecutive committed entries and commits them as one batch. Returns the results of those with a token.
@@ -302,9 +302,9 @@ impl Applier {
 
     fn commit(&mut self) -> Result<(), GroupError> {
         let mut rows = self.sessions.take_changes();
-        rows.extend(self.state_limit.take_change());
-        rows.extend(self.time.take_change());
-        rows.extend(self.version.take_change());
+        rows.extend(self.state_limit.row.take_change());
+        rows.extend(self.time.row.take_change());
+        rows.extend(self.version.row.take_change());
         let applied = if planted!(CommitInMidRun) { self.applied } else { self.resumable() };
         if let Some(group) = self.bind_to {
             let (key, value) = Binding::new(group, applied, &self.sessions).to_row();
@@ -375,7 +375,7 @@ impl Applier {
             let place = || format!("upgrade_to: version={version} index={index}");
             guard_with(place, || self.machine.upgrade_to(version))?
                 .map_err(|error| GroupError::Failed { message: format!("error in {}: {error}", place()) })?;
-            self.version.set(version);
+            self.version.row.set(version.into());
             // The second entry sets the version of a new group, which has no older state.
             self.snapshot_floor = self.snapshot_floor.max((index > 2).then_some(index));
         }
@@ -511,8 +511,8 @@ impl Applier {
         let rows = if planted!(SnapshotWithoutSessions) { Vec::new() } else { self.sessions.rows() };
         let header = Header {
             applied: if planted!(SnapshotInMidRun) { self.applied } else { self.resumable() },
-            state_limit: self.state_limit.get(),
-            time_nanos: self.time.nanos().filter(|_| !planted!(SnapshotWithoutTime)),
+            state_limit: self.state_limit.row.get(),
+            time_nanos: self.time.row.get().filter(|_| !planted!(SnapshotWithoutTime)),
             version: if planted!(SnapshotWithoutVersion) { FIRST_VERSION } else { self.version.current() },
         };
         Ok(SnapshotStream { header, rows: encode_rows(&rows), machine })
@@ -636,17 +636,15 @@ impl Restoring<'_> {
             return Err(MachineError::new(format!("snapshot of another index: found={found} expected={applied}")));
         }
         let table = SessionTable::from_rows(&rows, applied).map_err(|error| MachineError::new(error.to_string()))?;
-        let (state_limit, time) = (StateLimit::stored(state_limit), GroupTime::stored(time_nanos));
-        rows.extend(state_limit.to_row());
-        rows.extend(time.to_row());
-        rows.extend(version::to_row(version));
+        let (state_limit, time) = (LIMIT_ROW.stored(state_limit), TIME_ROW.stored(time_nanos));
+        let version = VERSION_ROW.stored(Some(version.into()));
+        rows.extend([state_limit.encode(), time.encode(), version.encode()].into_iter().flatten());
         rows.extend(self.bind_to.map(|group| Binding::new(group, applied, &table).to_row()));
         let machine = self.machine;
         guard("restore", || machine.finish(applied, &rows)).map_err(|error| MachineError::new(error.to_string()))??;
         *self.sessions = table;
-        *self.state_limit = state_limit;
-        *self.time = time;
-        self.version.restored(version);
+        *self.state_limit = StateLimit::new(state_limit);
+        (self.time.row, self.version.row) = (time, version);
         self.digests.iter_mut().for_each(|recorded| *recorded = Digests::default());
         if !planted!(RunSurvivesRestore) {
             self.run.discard();

@@ -19,6 +19,7 @@ pub(crate) mod kv;
 mod limit;
 pub(crate) mod preamble;
 pub(crate) mod replay;
+mod row;
 pub(crate) mod run;
 pub mod sessions;
 pub(crate) mod stamp;

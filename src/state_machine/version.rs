@@ -7,11 +7,10 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::traits::RowChange;
+use super::row::{Layout, Row};
 use crate::error::GroupError;
 
-const KEY: &[u8] = b"version";
-const FORMAT: u8 = 1;
+pub(super) const VERSION_ROW: Layout = Layout { key: "version", format: &[1], width: 4, min: FIRST_VERSION as u64 + 1 };
 /// The version of a group whose log has never raised it.
 pub(crate) const FIRST_VERSION: u32 = 1;
 /// A rise calls the state machine once for each version on the way.
@@ -20,9 +19,7 @@ const VERSION_MAX: u32 = 65_535;
 #[derive(Debug)]
 pub(super) struct GroupVersion {
     supported: RangeInclusive<u32>,
-    current: u32,
-    /// Whether the row is current.
-    stored: bool,
+    pub(super) row: Row,
 }
 
 impl GroupVersion {
@@ -39,18 +36,16 @@ impl GroupVersion {
             );
             return Err(GroupError::Failed { message });
         }
-        let row = rows.extract_if(.., |(key, _)| *key == KEY).last();
-        let current = row.map_or(Ok(FIRST_VERSION), |(_, value)| decode(&value))?;
-        let version = Self { supported, current, stored: true };
+        let version = Self { supported, row: VERSION_ROW.take_from(rows)? };
         // A new group gets its version from its second entry.
         if applied > 1 {
-            version.require(current, applied)?;
+            version.require(version.current(), applied)?;
         }
         Ok(version)
     }
 
     pub(super) fn current(&self) -> u32 {
-        self.current
+        self.row.get().map_or(FIRST_VERSION, |version| version as u32)
     }
 
     pub(super) fn supported(&self) -> RangeInclusive<u32> {
@@ -70,36 +65,4 @@ impl GroupVersion {
         );
         Err(GroupError::Failed { message })
     }
-
-    pub(super) fn set(&mut self, version: u32) {
-        (self.current, self.stored) = (version, false);
-    }
-
-    pub(super) fn restored(&mut self, version: u32) {
-        (self.current, self.stored) = (version, true);
-    }
-
-    pub(super) fn take_change(&mut self) -> Option<RowChange> {
-        if std::mem::replace(&mut self.stored, true) {
-            return None;
-        }
-        to_row(self.current).map(|(key, value)| (key, Some(value)))
-    }
-}
-
-pub(super) fn to_row(version: u32) -> Option<(Bytes, Bytes)> {
-    (version > FIRST_VERSION)
-        .then(|| (Bytes::from_static(KEY), [&[FORMAT][..], &version.to_be_bytes()].concat().into()))
-}
-
-fn decode(value: &[u8]) -> Result<u32, GroupError> {
-    let version = value.strip_prefix(&[FORMAT]).and_then(|version| version.try_into().ok());
-    version.map(u32::from_be_bytes).filter(|version| *version > FIRST_VERSION).ok_or_else(|| GroupError::Failed {
-        message: format!(
-            "cannot read the state machine's version row: format={} bytes={}, expected format={FORMAT} bytes=5; run a \
-             newer release, or delete the state machine's data to rebuild it",
-            value.first().unwrap_or(&0),
-            value.len()
-        ),
-    })
 }
