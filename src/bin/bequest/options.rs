@@ -135,6 +135,7 @@ pub(crate) struct Serve {
     pub(crate) election_timeout: Duration,
     /// Interval between heartbeats.
     #[arg(long, value_name = "TIME", default_value = "30ms", value_parser = duration, env = "BEQUEST_BEAT")]
+    #[arg(visible_alias = "heartbeat-interval")]
     pub(crate) beat: Duration,
     /// ZooKeeper session timeout to request. A failover does not wait for it.
     #[arg(long, value_name = "TIME", default_value = "6s", value_parser = duration, env = "BEQUEST_SESSION_TIMEOUT")]

@@ -42,7 +42,7 @@ async fn a_node_with_a_blocked_stderr_fails_over_and_exits() {
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("a running process");
     kill_process(pid, Signal::TERM).expect("the signal is sent");
     assert_eq!(exit_code(child).await, Some(0));
-    for (arguments, code) in [(["--group", "absent"], 1), (["--beat", "often"], 2)] {
+    for (arguments, code) in [(["--group=absent", "--heartbeat-interval=20ms"], 1), (["--beat", "often"], 2)] {
         let (child, _reader) = start_blocked(follower, &arguments);
         assert_eq!(exit_code(child).await, Some(code), "{arguments:?}");
     }
