@@ -33,6 +33,7 @@
 //! | `store/` | `store` | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
 //! | `format/` | [`path`], [`record`], `level`, `api`, [`segment`], [`entry`], `catalog`, `pack`, `replicas`, `notes` | Names and contents of znodes and objects |
+//! | top level | `backoff` | Retry delays |
 //!
 //! # Features
 //!
@@ -41,6 +42,8 @@
 
 #[doc(hidden)]
 pub mod admin;
+#[doc(hidden)]
+pub mod backoff;
 #[doc(hidden)]
 pub mod backup;
 pub mod ballot;

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bequest_recovery::backoff::Backoff;
 use bequest_security::PeerTls;
 use bytes::Bytes;
 use tokio::net::{lookup_host, TcpStream};
@@ -33,8 +34,7 @@ use crate::replica::event::{Event, Incarnation, LinkEvent, NodeId};
 use crate::wire::frame::{FrameError, FRAME_BYTES_MAX};
 use crate::wire::handshake::{HandshakeError, Hello, Identity, Lifeline, ONLY_HIGHER_DIALS};
 
-const BACK_OFF_MIN: Duration = Duration::from_millis(1);
-const BACK_OFF_MAX: Duration = Duration::from_secs(1);
+const BACK_OFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_secs(1));
 /// The lower ID waits this long before each attempt. Two links that cross replace each other, and the higher ID then wins.
 const DIAL_BACK_DELAY: Duration = Duration::from_secs(1);
 const LOOKUP_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -173,7 +173,7 @@ impl Peers {
 
     async fn dial_for_ever(self, peer: NodeId, mut orders: watch::Receiver<Option<Order>>) {
         let mut identities = self.shared.identity.subscribe();
-        let mut back_off = BACK_OFF_MIN;
+        let mut back_off = BACK_OFF.min;
         let (mut failures, is_lower) = (FailureLog::default(), self.shared.me < peer);
         // Attempts that may still be made without a pause.
         let mut fast_retries = 0;
@@ -195,7 +195,7 @@ impl Peers {
                     // Aborted by a newer link or order, or ended by itself: either way this one is over.
                     let _ = link.changed().await;
                     if began.elapsed() >= GOOD_LINK_MIN {
-                        back_off = BACK_OFF_MIN;
+                        back_off = BACK_OFF.min;
                         fast_retries = FAST_RETRIES_MAX;
                         continue;
                     }
@@ -216,9 +216,9 @@ impl Peers {
                 }
             }
             tokio::select! {
-                () = tokio::time::sleep(back_off) => back_off = (back_off * 2).min(BACK_OFF_MAX),
+                () = tokio::time::sleep(back_off) => back_off = BACK_OFF.after(back_off),
                 changed = orders.changed() => match changed {
-                    Ok(()) => back_off = BACK_OFF_MIN,
+                    Ok(()) => back_off = BACK_OFF.min,
                     Err(_) => return,
                 },
             }
@@ -332,7 +332,7 @@ impl Peers {
     /// Finds out whether the peer that dialed this node is still there.
     async fn suspect(self, peer: NodeId, number: u64, order: Order) {
         let began = Instant::now();
-        let (mut pause, mut fast_retries) = (BACK_OFF_MIN, FAST_RETRIES_MAX);
+        let (mut pause, mut fast_retries) = (BACK_OFF.min, FAST_RETRIES_MAX);
         while began.elapsed() < SUSPICION_LIMIT {
             match self.ask(&order.address).await {
                 Err(error) if is_refused(&error) => {
@@ -352,7 +352,7 @@ impl Peers {
                 Err(_) => {}
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(BACK_OFF_MAX);
+            pause = BACK_OFF.after(pause);
         }
     }
 

@@ -16,6 +16,7 @@ use super::survey::Survey;
 use super::ticket::{Desk, Submission, Ticket};
 use super::transport::Target;
 use super::watchdog::Watchdog;
+use crate::backoff::Backoff;
 use crate::zk::keeper::{KeeperEvent, Request};
 use crate::zk::queue::Queue;
 use std::future::{pending, Future};
@@ -30,8 +31,7 @@ use zookeeper_client::{Acls, Client, SessionState, StateWatcher};
 /// Urgent reads that go together right behind a transaction: what an heir probably needs, and not a long log of large segments.
 const BEHIND_MAX: usize = 12;
 /// The delay after a short-lived session.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 // How long a server may take to hear that its client leaves.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 /// How long a session stays open after a move, so that its owner can take over its ephemeral znodes without a gap.
@@ -114,7 +114,7 @@ impl Connection {
     }
 
     pub(super) async fn run(mut self) {
-        let mut pause = PAUSE_MIN;
+        let mut pause = PAUSE.min;
         let mut next = self.connect(self.ensemble.search()).await;
         while let Some(opened) = next {
             let (began, state) = (Instant::now(), opened.client.state_watcher());
@@ -134,14 +134,14 @@ impl Connection {
                 next = Some(*opened);
                 continue;
             }
-            if began.elapsed() > PAUSE_MAX {
-                pause = PAUSE_MIN;
+            if began.elapsed() > PAUSE.max {
+                pause = PAUSE.min;
             } else {
                 // Each session costs the ensemble two transactions, so short-lived ones back off exponentially.
                 if self.meanwhile(sleep(pause)).await.is_none() {
                     return;
                 }
-                pause = (pause * 2).min(PAUSE_MAX);
+                pause = PAUSE.after(pause);
             }
             next = self.connect(search.unwrap_or_else(|| self.ensemble.search())).await;
         }

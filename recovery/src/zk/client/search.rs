@@ -23,13 +23,14 @@ use super::learned::Learned;
 use super::names::Names;
 use super::security::Security;
 use super::transport::Target;
+use crate::backoff::Backoff;
 use crate::zk::address::Address;
 
 /// The delay before a server is tried again. It grows by 1/32 of the outage, and by all of it after a rejection.
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// Names are resolved separately once a search has taken this long, and again at doubling intervals.
-const LOOKUP_AFTER: Duration = Duration::from_millis(100);
+const LOOKUP: Backoff = Backoff::new(Duration::from_millis(100), RETRY_MAX);
 
 /// The servers of an address, and how to connect to them. Clones share the resolved names and the learned members.
 #[derive(Clone)]
@@ -208,7 +209,7 @@ impl Search {
     fn resolved(&mut self, Lookup { targets, unresolved }: Lookup) {
         self.servers.retain(|server, _| targets.contains(server) || self.fallback.contains(server));
         self.add(targets);
-        let (ensemble, delay) = (self.ensemble.clone(), (LOOKUP_AFTER * (1 << self.lookups.min(5))).min(RETRY_MAX));
+        let (ensemble, delay) = (self.ensemble.clone(), LOOKUP.delay(self.lookups));
         self.lookup = async move { sleep(delay).then(|()| ensemble.look_up()).await }.boxed();
         self.lookups = self.lookups.saturating_add(1);
         self.unresolved = unresolved;

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::connect::{connect, own_name};
-use super::supervisor::{Backoff, End, Supervisor};
+use super::supervisor::{End, RestartDelay, Supervisor};
 use crate::logging::print;
 use crate::options::recipes::{InPool, Supervised, Task, Worker};
 use crate::output::{print_list, Row};
@@ -116,7 +116,7 @@ async fn run(supervised: Supervised, pool: InPool) -> Result<()> {
 
 async fn keep_running(supervisor: Arc<Supervisor>, Assignment { task, value, claim, .. }: Assignment) {
     let variables = [("BEQUEST_TASK", task.as_ref()), ("BEQUEST_TASK_VALUE", OsStr::from_bytes(&value))];
-    let mut backoff = Backoff::new();
+    let mut backoff = RestartDelay::new();
     loop {
         let started = Instant::now();
         let (end, _) = supervisor.run(&claim, &variables, std::future::pending::<()>()).await;

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use super::connect::{connect, own_name};
 use super::helper::CANNOT_START;
-use super::supervisor::{Backoff, End, Supervisor};
+use super::supervisor::{End, RestartDelay, Supervisor};
 use crate::options::recipes::{ListRole, Run};
 use crate::output::{print_list, Row};
 
@@ -29,7 +29,7 @@ pub(super) async fn run(Run { role: name, once, supervised, target }: Run) -> Re
         signal = shutdown() => return Ok(withdrawn(signal)),
     };
     let label = own_name(&supervised.presence);
-    let mut backoff = Backoff::new();
+    let mut backoff = RestartDelay::new();
     let mut delay = Duration::ZERO;
     let signal = loop {
         let acquire = async {

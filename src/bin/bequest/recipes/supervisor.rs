@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Result};
 use bequest::etcd::recipes::Claim;
+use bequest_recovery::backoff::Backoff;
 use rustix::fs::{access, Access};
 
 use super::child::Child;
 use super::relay::Relay;
 use crate::options::recipes::Supervised;
 
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-/// A command that has run for this long also starts over at the minimum.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// A command that has run for the maximum starts over at the minimum.
+const RESTART: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
 /// Why a run has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -102,16 +102,16 @@ fn is_runnable(program: &OsStr) -> bool {
 }
 
 /// The delay before a command that has exited starts again.
-pub(super) struct Backoff(Duration);
+pub(super) struct RestartDelay(Duration);
 
-impl Backoff {
+impl RestartDelay {
     pub(super) fn new() -> Self {
-        Self(BACKOFF_MIN)
+        Self(RESTART.min)
     }
 
     pub(super) fn after_run_since(&mut self, started: Instant) -> Duration {
-        let delay = if started.elapsed() >= BACKOFF_MAX { BACKOFF_MIN } else { self.0 };
-        self.0 = BACKOFF_MAX.min(delay * 2);
+        let delay = if started.elapsed() >= RESTART.max { RESTART.min } else { self.0 };
+        self.0 = RESTART.after(delay);
         delay
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bequest_recovery::archive::Archive;
+use bequest_recovery::backoff::Backoff;
 
 use super::early_snapshot::{EarlySnapshot, Growth};
 use crate::replica::context::Context;
@@ -15,8 +16,7 @@ const GROWTH_DIVISOR: u64 = 3;
 const WALS_MAX: usize = 32;
 /// Staggers that threshold for groups that fail over together.
 const WALS_SPREAD: usize = 16;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-const RETRY_DOUBLINGS_MAX: u32 = 4;
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 /// A snapshot without progress for this long is reported in the status.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -149,13 +149,13 @@ impl Schedule {
 
     /// Only a failed snapshot lengthens the delay. A failed listing or deletion does not.
     pub(super) fn failed(&mut self, now: Now, cause: &str) {
-        let mut delay = RETRY_DELAY;
+        let mut delay = RETRY.min;
         if self.progressed_at.take().is_some() {
             // The group is not degraded: the WAL has room. A lasting failure is reported once it needs a snapshot.
             if self.early.failed() {
                 return;
             }
-            delay *= 1 << self.failures.min(RETRY_DOUBLINGS_MAX);
+            delay = RETRY.delay(self.failures);
             self.failures += 1;
         }
         self.not_before = self.not_before.max(now + delay);

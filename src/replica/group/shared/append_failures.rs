@@ -5,16 +5,15 @@
 
 use std::time::Duration;
 
+use bequest_recovery::backoff::Backoff;
 use bequest_recovery::keeper::Reason;
 
 use crate::replica::event::Now;
 
 /// Unanswered attempts in a row that count as a persistent failure. A ZooKeeper election can cost two.
 const UNANSWERED_MIN: u32 = 3;
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(4);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-const CAMPAIGN_DELAY_MIN: Duration = Duration::from_millis(250);
-const CAMPAIGN_DELAY_MAX: Duration = Duration::from_secs(4);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_secs(2));
+const CAMPAIGN: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 
 /// The failures since the WAL last made progress.
 #[derive(Debug, Default)]
@@ -44,7 +43,7 @@ impl AppendFailures {
                 ));
             }
         }
-        now + doubled(RETRY_DELAY_MIN, self.unanswered - 1).min(RETRY_DELAY_MAX)
+        now + RETRY.delay(self.unanswered - 1)
     }
 
     /// Records the start of another attempt.
@@ -67,8 +66,7 @@ impl AppendFailures {
 
     /// Returns whether the next campaign must wait. A single refusal causes no delay.
     pub(crate) fn delays_campaign(&self, now: Now) -> bool {
-        let delay = |repeats| doubled(CAMPAIGN_DELAY_MIN, repeats).min(CAMPAIGN_DELAY_MAX);
-        self.refusals.checked_sub(2).is_some_and(|repeats| now < self.failed_at + delay(repeats))
+        self.refusals.checked_sub(2).is_some_and(|repeats| now < self.failed_at + CAMPAIGN.delay(repeats))
     }
 
     /// Returns the time of the latest failure, if there is one.
@@ -85,8 +83,4 @@ impl AppendFailures {
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
-}
-
-fn doubled(duration: Duration, times: u32) -> Duration {
-    duration.saturating_mul(2_u32.saturating_pow(times))
 }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bequest_recovery::backoff::Backoff;
 use bequest_recovery::planted;
 use bequest_recovery::record::Ballot;
 
@@ -139,7 +140,7 @@ impl FailureDetector {
 
     /// The election timeout, adjusted for ZooKeeper's latency and for flaps.
     pub(crate) fn timeout(&self, cx: &Context<'_>) -> Duration {
-        cx.facts.patience(cx.config).saturating_mul(1 << self.flaps.min(16)).min(TIMEOUT_MAX)
+        Backoff::new(cx.facts.patience(cx.config), TIMEOUT_MAX).delay(self.flaps)
     }
 
     /// How long `holder` may be silent, and how long it may take to answer. This includes its heartbeats' jitter.

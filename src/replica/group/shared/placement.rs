@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bequest_recovery::backoff::Backoff;
+
 use super::condition::Cause;
 use crate::replica::context::Context;
 use crate::replica::event::{Incarnation, NodeId, Now};
@@ -10,8 +12,7 @@ use crate::replica::message::HandOver;
 /// How long a leadership stays where an operator, an application or a local fault has moved it.
 const GRACE: Duration = Duration::from_secs(300);
 /// The shortest time between two of this node's transfers. It doubles while they recur within four times that.
-const BACK_OFF_MIN: Duration = Duration::from_secs(5);
-const BACK_OFF_MAX: Duration = Duration::from_secs(600);
+const BACK_OFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
 
 /// The last transfer that this node has made for placement.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +61,7 @@ impl PlacementHistory {
             return false;
         }
         let recent = self.sent.filter(|sent| cx.now < sent.at + sent.back_off * 4);
-        let back_off = recent.map_or(BACK_OFF_MIN, |sent| BACK_OFF_MAX.min(sent.back_off * 2));
+        let back_off = recent.map_or(BACK_OFF.min, |sent| BACK_OFF.after(sent.back_off));
         self.sent = Some(Sent { at: cx.now, version, back_off });
         true
     }

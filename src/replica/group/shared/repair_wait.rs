@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use bequest_recovery::backoff::Backoff;
+
 use crate::replica::event::Now;
 
-/// The delay before unreadable data is tried again, in case an operator has put it back.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The delay doubles up to this, because an attempt can download a whole snapshot.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
+/// An operator may put unreadable data back, but each attempt can download a whole snapshot.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// It exists from the first failed recovery to the next successful one.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(crate) struct RepairWait {
 
 impl RepairWait {
     pub(crate) fn new(now: Now) -> Self {
-        Self { retry_at: now + RETRY_DELAY, delay: RETRY_DELAY, pointer_version: None }
+        Self { retry_at: now + RETRY.min, delay: RETRY.min, pointer_version: None }
     }
 
     /// The first attempt does not wait.
@@ -36,7 +36,7 @@ impl RepairWait {
     pub(crate) fn take_retry(&mut self, now: Now) -> bool {
         let is_due = now >= self.retry_at;
         if is_due {
-            self.delay = (self.delay * 2).min(RETRY_DELAY_MAX);
+            self.delay = RETRY.after(self.delay);
             self.retry_at = now + self.delay;
         }
         is_due

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use bequest_recovery::backoff::Backoff;
 use bequest_recovery::pack::{ObjectName, Pack, UploadId, PACK_BYTES};
 use bequest_recovery::planted;
 use bequest_recovery::store::{Reply, Request};
@@ -19,8 +20,7 @@ use crate::replica::message::{Body, StoreCheck, StoreChecked};
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two probes of a group.
 const SPACING: Duration = Duration::from_millis(500);
-/// The delay after a failure doubles up to this.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
+const RETRY: Backoff = Backoff::new(SPACING, Duration::from_secs(8));
 /// The delay after a failure is multiplied by the number of groups divided by this.
 const GROUPS_PER_RETRY: u32 = 50;
 static FILLER: [u8; 4096] = [0; 4096];
@@ -62,7 +62,7 @@ impl StoreProbe {
         let sent_at = self.sent_at.take();
         self.ended_at = cx.now;
         if let Reply::Failed(cause) = reply {
-            let delay = self.failure.take().map_or(SPACING, |(_, delay)| (delay * 2).min(RETRY_DELAY_MAX));
+            let delay = self.failure.take().map_or(RETRY.min, |(_, delay)| RETRY.after(delay));
             self.due_at = cx.now + delay * (1 + cx.facts.groups / GROUPS_PER_RETRY);
             self.failure = Some((format!("this node cannot write to it: {cause}"), delay));
             return self.answer(cx, info, false);

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use bequest_recovery::backoff::Backoff;
+
 use crate::replica::event::Now;
 
 /// How long a follower must be able to do what the leader cannot.
-const DELAY: Duration = Duration::from_secs(3);
-const DOUBLINGS_MAX: u32 = 7;
+const WAIT: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(384));
 /// Transfers are forgotten after this time. It exceeds the longest turn of two nodes.
 const MEMORY: Duration = Duration::from_secs(1_800);
 
@@ -19,7 +20,7 @@ pub(crate) struct Yields {
 
 impl Yields {
     pub(crate) fn delay(&self, now: Now) -> Duration {
-        DELAY * (1 << self.recent(now).min(DOUBLINGS_MAX))
+        WAIT.delay(self.recent(now))
     }
 
     pub(crate) fn record(&mut self, now: Now) {

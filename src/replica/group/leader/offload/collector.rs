@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bequest_recovery::archive::Archive;
+use bequest_recovery::backoff::Backoff;
 use bequest_recovery::catalog::Extent;
 use bequest_recovery::keeper::{Outcome, Urgency};
 use bequest_recovery::pack::{ObjectName, UploadId};
@@ -21,8 +22,8 @@ use crate::replica::group::shared::{BadObject, Shared};
 /// The longest time between two listings. They also find late PUTs, and an outage while the group is idle.
 const INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The delay doubles up to this while deletions fail, because each retry lists all objects.
-const DELETE_RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+/// The delay grows while deletions fail, because each retry lists all objects.
+const DELETE_RETRY: Backoff = Backoff::new(RETRY_DELAY, Duration::from_secs(60));
 
 /// What a leader knows at one moment about the uploads that it must keep.
 #[derive(Debug)]
@@ -124,7 +125,7 @@ impl Collector {
             (state, reply) => {
                 let Reply::Failed(cause) = reply else { return self.skip(cx.now) };
                 let delay = match (state, &self.failure) {
-                    (State::Deleting(_), Some((_, delay))) => (*delay * 2).min(DELETE_RETRY_DELAY_MAX),
+                    (State::Deleting(_), Some((_, delay))) => DELETE_RETRY.after(*delay),
                     _ => RETRY_DELAY,
                 };
                 (self.state, self.failure) = (State::Waiting(cx.now + delay), Some((cause, delay)));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bequest_recovery::backoff::Backoff;
 use bequest_recovery::catalog::Extent;
 use bequest_recovery::entry::Position;
 use bequest_recovery::pack::{ObjectName, Pack, UploadId};
@@ -15,8 +16,7 @@ use crate::replica::group::shared::Shared;
 
 /// The packs of one upload that may be in flight.
 const WINDOW: usize = 3;
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-const RETRY_DOUBLINGS_MAX: u32 = 4;
+const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 /// A failed pack waits for a successful probe, which costs far less to repeat, but no longer than this.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -98,8 +98,7 @@ impl Packs {
             _ => "an object could not be read back".to_owned(),
         };
         if let Some(pending) = self.pending.get_mut(&pack) {
-            let delay = RETRY_DELAY * (1 << pending.failures.min(RETRY_DOUBLINGS_MAX));
-            (pending.send_at, pending.failure) = (Some(now + delay), Some((now, failure)));
+            (pending.send_at, pending.failure) = (Some(now + RETRY.delay(pending.failures)), Some((now, failure)));
             pending.failures += 1;
         }
         false
