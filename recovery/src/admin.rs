@@ -23,7 +23,7 @@ pub use deletion::{release_store, reuse_name};
 pub use error::{limit_remedy, AdminError};
 pub use migration::{move_progress, MoveProgress};
 #[doc(hidden)]
-pub use notes::{hold_version, notes};
+pub use notes::{accept_state, hold_version, notes};
 pub use reconfigure::change;
 pub use rules::{check_limits, check_limits_with_store, BadLimit, Change};
 pub use transport::Transport;

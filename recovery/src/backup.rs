@@ -11,7 +11,7 @@ mod upload;
 mod writer;
 
 pub use log::{format_indexes, IndexError, LogReader};
-pub use metadata::{Metadata, Survivor};
+pub use metadata::{Marks, Metadata, Survivor};
 pub use reader::{verify, FileError, FileReader, FileSummary, Item, Prefix};
 pub use restore::{Plan, Random, RestoreError, Restored};
 pub use writer::FileWriter;

@@ -14,6 +14,7 @@ use crate::driver::runtime;
 use crate::error::{GroupError, Leader};
 use crate::replica::event::NodeId;
 use crate::replica::input::GroupInput;
+use crate::replica::status::{Need, Unready};
 use crate::replica::MemberLink;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -191,8 +192,7 @@ impl Election {
     /// It first waits for up to 5 s until the target is less than a second behind, and refuses otherwise.
     ///
     /// # Errors
-    /// See [`ElectionError`]. A leader does not know which peers are candidates, so a transfer to one that is not
-    /// pauses writes for two election timeouts and returns `NotElected`.
+    /// See [`ElectionError`]. A target that is no candidate gives `NotElected`.
     pub async fn transfer_to(&self, node: u64) -> Result<(), ElectionError> {
         let members = self.members().await?;
         let Some(target) = members.iter().find(|member| member.node.0 == node) else {
@@ -211,7 +211,14 @@ impl Election {
         } else if !target.is_alive {
             return Err(ElectionError::Unreachable { node });
         }
-        self.await_standby(|member| member == target.node).await?;
+        match (self.await_standby(|link| link.node == target.node).await, &before.leader) {
+            (Err(ElectionError::TargetNotReady { .. }), Some(own))
+                if self.links().await?.iter().any(|link| link.node == target.node && is_withdrawn(link)) =>
+            {
+                return Err(ElectionError::NotElected { node, leader: own.node.0 });
+            }
+            (result, _) => result?,
+        }
         let next_leader = |seen: &Observations| {
             let status = seen.status();
             status.serving_leader().filter(|_| status.term > before.term).cloned()
@@ -237,7 +244,10 @@ impl Election {
         if before.role != ReplicaRole::Leader {
             return Err(ElectionError::NotLeader { leader: before.serving_leader().cloned() });
         }
-        self.await_standby(|member| before.leader.as_ref().is_none_or(|own| own.node != member)).await?;
+        self.await_standby(|link| {
+            !is_withdrawn(link) && before.leader.as_ref().is_none_or(|own| own.node != link.node)
+        })
+        .await?;
         if !self.group.shared.calls.send(Call::HandOver { group: self.group.shared.number }) {
             return Err(self.why_stopped());
         }
@@ -245,12 +255,12 @@ impl Election {
     }
 
     /// Waits until one of the chosen members could serve at once, or none of them runs.
-    async fn await_standby(&self, is_chosen: impl Fn(NodeId) -> bool) -> Result<(), ElectionError> {
+    async fn await_standby(&self, is_chosen: impl Fn(&MemberLink) -> bool) -> Result<(), ElectionError> {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
-            let mut links = with_timeout(self.links()).await?;
-            links.retain(|link| is_chosen(link.node) && link.silent_for.is_some() && link.stopped.is_none());
-            let Some((Some(cause), node)) = links.iter().map(|link| (link.obstacle(), link.node.0)).min() else {
+            let links = with_timeout(self.links()).await?.into_iter().filter(&is_chosen);
+            let obstacle = |link: MemberLink| Some((link.readiness()?.obstacle(Need::Transfer), link.node.0));
+            let Some((Some(cause), node)) = links.filter_map(obstacle).min() else {
                 return Ok(());
             };
             if Instant::now() >= deadline {
@@ -322,6 +332,10 @@ impl Leadership {
     pub async fn lost(&self) {
         drop(self.status.clone().wait_for(|seen| seen.tenure() != Some(self.tenure)).await);
     }
+}
+
+fn is_withdrawn(link: &MemberLink) -> bool {
+    link.unready == Some(Unready::Withdrawn)
 }
 
 async fn with_timeout<T>(request: impl Future<Output = Result<T, ElectionError>>) -> Result<T, ElectionError> {

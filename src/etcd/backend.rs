@@ -74,7 +74,8 @@ impl Backend for GroupBackend {
                 last_term: status.term,
                 ..Metadata::default()
             };
-            Ok(metadata.encode_to_vec().into())
+            let marks = group.shared.status.borrow().marks.unwrap_or_default();
+            Ok([metadata.encode_to_vec(), marks.encode_to_vec()].concat().into())
         })
     }
 }

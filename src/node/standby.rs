@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::ReplicaRole;
 use crate::driver::runtime;
-use crate::replica::MemberLink;
+use crate::replica::status::{Need, Readiness};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -33,6 +33,9 @@ pub(super) async fn wait_for_all(groups: Vec<(String, watch::Receiver<Observatio
 /// The takeover time of the best standby, if this node leads and all of them lag.
 fn shortest_lag(seen: &Observations) -> Option<Duration> {
     let own = seen.status().leader.filter(|_| seen.role() == ReplicaRole::Leader)?.node;
-    let is_standby = |link: &&MemberLink| link.node != own && link.silent_for.is_some() && link.stopped.is_none();
-    seen.statistics.members.iter().filter(is_standby).map(MemberLink::long_takeover).min()?
+    let peers = seen.statistics.members.iter().filter(|link| link.node != own).filter_map(|link| link.readiness());
+    // Waiting helps only against lag.
+    let lag =
+        |peer: Readiness| (!Readiness { unready: None, ..peer }.meets(Need::Transfer)).then_some(peer.takeover_time);
+    peers.filter(|peer| peer.meets(Need::LastResort)).map(lag).min()?
 }

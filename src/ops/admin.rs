@@ -270,6 +270,18 @@ impl Admin {
         admin::hold_version(&self.connection.operation(), name, version.into()).await
     }
 
+    /// Declares that a member has the right state, during a [divergence](crate::Status::divergence).
+    ///
+    /// A [rebuild](crate::Client::rebuild) of the wrong replica usually says that. Use this call if that replica has been
+    /// removed, if snapshots have replaced the states, or after the restore of a diverged group's backup. It changes no
+    /// state: the divergence ends once the members that may have another one are rebuilt.
+    ///
+    /// # Errors
+    /// If the node is no member, or the group has been deleted.
+    pub async fn accept_state(&self, name: &str, node: u64) -> Result<bool, AdminError> {
+        admin::accept_state(&self.connection.operation(), name, node).await
+    }
+
     /// Raises a group to level 2. This is irreversible: older releases can no longer join it.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bequest_recovery::backup::Marks;
 use bequest_recovery::record::{Addresses, Limits};
 
 use super::event::{Effect, GroupNumber, NodeId, Now, Token};
@@ -49,8 +50,10 @@ pub struct GroupDetails {
     pub version_min: u32,
     /// The version above which an operator has forbidden a rise.
     pub version_hold: Option<u32>,
-    /// The first difference between this replica and a peer.
+    /// The first difference between two replicas, while the group has diverged.
     pub divergence: Option<Divergence>,
+    /// What a copy of the state must carry, once the notes have been read.
+    pub(crate) marks: Option<Marks>,
     /// The state of the group's snapshot store, if it has one.
     pub store: Option<StoreStatus>,
     /// The members, once the group's metadata has been read. It is `None` with a status in which only counters changed.
@@ -83,16 +86,9 @@ pub struct MemberLink {
 
 #[cfg(feature = "node-lite")]
 impl MemberLink {
-    /// Its takeover time, if that is too long for a planned transfer.
-    pub(crate) fn long_takeover(&self) -> Option<Duration> {
-        self.takeover_time.filter(|time| *time >= Duration::from_secs(1))
-    }
-
-    /// Why a planned transfer to this running member should wait. It continues a sentence that begins with the node.
-    pub(crate) fn obstacle(&self) -> Option<String> {
-        let needs = |time: Duration| {
-            format!("needs {} s or more to apply the log; check its state machine and its disk", time.as_secs())
-        };
-        self.long_takeover().map(needs).or(self.unready.map(|cause| cause.to_string()))
+    /// Its readiness, if it is linked and has not stopped.
+    pub(crate) fn readiness(&self) -> Option<super::status::Readiness> {
+        let (unready, takeover_time) = (self.unready, self.takeover_time.unwrap_or_default());
+        self.silent_for.filter(|_| self.stopped.is_none()).map(|_| super::status::Readiness { unready, takeover_time })
     }
 }

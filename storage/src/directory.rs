@@ -270,7 +270,7 @@ pub(crate) fn read_if_there(path: &Path) -> Result<Option<Vec<u8>>, StorageError
     }
 }
 
-fn remove_if_there(path: &Path) -> Result<(), StorageError> {
+pub(crate) fn remove_if_there(path: &Path) -> Result<(), StorageError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("remove", path, error)),
         _ => Ok(()),

@@ -226,6 +226,18 @@ impl Store {
         machines::find(self.shared.latch.directory(), group)
     }
 
+    /// Returns what [`set_marks`](Self::set_marks) has last stored for `group`, or nothing.
+    #[doc(hidden)]
+    pub fn marks(&self, group: GroupUuid) -> Result<Vec<u8>, StorageError> {
+        machines::marks(self.shared.latch.directory(), group)
+    }
+
+    /// Durably stores a small record beside the log of `group`.
+    #[doc(hidden)]
+    pub fn set_marks(&self, group: GroupUuid, bytes: &[u8]) -> Result<(), StorageError> {
+        machines::set_marks(self.shared.latch.directory(), group, bytes)
+    }
+
     /// Removes all that is stored of `group`: log, hard state, what was known, and state, durably.
     /// A group that is not there is no error. The key-value machine of the group must have been dropped.
     /// Without the `rocksdb` feature, a key-value state that another build wrote stays.
@@ -237,6 +249,7 @@ impl Store {
         #[cfg(feature = "rocksdb")]
         self.forget_state(group)?;
         machines::remove(self.shared.latch.directory(), group)?;
+        self.set_marks(group, &[])?;
         let forgotten = self.shared.log()?.forget(&group);
         forgotten.map_err(|error| self.shared.latch.stop(error))?;
         self.sync()

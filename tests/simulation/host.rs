@@ -60,6 +60,8 @@ pub struct Host {
     /// As last reported to the core.
     time_to_deadline: Option<Duration>,
     version: u32,
+    /// Copies of the state fail verification, until it is replaced.
+    pub is_corrupt: bool,
 }
 
 impl Host {
@@ -71,7 +73,16 @@ impl Host {
             applier.record_digests();
         }
         let version = applier.version();
-        Self { applier, window, jobs: VecDeque::new(), upload: None, restore: None, time_to_deadline: None, version }
+        Self {
+            applier,
+            window,
+            jobs: VecDeque::new(),
+            upload: None,
+            restore: None,
+            time_to_deadline: None,
+            version,
+            is_corrupt: false,
+        }
     }
 
     /// A volatile machine that has restored this snapshot.
@@ -235,6 +246,10 @@ impl Host {
     }
 
     fn take(&mut self, upload: u64, credit: u32) -> Vec<Output> {
+        if self.is_corrupt {
+            let failed = MachineEvent::SnapshotFailed { upload, message: "bad page".to_owned() };
+            return vec![Output::Report(MachineReport::Corrupt("bad page".to_owned())), Output::Event(failed)];
+        }
         let stream = self.applier.snapshot().expect("the machine gives a view");
         let applied = stream.applied();
         let mut chunks = VecDeque::new();
@@ -266,6 +281,7 @@ impl Host {
     }
 
     fn finish(&mut self, number: u64, applied: u64) -> Vec<Output> {
+        self.is_corrupt = false;
         let Some((restore, chunks)) = self.restore.take_if(|(restore, _)| *restore == number) else {
             return Vec::new();
         };

@@ -193,6 +193,15 @@ pub enum AdminError {
         /// The last failure.
         last: String,
     },
+    /// The node is no member of the group.
+    #[error("not a member: node={node} members={members:?}; choose one of them")]
+    #[non_exhaustive]
+    NotAMember {
+        /// The node.
+        node: u64,
+        /// The current members.
+        members: Vec<u64>,
+    },
 }
 
 /// Returns the end of the message for a limit that is out of range. It is empty unless a snapshot store would help.

@@ -29,11 +29,38 @@ pub async fn hold_version(zk: &impl Transport, name: &str, hold: Option<u32>) ->
     if hold == Some(0) {
         return Err(AdminError::Limit { what: "version", given: 0, min: 1, max: u32::MAX.into() });
     }
+    update(zk, name, |_, notes| {
+        notes.version_hold = hold;
+        Ok(())
+    })
+    .await
+}
+
+/// Chooses the state of a member as the right one of a divergence. Returns whether that changed anything.
+///
+/// # Errors
+/// If the node is no member, the group or its notes cannot be read, or ZooKeeper refuses or does not answer.
+pub async fn accept_state(zk: &impl Transport, name: &str, node: u64) -> Result<bool, AdminError> {
+    update(zk, name, |view, notes| {
+        notes.accept(node);
+        let members = view.members().to_vec();
+        members.contains(&node).then_some(()).ok_or(AdminError::NotAMember { node, members })
+    })
+    .await
+}
+
+async fn update(
+    zk: &impl Transport,
+    name: &str,
+    change: impl Fn(&GroupView, &mut Notes) -> Result<(), AdminError>,
+) -> Result<bool, AdminError> {
     for attempt in 0..ATTEMPTS_MAX {
         let view = read(zk, name).await?;
         view.require_usable()?;
         let (mut notes, version) = with_version(zk, &view).await?;
-        if std::mem::replace(&mut notes.version_hold, hold) == hold {
+        let before = notes.clone();
+        change(&view, &mut notes)?;
+        if notes == before {
             return Ok(attempt > 0);
         }
         let (path, data) = (view.paths().notes(), notes.encode_for(view.uuid));

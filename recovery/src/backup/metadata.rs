@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::admin::GroupView;
 use crate::format::api::is_valid_api;
 use crate::format::level::{are_limits, are_members};
+use crate::format::notes::{Difference, Notes};
 use crate::format::path::valid_group_name;
 use crate::format::record::{Limits, Uuid};
 use crate::genesis::DEFAULT_LIMITS;
@@ -44,6 +45,36 @@ pub struct Metadata {
     pub snapshot_store: Option<String>,
 }
 
+/// The part of a group's notes that stays with its data. It is encoded as further fields of the [`Metadata`].
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+#[non_exhaustive]
+pub struct Marks {
+    /// The version above which an operator has forbidden a rise.
+    #[prost(uint32, optional, tag = "11")]
+    pub version_hold: Option<u32>,
+    /// The first difference of an unresolved divergence. The data may be of either side.
+    #[prost(message, optional, tag = "12")]
+    pub divergence: Option<Difference>,
+    /// Snapshots below this index were to be replaced.
+    #[prost(uint64, tag = "13")]
+    pub snapshot_floor: u64,
+}
+
+impl Marks {
+    /// Takes them from a group's notes.
+    pub fn of(notes: &Notes) -> Self {
+        Self { version_hold: notes.version_hold, divergence: notes.divergence(), snapshot_floor: notes.snapshot_floor }
+    }
+
+    /// The notes of a group that is restored from the snapshot at `base`, and begins at `first_index`.
+    pub(super) fn restore(self, base: u64, first_index: u64) -> Notes {
+        let mut notes = Notes::default();
+        (notes.version_hold, notes.divergences) = (self.version_hold, Vec::from_iter(self.divergence));
+        notes.snapshot_floor = if base < self.snapshot_floor { first_index + 1 } else { 0 };
+        notes
+    }
+}
+
 /// The node that a group was rescued from.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Survivor {
@@ -80,5 +111,27 @@ impl Metadata {
             && are_members(&self.members)
             && are_limits(&self.limits)
             && are_limits(&self.initial_limits)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    const FIXTURE: &[u8] = include_bytes!("fixtures/marks-1.bin");
+
+    #[test]
+    fn stored_marks_open_alone_and_behind_the_metadata() {
+        let metadata = Metadata { name: "kv".to_owned(), ..Metadata::default() };
+        let both = [&metadata.encode_to_vec(), FIXTURE].concat();
+        assert_eq!(Metadata::decode(&both[..]), Ok(metadata));
+        let mut expected = Notes::default();
+        expected.diverged([1, 2], 9, false);
+        (expected.version_hold, expected.snapshot_floor) = (Some(2), 101);
+        for bytes in [FIXTURE, &both] {
+            assert_eq!(Marks::decode(bytes).expect("marks").restore(39, 100), expected);
+        }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::frame::{self, Entries};
-use super::metadata::Metadata;
+use super::metadata::{Marks, Metadata};
 use super::tail::{Nesting, Tail};
 use crate::format::entry::Entry;
 use crate::format::record::COUNT_MAX;
@@ -51,6 +51,8 @@ pub enum FileError {
 pub struct FileSummary {
     /// The group.
     pub metadata: Metadata,
+    /// Its version hold and divergence.
+    pub marks: Marks,
     /// The snapshot's index, or 0 without one.
     pub base: u64,
     /// The last index.
@@ -214,9 +216,21 @@ impl<R: Read> FileReader<R> {
         let split = frames - chunks as usize;
         let own = Tail { after: base, last, resume_at: None, entry_frames: 0..split, snapshot_frames: split..frames };
         let tails = std::mem::take(&mut self.nesting).finish(own).ok_or(self.corrupt("snapshot missing"))?;
+        let marks = Marks::decode(metadata.clone()).map_err(|_| self.corrupt("bad metadata"))?;
         let metadata =
             Metadata::decode(metadata).ok().filter(Metadata::is_valid).ok_or(self.corrupt("bad metadata"))?;
-        Ok(FileSummary { metadata, base, last, frames, chunks, entries, bytes: self.hasher.count(), digest, tails })
+        Ok(FileSummary {
+            metadata,
+            marks,
+            base,
+            last,
+            frames,
+            chunks,
+            entries,
+            bytes: self.hasher.count(),
+            digest,
+            tails,
+        })
     }
 
     fn frame(&mut self) -> Result<(u8, Bytes), FileError> {

@@ -2,7 +2,7 @@
 //!
 //! 1. *Claim* the name: create the group with a new UUID and a ballot that is marked as restoring. No node joins it.
 //! 2. *Upload* the file as one snapshot: as chunks that are fenced by that ballot, or as objects in a snapshot store.
-//! 3. *Publish* in one transaction: the manifest, the pointer, a WAL with one no-op, and a vacant ballot.
+//! 3. *Publish* in one transaction: the manifest, the pointer, a WAL with one no-op, the notes, and a vacant ballot.
 //!
 //! The ballot holds a hash of the file, the epoch, the members, the store and the last index. A repeated or concurrent
 //! restore with the same hash writes the same snapshot, so it simply joins in. Any other one is refused.
@@ -350,7 +350,8 @@ impl Plan {
         let newest = Some(SnapshotName { index: first, term: first });
         let pointer = Pointer { format: FORMAT, uuid, newest, previous: None };
         let create = |path, data| Op::Create { path, data, ephemeral: false };
-        let ops = [
+        let notes = self.file.marks.restore(self.tail.after, first);
+        let mut ops = vec![
             Op::Set { path: paths.ballot(), data: ballot.encode(), version: view.version },
             view.check_anchor(),
             create(paths.manifest(first, first), manifest),
@@ -359,6 +360,7 @@ impl Plan {
             create(paths.bucket(wal, 0), Bytes::new()),
             create(paths.segment(wal, 0, first + 1), segment),
         ];
+        ops.extend((notes != Default::default()).then(|| create(paths.notes(), notes.encode_for(view.uuid))));
         match transact(zk, &ops).await? {
             Ok(()) | Err(Refusal { op: 0, .. }) => Ok(()),
             Err(refusal) => Err(inconsistent(&ops, refusal)),

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use prost::Message;
 
 use super::frame::{self, Entries};
-use super::metadata::Metadata;
+use super::metadata::{Marks, Metadata};
 use crate::format::entry::Entry;
 
 /// Writes a backup as a stream: the entries in order, then the chunks in order.
@@ -15,6 +15,7 @@ pub struct FileWriter<W> {
     hasher: blake3::Hasher,
     /// An encoded [`Entries`] message. Encoding each entry at once releases the segment that it was sliced from.
     pending: Vec<u8>,
+    marks: Marks,
 }
 
 impl<W: Write> FileWriter<W> {
@@ -23,7 +24,7 @@ impl<W: Write> FileWriter<W> {
     /// # Errors
     /// If the output fails.
     pub fn new(output: W, base: u64) -> io::Result<Self> {
-        let mut writer = Self { output, hasher: blake3::Hasher::new(), pending: Vec::new() };
+        let mut writer = Self { output, hasher: blake3::Hasher::new(), pending: Vec::new(), marks: Marks::default() };
         writer.write(frame::MAGIC)?;
         writer.write(&[frame::FORMAT])?;
         writer.frame(frame::BASE, &base.to_le_bytes())?;
@@ -58,13 +59,19 @@ impl<W: Write> FileWriter<W> {
         self.hasher.count()
     }
 
+    /// Sets the marks that the file ends with.
+    #[must_use]
+    pub fn marked(self, marks: Marks) -> Self {
+        Self { marks, ..self }
+    }
+
     /// Completes the file, and returns the output.
     ///
     /// # Errors
     /// If the output fails.
     pub fn finish(mut self, metadata: &Metadata) -> io::Result<W> {
         self.flush_entries()?;
-        self.frame(frame::METADATA, &metadata.encode_to_vec())?;
+        self.frame(frame::METADATA, &[metadata.encode_to_vec(), self.marks.encode_to_vec()].concat())?;
         self.output.write_all(self.hasher.finalize().as_bytes())?;
         self.output.flush()?;
         Ok(self.output)

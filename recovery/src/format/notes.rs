@@ -1,13 +1,24 @@
 //! A group's notes: what its replicas and its operator must still know after every process has exited.
 //!
 //! They are one znode, which any member or administrator changes by compare-and-set. They never decide what commits.
+//!
+//! During a divergence, every state and snapshot belongs to a *side*: the node whose state it descends from. A snapshot
+//! has the side of the leader of its term, and passes it to each replica that restores it. The divergence ends once an
+//! operator has chosen a side, and all members and both snapshots belong to it.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::record::{self, Record, RecordError, Uuid, FORMAT};
+use super::record::{self, Record, RecordError, SnapshotName, Uuid, FORMAT};
+
+/// The side of a state that is not known to equal any other. It is never the chosen one.
+const UNKNOWN: u64 = 0;
+/// Sides above this are not node ids. They name states that are equal, but whose origin is unknown.
+const ANONYMOUS: u64 = 1 << 63;
+/// The snapshots of older terms have an unknown origin.
+const TERMS_MAX: usize = 32;
 
 /// The contents of the znode. A group without it has the default.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -17,10 +28,10 @@ pub struct Notes {
     format: u32,
     #[prost(bytes = "bytes", tag = "2")]
     uuid: Bytes,
-    /// The first difference of each pair of nodes, until an operator rebuilds one of the two.
+    /// The first difference of each pair of sides. The group has diverged unless this is empty.
     #[prost(message, repeated, tag = "3")]
     pub divergences: Vec<Difference>,
-    /// By node: the snapshot from which an operator last rebuilt it. Differences up to that index are resolved.
+    /// By node: the last snapshot that it has restored for an operator or during a divergence.
     #[prost(btree_map = "uint64, uint64", tag = "4")]
     rebuilt: BTreeMap<u64, u64>,
     /// The leader replaces the snapshots below this index.
@@ -32,6 +43,17 @@ pub struct Notes {
     /// The state machine's version does not rise above this.
     #[prost(uint32, optional, tag = "7")]
     pub version_hold: Option<u32>,
+    /// By node: the side of its state. A node without an entry is its own side.
+    #[prost(btree_map = "uint64, uint64", tag = "8")]
+    sides: BTreeMap<u64, u64>,
+    /// By term: the side of its snapshots.
+    #[prost(btree_map = "uint64, uint64", tag = "9")]
+    terms: BTreeMap<u64, u64>,
+    #[prost(uint64, optional, tag = "10")]
+    chosen: Option<u64>,
+    /// The last divergence ended with snapshots at this index or later.
+    #[prost(uint64, tag = "11")]
+    pub resolved: u64,
 }
 
 /// An entry after which two replicas differ.
@@ -82,7 +104,7 @@ impl Record for Notes {
     }
 
     fn beyond(&self) -> Option<&'static str> {
-        self.rebuilt.values().any(|index| *index >= 1 << 63).then_some("rebuilt")
+        self.rebuilt.values().chain([&self.resolved]).any(|index| *index >= 1 << 63).then_some("rebuilt")
     }
 }
 
@@ -102,20 +124,160 @@ impl Notes {
         Ok(Self { format: 0, uuid: Bytes::new(), ..notes })
     }
 
-    /// Records that two nodes differ after `index`, unless that is resolved or an earlier difference is known.
-    pub fn diverged(&mut self, [one, other]: [u64; 2], index: u64, of_state: bool) {
-        if [one, other].iter().any(|node| self.rebuilt.get(node) >= Some(&index)) {
+    /// The earliest known difference, while the group has diverged.
+    pub fn divergence(&self) -> Option<Difference> {
+        self.divergences.iter().min_by_key(|known| known.index).copied()
+    }
+
+    /// Records that two nodes differ after `index`, unless one of those states has been replaced since.
+    pub fn diverged(&mut self, nodes: [u64; 2], index: u64, of_state: bool) {
+        let is_known = self.difference(nodes[0], nodes[1]) == Some(index);
+        if is_known || nodes.iter().any(|node| self.state_floor(*node) >= index) {
             return;
         }
+        let [one, other] = nodes.map(|node| self.side(node));
         let new = Difference { index, low: one.min(other), high: one.max(other), of_state };
-        match self.divergences.iter_mut().find(|known| known.peer_of(one) == Some(other)) {
-            Some(known) if known.index > index => *known = new,
-            Some(_) => {}
-            None => self.divergences.push(new),
+        if one == other {
+            // The side has split, so its copies are no longer known to be equal.
+            let copies = self.sides.iter_mut().filter(|(node, side)| **side == one && **node != one);
+            copies.for_each(|(_, side)| *side = UNKNOWN);
+            self.terms.retain(|_, side| *side != one);
+            self.chosen.take_if(|side| *side == one);
+        } else if let Some(known) = self.divergences.iter_mut().find(|known| known.peer_of(one) == Some(other)) {
+            *known = if known.index > index { new } else { *known };
+        } else if new.low != UNKNOWN && new.high < ANONYMOUS {
+            self.divergences.push(new);
         }
     }
 
-    /// Records that an operator has given `node` the state that `source` had at `index`.
+    /// A state of `node` below this index has been discarded. It must be replaced if it returns, as on an old disk.
+    pub fn state_floor(&self, node: u64) -> u64 {
+        self.rebuilt.get(&node).map_or(self.resolved, |index| self.resolved.max(*index))
+    }
+
+    /// Whether the state of `node` belongs to the chosen side, or the group has not diverged.
+    pub fn is_trusted(&self, node: u64) -> bool {
+        self.divergences.is_empty() || self.is_chosen(self.side(node))
+    }
+
+    /// Whether a rebuild of `node` from `source` would leave it with a trusted state other than its own.
+    pub fn is_repaired_by(&self, node: u64, source: u64) -> bool {
+        let (own, side) = (self.side(node), self.side(source));
+        match self.chosen {
+            Some(_) if !self.is_chosen(own) => self.is_chosen(side),
+            _ => self.opposes(node, side),
+        }
+    }
+
+    /// Records that `node` takes the snapshots of `term`.
+    pub fn led(&mut self, node: u64, term: u64) {
+        if !self.divergences.is_empty() {
+            let side = self.name_side(node);
+            self.terms.insert(term, side);
+            while self.terms.len() > TERMS_MAX {
+                self.terms.pop_first();
+            }
+        }
+    }
+
+    /// Records that `node` is about to restore a snapshot of `term`. After a crash, it may have either state.
+    ///
+    /// An operator who has requested that chooses the snapshot's side, if it is known to differ from the node's.
+    pub fn restoring(&mut self, node: u64, term: u64, is_requested: bool) {
+        if self.divergences.is_empty() {
+            return;
+        }
+        let unused = self.unused_side();
+        let side = *self.terms.entry(term).or_insert(unused);
+        if is_requested && self.opposes(node, side) {
+            self.chosen = Some(side);
+        }
+        if self.side(node) != side {
+            self.sides.insert(node, UNKNOWN);
+        }
+    }
+
+    /// Records that `node` has restored a snapshot.
+    pub fn restored(&mut self, node: u64, snapshot: SnapshotName, is_requested: bool) {
+        if self.rebuilt.get(&node) < Some(&snapshot.index) && (is_requested || !self.divergences.is_empty()) {
+            self.restoring(node, snapshot.term, is_requested);
+            self.sides.extend(self.terms.get(&snapshot.term).map(|side| (node, *side)));
+            self.rebuilt.insert(node, snapshot.index);
+        }
+    }
+
+    /// Chooses the side that `node` has now, whatever its origin.
+    pub fn accept(&mut self, node: u64) {
+        if !self.is_trusted(node) {
+            self.chosen = Some(self.name_side(node));
+        }
+    }
+
+    /// Ends the divergence if all members are trusted. Both snapshots must be of `term`, and at `floor` or later.
+    pub fn resolve(&mut self, members: &[u64], term: u64, floor: u64) {
+        if self.terms.get(&term).is_some_and(|side| self.is_chosen(*side))
+            && members.iter().all(|node| self.is_trusted(*node))
+            && self.divergences.iter().all(|known| known.index <= floor)
+        {
+            (self.divergences, self.sides, self.terms, self.chosen) = Default::default();
+            self.resolved = self.resolved.max(floor);
+        }
+    }
+
+    /// What remains to be done about the divergence.
+    pub fn next_step(&self, members: &[u64]) -> String {
+        let (trusted, others): (Vec<u64>, Vec<u64>) = members.iter().partition(|node| self.is_trusted(**node));
+        let accept = "run `bequest group accept ID` for a node whose state is right";
+        let is_original = |node: &u64| self.side(*node) == *node;
+        let is_intact = |known: &Difference| members.contains(&known.low) && members.contains(&known.high);
+        if others.is_empty() {
+            "all members have the chosen state, and the leader is replacing the snapshots".to_owned()
+        } else if !trusted.is_empty() {
+            format!("nodes {trusted:?} have the chosen state; run `bequest rebuild ID` for nodes {others:?}, the leader first")
+        } else if members.iter().all(is_original) && self.divergences.iter().any(is_intact) {
+            "find the wrong replica, and run `bequest rebuild ID` for it".to_owned()
+        } else {
+            format!("members or states were replaced since; compare the states, then {accept}, or restore a saved copy")
+        }
+    }
+
+    fn side(&self, node: u64) -> u64 {
+        self.sides.get(&node).copied().unwrap_or(node)
+    }
+
+    /// The side of `node`, which gets a new one if it is unknown.
+    fn name_side(&mut self, node: u64) -> u64 {
+        if self.side(node) == UNKNOWN {
+            self.sides.insert(node, self.unused_side());
+        }
+        self.side(node)
+    }
+
+    fn unused_side(&self) -> u64 {
+        let used = self.sides.values().chain(self.terms.values()).chain(&self.chosen);
+        used.copied().fold(ANONYMOUS, u64::max).saturating_add(1)
+    }
+
+    fn difference(&self, one: u64, other: u64) -> Option<u64> {
+        self.divergences.iter().find(|known| known.peer_of(one) == Some(other)).map(|known| known.index)
+    }
+
+    /// Whether `side` differs from the state that `node` has, or from the one that it had at first.
+    fn opposes(&self, node: u64, side: u64) -> bool {
+        side != node && self.difference(side, node).or(self.difference(side, self.side(node))).is_some()
+    }
+
+    /// Two sides count as one if they differ from a third at the same entry, and not from each other.
+    fn is_chosen(&self, side: u64) -> bool {
+        let Some(chosen) = self.chosen else { return false };
+        let is_shared = |known: &Difference| {
+            known.peer_of(chosen).is_some_and(|third| self.difference(side, third) == Some(known.index))
+        };
+        side == chosen || (self.difference(side, chosen).is_none() && self.divergences.iter().any(is_shared))
+    }
+
+    /// How release 0.1.2 records a rebuild. Superseded by [`restored`](Self::restored).
+    #[doc(hidden)]
     pub fn rebuilt(&mut self, node: u64, source: u64, index: u64) {
         if self.rebuilt.get(&node) >= Some(&index) {
             return;
@@ -159,6 +321,69 @@ mod tests {
         assert_eq!(pairs(&notes), [[1, 3, 5], [2, 3, 21]]);
         notes.rebuilt(3, 2, 30);
         assert_eq!((pairs(&notes), notes.snapshot_floor), (vec![], 30));
+    }
+
+    /// Node 1 leads term 5 and differs from the others.
+    fn diverged(others: &[u64]) -> Notes {
+        let mut notes = Notes::default();
+        others.iter().for_each(|node| notes.diverged([1, *node], 10, false));
+        notes.led(1, 5);
+        notes
+    }
+
+    fn rebuild(notes: &mut Notes, node: u64, source: u64, term: u64) {
+        notes.led(source, term);
+        notes.restoring(node, term, true);
+        notes.restored(node, SnapshotName { index: term * 10, term }, true);
+    }
+
+    fn trusted(notes: &Notes) -> Vec<u64> {
+        (1..=3).filter(|node| notes.is_trusted(*node)).collect()
+    }
+
+    #[test]
+    fn a_rebuild_chooses_every_state_that_is_known_to_differ_from_the_discarded_one() {
+        for (others, expected) in [(&[2, 3][..], &[1, 2, 3][..]), (&[2], &[1, 2])] {
+            let mut notes = diverged(others);
+            rebuild(&mut notes, 1, 2, 6);
+            assert_eq!(trusted(&notes), expected);
+            notes.resolve(&[1, 2, 3], 6, 55);
+            assert_eq!(notes.divergence().is_none(), others.contains(&3));
+        }
+    }
+
+    #[test]
+    fn a_rebuild_from_a_copy_of_the_discarded_state_or_from_an_unknown_one_chooses_nothing() {
+        for (term, is_complete) in [(5, true), (5, false), (4, true)] {
+            let mut notes = diverged(&[2]);
+            notes.restoring(2, term, false);
+            if is_complete {
+                notes.restored(2, SnapshotName { index: 20, term }, false);
+            }
+            rebuild(&mut notes, 1, 2, 6);
+            assert!(trusted(&notes).is_empty());
+            notes.accept(2);
+            assert_eq!(trusted(&notes), [1, 2]);
+        }
+    }
+
+    #[test]
+    fn a_new_difference_within_the_chosen_side_needs_a_new_choice() {
+        let mut notes = diverged(&[2]);
+        rebuild(&mut notes, 2, 1, 5);
+        notes.diverged([1, 2], 51, false);
+        assert!(trusted(&notes).is_empty());
+        rebuild(&mut notes, 2, 1, 6);
+        assert_eq!(trusted(&notes), [1, 2]);
+    }
+
+    #[test]
+    fn stored_sides_open() {
+        let mut notes = Notes { resolved: 3, ..diverged(&[2]) };
+        rebuild(&mut notes, 1, 2, 6);
+        let fixture: &[u8] = include_bytes!("fixtures/notes-1-sides.bin");
+        assert_eq!(notes.encode_for(GROUP), fixture);
+        assert_eq!(Notes::decode_for(&fixture.into(), GROUP), Ok(notes));
     }
 
     #[test]

@@ -70,7 +70,9 @@ async fn backup_all(Backup { cluster, output, verify, format, .. }: &Backup) -> 
     directory::write_list(dir, &names)?;
     let save = async |name: &str| {
         let job = BackupJob::new(name, directory::file(dir, name)).on_progress(log_progress());
-        Ok(describe(&job.run(&admin).await?))
+        let info = job.run(&admin).await?;
+        caveats(&info).for_each(|line| tracing::warn!("{line}"));
+        Ok(describe(&info))
     };
     all_groups::run(&names, "backed up", format.json, save).await
 }
@@ -211,6 +213,8 @@ fn describe(info: &BackupInfo) -> Row {
         ("snapshot_store", info.snapshot_store.clone().into()),
         ("rescued_from_node", info.rescued.map(|rescued| rescued.node).into()),
         ("committed_index", info.rescued.map_or(Value::Null, |rescued| rescued.committed_index.to_string().into())),
+        ("version_hold", info.version_hold.into()),
+        ("diverged_index", info.diverged_index.map(|index| index.to_string()).into()),
     ]);
     row.0.extend(describe_import(info));
     row
@@ -239,7 +243,17 @@ fn warn_if_store_dropped(source: &BackupInfo, state_bytes: u64, is_json: bool) {
 /// Returns what the backup lacks, in a line for each thing.
 fn caveats(info: &BackupInfo) -> impl Iterator<Item = String> {
     let dropped = info.dropped.as_ref().and_then(dropped_caveat);
-    rescue_caveats(info).into_iter().chain(info.imported.into_iter().flat_map(import::caveats)).chain(dropped)
+    let diverged = info.diverged_index.map(|index| {
+        format!(
+            "THE STATE MAY BE WRONG: the replicas had diverged at index {index}. A group that is restored from this \
+             backup reports that until you check its state and run `bequest group accept ID`."
+        )
+    });
+    diverged
+        .into_iter()
+        .chain(rescue_caveats(info))
+        .chain(info.imported.into_iter().flat_map(import::caveats))
+        .chain(dropped)
 }
 
 fn dropped_caveat(Dropped { indexes, commands, .. }: &Dropped) -> Option<String> {

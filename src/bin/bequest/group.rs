@@ -6,7 +6,7 @@ use bequest::monitor::inspect;
 
 use crate::limits::{self, Snapshots};
 use crate::logging::print;
-use crate::options::{Api, Cluster, Delete, Format, Group, LimitOptions, Place};
+use crate::options::{Api, Cluster, Delete, Format, Group, LimitOptions, MemberChange, Place};
 use crate::output::{print_list, Row};
 use crate::store;
 
@@ -15,6 +15,7 @@ pub(crate) async fn group(command: Group) -> Result<()> {
         Group::List { cluster, format } => list(cluster, format).await,
         Group::Limits { place, limits } => set_limits(place, limits).await,
         Group::Version { place, hold, release } => version(place, hold, release).await,
+        Group::Accept(member) => accept(member).await,
         Group::Store(options) => store::store(options).await,
         Group::Delete(options) => delete(options).await,
     }
@@ -86,6 +87,15 @@ async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bo
         }
         Some(hold) => format!("group {group} {current}; it does not rise above version {hold}"),
         None => format!("group {group} {current}; it rises once every member supports a higher version"),
+    });
+    Ok(())
+}
+
+async fn accept(MemberChange { node, place: Place { cluster, group } }: MemberChange) -> Result<()> {
+    print(&if Admin::connect(&cluster.zk).await?.accept_state(&group, node).await? {
+        format!("accepted the state of node {node}; `bequest doctor` names any member that still needs a rebuild")
+    } else {
+        format!("the state of node {node} is not in doubt; nothing changed")
     });
     Ok(())
 }

@@ -5,8 +5,11 @@ use std::io::{self, BufWriter};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use bequest_recovery::backup::{FileWriter, Metadata, Survivor};
+use bequest_recovery::backup::{FileWriter, Marks, Metadata, Survivor};
+use bequest_recovery::record::Uuid;
+use prost::Message;
 
+use crate::driver::disk::DiskJob;
 use crate::replica::output::GroupDetails;
 use crate::state_machine::applier::{Applier, SnapshotStream};
 use crate::state_machine::traits::MachineError;
@@ -29,11 +32,12 @@ pub(crate) struct Safekeeping {
     node: u64,
     metadata: Metadata,
     diverged_at: Option<u64>,
+    marks: Option<Marks>,
 }
 
 impl Safekeeping {
     pub(crate) fn new(data_dir: &Path, node: u64, metadata: Metadata) -> Self {
-        Self { dir: data_dir.join("diverged"), node, metadata, diverged_at: None }
+        Self { dir: data_dir.join("diverged"), node, metadata, diverged_at: None, marks: None }
     }
 
     /// Returns whether the details show a new divergence.
@@ -46,6 +50,12 @@ impl Safekeeping {
         }
         let index = details.divergence.map(|divergence| divergence.index);
         std::mem::replace(&mut self.diverged_at, index) != index && index.is_some()
+    }
+
+    /// Returns the job that stores the group's marks for a rescue, if they have changed.
+    pub(crate) fn store_marks(&mut self, details: &GroupDetails) -> Option<DiskJob> {
+        let marks = details.marks.filter(|marks| self.marks.replace(*marks) != Some(*marks))?;
+        Some(DiskJob::Marks(Uuid::from_slice(&self.metadata.uuid)?, marks.encode_to_vec()))
     }
 
     pub(crate) fn saw_term(&mut self, term: u64) {
@@ -63,7 +73,10 @@ impl Safekeeping {
             Occasion::Replaced => "replaced",
         };
         let path = self.dir.join(format!("{}.{uuid}.{diverged_at}.{suffix}.backup", metadata.name));
-        Some(Box::new(StateCopy { path, node: self.node, metadata, occasion }))
+        // An operator who restores one node's copy has chosen that side.
+        let mut marks = self.marks.unwrap_or_default();
+        marks.divergence = None;
+        Some(Box::new(StateCopy { path, node: self.node, metadata, marks, occasion }))
     }
 }
 
@@ -72,6 +85,7 @@ pub(crate) struct StateCopy {
     path: PathBuf,
     node: u64,
     metadata: Metadata,
+    marks: Marks,
     pub(super) occasion: Occasion,
 }
 
@@ -109,7 +123,7 @@ impl StateCopy {
         let mut writer = FileWriter::new(BufWriter::new(file.try_clone()?), view.applied())?;
         view.write_to(&mut |chunk| writer.chunk(&chunk).map_err(|error| MachineError::new(error.to_string())))
             .map_err(io::Error::other)?;
-        writer.finish(&Metadata { survivor, ..self.metadata.clone() })?;
+        writer.marked(self.marks).finish(&Metadata { survivor, ..self.metadata.clone() })?;
         file.sync_all()?;
         fs::rename(partial, &self.path)?;
         [dir, &dir.join("..")].iter().try_for_each(|dir| File::open(dir)?.sync_all())

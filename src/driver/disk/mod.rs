@@ -49,6 +49,8 @@ pub(crate) enum DiskJob {
     Detach(GroupNumber, oneshot::Sender<()>),
     /// The directory belongs to this cluster.
     Identity(Uuid),
+    /// What a rescue of this group must know of its notes.
+    Marks(Uuid, Vec<u8>),
     Persist(GroupNumber, Box<Persist>),
     Fetch {
         group: GroupNumber,
@@ -143,6 +145,7 @@ impl Writer {
                 DiskJob::Identity(cluster) => {
                     self.store.set_identity(Identity { cluster: cluster.0, node: self.node })?;
                 }
+                DiskJob::Marks(group, bytes) => self.store.set_marks(group.0, &bytes)?,
                 DiskJob::Persist(group, persist) => next = self.write(group, persist, jobs)?,
                 DiskJob::Fetch { group, low, high } => self.fetch(group, low, high)?,
                 DiskJob::Stop => return self.store.sync(),

@@ -339,6 +339,7 @@ impl EventLoop<'_> {
         // Details go first, so that whoever a status wakes finds those that belong to it.
         for (number, details) in &output.groups {
             if let Some(group) = self.groups.get_mut(number) {
+                self.writes.extend(group.safekeeping.store_marks(details));
                 if group.safekeeping.observe(details) {
                     group.save(Occasion::Found);
                 }

@@ -20,6 +20,7 @@ pub(crate) struct Tenure {
 pub(crate) struct Observations {
     pub(super) reported: Status,
     pub(crate) version_min: u32,
+    pub(crate) marks: Option<bequest_recovery::backup::Marks>,
     pub(super) core_stalled: bool,
     /// How often the core has stalled.
     pub(super) stalls: u64,
@@ -31,7 +32,7 @@ pub(crate) struct Observations {
 impl Observations {
     pub(super) fn new(reported: Status) -> Self {
         let statistics = GroupStatistics::default();
-        Self { reported, version_min: 1, core_stalled: false, stalls: 0, caught_up: None, statistics }
+        Self { reported, version_min: 1, marks: None, core_stalled: false, stalls: 0, caught_up: None, statistics }
     }
 
     pub(crate) fn role(&self) -> ReplicaRole {

@@ -106,6 +106,7 @@ impl Publisher {
                 (current.reported.level, current.reported.limits) = (*level, limits.clone());
             }
             (current.version_min, current.reported.version_hold) = (details.version_min, details.version_hold);
+            current.marks = details.marks;
             if let Some(members) = &details.members {
                 current.statistics.members.clone_from(members);
             }

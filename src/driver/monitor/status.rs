@@ -173,7 +173,9 @@ impl Status {
         self.leader.as_ref().filter(|_| matches!(self.mode, Mode::Full | Mode::Solo))
     }
 
-    /// Returns whether a leader serves, and every other member is linked to this node and could take over.
+    /// Returns whether a leader serves, and every other member is linked to this node and in working order.
+    ///
+    /// It ignores candidacies and divergences, which the [`reason_code`](Self::reason_code) shows.
     pub fn is_fully_linked(&self) -> bool {
         self.mode == Mode::Full
     }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, ErrorKind};
 
 use bequest_etcd::store::SavedState;
-use bequest_recovery::backup::{FileWriter, Metadata};
+use bequest_recovery::backup::{FileWriter, Marks, Metadata};
 use bequest_recovery::epoch::{epoch_of, first_index, EPOCH_MAX};
 use bytes::Bytes;
 use prost::Message;
@@ -25,6 +25,7 @@ pub(super) struct Conversion<'a> {
     file: &'a mut File,
     state: SavedState,
     pub(super) metadata: Metadata,
+    pub(super) marks: Marks,
     /// The source's log is not in the backup, so this only carries its epoch.
     pub(super) index: u64,
 }
@@ -43,7 +44,8 @@ impl<'a> Conversion<'a> {
         // An etcd whose revision was bumped can be at any revision, and must still leave an epoch to restore with.
         let epoch = (state.revision.unsigned_abs() >> REVISION_EPOCH_SHIFT).min(EPOCH_MAX - 1);
         let index = first_index(epoch.max(epoch_of(metadata.last_term)).min(EPOCH_MAX)) + 1;
-        Ok(Self { file, state, metadata, index })
+        let marks = Marks::decode(state.group.clone())?;
+        Ok(Self { file, state, metadata, marks, index })
     }
 
     /// Completes a backup that was begun at [`index`](Self::index). `unwritable` explains the errors of `writer`.
@@ -71,7 +73,7 @@ impl<'a> Conversion<'a> {
         };
         preamble.into_iter().try_for_each(&mut add)?;
         state.write_to(self.file, &mut add)?;
-        writer.finish(&self.metadata).map_err(unwritable)?;
+        writer.marked(self.marks).finish(&self.metadata).map_err(unwritable)?;
         Ok(Imported {
             revision: state.revision,
             keys: state.key_count(),

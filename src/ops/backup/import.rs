@@ -84,7 +84,8 @@ impl ImportJob {
             }
             imported.may_miss_revisions = latest.is_none();
             imported.missed_revisions = latest.unwrap_or(0).saturating_sub(imported.revision).try_into().unwrap_or(0);
-            let info = BackupInfo::new(conversion.metadata, conversion.index, output.commit(&caller)?);
+            let info =
+                BackupInfo::new(conversion.metadata, conversion.marks, conversion.index, output.commit(&caller)?);
             Ok(BackupInfo { imported: Some(imported), ..info })
         })
         .await

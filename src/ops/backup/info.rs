@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use bequest_recovery::backup::Metadata;
+use bequest_recovery::backup::{Marks, Metadata};
 use bequest_recovery::epoch::epoch_of;
 use bequest_recovery::record::{Limits, Uuid};
 
@@ -36,6 +36,11 @@ pub struct BackupInfo {
     pub imported: Option<Imported>,
     /// Set by a restore [up to an index](super::RestoreJob::up_to).
     pub dropped: Option<Dropped>,
+    /// The group's [version hold](crate::Admin::hold_version), which a restore keeps.
+    pub version_hold: Option<u32>,
+    /// The first index of an unresolved divergence. The backup may hold the wrong state, so a restored group reports
+    /// the divergence until you [accept its state](crate::Admin::accept_state).
+    pub diverged_index: Option<u64>,
 }
 
 /// The entries of a backup that a restore has left out.
@@ -81,11 +86,28 @@ pub struct Rescued {
 }
 
 impl BackupInfo {
-    pub(super) fn new(metadata: Metadata, index: u64, bytes: u64) -> Self {
+    pub(super) fn new(metadata: Metadata, marks: Marks, index: u64, bytes: u64) -> Self {
         let Metadata { name, uuid, api, members, limits, last_term: term, survivor, snapshot_store, .. } = metadata;
         let uuid = Uuid::from_slice(&uuid).expect("metadata is validated when it is read");
         let rescued = survivor.map(|survivor| Rescued { node: survivor.node, committed_index: survivor.committed });
         let (epoch, imported, dropped) = (epoch_of(index), None, None);
-        Self { name, uuid, api, members, limits, snapshot_store, index, term, epoch, bytes, rescued, imported, dropped }
+        let (version_hold, diverged_index) = (marks.version_hold, marks.divergence.map(|first| first.index));
+        Self {
+            version_hold,
+            diverged_index,
+            name,
+            uuid,
+            api,
+            members,
+            limits,
+            snapshot_store,
+            index,
+            term,
+            epoch,
+            bytes,
+            rescued,
+            imported,
+            dropped,
+        }
     }
 }

@@ -64,7 +64,7 @@ impl Input {
         file.rewind()?;
         let summary = backup::verify(BufReader::new(reporter.watch(Stage::Verifying, &file, file.metadata()?.len())))?;
         file.rewind()?;
-        let info = BackupInfo::new(summary.metadata.clone(), summary.last, summary.bytes);
+        let info = BackupInfo::new(summary.metadata.clone(), summary.marks, summary.last, summary.bytes);
         Ok(Self { file, summary, info })
     }
 }

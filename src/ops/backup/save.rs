@@ -3,7 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use bequest_recovery::backup::Metadata;
+use bequest_recovery::admin::{self, AdminError, Transport};
+use bequest_recovery::backup::{Marks, Metadata};
 use bequest_recovery::export::{export, ExportError, Part};
 
 use super::background::{self, Observer, Progress, Reporter, Stage};
@@ -13,6 +14,7 @@ use super::output::{Output, Writer};
 use super::spool::Spool;
 use crate::ops::admin::Admin;
 use crate::ops::store_access::StoreAccess;
+use crate::state_machine::version::FIRST_VERSION;
 
 /// Writes a group's newest snapshot and the log after it to a file.
 ///
@@ -55,6 +57,7 @@ impl BackupJob {
                 (admin.connection.operation(), StoreAccess::new(admin.connection.credentials()), |part: Part<'_>| {
                     sink.take(part)
                 });
+            let before = caller.block_on(read_marks(&zk, &group))??;
             let summary = match caller.block_on(export(&zk, Some(&store), &group, Some(rand::random()), &mut take))? {
                 Ok(summary) => summary,
                 Err(ExportError::Sink(cause)) => return Err(output.error(cause)),
@@ -63,12 +66,28 @@ impl BackupJob {
             if let Some(defect) = &summary.fallback {
                 tracing::warn!(group, %defect, "the newest snapshot is corrupt; the backup uses the previous one");
             }
+            // A divergence that ended during the export may still be in its snapshot.
+            let mut marks = caller.block_on(read_marks(&zk, &group))??;
+            marks.divergence = before.divergence.or(marks.divergence);
             let metadata = Metadata::of(&summary.view, summary.end.term);
             let draft = sink.draft.expect("an export begins with a start");
-            draft.writer.finish(&metadata).map(drop).map_err(|cause| output.error(cause))?;
-            Ok(BackupInfo::new(metadata, summary.end.index, output.commit(&caller)?))
+            draft.writer.marked(marks).finish(&metadata).map(drop).map_err(|cause| output.error(cause))?;
+            Ok(BackupInfo::new(metadata, marks, summary.end.index, output.commit(&caller)?))
         })
         .await
+    }
+}
+
+async fn read_marks(zk: &impl Transport, group: &str) -> Result<Marks, BackupError> {
+    let failed = |error: AdminError| BackupError::Export(error.into());
+    match admin::notes(zk, &admin::read(zk, group).await.map_err(failed)?).await {
+        Err(error @ AdminError::Record { .. }) => {
+            tracing::warn!(group, %error, "the backup holds the version, and does not show a divergence");
+            let mut marks = Marks::default();
+            marks.version_hold = Some(FIRST_VERSION);
+            Ok(marks)
+        }
+        notes => Ok(Marks::of(&notes.map_err(failed)?)),
     }
 }
 

@@ -2,12 +2,13 @@
 
 /// What to do about a stopped replica.
 pub(crate) const STOPPED_REMEDY: &str =
-    "fix the cause, then restart the node or join the group again; if the node is retired, remove the member";
+    "fix the cause, then restart the node or join the group again; if its state is corrupt, move its data away first; if \
+     the node is retired, remove the member";
 
 /// What to do about diverged replicas.
 #[doc(hidden)]
 pub const DIVERGED_REMEDY: &str = "decide which replica is wrong, and rebuild that one with `bequest rebuild ID` or \
-    Client::rebuild before you restart the other. Then make the state machine deterministic";
+    Client::rebuild before you restart the other. If the report stays, `bequest doctor` names the next step";
 
 /// What to do about a replica that runs, but could not serve.
 pub(crate) const UNREADY_REMEDY: &str =

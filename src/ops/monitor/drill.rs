@@ -10,6 +10,7 @@ use crate::client::health::Health;
 use crate::command::Command;
 use crate::driver::runtime;
 use crate::error::ProposeError;
+use crate::replica::status::Need;
 use crate::replica::status::{ReasonCode, Role};
 
 /// The time in which a follower must acknowledge a new entry to count as healthy.
@@ -139,8 +140,8 @@ async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u
         followers.retain(|link| link.node.0 != own && wanted.is_none_or(|wanted| wanted == link.node.0));
         let mut found = Vec::new();
         for link in &followers {
-            if let Some(cause) = link.stopped.as_ref().map(|cause| format!("has stopped: {cause}")).or(link.obstacle())
-            {
+            let obstacle = link.readiness().and_then(|readiness| readiness.obstacle(Need::Drill));
+            if let Some(cause) = link.stopped.as_ref().map(|cause| format!("has stopped: {cause}")).or(obstacle) {
                 found.push(format!("node {} {cause}", link.node.0));
                 continue;
             }
@@ -155,9 +156,7 @@ async fn healthy_follower(group: &Group, own: u64, wanted: Option<u64>, index: u
                 wanted.map_or("the group has one member".to_owned(), |node| format!("node {node} is no follower")),
             );
         }
-        if followers.iter().all(|link| link.silent_for.is_none() || link.stopped.is_some())
-            || Instant::now() >= deadline
-        {
+        if followers.iter().all(|link| link.readiness().is_none()) || Instant::now() >= deadline {
             return Err(DrillError::NoHealthyFollower { found: found.join(", ") });
         }
         runtime::sleep(POLL_INTERVAL).await;

@@ -22,7 +22,7 @@ pub struct Inspection {
     pub wal: WalUsage,
     /// Its newest snapshot and the one before it, as far as they exist.
     pub snapshots: Vec<SnapshotInfo>,
-    /// The first index at which two members are known to differ, whether they run or not.
+    /// The first index at which two replicas were found to differ, until that is resolved. No node has to run.
     pub diverged_index: Option<u64>,
     /// The members that have failed and not recovered since, with the causes, unless they report a stop themselves.
     pub failures: Vec<(u64, String)>,
@@ -56,14 +56,20 @@ pub(super) fn version_held_back_by(members: &[MemberInfo]) -> Vec<u64> {
     holding_back(version(members).unwrap_or(1), highest)
 }
 
-/// Returns each difference between two members, earliest first. Nodes of release 0.1.1 report theirs, but store none.
+/// Returns each difference between two replicas, earliest first. Nodes of release 0.1.1 report theirs, but store none.
 pub(super) fn divergences(notes: &Notes, members: &[MemberInfo]) -> BTreeSet<(u64, [u64; 2])> {
     let reported = members.iter().filter_map(|MemberInfo { node, replica, .. }| {
         let (index, peer) = replica.as_ref().and_then(|report| report.diverged_index.zip(report.diverged_peer))?;
         Some((index, [peer.min(*node), peer.max(*node)]))
     });
-    let all = notes.divergences.iter().map(|known| (known.index, [known.low, known.high])).chain(reported);
-    all.filter(|(_, pair)| pair.iter().all(|node| members.iter().any(|member| member.node == *node))).collect()
+    let stored = BTreeSet::from_iter(notes.divergences.iter().map(|known| (known.index, [known.low, known.high])));
+    // A report can outlast the end of the divergence by a moment.
+    let is_open = |(index, pair): &(u64, [u64; 2])| pair.iter().all(|node| notes.state_floor(*node) < *index);
+    if stored.is_empty() {
+        reported.filter(is_open).collect()
+    } else {
+        stored
+    }
 }
 
 pub(super) fn failures(notes: &Notes, members: &[MemberInfo]) -> Vec<(u64, String)> {

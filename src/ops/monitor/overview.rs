@@ -13,6 +13,7 @@ use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::{ReplicaRole, Status};
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::PeerCounters;
+use crate::replica::status::Need;
 use crate::replica::MemberLink;
 
 /// A node, its ZooKeeper connection and its groups.
@@ -90,7 +91,7 @@ impl GroupOverview {
             silent_for: link.silent_for,
             stopped: link.stopped.clone(),
             version_max: link.version_max,
-            unready: link.unready.and(link.obstacle()),
+            unready: link.readiness().and_then(|readiness| readiness.obstacle(Need::Standby)),
             takeover_time: link.takeover_time,
             // The sample may be from before this node stepped down.
             lag: link.lag.filter(|_| status.role == ReplicaRole::Leader),
@@ -115,7 +116,7 @@ impl GroupOverview {
 
     /// Returns the number of other members that are connected and ready to take over, if this node leads.
     ///
-    /// With none, no node could take over. A leader does not know which of them are candidates.
+    /// With none, no node could take over.
     pub fn standbys(&self) -> Option<usize> {
         let is_standby = |member: &&MemberOverview| {
             !member.is_local && member.silent_for.is_some() && member.stopped.is_none() && member.unready.is_none()

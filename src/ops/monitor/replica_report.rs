@@ -3,7 +3,7 @@
 use bequest_recovery::replicas::ReplicaReport;
 
 use crate::driver::monitor::health::Observations;
-use crate::replica::status::{ReasonCode, Unready};
+use crate::replica::status::{Need, ReasonCode, Unready};
 use crate::replica::MemberLink;
 
 pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
@@ -17,12 +17,13 @@ pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
         (status.version, own.and_then(|own| own.version_max).unwrap_or(status.version));
     report.version_min = seen.version_min;
     // The members are sampled less often than the status.
-    let lasts = |cause| cause != Unready::Recovering && !(cause == Unready::Declining && status.is_serving_leader());
+    let readiness = own.and_then(MemberLink::readiness).filter(|own| own.unready != Some(Unready::Recovering));
+    let need = if status.is_serving_leader() { Need::Working } else { Need::Standby };
     report.unready = match status.reason_code {
         ReasonCode::Stopped => None,
         ReasonCode::Starting | ReasonCode::AwaitingRepair => Some(Unready::Recovering.to_string()),
         code @ (ReasonCode::CoreStalled | ReasonCode::DiskStalled) => Some(format!("reports {code}")),
-        _ => own.filter(|own| own.unready.is_some_and(lasts)).and_then(MemberLink::obstacle),
+        _ => readiness.and_then(|own| own.obstacle(need)),
     };
     // Rounded, so that not every write changes the report.
     let oversize = status.state_bytes.filter(|bytes| *bytes > status.state_bytes_limit);

@@ -97,7 +97,7 @@ impl Failover {
         shared.drain_before_pass(cx)?;
         let mut catch_up = CatchUp::new(self.authority());
         match (session, ahead) {
-            (Some(session), Some(ahead)) => catch_up.adopt_pass(shared, ahead, session),
+            (Some(session), Some(ahead)) => catch_up.adopt_pass(shared, cx, ahead, session),
             _ => catch_up.start_pass(shared, cx, session),
         }
         Ok(catch_up)

@@ -8,6 +8,7 @@ mod awaiting_repair;
 mod calls;
 mod candidate;
 mod catch_up;
+mod divergence;
 mod failing;
 mod failover;
 mod follower;
@@ -41,7 +42,7 @@ use super::input::{GroupInput, MachineReport};
 use super::liveness::{Claim, SuspicionChange, Verdict};
 use super::message::{Beat, EntryDigests, ForwardBody, HandOver, RaftBytes, ReplicaReport, StoreCheck, StoreChecked};
 use super::output::{GroupDetails, MemberLink};
-use super::status::{Role, StoreStatus};
+use super::status::{Need, Role, StoreStatus};
 use crate::error::{GroupError, ProposeError};
 pub(crate) use role::HolderNews;
 use role::{or_fail, RoleState, Step, Transition, STAY};
@@ -353,7 +354,7 @@ impl Replica {
     pub(crate) fn leadership_requested(&mut self, cx: &Context<'_>, peer: NodeId, version: i32) -> bool {
         let starts = self.role.held_ballot().is_some_and(|held| held.version == version)
             && self.role.is_steady()
-            && self.shared.ready_standbys(cx).any(|ready| ready == peer)
+            && self.shared.peers_for(cx, Need::Automatic).any(|ready| ready == peer)
             && self.lag(peer).is_some_and(|lag| lag < CAUGHT_UP_ENTRIES)
             && self.shared.placement.try_transfer(cx, version);
         if starts {
@@ -546,15 +547,17 @@ impl Replica {
             version: apply.version(),
             version_min: *apply.supported_versions().start(),
             version_hold: notes.get().version_hold,
-            divergence: info.is_identified().then(|| notes.divergence(own, info)).flatten(),
+            divergence: notes.divergence(own),
+            marks: notes.marks(),
             store: self.store_status(),
             members: None,
         }
     }
 
     pub(crate) fn member_link(&self, env: &Environment, node: NodeId) -> MemberLink {
-        let Shared { apply, reports, .. } = &self.shared;
+        let Shared { apply, notes, reports, .. } = &self.shared;
         if node == env.config.node {
+            let readiness = self.shared.readiness(&env.facts, env.now, node, self.role.kind());
             return MemberLink {
                 node,
                 addresses: Some(env.config.addresses.clone()),
@@ -562,8 +565,8 @@ impl Replica {
                 lag: None,
                 stopped: self.role.error().map(ToString::to_string),
                 version_max: Some(*apply.supported_versions().end()),
-                unready: self.shared.unready(&env.facts, self.role.kind()).filter(|_| !self.is_stopped()),
-                takeover_time: Some(self.shared.lag.takeover_time()),
+                unready: readiness.unready.filter(|_| env.facts.sends_reports && !self.is_stopped()),
+                takeover_time: Some(readiness.takeover_time),
                 is_answering: None,
             };
         }
@@ -575,7 +578,7 @@ impl Replica {
             lag: self.lag(node),
             stopped: reports.stopped(&env.facts, node).map(str::to_owned),
             version_max: reports.version_max(&env.facts, node),
-            unready: reports.unready(&env.facts, node),
+            unready: reports.readiness(&env.facts, notes, node).and_then(|readiness| readiness.unready),
             takeover_time: reports.takeover_time(&env.facts, node),
             is_answering: reports.is_answering(&env.facts, node),
         }

@@ -13,7 +13,7 @@ use super::transitions::CurrentRole;
 use crate::error::{GroupError, RebuildError};
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Token};
-use crate::replica::status::Role;
+use crate::replica::status::{Need, Role};
 
 /// Stops a replica that is leaving, once it holds no ballot and knows the outcome of its forwarded writes.
 pub(super) fn finish_leaving(role: &dyn RoleState, shared: &Shared) -> Step {
@@ -86,12 +86,18 @@ fn source(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Result<Nod
     if shared.rebuild.is_running() || shared.is_leaving || !role.is_steady() {
         return Err(RebuildError::Busy);
     }
-    let mut peers =
-        shared.standbys(cx).filter(|peer| !role.leads() || shared.reports.unready(cx.facts, *peer).is_none());
-    let engine = shared.log.engine();
+    let (engine, peers) = (shared.log.engine(), || shared.peers_for(cx, Need::Rebuild));
+    let repairs = |peer: &NodeId| shared.notes.get().is_repaired_by(cx.config.node.0, peer.0);
     let source = match role.kind() {
-        Role::Leader => engine.most_caught_up(peers).filter(|(_, sent)| *sent > 0).map(|(peer, _)| peer),
-        Role::Follower => shared.ballot.other_leader(cx).and_then(|leader| peers.find(|peer| *peer == leader.node)),
+        Role::Leader => {
+            // A peer that shares this node's state is a source only if no member is known to have another.
+            let is_any = !shared.info.peers(cx.config.node).any(|peer| repairs(&peer));
+            let best = engine.most_caught_up(peers().filter(|peer| is_any || repairs(peer)));
+            best.filter(|(_, sent)| *sent > 0).map(|(peer, _)| peer)
+        }
+        Role::Follower => {
+            shared.ballot.other_leader(cx).and_then(|it| shared.running_peers(cx).find(|peer| *peer == it.node))
+        }
         _ => return Err(RebuildError::Busy),
     };
     source.ok_or(RebuildError::NoPeer)

@@ -2,6 +2,8 @@
 //!
 //! It takes no entries meanwhile. The snapshot is therefore ahead of its state, whose index never goes back (I5). It
 //! still watches the leader, and takes over with its old state if that fails.
+//!
+//! A state is discarded without an operator only if a copy of it fails verification now. An earlier fault may have passed.
 
 use std::ops::ControlFlow::Break;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use super::leader_watch;
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Shared};
 use crate::replica::context::Context;
-use crate::replica::event::{NodeId, Now};
+use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::message::{ForwardBody, FreshSnapshot};
 use crate::replica::status::Role;
 
@@ -26,19 +28,39 @@ pub(super) struct Rebuilding {
     request_at: Now,
     /// Why the leader's snapshot does not advance.
     problem: Option<String>,
+    /// The copy of this replica's own state that is being verified. Its chunks are dropped.
+    check: Option<u64>,
 }
 
 impl Rebuilding {
     pub(super) fn new(cx: &mut Context<'_>) -> Self {
-        Self { nonce: cx.random.next(), request_at: cx.now, problem: None }
+        Self { nonce: cx.random.next(), request_at: cx.now, problem: None, check: None }
     }
 
-    fn request(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    /// Like [`new`](Self::new), but keeps a state that is sound, unless an operator has decided against it.
+    pub(super) fn checked(shared: &mut Shared, cx: &mut Context<'_>) -> Self {
+        let is_at_risk = shared.apply.applied() > 0 && !shared.rebuild.is_requested();
+        let check = (is_at_risk && !planted!(RebuildNeedsNoEvidence)).then(|| shared.snapshots.next_upload_id());
+        if let Some(upload) = check {
+            cx.push(Effect::SnapshotTake { group: shared.info.number(), upload, credit: 1 });
+        }
+        Self { check, ..Self::new(cx) }
+    }
+
+    fn request(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         self.request_at = cx.now + REQUEST_INTERVAL;
-        if let Some(leader) = shared.ballot.other_leader(cx) {
+        if self.check.is_some() {
+            shared.rebuild.progressed(cx);
+        } else if let Some(leader) = shared.ballot.other_leader(cx) {
             shared.info.forward(cx, leader.node, ForwardBody::SnapshotRequest(self.nonce));
         }
     }
+}
+
+fn give_up(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) -> Step {
+    shared.rebuild.interrupt(cx, cause);
+    shared.status.clear_condition();
+    Break(Transition::Follow)
 }
 
 impl RoleState for Rebuilding {
@@ -50,6 +72,31 @@ impl RoleState for Rebuilding {
         shared.status.set_condition(Condition::Rebuilding);
         shared.rebuild.progressed(cx);
         self.request(shared, cx);
+    }
+
+    fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        if let Some(upload) = self.check.take() {
+            cx.push(Effect::SnapshotAbandon { group: shared.info.number(), upload });
+        }
+    }
+
+    fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
+        match event {
+            MachineEvent::SnapshotChunk { upload, .. } if self.check == Some(upload) => {
+                cx.push(Effect::SnapshotCredit { group: shared.info.number(), upload, credit: 1 });
+            }
+            MachineEvent::SnapshotEnd { upload } | MachineEvent::SnapshotFailed { upload, .. }
+                if self.check == Some(upload) =>
+            {
+                self.check = None;
+                if !shared.rebuild.has_evidence() {
+                    return give_up(shared, cx, "the state is not known to be corrupt");
+                }
+                self.request(shared, cx);
+            }
+            _ => {}
+        }
+        STAY
     }
 
     fn timers(&self, shared: &Shared, cx: &Context<'_>) -> Timers {
@@ -64,9 +111,7 @@ impl RoleState for Rebuilding {
         self.check_leader(shared, cx)?;
         if shared.rebuild.is_overdue(cx) {
             let silent = "the leader does not answer the request for a snapshot, or runs an older release";
-            shared.rebuild.interrupt(cx, self.problem.as_deref().unwrap_or(silent));
-            shared.status.clear_condition();
-            return Break(Transition::Follow);
+            return give_up(shared, cx, self.problem.as_deref().unwrap_or(silent));
         }
         if cx.now >= self.request_at {
             self.request(shared, cx);

@@ -60,6 +60,8 @@ pub(super) enum Transition {
     Follow,
     /// Ask for the snapshot of a rebuild, instead of catching up.
     Rebuild,
+    /// Like `Rebuild`, but only if the state fails verification.
+    CheckState,
     /// Vacate the ballot, then follow.
     Resign(Condition),
     /// Vacate the ballot if this node holds it, then wait for a leader to replace the data that the error names.

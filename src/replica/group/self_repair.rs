@@ -1,7 +1,8 @@
 //! Decides when a replica rebuilds its state (`shared/rebuild.rs`) without an operator.
 //!
-//! It does so if its state is corrupt, if it cannot restore a snapshot, and at the start after a failure that its state
-//! may have caused. It never does while the replicas have diverged, because its state may then be the right one.
+//! It does so if a copy of its state fails verification, or if it cannot restore a snapshot. A failure that the state may
+//! have caused only has it verified at the next start, because a full disk looks the same. It never rebuilds itself
+//! during a divergence, when its state may be the only right one.
 
 use bequest_recovery::notes::Failure;
 use bequest_recovery::planted;
@@ -30,10 +31,10 @@ pub(super) fn note_stop(shared: &mut Shared, cx: &mut Context<'_>, error: &Group
     if let Some(taken) = shared.reports.last_taken().filter(|_| is_local && shared.divergence(cx).is_none()) {
         shared.note(cx, Change::ReplaceSnapshotsBelow(taken + 1));
     }
-    // A first failure on its own state is more likely a full disk, which needs no new state. Nor does a state that
+    // A first failure on its own state is more likely a full disk, which needs no check. Nor does a state that
     // this process has built from the log alone.
     let fails_again = failure(shared, cx).is_some() && shared.apply.was_recovered();
-    let is_suspect = is_local && (shared.apply.last_restored() > 0 || fails_again);
+    let is_suspect = is_local && (shared.apply.last_restored().index > 0 || fails_again);
     note_failure(shared, cx, &error.to_string(), is_suspect);
     true
 }

@@ -243,7 +243,7 @@ impl RoleState for Starting {
             return STAY;
         }
         let rebuilds = self_repair::is_suspect(shared, cx) && self_repair::begin_once(shared, cx);
-        Break(if rebuilds { Transition::Rebuild } else { Transition::CatchUp })
+        Break(if rebuilds { Transition::CheckState } else { Transition::CatchUp })
     }
 
     fn ballot_unreadable(&mut self, shared: &mut Shared, cx: &mut Context<'_>, denied: bool) -> Step {

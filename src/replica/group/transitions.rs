@@ -94,6 +94,7 @@ impl CurrentRole {
                 self.leave(shared, cx);
                 self.enter(Rebuilding::new(cx), shared, cx);
             }
+            Transition::CheckState => self.enter(Rebuilding::checked(shared, cx), shared, cx),
             Transition::Resign(why) => self.resign(shared, cx, why, None),
             Transition::AwaitRepair(error) if self.held_ballot().is_some() => {
                 self.resign(shared, cx, Condition::Failed(error.clone()), Some(Transition::AwaitRepair(error)));
@@ -124,7 +125,7 @@ impl CurrentRole {
         if !shared.log.is_running() {
             self.enter(Starting::catching_up(), shared, cx);
         } else if shared.rebuild.is_running() {
-            self.enter(Rebuilding::new(cx), shared, cx);
+            self.enter(Rebuilding::checked(shared, cx), shared, cx);
         } else {
             self.enter(Follower::new(None), shared, cx);
         }

@@ -2,15 +2,16 @@
 
 use crate::node_id::NodeId;
 
-/// The first entry at which this replica and a peer were seen to differ. It does not say which of them is wrong.
+/// The first entry at which two replicas were seen to differ. It does not say which of them is wrong.
 ///
-/// It is stored until one of the two is [rebuilt](crate::Client::rebuild) from the other.
+/// Every member reports it until all of them, and the group's snapshots, have the state that an operator has chosen by a
+/// [rebuild](crate::Client::rebuild) or with [`accept_state`](crate::Admin::accept_state).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Divergence {
     /// The entry's index.
     pub index: u64,
-    /// The other replica's node.
+    /// One of the two nodes, other than this one. It may no longer be a member.
     pub peer: NodeId,
     /// Whether the [state digests](crate::StateMachine::state_digest) differ, rather than the answers.
     pub of_state: bool,

@@ -2,18 +2,19 @@
 
 mod cause;
 mod divergence;
+mod readiness;
 mod reason;
 mod store;
-mod unready;
 
 use std::time::Duration;
 
 use crate::error::{GroupError, Leader};
 pub use cause::FailoverCause;
 pub use divergence::Divergence;
+pub use readiness::Unready;
+pub(crate) use readiness::{Need, Readiness};
 pub use reason::ReasonCode;
 pub use store::{RestoreProgress, StoreContents, StoreStatus};
-pub use unready::Unready;
 
 /// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -7,7 +7,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ReasonCode {
-    /// A leader is serving, and every other member is connected and could take over.
+    /// A leader is serving, and every other member is connected. Each could take over, or has withdrawn beside one that could.
     Ok,
     /// A leader is serving, but this node has no connection to at least one peer.
     PeerUnreachable,
@@ -39,7 +39,7 @@ pub enum ReasonCode {
     AwaitingRepair,
     /// A leader is serving, but a connected peer's replica has stopped or was never joined, so it could not take over.
     PeerStopped,
-    /// A leader is serving, but this replica and a peer have produced different answers or states.
+    /// A leader is serving, but two replicas have produced different answers or states.
     Diverged,
     /// This node leads, and its cap on the bytes or transactions that it sends to ZooKeeper is delaying requests.
     RateCapped,

@@ -87,11 +87,12 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// Checks a closed copy for corruption, such as by the engine's integrity check, and leaves it as it was.
     ///
     /// It is called before a snapshot is published, on that snapshot's thread, and before a received one is installed.
-    /// Without it, a bad page on the leader's disk reaches every later snapshot.
+    /// Without it, a bad page on the leader's disk reaches every later snapshot, and no corrupt state is rebuilt.
     ///
     /// # Errors
     /// A leader publishes nothing, transfers its leadership and is rebuilt from the next leader. A replica that has
-    /// received the copy keeps its state, and asks the leader for a new snapshot.
+    /// received the copy keeps its state, and asks the leader for a new snapshot. An [`io::Error`](std::io::Error) of the
+    /// host, such as a full disk, only fails the snapshot.
     fn verify_copy(path: &Path) -> Result<()> {
         let _ = path;
         Ok(())

@@ -164,12 +164,23 @@ struct FileSnapshot {
     verify: fn(&Path) -> Result<()>,
 }
 
+/// Whether the host lacked a resource, which says nothing about the copy that was being verified.
+fn is_host_fault(error: &(dyn std::error::Error + 'static)) -> bool {
+    use std::io::ErrorKind::{InvalidData, InvalidInput, NotFound, Other, UnexpectedEof};
+    std::iter::successors(Some(error), |error| error.source())
+        .filter_map(|error| error.downcast_ref::<io::Error>())
+        .any(|error| !matches!(error.kind(), InvalidData | InvalidInput | NotFound | Other | UnexpectedEof))
+}
+
 impl Snapshot for FileSnapshot {
     fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
         let Self { job, dir, verify } = *self;
         job().and_then(|()| check_alone(dir.path())).map_err(machine_error)?;
         let copy = dir.path().join(COPY_NAME);
-        verify(&copy).map_err(|error| MachineError::unreadable(describe(&*error)))?;
+        verify(&copy).map_err(|error| match is_host_fault(&*error) {
+            true => machine_error(error),
+            false => MachineError::unreadable(describe(&*error)),
+        })?;
         pack::pack(&copy, chunk).map_err(machine_error)
     }
 

@@ -6,7 +6,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use crate::directory::{exists, io_error, sync_directory, Directory, MACHINES};
+use crate::directory::{
+    exists, io_error, read_if_there, remove_if_there, sync_directory, write_durably, Directory, MACHINES,
+};
 use crate::error::StorageError;
 use crate::ids::GroupUuid;
 
@@ -38,6 +40,27 @@ pub(super) fn remove(directory: &Directory, group: GroupUuid) -> Result<(), Stor
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("remove", &path, error)),
         _ => Ok(()),
     }
+}
+
+/// Reads `marks-<uuid>`, which exists only if it is not empty.
+pub(super) fn marks(directory: &Directory, group: GroupUuid) -> Result<Vec<u8>, StorageError> {
+    Ok(read_if_there(&root(directory).join(marks_name(group)))?.unwrap_or_default())
+}
+
+pub(super) fn set_marks(directory: &Directory, group: GroupUuid, bytes: &[u8]) -> Result<(), StorageError> {
+    let (root, name) = (root(directory), marks_name(group));
+    if bytes.is_empty() {
+        return remove_if_there(&root.join(name));
+    } else if marks(directory, group)? == bytes {
+        return Ok(());
+    }
+    (fs::create_dir_all(&root).and_then(|()| sync_directory(&directory.database())))
+        .and_then(|()| write_durably(&root, &name, bytes))
+        .map_err(|error| io_error("write", &root.join(name), error))
+}
+
+fn marks_name(group: GroupUuid) -> String {
+    format!("marks-{:032x}", u128::from_be_bytes(group))
 }
 
 fn root(directory: &Directory) -> PathBuf {

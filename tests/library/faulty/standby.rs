@@ -34,6 +34,24 @@ async fn a_hung_standby_is_reported_everywhere_and_gets_no_planned_transfer() ->
 }
 
 #[tokio::test]
+async fn a_withdrawn_or_diverged_standby_is_not_counted_and_gets_no_drill() -> Result<()> {
+    let pair = Pair::start().await?;
+    let (group, monitor) = (pair.cluster.group(1)?, pair.cluster.node(1)?.monitor());
+    let is_refused = async |cause| {
+        pair.until("no standby", async || monitor.overview().groups[0].standbys() == Some(0)).await;
+        matches!(drill(&group, None).await, Err(DrillError::NoHealthyFollower { found }) if found.contains(cause))
+    };
+    pair.client(2).client().election().leave().await?;
+    pair.codes_become([ReasonCode::PeerNotReady, ReasonCode::Ok]).await;
+    assert!(is_refused("withdrawn").await);
+    pair.client(2).client().election().enter().await?;
+    pair.codes_become([ReasonCode::Ok; 2]).await;
+    pair.diverge(1, 7).await?;
+    assert!(is_refused("diverged").await);
+    Ok(group.client().election().transfer_to(2).await?)
+}
+
+#[tokio::test]
 async fn a_drill_fails_if_the_new_leader_does_not_answer() -> Result<()> {
     let pair = Pair::start().await?;
     pair.host(2).commit_hangs = true;

@@ -8,7 +8,7 @@ use bequest::{ReasonCode, Role};
 use super::store::STORED;
 use super::{stage, Stage};
 use crate::golden::stage::CALM;
-use crate::mix::Mix;
+use crate::mix::{Machines, Mix};
 use crate::store::Outage;
 
 const PLAIN: Mix = Mix { has_releases: true, ..CALM };
@@ -96,6 +96,9 @@ pub fn a_rebuild_ends_a_divergence() {
             let restores = stage.count("restore finished");
             stage.start_rebuild(node);
             stage.await_rebuild(node).expect("the peer works");
+            stage.until("the divergence ends", |stage| stage.diverged_at() == [None; 2]);
+            let fallback = stage.0.groups[0].mirror.pointer.previous;
+            assert!(fallback.is_some_and(|fallback| fallback.index >= first), "I11: {fallback:?} is still stored");
             stage.play("pass 100ms");
             assert_eq!((stage.role(node), stage.diverged_at()), (Role::Follower, [None; 2]));
             assert_eq!(stage.count("restore finished"), restores + 1);
@@ -155,5 +158,40 @@ pub fn a_rebuild_gives_up_without_a_peer_or_a_store() {
         assert_eq!((stage.await_rebuild(1), stage.term()), (Err(RebuildError::NoPeer), term));
         stage.rejoin(2, Role::Follower);
         stage.must_recover();
+    });
+}
+
+const DURABLE: Mix = Mix { machines: Machines::Durable, ..PLAIN };
+
+/// Node 3 is absent, so the divergence lasts.
+pub fn a_discarded_state_does_not_return_from_an_old_disk() {
+    stage(&Mix { nodes: 3, ..DURABLE }, |stage| {
+        stage.play(START);
+        stage.diverge(2);
+        stage.play("pass 100ms");
+        let mut old = stage.0.disks[&Stage::place(2)].clone();
+        old.flush_machines();
+        stage.start_rebuild(2);
+        stage.await_rebuild(2).expect("the peer works");
+        stage.until("that is noted", |stage| stage.stored_notes().is_trusted(2));
+        stage.play("kill n2");
+        stage.0.disks.insert(Stage::place(2), old);
+        // The leader would otherwise trim the log that the old state needs.
+        stage.play("kill n1; start n2; until n2 leads");
+        assert_eq!(stage.count("restore finished"), 2, "I11: the discarded state leads");
+    });
+}
+
+pub fn a_state_whose_restore_was_interrupted_is_not_trusted() {
+    stage(&Mix { wal_bytes: 4 << 10, ..DURABLE }, |stage| {
+        stage.play(START);
+        let first = stage.diverge(1);
+        stage.play("pass 100ms; kill n2; wipe n2");
+        while stage.0.groups[0].mirror.pointer.previous.is_none_or(|previous| previous.index < first) {
+            stage.play("propose n1; until answered; pass 10ms");
+        }
+        stage.play("start n2");
+        stage.until("node 2 restores", |stage| stage.process(2).replicas[0].host.restoring());
+        assert!(!stage.stored_notes().is_repaired_by(1, 2), "I11: after a crash, node 2 would pass for its old side");
     });
 }

@@ -33,7 +33,13 @@ impl Stage {
         self.until("the replica stops", |stage| stage.role(node) == Role::Stopped);
     }
 
+    /// Makes copies of the running process's state fail verification.
+    fn corrupt(&mut self, node: u64) {
+        self.0.replica_mut(self.pid(node), 0).host.is_corrupt = true;
+    }
+
     fn find_corrupt(&mut self, node: u64) {
+        self.corrupt(node);
         self.0.report_machine(self.pid(node), 0, MachineReport::Corrupt("bad page".to_owned()));
     }
 
@@ -102,7 +108,11 @@ pub fn a_corrupt_state_is_rebuilt_whenever_its_node_restarts() {
         stage(&PLAIN, |stage| {
             stage.play(START);
             stage.find_corrupt(1);
-            stage.play(&format!("{crash}; pass 3s"));
+            stage.play(crash);
+            if stage.restores() == 0 {
+                stage.corrupt(1);
+            }
+            stage.play("pass 3s");
             assert_eq!((stage.role(2), stage.restores(), stage.codes()), (Role::Leader, 1, [ReasonCode::Ok; 2]));
             assert!(stage.stored_notes().failures.is_empty());
             stage.must_recover();
@@ -121,20 +131,22 @@ pub fn a_diverged_replica_never_rebuilds_itself() {
     });
 }
 
-pub fn a_failure_is_stored_and_a_repeated_one_gets_one_new_state() {
+pub fn a_failure_is_stored_and_a_repeated_one_replaces_only_a_corrupt_state() {
     const DURABLE: Mix = Mix { machines: Machines::Durable, ..PLAIN };
     const VOLATILE: Mix = Mix { machines: Machines::Volatile, ..PLAIN };
     // A volatile machine builds a new state from the log at each start, so it needs none from the leader.
-    for (mix, rebuilds) in [(&DURABLE, 1), (&VOLATILE, 0)] {
+    for (mix, is_corrupt, rebuilds) in [(&DURABLE, true, 1), (&DURABLE, false, 0), (&VOLATILE, true, 0)] {
         stage(mix, |stage| {
             stage.play(START);
             stage.0.disks.get_mut(&Stage::place(2)).expect("it has run").flush_machines();
-            for (restart, restores) in
-                [("start n2; hold n2 machine; until n2 follows", 0), ("start n2; pass 1s", rebuilds)]
-            {
+            for (restart, restores) in [("hold n2 machine; until n2 follows", 0), ("pass 1s", rebuilds)] {
                 stage.fail(2);
                 stage.play("kill n2; propose n1; until answered");
                 assert!(stage.stored_notes().failures[&2].cause.contains("bad page"));
+                stage.play("start n2");
+                if is_corrupt {
+                    stage.corrupt(2);
+                }
                 stage.play(restart);
                 assert_eq!(stage.restores(), restores);
             }

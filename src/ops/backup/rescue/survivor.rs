@@ -5,7 +5,9 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use bequest_recovery::backup::Marks;
 use bequest_storage::{copy_store, LocalLog, Opened, Options, Store};
+use prost::Message;
 use tempfile::TempDir;
 
 use crate::ops::backup::error::RescueError;
@@ -18,6 +20,7 @@ pub(super) struct LocalCopy {
     /// The log, without payloads.
     pub(super) log: LocalLog,
     pub(super) node: u64,
+    pub(super) marks: Marks,
     pub(super) api: Option<String>,
     pub(super) machine_dir: PathBuf,
     /// Declared last, so that it outlives the store.
@@ -50,7 +53,10 @@ impl LocalCopy {
             Some((api, dir)) => (Some(api), dir),
             None => (None, store.machine_dir(log.meta.uuid, "")?),
         };
-        Ok(Self { store, log, node: identity.node, api, machine_dir, _scratch: scratch })
+        let marks = Marks::decode(&store.marks(log.meta.uuid)?[..]).map_err(|error| RescueError::Unreadable {
+            cause: format!("rocksdb/machines/marks-* is corrupt: {error}; delete it to go on without the version hold"),
+        })?;
+        Ok(Self { store, log, marks, node: identity.node, api, machine_dir, _scratch: scratch })
     }
 
     /// The last index of a backup whose state is at `applied`, and the log's term there.

@@ -21,9 +21,10 @@ pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberI
         });
         Default::default()
     });
+    let remedy = notes.divergence().map_or(DIVERGED_REMEDY.to_owned(), |_| notes.next_step(view.members()));
     for (index, [low, high]) in divergences(&notes, members) {
         let message = format!("node {low} has diverged from node {high}: first index={index}");
-        findings.push(check("divergence").error(message, DIVERGED_REMEDY));
+        findings.push(check("divergence").error(message, &remedy));
     }
     let is_served = members.iter().any(|member| member.is_running() && !notes.failures.contains_key(&member.node));
     for (node, cause) in failures(&notes, members) {

@@ -56,7 +56,7 @@ fn problems(html: &mut String, group: &GroupOverview) -> Result {
         problem("warn", format!("{effect}Node {node} {cause}."), UNREADY_REMEDY)?;
     }
     if let Some(found) = &group.status.divergence {
-        let what = format!("This replica has diverged from node {}, first at index {}.", found.peer.0, found.index);
+        let what = format!("Node {} and another replica have diverged, first at index {}.", found.peer.0, found.index);
         problem("bad", what, DIVERGED_REMEDY)?;
     }
     let (behind, version) = (group.version_held_back_by(), group.status.version);

@@ -20,6 +20,7 @@ use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::reader::{Reader, Tail};
 use bequest_recovery::{planted, store};
 
+use super::divergence;
 use super::shared::{BadObject, Condition, Shared};
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
@@ -51,8 +52,8 @@ impl CatchUp {
     }
 
     /// Continues the pass that [`read_ahead`] started, now that the seal has succeeded on `session`.
-    pub(super) fn adopt_pass(&mut self, shared: &Shared, ahead: Reader, session: SessionNumber) {
-        self.read.adopt_pass(shared, ahead, session);
+    pub(super) fn adopt_pass(&mut self, shared: &Shared, cx: &Context<'_>, ahead: Reader, session: SessionNumber) {
+        self.read.adopt_pass(shared, cx, ahead, session);
     }
 
     pub(super) fn outcome(
@@ -102,7 +103,11 @@ impl CatchUp {
         if let Some(catalog) = catalog {
             return self.restore_from_store(shared, cx, tail, &catalog);
         }
-        self.restore = Some(Transfer::ZooKeeper(Restore::start(shared, cx, tail)));
+        if divergence::may_restore(shared, cx, tail.base.term) {
+            self.restore = Some(Transfer::ZooKeeper(Restore::start(shared, cx, tail)));
+        } else {
+            self.read.retry_later(cx);
+        }
         Ok(None)
     }
 
@@ -122,8 +127,11 @@ impl CatchUp {
     ) -> Result<Option<Box<Tail>>, GroupError> {
         shared.suspend_log(cx);
         check_catalog(shared, catalog)?;
-        match Route::choose(shared, catalog, &tail) {
+        match Route::choose(shared, cx, catalog, &tail) {
             Ok(route) if route.is_empty() => return Ok(Some(tail)),
+            Ok(route) if route.snapshot().is_some_and(|it| !divergence::may_restore(shared, cx, it.end.term)) => {
+                self.read.retry_later(cx);
+            }
             Ok(route) => self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route)))),
             Err(BadObject { name, what }) => {
                 shared.findings.add_object(name);

@@ -12,6 +12,7 @@ use super::throttle::Throttle;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, Usage, RETRY};
 use crate::replica::event::Now;
+use crate::replica::group::divergence;
 use crate::replica::group::shared::{wal_rolled_back, Condition, Shared};
 
 /// With more requests than this in flight, no segments are read speculatively.
@@ -58,7 +59,7 @@ pub(super) struct WalRead {
 pub(crate) fn read_ahead(shared: &Shared, cx: &mut Context<'_>, authority: Authority) -> Reader {
     let newest = shared.ballot.current().wal();
     let places = if cx.calls.outstanding() < READ_AHEAD_REQUESTS_MAX { shared.hints.wal_end(newest) } else { &[] };
-    let (reader, asks) = Reader::ahead(plan(shared, authority), newest, places);
+    let (reader, asks) = Reader::ahead(plan(shared, cx, authority), newest, places);
     send(shared, cx, authority, asks);
     reader
 }
@@ -82,7 +83,7 @@ impl WalRead {
     pub(super) fn start_pass(&mut self, shared: &mut Shared, cx: &mut Context<'_>, opened: Option<SessionNumber>) {
         let previous = self.snapshot == SnapshotChoice::Previous;
         let (reader, asks) =
-            Reader::new(Pass { previous, certain: self.confirm, ..plan(shared, self.authority) }, opened);
+            Reader::new(Pass { previous, certain: self.confirm, ..plan(shared, cx, self.authority) }, opened);
         self.set_state(State::Reading(Box::new(reader)));
         self.passes.started();
         shared.info.ignore_pending_calls();
@@ -118,8 +119,8 @@ impl WalRead {
         reader.memory_bytes()
     }
 
-    pub(super) fn adopt_pass(&mut self, shared: &Shared, mut ahead: Reader, session: SessionNumber) {
-        ahead.open(plan(shared, self.authority), session);
+    pub(super) fn adopt_pass(&mut self, shared: &Shared, cx: &Context<'_>, mut ahead: Reader, session: SessionNumber) {
+        ahead.open(plan(shared, cx, self.authority), session);
         self.set_state(State::Reading(Box::new(ahead)));
     }
 
@@ -277,7 +278,7 @@ impl WalRead {
 }
 
 /// Describes what a pass has to read.
-fn plan(shared: &Shared, authority: Authority) -> Pass {
+fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
     let (mut version, sealed) = match authority {
         Authority::Observer => (shared.ballot.current().version, None),
         Authority::Holder { version, term } => (version, Some(term)),
@@ -292,6 +293,7 @@ fn plan(shared: &Shared, authority: Authority) -> Pass {
         sealed,
         committed: shared.log.verified(),
         restore: shared.rebuild.floor().is_some()
+            || divergence::is_discarded(shared, cx)
             || shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from()),
         previous: false,
         certain: false,

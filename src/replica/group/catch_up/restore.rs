@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use bequest_recovery::keeper::{Outcome, Reply, Request, Urgency};
 use bequest_recovery::reader::Tail;
-use bequest_recovery::record::Manifest;
+use bequest_recovery::record::{Manifest, SnapshotName};
 use bytes::Bytes;
 
 use super::pin::Pin;
 use crate::replica::context::{Context, RoleCall, RETRY};
 use crate::replica::event::{Effect, Now};
+use crate::replica::group::divergence;
 use crate::replica::group::shared::{Shared, CHUNK_REFUSED};
 
 /// How many chunks may be requested but not yet consumed by the state machine.
@@ -143,7 +144,7 @@ impl Restore {
 
     /// The state machine has installed the snapshot. Returns the tail to replay.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
-        shared.restored(cx, self.index());
+        divergence::restored(shared, cx, SnapshotName { index: self.index(), term: self.tail.base.term });
         self.pin.release(shared, cx);
         self.tail
     }

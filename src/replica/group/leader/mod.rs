@@ -28,6 +28,7 @@ use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::reader::Tail;
 use bequest_recovery::{planted, store};
 
+use super::divergence;
 use super::failover::Failover;
 use super::peers::{self, Rejected};
 use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
@@ -41,7 +42,7 @@ use crate::replica::event::{Effect, MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, RaftBytes};
 use crate::replica::notice::{first_cause, Notice, StepDownCause};
-use crate::replica::status::{Role, StoreStatus};
+use crate::replica::status::{Need, Role, StoreStatus};
 use append::Appender;
 use clock::Clock;
 use exit::Exit;
@@ -137,7 +138,8 @@ impl Leader {
         }
         self.snapshotter.count_segments(shared, &mut self.appender);
         // I1: nothing is trimmed before the first append has proved that this leader read the whole WAL.
-        if self.serving && cx.facts.usable() {
+        let (term, oldest) = (self.failover.ballot().term, self.snapshotter.oldest_state(shared));
+        if self.serving && cx.facts.usable() && divergence::lead(shared, cx, term, oldest) {
             self.snapshotter.advance(shared, cx, self.proposals.snapshot_index(shared))?;
             self.snapshotter.send_capped(shared, cx);
             let unwritable = self.snapshotter.unwritable_bytes(shared, cx.now);
@@ -298,7 +300,7 @@ impl Leader {
             && engine.is_quiet()
             && engine.unwritten().is_none()
             && shared.apply.applied() >= engine.handed()
-            && shared.standbys(cx).all(|peer| engine.is_up_to_date(peer, acknowledged))
+            && shared.running_peers(cx).all(|peer| engine.is_up_to_date(peer, acknowledged))
     }
 
     /// Why this leader should resign or yield now. `writer` is a follower that has just written to the store while this
@@ -322,7 +324,9 @@ impl Leader {
         }
         let has_lasted = |since: Now| cx.now.since(since) >= shared.yields.delay(cx.now);
         let writer = writer.filter(|(_, since)| has_lasted(*since) || planted!(FirstStoreAnswerSuffices));
-        if let Some(peer) = writer.and_then(|(writer, _)| shared.standbys(cx).find(|peer| *peer == writer)) {
+        if let Some(peer) =
+            writer.and_then(|(writer, _)| shared.peers_for(cx, Need::Standby).find(|peer| *peer == writer))
+        {
             return Some(Exit::Yield(peer, StepDownCause::StoreUnavailable));
         }
         let has_never_answered = shared.lag.is_excessive() && shared.apply.applied() < self.first_index;
@@ -330,7 +334,7 @@ impl Leader {
             (has_never_answered || (shared.lag.is_excessive() && shared.lag.is_moving()), StepDownCause::Slow),
             (self.snapshotter.machine_fails(cx), StepDownCause::SnapshotFailing),
         ]);
-        let peer = cause.filter(|_| cx.facts.sends_reports).and_then(|_| shared.ready_standbys(cx).next());
+        let peer = cause.filter(|_| cx.facts.sends_reports).and_then(|_| shared.peers_for(cx, Need::Automatic).next());
         self.outdone_since = peer.map(|_| self.outdone_since.unwrap_or(cx.now));
         (has_never_answered || has_lasted(self.outdone_since?)).then_some(Exit::Yield(peer?, cause?))
     }
@@ -547,7 +551,8 @@ impl RoleState for Leader {
     }
 
     fn snapshot_request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
-        if self.transfer.is_none() {
+        // The peer must find the side of this snapshot in the notes. It repeats the request.
+        if self.transfer.is_none() && !shared.notes.has_unstored_sides() {
             self.snapshotter.request(shared, cx, peer, nonce);
         }
     }
@@ -579,7 +584,7 @@ impl RoleState for Leader {
     }
 
     fn transfer_to(&mut self, shared: &Shared, cx: &Context<'_>, peer: NodeId) {
-        if shared.standbys(cx).any(|linked| linked == peer) {
+        if shared.peers_for(cx, Need::LastResort).any(|linked| linked == peer) {
             self.transfer.get_or_insert(Transfer::requested(shared, cx, Some(peer)));
         }
     }

@@ -11,6 +11,7 @@ use bequest_recovery::planted;
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::Shared;
+use crate::replica::status::Need;
 
 const WINDOW_MIN: u64 = 4;
 /// The usual interval of reports. Two that arrive closer together overstate the speed.
@@ -36,7 +37,7 @@ impl Pacing {
         let Some(bound) = cx.facts.takeover_bound else { return true };
         let end = shared.log.last_index() + (shared.batch.len() + shared.backlog.size().count) as u64;
         let mut limit = None;
-        for peer in shared.standbys(cx) {
+        for peer in shared.peers_for(cx, Need::Pacing) {
             let Some(applied) = shared.reports.applied_by(peer) else { continue };
             let new = Standby { applied, progressed_at: cx.now, limit: end + WINDOW_MIN };
             let standby = self.0.entry(peer).or_insert(new);

@@ -142,7 +142,7 @@ impl Snapshotter {
     }
 
     /// The index of the oldest state that a restore may fall back to. It is exact only while the archive is idle.
-    fn oldest_state(&self, shared: &Shared) -> u64 {
+    pub(super) fn oldest_state(&self, shared: &Shared) -> u64 {
         let previous = shared.snapshots.previous_index();
         self.archive.catalog().map_or(previous, |catalog| catalog.snapshots[0].end.index.min(previous))
     }

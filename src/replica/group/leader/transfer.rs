@@ -10,6 +10,7 @@ use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::{Condition, Shared, VersionedBallot};
 use crate::replica::message::{Body, HandOver};
 use crate::replica::notice::{first_cause, StepDownCause};
+use crate::replica::status::Need;
 
 /// After this long the leader resigns, whether or not it has asked a follower.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,11 +53,9 @@ impl Transfer {
     ) -> Result<(), Exit> {
         let engine = shared.log.engine();
         let is_target = |peer: &NodeId| self.target.is_none_or(|target| target == *peer);
-        let ready = engine.most_caught_up(shared.ready_standbys(cx).filter(is_target));
-        let any = || engine.most_caught_up(shared.standbys(cx).filter(is_target));
-        let (peer, sent) = ready
-            .filter(|_| !planted!(LaggingStandbyIsChosen))
-            .or_else(any)
+        let needs = [Need::Automatic, Need::Standby, Need::Rebuild, Need::LastResort];
+        let (peer, sent) = (needs.into_iter().skip(if planted!(LaggingStandbyIsChosen) { 3 } else { 0 }))
+            .find_map(|need| engine.most_caught_up(shared.peers_for(cx, need).filter(is_target)))
             .ok_or(Exit::Resign(Condition::HandedOver))?;
         // The request follows the entries on the same link, so it need not wait for their acknowledgement.
         if sent == engine.last() && self.asked_at.is_none() {

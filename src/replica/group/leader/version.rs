@@ -32,8 +32,9 @@ impl VersionRaiser {
         }
         let unknown = if planted!(VersionIgnoresSilentPeers) { own } else { FIRST_VERSION };
         let peers = shared.info.peers(cx.config.node);
-        let common =
-            peers.map(|peer| shared.reports.version_allowed(cx.facts, peer).unwrap_or(unknown)).fold(own, u32::min);
+        let common = peers
+            .map(|peer| shared.reports.version_allowed(cx.facts, &shared.notes, peer).unwrap_or(unknown))
+            .fold(own, u32::min);
         if common > current {
             self.logged = common;
             shared.batch.push(cx.facts.sizes, Caller::Nobody, Control::RaiseVersion(common).encode());

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bequest_recovery::entry::Position;
+use bequest_recovery::record::SnapshotName;
 
 use crate::replica::context::Context;
 use crate::state_machine::version::FIRST_VERSION;
@@ -20,8 +21,8 @@ pub(crate) struct ApplyProgress {
     time_to_deadline: Option<Duration>,
     supported_versions: RangeInclusive<u32>,
     version: u32,
-    /// The index of the last restored snapshot, or 0.
-    last_restored: u64,
+    /// The last restored snapshot, or one at index 0.
+    last_restored: SnapshotName,
     /// The state was not empty at the join.
     was_recovered: bool,
     /// The end of the log that the last catch-up has read.
@@ -43,7 +44,7 @@ impl ApplyProgress {
             time_to_deadline: None,
             supported_versions: FIRST_VERSION..=FIRST_VERSION,
             version: FIRST_VERSION,
-            last_restored: 0,
+            last_restored: SnapshotName::default(),
             was_recovered: recovered > 0,
             replay_end: 0,
             work: Duration::ZERO,
@@ -140,7 +141,7 @@ impl ApplyProgress {
         self.was_recovered
     }
 
-    pub(crate) fn last_restored(&self) -> u64 {
+    pub(crate) fn last_restored(&self) -> SnapshotName {
         self.last_restored
     }
 
@@ -164,9 +165,7 @@ impl ApplyProgress {
         self.replayed.filter(|position| position.index == self.baseline)
     }
 
-    pub(crate) fn restored(&mut self, index: u64) {
-        self.baseline = index;
-        self.applied = index;
-        self.last_restored = index;
+    pub(crate) fn restored(&mut self, snapshot: SnapshotName) {
+        (self.baseline, self.applied, self.last_restored) = (snapshot.index, snapshot.index, snapshot);
     }
 }

@@ -32,9 +32,9 @@ use bequest_recovery::{planted, store};
 
 use crate::error::{GroupError, ProposeError};
 use crate::replica::context::{Context, Facts, StorePurpose};
-use crate::replica::event::{GroupNumber, LocalGroup, NodeId};
+use crate::replica::event::{GroupNumber, LocalGroup, NodeId, Now};
 use crate::replica::message::{ReplicaReport, Standing};
-use crate::replica::status::{Divergence, Role, Unready};
+use crate::replica::status::{Divergence, Need, Readiness, Role, Unready};
 use append_failures::AppendFailures;
 use apply::ApplyProgress;
 use backlog::Backlog;
@@ -343,13 +343,16 @@ impl Shared {
 
     /// Only members seal. The seal compares the version of the ballot that the members were read from.
     pub(super) fn may_lead(&self, cx: &Context<'_>) -> bool {
-        self.info.is_member(cx) && self.apply.ready_to_lead() && !cx.facts.shutting_down && !self.is_leaving
+        self.info.is_member(cx) && self.is_willing(cx.facts)
     }
 
-    /// Whether this replica could take over at once and serve.
+    fn is_willing(&self, facts: &Facts) -> bool {
+        self.apply.ready_to_lead() && !facts.shutting_down && !self.is_leaving
+    }
+
+    /// Whether this follower could take over at once and serve.
     pub(super) fn is_fit_to_lead(&self, cx: &Context<'_>) -> bool {
-        let keeps_up = self.is_caught_up() && self.lag.takeover_time().is_zero();
-        self.may_lead(cx) && keeps_up && self.rebuild.corruption().is_none() && self.watchdog.stall(cx).is_none()
+        self.is_caught_up() && self.readiness(cx.facts, cx.now, cx.config.node, Role::Follower).meets(Need::Automatic)
     }
 
     /// Whether this replica may ask a healthy leader for the leadership.
@@ -357,7 +360,6 @@ impl Shared {
         self.is_fit_to_lead(cx)
             && self.store_probe.problem().is_none()
             && self.append_failures.failed_at().is_none()
-            && self.divergence(cx).is_none()
             && self.placement.may_request(cx.now)
     }
 
@@ -369,33 +371,35 @@ impl Shared {
 
     /// The stalled component because of which this node leaves the group to a linked peer, if any (I8).
     pub(super) fn reason_to_yield(&self, cx: &Context<'_>) -> Option<Stall> {
-        self.watchdog.stall(cx).filter(|_| self.standbys(cx).next().is_some())
+        self.watchdog.stall(cx).filter(|_| self.peers_for(cx, Need::LastResort).next().is_some())
     }
 
     /// The linked peers whose replicas are not known to have stopped.
-    pub(super) fn standbys<'a>(&'a self, cx: &'a Context<'_>) -> impl Iterator<Item = NodeId> + 'a {
+    pub(super) fn running_peers<'a>(&'a self, cx: &'a Context<'_>) -> impl Iterator<Item = NodeId> + 'a {
         self.info.linked_peers(cx).filter(|peer| self.reports.stopped(cx.facts, *peer).is_none())
     }
 
-    /// The standbys that could serve at once.
-    pub(super) fn ready_standbys<'a>(&'a self, cx: &'a Context<'_>) -> impl Iterator<Item = NodeId> + 'a {
-        let keeps_up = |peer| self.reports.takeover_time(cx.facts, peer).is_none_or(|time| time.is_zero());
-        self.standbys(cx).filter(move |peer| self.reports.unready(cx.facts, *peer).is_none() && keeps_up(*peer))
+    /// The peers that meet the need.
+    pub(super) fn peers_for<'a>(&'a self, cx: &'a Context<'_>, need: Need) -> impl Iterator<Item = NodeId> + 'a {
+        let readiness = |peer| self.reports.readiness(cx.facts, &self.notes, peer);
+        self.info.peers(cx.config.node).filter(move |peer| readiness(*peer).is_some_and(|it| it.meets(need)))
     }
 
-    /// Why this replica could not take over now.
-    pub(super) fn unready(&self, facts: &Facts, role: Role) -> Option<Unready> {
+    /// The readiness of this replica. Its peers receive it in its reports.
+    pub(super) fn readiness(&self, facts: &Facts, now: Now, own: NodeId, role: Role) -> Readiness {
+        let is_recovering =
+            role == Role::Birth || self.has_failed || !self.log.is_running() || self.is_replaying(facts);
         let causes = [
             (self.rebuild.corruption().is_some(), Unready::Corrupt),
-            (
-                role == Role::Birth || self.has_failed || !self.log.is_running() || self.is_replaying(facts),
-                Unready::Recovering,
-            ),
+            (is_recovering, Unready::Recovering),
             (self.lag.is_excessive(), Unready::Lagging),
+            (self.watchdog.stall_at(facts, now).is_some(), Unready::Stalled),
             (!facts.connected, Unready::Disconnected),
             (!self.apply.machine_would_lead(), Unready::Declining),
+            (!self.is_willing(facts), Unready::Withdrawn),
         ];
-        causes.into_iter().find(|(holds, _)| *holds && facts.sends_reports).map(|(_, cause)| cause)
+        let unready = causes.into_iter().find_map(|(holds, cause)| holds.then_some(cause));
+        Readiness { unready: unready.or(self.notes.distrust(own)), takeover_time: self.lag.takeover_time() }
     }
 
     /// A follower that is cut off from its leader cannot apply the end of what it has read, so that does not count.
@@ -409,22 +413,11 @@ impl Shared {
     }
 
     pub(super) fn divergence(&self, cx: &Context<'_>) -> Option<Divergence> {
-        self.notes.divergence(cx.config.node, &self.info)
+        self.notes.divergence(cx.config.node)
     }
 
     pub(super) fn note(&mut self, cx: &mut Context<'_>, change: Change) {
         self.notes.change(cx, &self.info, change);
-    }
-
-    /// The state machine has installed the snapshot of this index. Only an operator's rebuild resolves a divergence.
-    pub(super) fn restored(&mut self, cx: &mut Context<'_>, index: u64) {
-        self.apply.restored(index);
-        match self.rebuild.restored(cx, index).or(planted!(AnyRestoreEndsDivergence).then_some(true)) {
-            Some(true) => self.note(cx, Change::Rebuilt { source: NodeId(self.ballot.current().node), index }),
-            // The fallback snapshot may be what this replica failed on.
-            Some(false) => self.note(cx, Change::ReplaceSnapshotsBelow(index)),
-            None => {}
-        }
     }
 
     /// Tells the peers and the notes what this step has changed.
@@ -432,13 +425,18 @@ impl Shared {
         let (applied, commit) = (self.apply.applied(), self.commit());
         let applies = matches!(role.kind, Role::Follower | Role::Successor | Role::Leader);
         self.lag.update(cx.now, applied, if applies { commit.max(self.reports.commit(cx.facts)) } else { 0 });
-        let unready = self.unready(cx.facts, role.kind);
-        let works = matches!(unready, None | Some(Unready::Declining)) && !self.apply.is_replaying();
+        let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
+        let works = readiness.meets(Need::Working) && !self.apply.is_replaying();
         if works && self.notes.get().failures.contains_key(&cx.config.node.0) && role.kind != Role::Successor {
             self.note(cx, Change::Recovered);
         }
         while let Some(found) = self.reports_mut().take_divergence() {
             self.note(cx, Change::Diverged(found));
+        }
+        // The restore may have ended before this replica learned of the divergence.
+        let snapshot = self.apply.last_restored();
+        if self.notes.get().divergence().is_some_and(|first| first.index <= snapshot.index) {
+            self.note(cx, Change::Restored { snapshot, is_requested: false });
         }
         // Under release 0.1.1, the version may have risen without a snapshot.
         let lacks_old_versions = (2..=self.apply.version()).contains(self.apply.supported_versions().start());
@@ -449,7 +447,8 @@ impl Shared {
             self.notes.advance(cx, &self.info);
         }
         let standing = Standing {
-            unready: unready.map(Into::into),
+            // Peers take a divergence from the notes.
+            unready: readiness.unready.filter(|cause| *cause != Unready::Diverged).map(Into::into),
             takeover_ms: self.lag.takeover_time().as_millis() as u64,
             version_max: *self.apply.supported_versions().end(),
             notes_version: self.notes.version(),
@@ -469,7 +468,7 @@ impl Shared {
 
     /// The peers' reports, up to date with the last restore.
     pub(super) fn reports_mut(&mut self) -> &mut PeerReports {
-        self.reports.set_restored(self.apply.last_restored());
+        self.reports.set_restored(self.apply.last_restored().index);
         &mut self.reports
     }
 
@@ -495,8 +494,8 @@ impl Shared {
             info: &self.info,
             ballot: &self.ballot,
             reports: &self.reports,
-            divergence: self.divergence(cx),
-            unready: self.unready(cx.facts, role.kind),
+            notes: &self.notes,
+            readiness: self.readiness(cx.facts, cx.now, cx.config.node, role.kind),
             engine: self.log.running(),
             is_served: role.kind == Role::Leader || follows_live_leader(),
             stall: self.watchdog.stall(cx),

@@ -2,24 +2,25 @@
 //!
 //! Every change is idempotent. It is applied to each version that is read, and written, until a version contains it.
 
+use bequest_recovery::backup::Marks;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::notes::{Failure, Notes};
 use bequest_recovery::planted;
+use bequest_recovery::record::SnapshotName;
 
 use super::info::GroupInfo;
 use crate::replica::context::{Context, NotesCall};
 use crate::replica::event::NodeId;
-use crate::replica::status::Divergence;
+use crate::replica::status::{Divergence, Unready};
 use crate::state_machine::version::FIRST_VERSION;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     Diverged(Divergence),
-    /// An operator has rebuilt this replica.
-    Rebuilt {
-        source: NodeId,
-        index: u64,
-    },
+    Led { term: u64 },
+    Restoring { term: u64, is_requested: bool },
+    Restored { snapshot: SnapshotName, is_requested: bool },
+    Resolve { members: Vec<u64>, term: u64, floor: u64 },
     ReplaceSnapshotsBelow(u64),
     Failed(Failure),
     Recovered,
@@ -29,7 +30,11 @@ impl Change {
     fn apply(&self, own: NodeId, notes: &mut Notes) {
         match self {
             Self::Diverged(found) => notes.diverged([own.0, found.peer.0], found.index, found.of_state),
-            Self::Rebuilt { source, index } => notes.rebuilt(own.0, source.0, *index),
+            Self::Led { term } => notes.led(own.0, *term),
+            Self::Restoring { term, is_requested } => notes.restoring(own.0, *term, *is_requested),
+            Self::Restored { .. } if planted!(AnyRestoreEndsDivergence) => notes.divergences.clear(),
+            Self::Restored { snapshot, is_requested } => notes.restored(own.0, *snapshot, *is_requested),
+            Self::Resolve { members, term, floor } => notes.resolve(members, *term, *floor),
             Self::ReplaceSnapshotsBelow(index) => notes.snapshot_floor = notes.snapshot_floor.max(*index),
             Self::Failed(failure) => drop(notes.failures.insert(own.0, failure.clone())),
             Self::Recovered => drop(notes.failures.remove(&own.0)),
@@ -40,6 +45,7 @@ impl Change {
 #[derive(Debug, Default)]
 pub(crate) struct NotesView {
     view: Notes,
+    stored: Notes,
     unstored: Vec<Change>,
     /// The version of the znode, if it exists.
     version: Option<i32>,
@@ -68,9 +74,28 @@ impl NotesView {
         self.unstored.is_empty()
     }
 
-    /// The earliest divergence of `own` from another member.
-    pub(crate) fn divergence(&self, own: NodeId, info: &GroupInfo) -> Option<Divergence> {
-        self.divergences(own).filter(|found| info.voters().contains(&found.peer)).min_by_key(|found| found.index)
+    /// Whether a change that may concern a divergence has yet to be stored.
+    pub(crate) fn has_unstored_sides(&self) -> bool {
+        !self.are_stored() && self.view.divergence().is_some() && !planted!(NotesStayInMemory)
+    }
+
+    /// The group's divergence. It counts from when it is found until its end is stored.
+    pub(crate) fn divergence(&self, own: NodeId) -> Option<Divergence> {
+        let all = self.view.divergences.iter().chain(&self.stored.divergences);
+        let first = all.min_by_key(|known| (known.index, known.peer_of(own.0).is_none()))?;
+        let peer = NodeId(first.peer_of(own.0).unwrap_or(first.low));
+        Some(Divergence { index: first.index, peer, of_state: first.of_state })
+    }
+
+    pub(crate) fn marks(&self) -> Option<Marks> {
+        let mut marks = Marks::of(&self.view);
+        // A copy of this replica's state contains no stored snapshot.
+        marks.snapshot_floor = 0;
+        self.has_read.then_some(marks)
+    }
+
+    pub(super) fn distrust(&self, node: NodeId) -> Option<Unready> {
+        (!self.view.is_trusted(node.0)).then_some(Unready::Diverged)
     }
 
     pub(super) fn divergences(&self, own: NodeId) -> impl Iterator<Item = Divergence> + '_ {
@@ -119,7 +144,7 @@ impl NotesView {
                 self.version = found.as_ref().map(|(_, stat)| stat.version);
                 // Corrupt notes erase nothing that this replica knows. Its next change overwrites them.
                 if let Ok(stored) = found.map(|(bytes, _)| Notes::decode_for(&bytes, info.uuid())).transpose() {
-                    self.merge(cx, info, &stored.unwrap_or_default());
+                    self.merge(cx, info, stored.unwrap_or_default());
                 } else if !had_read {
                     // They may have held the version.
                     self.view.version_hold = Some(FIRST_VERSION);
@@ -133,14 +158,15 @@ impl NotesView {
         }
     }
 
-    fn merge(&mut self, cx: &mut Context<'_>, info: &GroupInfo, stored: &Notes) {
+    fn merge(&mut self, cx: &mut Context<'_>, info: &GroupInfo, stored: Notes) {
         let before = std::mem::replace(&mut self.view, stored.clone());
         self.unstored.iter().for_each(|change| change.apply(cx.config.node, &mut self.view));
-        if self.view == *stored {
+        if self.view == stored {
             self.unstored.clear();
         }
-        if self.view != before {
+        if self.view != before || self.stored != stored {
             cx.add_details(info.number(), false);
         }
+        self.stored = stored;
     }
 }

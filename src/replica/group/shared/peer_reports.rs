@@ -15,7 +15,7 @@ use crate::error::GroupError;
 use crate::replica::context::{Context, Facts};
 use crate::replica::event::{NodeId, Now};
 use crate::replica::message::{Body, EntryDigests, ReplicaReport, Standing, REPORTS};
-use crate::replica::status::{Divergence, Unready};
+use crate::replica::status::{Divergence, Need, Readiness, Unready};
 use crate::state_machine::digest::{Digests, EntryDigest};
 
 /// The digests that a node retains over all groups, and the bounds for one group.
@@ -212,16 +212,18 @@ impl PeerReports {
         self.peers.get(&node).filter(|_| is_current)?.report.as_ref()
     }
 
-    /// Why a linked peer that has not stopped could not take over. An older release always seems able to.
-    pub(crate) fn unready(&self, facts: &Facts, node: NodeId) -> Option<Unready> {
-        if !facts.sends_reports || !facts.is_linked(node) || self.stopped(facts, node).is_some() {
+    /// The readiness of a linked peer that has not stopped. An older release always seems ready.
+    pub(crate) fn readiness(&self, facts: &Facts, notes: &NotesView, node: NodeId) -> Option<Readiness> {
+        if !facts.is_linked(node) || self.stopped(facts, node).is_some() {
             return None;
         }
-        let Some(report) = self.report(facts, node) else {
-            let will_report = facts.peers[&node].features.is_none_or(|features| features & REPORTS != 0);
-            return will_report.then_some(Unready::Recovering);
+        let will_report = || facts.peers[&node].features.is_none_or(|features| features & REPORTS != 0);
+        let reported = match self.report(facts, node) {
+            None => will_report().then_some(Unready::Recovering),
+            Some(report) => report.standing.and_then(|it| Some(it.unready?.try_into().unwrap_or(Unready::Recovering))),
         };
-        report.standing?.unready.map(|cause| cause.try_into().unwrap_or(Unready::Recovering))
+        let unready = reported.filter(|_| facts.sends_reports).or(notes.distrust(node));
+        Some(Readiness { unready, takeover_time: self.takeover_time(facts, node).unwrap_or_default() })
     }
 
     pub(crate) fn takeover_time(&self, facts: &Facts, node: NodeId) -> Option<Duration> {
@@ -233,10 +235,10 @@ impl PeerReports {
             .map_or((!facts.is_linked(node)).then_some(false), |report| Some(report.standing?.is_answering))
     }
 
-    /// The applied index of a peer that nothing but its lag keeps from taking over.
+    /// The applied index of a peer whose release reports it.
     pub(crate) fn applied_by(&self, node: NodeId) -> Option<u64> {
         let report = self.peers.get(&node)?.report.as_ref()?;
-        report.standing?.unready.is_none_or(|cause| cause == Unready::Lagging as i32).then_some(report.applied)
+        report.standing.map(|_| report.applied)
     }
 
     /// The highest commit index of a linked peer.
@@ -251,9 +253,10 @@ impl PeerReports {
     }
 
     /// The highest version to which a peer lets the group rise. It must first show that its release works.
-    pub(crate) fn version_allowed(&self, facts: &Facts, node: NodeId) -> Option<u32> {
+    pub(crate) fn version_allowed(&self, facts: &Facts, notes: &NotesView, node: NodeId) -> Option<u32> {
         let report = self.report(facts, node)?;
-        let works = report.stopped.is_none() && matches!(self.unready(facts, node), None | Some(Unready::Declining));
+        let works =
+            report.stopped.is_none() && self.readiness(facts, notes, node).is_none_or(|it| it.meets(Need::Working));
         Some(if works || planted!(VersionIgnoresStops) { report.version_max } else { 0 })
     }
 }

@@ -25,6 +25,8 @@ struct Attempt {
     /// The index of the fresh snapshot, once it is published.
     snapshot: Option<u64>,
     gives_up_at: Now,
+    /// The state has been found corrupt during this attempt.
+    has_evidence: bool,
 }
 
 #[derive(Debug, Default)]
@@ -38,7 +40,7 @@ pub(crate) struct Rebuild {
 
 impl Rebuild {
     pub(crate) fn begin(&mut self, cx: &Context<'_>, token: Option<Token>) {
-        self.attempt = Some(Attempt { token, snapshot: None, gives_up_at: cx.now + PATIENCE });
+        self.attempt = Some(Attempt { token, snapshot: None, gives_up_at: cx.now + PATIENCE, has_evidence: false });
     }
 
     pub(crate) fn begin_automatic(&mut self, cx: &Context<'_>, term: u64) {
@@ -52,6 +54,11 @@ impl Rebuild {
 
     pub(crate) fn state_is_corrupt(&mut self, cx: &Context<'_>, cause: String) {
         self.corruption.get_or_insert((cause, RepairWait::due(cx.now)));
+        self.attempt.iter_mut().for_each(|attempt| attempt.has_evidence = true);
+    }
+
+    pub(crate) fn has_evidence(&self) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.has_evidence)
     }
 
     /// The state has passed its check after all.
@@ -89,13 +96,15 @@ impl Rebuild {
         self.attempt.as_ref()?.snapshot
     }
 
-    /// The state machine has installed the snapshot of this index. If that ends a rebuild, returns whether an operator
-    /// had asked for it.
-    pub(super) fn restored(&mut self, cx: &mut Context<'_>, index: u64) -> Option<bool> {
+    /// Whether an operator has asked for the running rebuild.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.token.is_some())
+    }
+
+    /// The state machine has installed the snapshot of this index. Returns whether that ends a rebuild.
+    pub(crate) fn restored(&mut self, cx: &mut Context<'_>, index: u64) -> bool {
         self.corruption = None;
-        let is_requested = self.floor().and(self.attempt.as_ref())?.token.is_some();
-        self.end(cx, Ok(index));
-        Some(is_requested)
+        self.floor().inspect(|_| self.end(cx, Ok(index))).is_some()
     }
 
     pub(crate) fn interrupt(&mut self, cx: &mut Context<'_>, cause: &str) {

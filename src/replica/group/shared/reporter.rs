@@ -6,13 +6,14 @@ use std::time::Duration;
 use super::ballot::BallotView;
 use super::condition::{Condition, Stall};
 use super::info::GroupInfo;
+use super::notes::NotesView;
 use super::peer_reports::{PeerReports, NOT_JOINED};
 use crate::error::{GroupError, Leader, ProposeError};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, NodeId, Now};
 use crate::replica::raft::engine::Engine;
 use crate::replica::status::{
-    Divergence, FailoverCause, GroupStatus, Mode, ReasonCode, Role, SuccessionReport, Unready,
+    FailoverCause, GroupStatus, Mode, Need, Readiness, ReasonCode, Role, SuccessionReport, Unready,
 };
 
 /// The shortest interval between two statuses that differ only in counters.
@@ -43,8 +44,8 @@ pub(super) struct Observed<'a> {
     pub(super) info: &'a GroupInfo,
     pub(super) ballot: &'a BallotView,
     pub(super) reports: &'a PeerReports,
-    pub(super) divergence: Option<Divergence>,
-    pub(super) unready: Option<Unready>,
+    pub(super) notes: &'a NotesView,
+    pub(super) readiness: Readiness,
     pub(super) engine: Option<&'a Engine>,
     pub(super) is_served: bool,
     pub(super) stall: Option<Stall>,
@@ -191,7 +192,7 @@ impl StatusReporter {
             };
             return Health { mode, code, reason: self.condition.to_string().into() };
         }
-        if observed.unready == Some(Unready::Recovering) && observed.stall.is_none() {
+        if observed.readiness.unready == Some(Unready::Recovering) && observed.stall.is_none() {
             return Health { mode, code: ReasonCode::Starting, reason: "replaying the log".into() };
         }
         health_while_served(cx, observed)
@@ -208,9 +209,10 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         let reason = format!("no link to node {}", unlinked.join(", "));
         Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
     };
-    let lagging = observed.unready.filter(|cause| *cause == Unready::Lagging);
+    let lagging = observed.readiness.unready.filter(|cause| *cause == Unready::Lagging);
+    let is_fault = |cause| !matches!(cause, Unready::Withdrawn | Unready::Diverged);
     let unable = [
-        (ReasonCode::PeerNotReady, unready_peers(cx, observed)),
+        (ReasonCode::PeerNotReady, unready_peers(cx, observed, is_fault)),
         (ReasonCode::Lagging, lagging.map(|cause| format!("this node {cause}"))),
         (ReasonCode::PeerStopped, stopped_peers(cx, observed, unlinked.len())),
     ];
@@ -219,9 +221,16 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         let reason = if health.code == ReasonCode::Ok { reason } else { format!("{reason}; {}", health.reason) };
         health = Health { mode: Mode::Solo, code, reason: reason.into() };
     }
-    if let Some(divergence) = observed.divergence {
+    // Members may be withdrawn for good, so that is reported only if no standby is left.
+    let withdrawn = || unready_peers(cx, observed, |cause| cause == Unready::Withdrawn);
+    if let Some(reason) = (health.code == ReasonCode::Ok && !has_standby(cx, observed)).then(withdrawn).flatten() {
+        (health.code, health.reason) = (ReasonCode::PeerNotReady, format!("{}; {reason}", health.reason).into());
+    }
+    if let Some(divergence) = observed.notes.divergence(cx.config.node) {
+        let members = Vec::from_iter(observed.info.voters().iter().map(|node| node.0));
+        let (index, remedy) = (divergence.index, observed.notes.get().next_step(&members));
         health.code = ReasonCode::Diverged;
-        health.reason = format!("{}; {divergence}", health.reason).into();
+        health.reason = format!("{}; replicas have diverged at index={index}: {remedy}", health.reason).into();
     }
     if let Some(stall) = observed.stall {
         health.code = match stall {
@@ -251,11 +260,28 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
     health
 }
 
-fn unready_peers(cx: &Context<'_>, observed: &Observed<'_>) -> Option<String> {
+impl Observed<'_> {
+    fn leads(&self, node: NodeId) -> bool {
+        self.ballot.holder().is_some_and(|holder| holder.node == node.0)
+    }
+
+    fn readiness_of(&self, cx: &Context<'_>, node: NodeId) -> Option<Readiness> {
+        (node == cx.config.node)
+            .then_some(self.readiness)
+            .or_else(|| self.reports.readiness(cx.facts, self.notes, node))
+    }
+}
+
+fn has_standby(cx: &Context<'_>, observed: &Observed<'_>) -> bool {
+    let followers = observed.info.voters().iter().filter(|node| !observed.leads(**node));
+    followers.filter_map(|node| observed.readiness_of(cx, *node)).any(|readiness| readiness.meets(Need::Standby))
+}
+
+fn unready_peers(cx: &Context<'_>, observed: &Observed<'_>, is_listed: impl Fn(Unready) -> bool) -> Option<String> {
     let describe = |peer: NodeId| {
-        // A leader need not be willing to take over.
-        let leads = observed.ballot.holder().is_some_and(|holder| holder.node == peer.0);
-        let cause = observed.reports.unready(cx.facts, peer).filter(|cause| !leads || *cause != Unready::Declining)?;
+        let need = if observed.leads(peer) { Need::Working } else { Need::Standby };
+        let readiness = observed.readiness_of(cx, peer).filter(|readiness| !readiness.meets(need))?;
+        let cause = readiness.unready.filter(|cause| is_listed(*cause))?;
         Some(format!("node {} {cause}", peer.0))
     };
     let unready = Vec::from_iter(observed.info.peers(cx.config.node).filter_map(describe));

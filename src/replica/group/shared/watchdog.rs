@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::apply::ApplyProgress;
 use super::condition::Stall;
-use crate::replica::context::Context;
+use crate::replica::context::{Context, Facts};
+use crate::replica::event::Now;
 use crate::replica::raft::engine::Engine;
 
 /// Far longer than a write takes on a disk that is only busy, which the other node may share.
@@ -53,8 +54,12 @@ impl Watchdog {
     }
 
     pub(super) fn stall(&self, cx: &Context<'_>) -> Option<Stall> {
+        self.stall_at(cx.facts, cx.now)
+    }
+
+    pub(super) fn stall_at(&self, facts: &Facts, now: Now) -> Option<Stall> {
         // A disk that completes other groups' writes is only busy.
-        if self.disk.is_overdue() && cx.now.since(cx.facts.written) >= DISK_TIMEOUT {
+        if self.disk.is_overdue() && now.since(facts.written) >= DISK_TIMEOUT {
             return Some(Stall::Disk);
         }
         self.apply.is_overdue().then_some(Stall::StateMachine)

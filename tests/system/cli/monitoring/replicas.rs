@@ -301,6 +301,7 @@ async fn a_divergence_is_shown_with_its_index_until_the_wrong_replica_is_rebuilt
         let response = send(node, "POST", "/rebuild", headers, body.as_bytes()).await;
         assert!(response.status == status && response.text().contains(reason), "{body}: {}", response.text());
     }
+    check(command(zk, "group accept 9"), 1, "not a member: node=9 members=[1, 2]").await;
     check(command(zk, "rebuild 9"), 1, "not a member: node=9 members=[1, 2]").await;
     assert_eq!(pair.ask(follower, "GET", "/kv/x?stale=true", b"").await.text(), "wrong");
 

@@ -59,7 +59,10 @@ fn report_decodes(sealed: &Bytes) -> bool {
 fn notes_decode(sealed: &Bytes) -> bool {
     let Ok(mut notes) = Notes::decode_for(sealed, UUID) else { return false };
     notes.diverged([1, 2], 5, false);
-    notes.rebuilt(2, 1, 9);
+    notes.led(1, 3);
+    notes.restored(2, SnapshotName { index: 9, term: 3 }, true);
+    notes.accept(3);
+    notes.resolve(&[1, 2], 3, 9);
     assert_eq!(Notes::decode_for(&notes.encode_for(UUID), UUID), Ok(notes));
     true
 }

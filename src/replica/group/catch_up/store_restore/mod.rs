@@ -15,6 +15,7 @@ use bequest_recovery::entry::Position;
 use bequest_recovery::pack::{LogPack, ObjectName, Pack};
 use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
+use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store::Reply;
 use bytes::Bytes;
 
@@ -22,6 +23,7 @@ use super::pin::Pin;
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::event::{Apply, Effect, MachineEvent, Now};
+use crate::replica::group::divergence;
 use crate::replica::group::shared::{wal_rolled_back, BadObject, Condition, Shared};
 use crate::replica::status::RestoreProgress;
 use download::Download;
@@ -137,7 +139,7 @@ impl StoreRestore {
                 self.queued.retain(|chunks| *chunks > 0);
             }
             (MachineEvent::Restored { restore }, Stage::Installing { id, end }) if restore == id => {
-                shared.restored(cx, end.index);
+                divergence::restored(shared, cx, SnapshotName { index: end.index, term: end.term });
                 shared.apply.replayed_to(end);
                 self.stage = Stage::Replaying { position: end, is_verified: true };
             }

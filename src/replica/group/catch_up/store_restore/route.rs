@@ -5,6 +5,8 @@ use bequest_recovery::entry::Position;
 use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
 
+use crate::replica::context::Context;
+use crate::replica::group::divergence;
 use crate::replica::group::shared::{BadObject, Shared};
 
 /// Where a restore begins.
@@ -24,13 +26,14 @@ pub(crate) struct Route {
 
 impl Route {
     /// Returns the shortest route without an object that is known to be unreadable, or else such an object.
-    pub(crate) fn choose(shared: &Shared, catalog: &Catalog, tail: &Tail) -> Result<Self, BadObject> {
+    pub(crate) fn choose(shared: &Shared, cx: &Context<'_>, catalog: &Catalog, tail: &Tail) -> Result<Self, BadObject> {
         if let Some(route) = Self::for_rebuild(shared, catalog).filter(|_| !planted!(RebuildKeepsTheState)) {
             return Ok(route);
         }
-        let from_state = state_position(shared, tail).and_then(|position| {
-            Some(Self { origin: Origin::State(position), logs: catalog.logs_after(position.index)?.to_vec() })
-        });
+        let from_state =
+            state_position(shared, tail).filter(|_| !divergence::is_discarded(shared, cx)).and_then(|position| {
+                Some(Self { origin: Origin::State(position), logs: catalog.logs_after(position.index)?.to_vec() })
+            });
         let from_snapshot =
             |snapshot: &Extent| Self { origin: Origin::Snapshot(*snapshot), logs: catalog.route(snapshot).to_vec() };
         let mut routes: Vec<_> = from_state.into_iter().chain(catalog.snapshots.iter().map(from_snapshot)).collect();
@@ -63,12 +66,15 @@ impl Route {
         self.extents().next().is_none()
     }
 
-    pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
-        let snapshot = match &self.origin {
+    pub(crate) fn snapshot(&self) -> Option<&Extent> {
+        match &self.origin {
             Origin::State(_) => None,
             Origin::Snapshot(snapshot) => Some(snapshot),
-        };
-        snapshot.into_iter().chain(&self.logs)
+        }
+    }
+
+    pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
+        self.snapshot().into_iter().chain(&self.logs)
     }
 
     pub(super) fn bytes(&self) -> u64 {

@@ -1,0 +1,98 @@
+//! Whether a replica can take over. [`Readiness::meets`] is the only place that decides it.
+
+use std::time::Duration;
+
+/// Why a replica that has not stopped could not take over now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[non_exhaustive]
+pub enum Unready {
+    /// It is starting, restoring a snapshot or replaying the log.
+    Recovering = 0,
+    /// It would need five seconds or more to apply what is committed.
+    Lagging = 1,
+    /// A copy of its state has failed the state machine's check.
+    Corrupt = 2,
+    /// Its state machine is not [ready to lead](crate::StateMachine::ready_to_lead).
+    Declining = 3,
+    /// Its node has no connection to ZooKeeper.
+    Disconnected = 4,
+    /// It is no candidate, is leaving the group, or is shutting down.
+    Withdrawn = 5,
+    /// The group has diverged, and its state is not one that an operator has chosen.
+    Diverged = 6,
+    /// Its disk or its state machine hung while it led, and still does.
+    Stalled = 7,
+}
+
+/// Continues a sentence that begins with the node.
+impl std::fmt::Display for Unready {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Recovering => "is still recovering its state",
+            Self::Lagging => "needs more than 5 s to apply the log; check its state machine and its disk",
+            Self::Corrupt => "has a corrupt state",
+            Self::Declining => "has a state machine that is not ready to lead",
+            Self::Disconnected => "has no connection to zookeeper",
+            Self::Withdrawn => "has withdrawn its candidacy",
+            Self::Diverged => "may hold a diverged state; resolve the divergence",
+            Self::Stalled => "has a disk or a state machine that hangs",
+        })
+    }
+}
+
+/// The condition of a replica that is linked and has not stopped.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Readiness {
+    pub(crate) unready: Option<Unready>,
+    /// Zero for a replica that keeps up, or whose release does not say.
+    pub(crate) takeover_time: Duration,
+}
+
+/// What a replica is needed for.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "node-lite"), expect(dead_code, reason = "the node has the operator's calls"))]
+pub(crate) enum Need {
+    /// To replace a leader that still serves, without an operator: placement, and a leader that yields.
+    Automatic,
+    Drill,
+    /// An operator's transfer, or a graceful stop.
+    Transfer,
+    /// To count as a standby in health, metrics and tools.
+    Standby,
+    /// To lead while the leader is rebuilt.
+    Rebuild,
+    /// To be waited for by writers, under a takeover bound.
+    Pacing,
+    /// To replace a leader that cannot go on.
+    LastResort,
+    /// To show that it follows the log, whether or not it would lead.
+    Working,
+}
+
+impl Readiness {
+    pub(crate) fn meets(self, need: Need) -> bool {
+        use Unready::{Corrupt, Declining, Disconnected, Diverged, Lagging, Recovering, Stalled, Withdrawn};
+        const PLANNED: Duration = Duration::from_millis(999);
+        // Without a limit here, `Lagging` is the limit.
+        let (time_max, tolerated): (_, &[_]) = match need {
+            Need::Automatic => (Duration::ZERO, &[]),
+            Need::Drill => (PLANNED, &[]),
+            Need::Transfer => (PLANNED, &[Diverged]),
+            Need::Standby => (Duration::MAX, &[]),
+            Need::Rebuild => (Duration::MAX, &[Diverged]),
+            Need::Pacing => (Duration::MAX, &[Diverged, Lagging]),
+            Need::LastResort => (Duration::MAX, &[Diverged, Lagging, Recovering, Corrupt, Disconnected, Stalled]),
+            Need::Working => (Duration::MAX, &[Diverged, Declining, Withdrawn]),
+        };
+        self.takeover_time <= time_max && self.unready.is_none_or(|cause| tolerated.contains(&cause))
+    }
+
+    /// Why it does not meet the need. This continues a sentence that begins with the node.
+    #[cfg(feature = "node-lite")]
+    pub(crate) fn obstacle(self, need: Need) -> Option<String> {
+        (!self.meets(need)).then(|| match (self.takeover_time.as_secs(), self.unready) {
+            (0, Some(cause)) => cause.to_string(),
+            (seconds, _) => format!("needs {seconds} s or more to apply the log; check its state machine and its disk"),
+        })
+    }
+}
