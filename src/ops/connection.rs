@@ -77,14 +77,16 @@ impl State {
 impl Connection {
     /// Opens a session without a chroot, so that it can create the parents of the cluster's path.
     pub(super) fn open(address: &Address, credentials: &Credentials) -> Self {
-        let connection = Self::start(Config::new(Address { chroot: "/".to_owned(), ..address.clone() }), credentials);
+        let config = Config::new(Address { chroot: "/".to_owned(), ..address.clone() });
+        let connection = Self::start(config, &address.chroot, credentials);
         Self { address: address.to_string(), root: address.chroot.trim_end_matches('/').to_owned(), ..connection }
     }
 
-    /// Opens a session with the chroot in `config`.
-    pub(super) fn start(config: Config, credentials: &Credentials) -> Self {
+    /// Opens a session with the chroot in `config`, below which the cluster is at `cluster_path`.
+    pub(super) fn start(config: Config, cluster_path: &str, credentials: &Credentials) -> Self {
         let (address, mut options) = (config.address.to_string(), Options::default());
         options.security = Some(credentials.for_zookeeper(&config.address));
+        options.cluster_path = Some(cluster_path.to_owned());
         let connection = Self::on_keeper(|sink| {
             let (keeper, work) = ZooKeeper::with_options(config, options, sink);
             runtime::spawn(work);

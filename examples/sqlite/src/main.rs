@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::{anyhow, Result};
 use bequest::admin::{create_from, GroupBuilder};
 use bequest::config::HttpPort;
-use bequest::security::{ClientPort, ServerTls, Tokens};
+use bequest::security::{ClientPort, Credentials, ServerTls, Tokens, ZooKeeperSecurity};
 use bequest::{durable, limits, Admin, Node};
 use bequest_sqlite::{import, sql_routes, with_earlier_forms, Database, Readers, Replica, Settings};
-use clap::{value_parser, Args, Parser};
+use clap::{value_parser, ArgAction, Args, Parser};
 use tokio::signal::unix::{signal, SignalKind};
 use tracing_subscriber::EnvFilter;
 
@@ -37,6 +37,15 @@ struct Group {
     /// The group's name.
     #[arg(long = "group", default_value = "sql")]
     name: String,
+    /// Dials the ensemble's current members once `reconfig` has removed every server in --zk.
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = ArgAction::Set)]
+    zk_follow_reconfig: bool,
+}
+
+impl Group {
+    fn credentials(&self) -> Credentials {
+        Credentials::new().zookeeper(ZooKeeperSecurity::new().follow_reconfig(self.zk_follow_reconfig))
+    }
 }
 
 #[derive(Args)]
@@ -112,12 +121,12 @@ async fn init(options: Init) -> Result<()> {
     let bytes = |mib| u64::from(mib) << 20;
     limits.state_bytes = options.state_limit_mib.map_or(limits.state_bytes, bytes);
     limits.wal_bytes = options.wal_limit_mib.map_or(limits.wal_bytes, bytes);
-    let (admin, settings) = (Admin::connect(&options.group.zk).await?, Settings::new(limits.state_bytes));
+    let admin = Admin::connect_with(&options.group.zk, options.group.credentials()).await?;
     if let Some(source) = &options.from {
         let dir = tempfile::tempdir()?;
         let copy = dir.path().join("database.sqlite");
         import(source, &copy)?;
-        let state = durable::Durable::new(Database::open(&copy, settings)?, dir.path());
+        let state = durable::Durable::new(Database::open(&copy, Settings::new(limits.state_bytes))?, dir.path());
         create_from(&admin, group.limits(limits), state).await?;
     } else {
         admin.create(group.limits(limits)).await?;
@@ -143,6 +152,7 @@ async fn serve(options: Serve) -> Result<()> {
     let replica = Replica::default();
     let node = Node::builder(options.id)
         .http(http_port(&options, replica.clone())?)
+        .credentials(options.group.credentials())
         .zookeeper(options.group.zk)
         .listen(options.listen)
         .data_dir(options.dir)

@@ -37,7 +37,7 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn connect(address: Address, timeout: Duration, credentials: &Credentials) -> Self {
-        let connection = Connection::start(Config::new(address).session_timeout(timeout), credentials);
+        let connection = Connection::start(Config::new(address).session_timeout(timeout), "/", credentials);
         Self { connection, requested_timeout: timeout, synced: Mutex::default() }
     }
 

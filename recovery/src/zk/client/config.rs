@@ -44,6 +44,8 @@ pub struct Options {
     pub prefers_fastest: bool,
     /// The client adds the transactions of its sessions and measurements to this.
     pub own_transactions: Arc<AtomicU64>,
+    /// The cluster's path below the chroot, if it is not the chroot itself.
+    pub cluster_path: Option<String>,
 }
 
 impl Config {

@@ -90,13 +90,13 @@ impl Connection {
     pub(super) fn new(
         config: Config,
         security: Security,
-        Options { prefers_fastest, own_transactions, .. }: Options,
+        options: Options,
         desk: Arc<Desk>,
         inbox: mpsc::UnboundedReceiver<Submission>,
     ) -> Self {
-        let ensemble = Ensemble::new(config.clone(), security.clone()).counting_in(own_transactions);
+        let ensemble = Ensemble::new(config.clone(), security.clone()).with_options(options.clone());
         let watchdog = Watchdog::new(ensemble.clone());
-        let (survey, queue) = (prefers_fastest.then(|| Survey::new(ensemble.clone())), Queue::default());
+        let (survey, queue) = (options.prefers_fastest.then(|| Survey::new(ensemble.clone())), Queue::default());
         Self {
             config,
             security,

@@ -1,7 +1,7 @@
 //! Follows changes of the ensemble's membership, and warns when the configured address is out of date.
 //!
 //! An address may use other names, a subset of the servers or a proxy, so differing from the member list means nothing.
-//! Members are dialled only after a change, and a configured server is judged by the ID of a session opened on it.
+//! A configured server is therefore judged by the ID of a session opened on it.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -30,6 +30,11 @@ pub(super) fn follow(ensemble: Ensemble, client: Arc<Client>) -> impl Future<Out
             let changed = async {
                 let Ok((text, _, watcher)) = read.await else { return sleep(RETRY_DELAY).await };
                 let members = Members::parse(&String::from_utf8_lossy(&text), known, ensemble.uses_tls());
+                if members.is_reconfigured {
+                    if let Some(cluster) = ensemble.read_cluster(&client).await {
+                        ensemble.learned().cluster = Some(cluster);
+                    }
+                }
                 ensemble.learned().update(members, server_id(&client), configured);
                 tokio::select! {
                     _ = watcher.changed() => {}
@@ -63,15 +68,19 @@ async fn review(ensemble: &Ensemble) {
     let outdated = find_outdated(ensemble, &members).await;
     if !outdated.is_empty() {
         let list = |servers| Address { servers, ..address.clone() }.servers();
+        let when = if ensemble.fallback().is_empty() {
+            "and restart before the last old server stops"
+        } else {
+            "before the next restart"
+        };
         tracing::warn!(
             "the ZooKeeper address is out of date, because the ensemble was reconfigured: address={address} \
-             outdated={} current={}; put the current servers in --zk or BEQUEST_ZK before the next restart",
+             outdated={} current={}; make --zk or BEQUEST_ZK lead to the current servers {when}",
             list(outdated.clone()),
             list(members.addresses().cloned().collect()),
         );
     }
     let mut learned = ensemble.learned();
-    learned.has_changed |= !outdated.is_empty();
     (learned.outdated, learned.needs_review) = (outdated, false);
 }
 

@@ -13,16 +13,16 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::Mutex;
-use tokio::time::{sleep, Instant};
-use zookeeper_client::Error;
+use tokio::time::{sleep, timeout, Instant};
+use zookeeper_client::{Client, Error};
 
-use super::config::Config;
+use super::config::{Config, Options};
 use super::connect::{connect, ConnectError, Failure, Opened};
-use super::diagnostics::{AUTH_FAILED, AUTH_REMEDY};
-use super::learned::Learned;
+use super::diagnostics::{Diagnostics, AUTH_FAILED, AUTH_REMEDY};
+use super::learned::{ClusterId, Learned};
 use super::names::Names;
 use super::security::Security;
-use super::transport::Target;
+use super::transport::{rejected, Target};
 use crate::backoff::Backoff;
 use crate::zk::address::Address;
 
@@ -40,16 +40,24 @@ pub(super) struct Ensemble {
     names: Arc<Mutex<Names>>,
     learned: Arc<std::sync::Mutex<Learned>>,
     own_transactions: Arc<AtomicU64>,
+    cluster_path: Option<String>,
 }
 
 impl Ensemble {
     pub(super) fn new(config: Config, security: Security) -> Self {
         let names = Arc::new(Mutex::new(Names::new(config.address.servers.clone())));
-        Self { config: Arc::new(config), security, names, learned: Arc::default(), own_transactions: Arc::default() }
+        Self {
+            config: Arc::new(config),
+            security,
+            names,
+            learned: Arc::default(),
+            own_transactions: Arc::default(),
+            cluster_path: None,
+        }
     }
 
-    pub(super) fn counting_in(self, own_transactions: Arc<AtomicU64>) -> Self {
-        Self { own_transactions, ..self }
+    pub(super) fn with_options(self, Options { own_transactions, cluster_path, .. }: Options) -> Self {
+        Self { own_transactions, cluster_path, ..self }
     }
 
     /// Records transactions that nobody has submitted.
@@ -67,6 +75,22 @@ impl Ensemble {
 
     pub(super) fn learned(&self) -> MutexGuard<'_, Learned> {
         self.learned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The servers to try once all configured ones have failed.
+    pub(super) fn fallback(&self) -> Vec<Target> {
+        if self.security.follows_reconfig {
+            self.learned().fallback(&self.address().servers)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Returns `None` if the session shows no cluster.
+    pub(super) async fn read_cluster(&self, client: &Client) -> Option<ClusterId> {
+        let read = client.get_data(self.cluster_path.as_deref().unwrap_or("/"));
+        let (data, stat) = timeout(self.config.session_timeout, read).await.ok()?.ok()?;
+        (!data.is_empty()).then_some((data, stat.czxid))
     }
 
     /// Starts a search. It makes progress only while [`Search::next`] is polled.
@@ -91,11 +115,23 @@ impl Ensemble {
         }
     }
 
-    /// Opens a session on one server.
+    /// Opens a session on one server. One that was not configured must have the same cluster.
     pub(super) fn open(&self, server: Target) -> impl Future<Output = Result<Opened, Failure>> + Send + 'static {
         let this = self.clone();
-        // One transaction opens the session, and one closes it.
-        async move { Box::pin(connect(&this.config, &this.security, server)).await.inspect(|_| this.count(2)) }
+        async move {
+            let opened = Box::pin(connect(&this.config, &this.security, server)).await?;
+            // One transaction opens the session, and one closes it.
+            this.count(2);
+            let is_configured = this.address().servers.iter().any(|server| opened.server.belongs_to(server));
+            let is_ours = |found| this.learned().cluster == Some(found);
+            if is_configured || this.read_cluster(&opened.client).await.is_some_and(is_ours) {
+                return Ok(opened);
+            }
+            let diagnostics = Diagnostics::new(&opened.server.address, this.config.session_timeout);
+            diagnostics
+                .dial_failed(&rejected("listed in /zookeeper/config, but does not show this cluster (update --zk)"));
+            Err(Failure { error: Error::NoHosts.into(), diagnostics })
+        }
     }
 
     /// Resolves the names again.
@@ -107,7 +143,7 @@ impl Ensemble {
 
     /// Whether a session might move to another server.
     pub(super) fn has_several_servers(&self) -> bool {
-        self.names.try_lock().map_or(true, |names| names.targets().len() > 1) || self.learned().fallback().len() > 1
+        self.names.try_lock().map_or(true, |names| names.targets().len() > 1) || self.fallback().len() > 1
     }
 }
 
@@ -191,8 +227,8 @@ impl Search {
     fn fall_back(&mut self) {
         let learned = self.ensemble.learned();
         if self.servers.iter().all(|(server, failure)| failure.is_some() || learned.is_outdated(server)) {
-            self.fallback = learned.fallback();
             drop(learned);
+            self.fallback = self.ensemble.fallback();
             self.add(self.fallback.clone());
         }
     }

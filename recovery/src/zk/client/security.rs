@@ -21,17 +21,24 @@ struct Table {
 ///
 /// Give them to the node or client that is to use them. One that is given none falls back on those that were
 /// [registered](Self::register) in the process before it started. Credentials in an address are used in addition.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Security {
     tls: Option<ClientTls>,
     credentials: Option<Reloading<Identities>>,
     kerberos: Option<Arc<str>>,
+    pub(super) follows_reconfig: bool,
+}
+
+impl Default for Security {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Security {
     /// Returns settings for plaintext without credentials.
     pub const fn new() -> Self {
-        Self { tls: None, credentials: None, kerberos: None }
+        Self { tls: None, credentials: None, kerberos: None, follows_reconfig: true }
     }
 
     /// Uses TLS. Each server's certificate must name the host as it is written in the address.
@@ -66,6 +73,13 @@ impl Security {
     pub fn with_kerberos(self, service: &str) -> Result<Self, KerberosError> {
         check_service(service)?;
         Ok(Self { kerberos: Some(service.into()), ..self })
+    }
+
+    /// Sets whether a client may dial the ensemble's current members once `reconfig` has removed every server of its
+    /// address. The default is `true`. With `false`, it dials only the servers of its address.
+    #[must_use]
+    pub fn follow_reconfig(self, follows_reconfig: bool) -> Self {
+        Self { follows_reconfig, ..self }
     }
 
     /// Applies these settings to every address that shares a server with `address`, whatever its path.

@@ -35,6 +35,10 @@ pub(crate) struct ZooKeeperOptions {
     /// ticket cache, or the keytab in KRB5_CLIENT_KTNAME. Needs a build with the feature `kerberos`.
     #[arg(long, global = true, value_name = "SERVICE", env = "BEQUEST_ZK_KERBEROS", help_heading = ZOOKEEPER)]
     zk_kerberos: Option<String>,
+    /// Dial the ensemble's current members once `reconfig` has removed every server in --zk. The default is true.
+    #[arg(long, global = true, value_name = "BOOL", value_parser = values::boolean, help_heading = ZOOKEEPER)]
+    #[arg(env = "BEQUEST_ZK_FOLLOW_RECONFIG")]
+    zk_follow_reconfig: Option<bool>,
 }
 
 /// The two ports of `serve`.
@@ -92,7 +96,7 @@ pub(crate) struct Secure {
 
 impl ZooKeeperOptions {
     pub(crate) fn load(&self) -> Result<ZooKeeperSecurity> {
-        let mut security = ZooKeeperSecurity::new();
+        let mut security = ZooKeeperSecurity::new().follow_reconfig(self.zk_follow_reconfig.unwrap_or(true));
         if let Some(tls) =
             client_tls(("--zk-ca", &self.zk_ca), ("--zk-cert", &self.zk_cert), ("--zk-key", &self.zk_key))?
         {

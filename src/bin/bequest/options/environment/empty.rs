@@ -10,13 +10,14 @@ use clap::{ArgMatches, Command, Error};
 use super::{innermost, variable};
 
 /// Each security option by its ID, and what happens without it.
-const OPTIONS: [(&[&str], &str); 10] = [
+const OPTIONS: [(&[&str], &str); 11] = [
     (&["http_tokens"], "the client port accepts no token"),
     (&["http_client_ca"], "the client port accepts no client certificate"),
     (&["http_cert", "http_key"], "the client port is not encrypted"),
     (&["peer_cert", "peer_key", "peer_ca"], "peers are not authenticated"),
     (&["zk_credentials", "previous_credentials"], "no credentials are read from a file"),
     (&["zk_kerberos"], "Kerberos is used only if ZooKeeper requires it"),
+    (&["zk_follow_reconfig"], "servers that replace the configured ones are dialled"),
     (&["zk_ca"], "connections to ZooKeeper are not encrypted"),
     (&["cacert"], "connections to the nodes are not encrypted"),
     (&["zk_cert", "zk_key", "cert", "key"], "no client certificate is presented"),
@@ -38,7 +39,11 @@ pub(super) fn check(root: &Command, matches: &ArgMatches) -> Result<Vec<String>,
     for arg in command.get_arguments().chain(root.get_arguments()) {
         let id = arg.get_id().as_str();
         let Some(effect) = effect_of_omitting(id) else { continue };
-        let kind = if id == "zk_kerberos" { "a service name" } else { "a file" };
+        let kind = match id {
+            "zk_kerberos" => "a service name",
+            "zk_follow_reconfig" => "true or false",
+            _ => "a file",
+        };
         let empty_variable = variable(arg).filter(|name| std::env::var_os(name).is_some_and(|value| is_empty(&value)));
         match (value(matches, id), empty_variable) {
             (Some(value), _) if is_empty(value) => {
