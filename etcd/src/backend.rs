@@ -49,6 +49,8 @@ pub struct BackendStatus {
     pub commit_index: u64,
     /// The index of the last log entry that this node has applied.
     pub applied_index: u64,
+    /// Whether this node cannot serve although it knows a leader.
+    pub is_stalled: bool,
 }
 
 /// Why a [`Backend`] call failed. Only after [`Unknown`](Self::Unknown) may a command have taken effect.

@@ -99,6 +99,12 @@ impl Server {
         self.replica.health.startup()
     }
 
+    /// Whether the store refuses reads and writes, as it does under a `CORRUPT` alarm.
+    #[doc(hidden)]
+    pub fn is_store_unusable(&self) -> bool {
+        self.replica.health.is_store_unusable()
+    }
+
     /// Ends all current and later streams and waits for locks with Unavailable, so that clients move to another node.
     ///
     /// The health service reports `NOT_SERVING`. Other calls work for as long as the backend does, which lets the

@@ -84,15 +84,18 @@ impl NodeBuilder {
     ///
     /// | Route | Without `?group=NAME` |
     /// |---|---|
-    /// | `GET /health`, `GET /readyz` | Pass if every group does, and there is one |
+    /// | `GET /health`, `GET /readyz` | Pass if every required group does, and there is one |
     /// | `GET /livez` | Passes unless every group has stopped or stalled |
     /// | `GET /status` | Lists each group's status under `groups` |
     /// | `GET /leader` | Refused if there are several groups |
     /// | `GET /metrics`, `GET /ui` | Always cover all groups |
     /// | `POST /leader/transfer`, `POST /rebuild` | Always name their group in the body |
     ///
-    /// `bequest doctor`, `drill` and `rebuild` look for them at the [`client_address`](Self::client_address). That
-    /// defaults to this port; for a wildcard, on the host that peers dial.
+    /// A group is required if the node is its member when it opens, or begins to join it. That ends when the node
+    /// [leaves](Node::leave) it or is removed from it, or the group is deleted.
+    ///
+    /// `bequest doctor`, `drill` and `rebuild` look for the routes at the [`client_address`](Self::client_address).
+    /// That defaults to this port; for a wildcard, on the host that peers dial.
     ///
     /// The port responds while [`open`](Self::open) waits for ZooKeeper. [`Node::shutdown`] first gives open requests
     /// up to 5 s.
@@ -349,7 +352,7 @@ impl NodeBuilder {
 async fn open_with_http(mut settings: Settings, port: HttpPort) -> Result<Node, OpenError> {
     let server = HttpServer::start(port, &mut settings).await?;
     let mut node = Node::start(settings).await?;
-    server.operator.opened(node.monitor());
+    server.opened(node.id(), node.monitor(), node.requester.clone()).await;
     node.http = Some(AssertUnwindSafe(Box::new(server)));
     Ok(node)
 }

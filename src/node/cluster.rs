@@ -122,6 +122,17 @@ pub(super) fn check_membership(view: &GroupView, node: u64, stored: Option<Uuid>
     }
 }
 
+impl GroupError {
+    /// Whether the node is not meant to run the group, as opposed to being unable to.
+    pub(crate) fn releases_node(&self) -> bool {
+        use GroupError::*;
+        matches!(
+            self,
+            Left | Removed { .. } | NotAVoter { .. } | Deleted { .. } | NoSuchGroup { .. } | Restoring { .. }
+        )
+    }
+}
+
 /// What never changes about a group.
 pub(super) struct Metadata {
     pub(super) uuid: Uuid,

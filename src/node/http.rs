@@ -6,14 +6,19 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use axum::Router;
+use bequest_recovery::admin;
+use futures::{stream, StreamExt};
 use tokio::net::{lookup_host, TcpListener};
 use tokio::runtime::{Builder, Runtime};
 
+use super::cluster::{check_membership, read_group};
 use super::error::OpenError;
 use super::settings::{endpoint, Settings};
+use crate::driver::requester::Requester;
 use crate::driver::runtime;
 use crate::ops::http::operator::Operator;
 use crate::ops::http::operator_routes;
+use crate::ops::monitor::handle::Monitor;
 use crate::port::PortServer;
 use crate::security::ClientPort;
 
@@ -21,6 +26,9 @@ use crate::security::ClientPort;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the threads to exit. A handler of the service may block one.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a node that lacks a required group checks whether it is still a member.
+const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(1);
+const READS_IN_FLIGHT: usize = 32;
 
 type Extend = dyn Fn(Router) -> Router + Send + Sync;
 
@@ -76,9 +84,9 @@ impl fmt::Debug for HttpPort {
 /// A port that is being served. Dropping it closes the listener and all connections.
 pub(super) struct HttpServer {
     pub(super) address: SocketAddr,
-    pub(super) operator: Arc<Operator>,
+    operator: Arc<Operator>,
     port: PortServer,
-    _workers: Workers,
+    workers: Workers,
 }
 
 impl HttpServer {
@@ -98,17 +106,47 @@ impl HttpServer {
         }
         let port = PortServer::new(security.with_connections_max(PortServer::connections_max()));
         port.set_ready();
-        let operator = Arc::new(Operator::new(settings.id, zookeeper.to_string(), None));
+        let mut operator = Operator::new(settings.id, zookeeper.to_string(), None);
+        operator.is_candidate = settings.is_candidate;
+        let operator = Arc::new(operator);
         operator.register_port(&port, settings.peer_tls.clone(), settings.credentials.for_zookeeper(&zookeeper));
         let routes = operator_routes(&operator, extend.as_deref().unwrap_or(&|routes| routes));
         workers.runtime().spawn(port.clone().serve(listener, routes));
-        Ok(Self { address, operator, port, _workers: workers })
+        Ok(Self { address, operator, port, workers })
+    }
+
+    /// Starts to report on the node. Its groups come from ZooKeeper, so it is not ready between two joins, even with an
+    /// empty disk.
+    pub(super) async fn opened(&self, node: u64, monitor: Monitor, zk: Requester) {
+        let names = stream::iter(admin::group_names(&zk).await.unwrap_or_default());
+        let mut found = names.map(|name| async { (is_member(&zk, &name, node).await, name) }).buffered(READS_IN_FLIGHT);
+        while let Some((is_member, name)) = found.next().await {
+            if is_member == Some(true) {
+                monitor.require(&name);
+            }
+        }
+        drop(found);
+        self.operator.opened(monitor.clone());
+        // Only a running replica notices a removal or a deletion by itself.
+        self.workers.runtime().spawn(async move {
+            loop {
+                match monitor.first_missing() {
+                    Some((name, _)) if is_member(&zk, &name, node).await == Some(false) => monitor.release(&name),
+                    _ => tokio::time::sleep(MEMBERSHIP_INTERVAL).await,
+                }
+            }
+        });
     }
 
     /// Stops accepting, and lets open requests complete.
     pub(super) async fn drain(&self) {
         runtime::within(self.port.close(DRAIN_TIMEOUT)).await;
     }
+}
+
+/// Returns `None` if the group cannot be read.
+async fn is_member(zk: &Requester, name: &str, node: u64) -> Option<bool> {
+    read_group(zk, name).await.map(|view| check_membership(&view, node, None).is_ok())
 }
 
 async fn bind(listen: String) -> io::Result<(SocketAddr, TcpListener)> {

@@ -217,13 +217,21 @@ impl Node {
         Ok(TypedClient::unchecked(self.join(name, Typed::new(initial)).await?.client()))
     }
 
-    /// Reads the group's metadata and checks its API label. A join can still be retried if this fails.
+    /// Begins a join: reads the group's metadata and checks its API label. The join can still be retried if this fails.
     async fn genesis(&self, name: &str, given: Option<&str>) -> Result<(Uuid, Genesis), JoinError> {
-        let Metadata { uuid, genesis, api: found } = self.metadata(name).await?;
-        if found.as_deref() != given {
-            return Err(JoinError::OtherApi { name: name.to_owned(), given: given.map(str::to_owned), found });
+        self.monitor.require(name);
+        let error = match self.metadata(name).await {
+            Ok(Metadata { uuid, genesis, api }) if api.as_deref() == given => return Ok((uuid, genesis)),
+            Ok(Metadata { api: found, .. }) => {
+                JoinError::OtherApi { name: name.to_owned(), given: given.map(str::to_owned), found }
+            }
+            Err(error) => error,
+        };
+        match &error {
+            JoinError::Group(cause) if cause.releases_node() => self.monitor.release(name),
+            _ => self.monitor.remove_group(name, error.to_string()),
         }
-        Ok((uuid, genesis))
+        Err(error)
     }
 
     async fn metadata(&self, name: &str) -> Result<Metadata, JoinError> {
@@ -450,10 +458,13 @@ impl Node {
     /// Returns once the state machine has been dropped, so it waits for a call into it that hangs. It also waits for a
     /// join of the group that is in progress. If the future is dropped, the replica may still stop.
     ///
+    /// The node's readiness no longer depends on the group, even if it was never joined.
+    ///
     /// # Errors
     /// `NotJoined` if this node has never joined the group. Leaving twice is no error.
     pub async fn leave(&self, name: &str) -> Result<(), JoinError> {
         let reserved = self.replicas.reserve(name).await;
+        self.monitor.release(name);
         standby::wait_for_all(self.replicas.statuses(Some(name)), Instant::now()).await;
         if !reserved.stop(&self.calls).await {
             return Err(JoinError::NotJoined { name: name.to_owned() });

@@ -33,6 +33,7 @@ enum Condition {
     Serving,
     /// The store refuses reads and writes.
     StoreUnusable,
+    Stalled,
     LeaderMissing,
     LeaderLost,
 }
@@ -71,6 +72,10 @@ impl Health {
 
     pub(super) fn is_started(&self) -> bool {
         self.state.borrow().condition != Condition::Starting
+    }
+
+    pub(super) fn is_store_unusable(&self) -> bool {
+        self.state.borrow().condition == Condition::StoreUnusable
     }
 
     /// Completes after the first barrier, or when the server stops.
@@ -115,12 +120,14 @@ async fn poll(backend: Arc<dyn Backend>, reader: Reader, state: watch::Sender<St
     let is_usable = || reader.alarms().is_ok_and(|all| all.alarms.iter().all(|one| one.alarm() != AlarmType::Corrupt));
     let mut leader_seen = Instant::now();
     loop {
-        if backend.status().leader.is_some() {
+        let status = backend.status();
+        if status.leader.is_some() {
             leader_seen = Instant::now();
         }
         let next = match leader_seen.elapsed() {
             absence if absence >= STREAM_GRACE => Condition::LeaderLost,
             absence if absence >= CALL_GRACE => Condition::LeaderMissing,
+            _ if status.is_stalled => Condition::Stalled,
             _ if is_usable() => Condition::Serving,
             _ => Condition::StoreUnusable,
         };

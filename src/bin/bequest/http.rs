@@ -128,6 +128,10 @@ impl SoleGroup for Service {
         self.has_caught_up.load(Ordering::Relaxed)
     }
 
+    fn is_unusable(&self) -> bool {
+        self.etcd().is_some_and(|etcd| etcd.server().is_store_unusable())
+    }
+
     fn log_lines_dropped(&self) -> u64 {
         self.log_lines_dropped.load(Ordering::Relaxed)
     }

@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{Html, IntoResponse, Response};
 
-use super::operator::Operator;
+use super::operator::{Operator, Replica};
 use crate::ops::monitor::handle::Monitor;
 use crate::ops::monitor::metrics::METRICS_CONTENT_TYPE;
 use crate::ops::monitor::page::Page;
@@ -19,7 +19,8 @@ pub(super) async fn metrics(State(operator): State<Arc<Operator>>) -> Response {
 /// `GET /ui`
 pub(super) async fn ui(State(operator): State<Arc<Operator>>) -> Response {
     let overview = operator.monitor.get().map(Monitor::overview).filter(|node| !node.groups.is_empty());
-    let page = overview.map_or_else(|| Page::starting(operator.node, &operator.waits().2), |node| Page::new(&node));
+    let page = overview
+        .map_or_else(|| Page::starting(operator.node, &operator.waits(&Replica::default()).2), |node| Page::new(&node));
     let headers = [(CONTENT_SECURITY_POLICY, page.content_security_policy), (X_CONTENT_TYPE_OPTIONS, "nosniff".into())];
     (headers, Html(page.html)).into_response()
 }

@@ -22,6 +22,8 @@ use crate::port::PortServer;
 use crate::replica::status::{Mode, ReasonCode};
 use crate::security::{PeerTls, ZooKeeperSecurity};
 
+const UNUSED_REMEDY: &str = "if this node is not to run it, remove the member or call Node::leave";
+
 /// What `bequest serve` adds about its one group, which requests then need not name.
 pub trait SoleGroup: std::fmt::Debug + Send + Sync {
     /// The group's name.
@@ -34,12 +36,18 @@ pub trait SoleGroup: std::fmt::Debug + Send + Sync {
     fn has_caught_up(&self) -> bool;
     /// The number of log lines that the program has dropped.
     fn log_lines_dropped(&self) -> u64;
+    /// Whether the replica's store refuses reads and writes.
+    fn is_unusable(&self) -> bool {
+        false
+    }
 }
 
 /// The state of the operator's routes.
 #[derive(Debug)]
 pub struct Operator {
     pub(super) node: u64,
+    /// Whether the node was configured to take over.
+    pub(crate) is_candidate: bool,
     pub(super) sole: Option<Arc<dyn SoleGroup>>,
     pub(super) monitor: OnceLock<Monitor>,
     zookeeper_address: String,
@@ -54,6 +62,8 @@ pub(super) struct Replica {
     /// Known before the join completes.
     pub(super) overview: Option<GroupOverview>,
     pub(super) group: Option<Group>,
+    /// For a required group that does not run: its name, and the error if it has failed.
+    pub(super) missing: Option<(String, Option<String>)>,
 }
 
 impl Replica {
@@ -64,10 +74,6 @@ impl Replica {
     /// The overview, once the join has succeeded or failed.
     pub(super) fn started(&self) -> Option<&GroupOverview> {
         self.overview.as_ref().filter(|overview| self.group.is_some() || overview.status.stopped.is_some())
-    }
-
-    pub(super) fn is_healthy(&self) -> bool {
-        self.started().is_some_and(|overview| overview.status.is_healthy())
     }
 }
 
@@ -83,7 +89,16 @@ impl Operator {
         registry.register("bequest_joined", "Whether the node has joined its group", joined.clone());
         registry.register("bequest_http_errors", "HTTP responses with a status of 400 or more", http_errors.clone());
         registry.register_collector(Box::new(Process::new()));
-        Self { node, sole, monitor: OnceLock::new(), zookeeper_address, registry: registry.into(), joined, http_errors }
+        Self {
+            node,
+            is_candidate: true,
+            sole,
+            monitor: OnceLock::new(),
+            zookeeper_address,
+            registry: registry.into(),
+            joined,
+            http_errors,
+        }
     }
 
     /// Adds metrics to `/metrics`.
@@ -118,7 +133,15 @@ impl Operator {
     }
 
     /// Mode and reason while a group is not joined.
-    pub(super) fn waits(&self) -> (Mode, ReasonCode, String) {
+    pub(super) fn waits(&self, replica: &Replica) -> (Mode, ReasonCode, String) {
+        if let Some((name, failure)) = &replica.missing {
+            return match failure {
+                Some(cause) => (Mode::Fenced, ReasonCode::Stopped, format!("group {name}: {cause}")),
+                None => {
+                    (Mode::Recovering, ReasonCode::Starting, format!("group {name}: not joined yet; {UNUSED_REMEDY}"))
+                }
+            };
+        }
         if self.monitor.get().is_some() {
             return (Mode::Recovering, ReasonCode::Starting, "joining the group".to_owned());
         }
@@ -133,6 +156,16 @@ impl Operator {
             [name] => Ok(vec![self.replica(name)?]),
             names => Err(Refusal::bad_request(format!("too many groups: given={} limit=1; name one", names.len()))),
         }
+    }
+
+    /// Like [`Self::select`], with the groups on which the node's health and readiness depend.
+    pub(super) fn select_required(&self, uri: &Uri) -> Result<Vec<Replica>, Refusal> {
+        let is_whole_node = self.sole.is_none() && parameter(uri, "group").is_empty();
+        let missing = self.monitor.get().filter(|_| is_whole_node).and_then(Monitor::first_missing);
+        let runs = |replica: &Replica| replica.status().is_some_and(|status| status.stopped.is_none());
+        let (mut required, others): (Vec<_>, Vec<_>) = self.select(uri)?.into_iter().partition(runs);
+        required.extend(missing.is_some().then(|| Replica { missing, ..Replica::default() }));
+        Ok(if required.is_empty() { others } else { required })
     }
 
     pub(super) fn replica(&self, name: &str) -> Result<Replica, Refusal> {
@@ -159,7 +192,11 @@ impl Operator {
         }
         let found = found.into_iter();
         found
-            .map(|(overview, group)| Replica { overview: Some(overview), group: group.filter(|_| is_served) })
+            .map(|(overview, group)| Replica {
+                overview: Some(overview),
+                group: group.filter(|_| is_served),
+                missing: None,
+            })
             .collect()
     }
 }

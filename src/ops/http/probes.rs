@@ -1,6 +1,6 @@
 //! `/livez` and `/readyz`, with etcd's names of checks, parameters and output.
 //!
-//! They need no credentials, so a failure is described only by a reason code.
+//! They need no credentials, so a failure is described only by a code.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,15 @@ use axum::Json;
 use serde_json::json;
 
 use super::operator::{parameter, Operator, Replica};
+use crate::driver::monitor::status::Status;
 use crate::ops::monitor::handle::Monitor;
-use crate::replica::status::ReasonCode;
+use crate::replica::status::{ReasonCode, Unready};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 const LIVENESS: [(&str, Check); 1] = [("serializable_read", Check::Alive)];
 const READINESS: [(&str, Check); 4] = [
-    ("data_corruption", Check::Alive),
+    ("data_corruption", Check::Intact),
     ("serializable_read", Check::LocalRead),
     ("linearizable_read", Check::GroupRead),
     ("non_learner", Check::LocalRead),
@@ -30,66 +31,81 @@ const READINESS: [(&str, Check); 4] = [
 pub(super) enum Check {
     /// Fails only if a restart could help. That excludes a long start, and the lack of a leader or of ZooKeeper.
     Alive,
+    /// No state is known to be corrupt.
+    Intact,
     /// The node serves its own state.
     LocalRead,
-    /// The node serves linearizable reads.
+    /// The node leads or follows a leader. This is `/health`.
+    Healthy,
+    /// The node serves linearizable reads, and could take over where it follows.
     GroupRead,
 }
 
 impl Check {
     /// Every replica must be ready. One that is alive suffices, because a restart would interrupt it.
-    pub(super) async fn run(self, operator: &Operator, replicas: &[Replica]) -> Result<(), ReasonCode> {
-        let mut outcome = Ok(());
-        for replica in replicas {
-            match (self, self.run_on(operator, replica).await) {
-                (Self::Alive, Ok(())) => return Ok(()),
-                (_, result) => outcome = outcome.and(result),
+    pub(super) async fn run(self, operator: &Operator, replicas: &[Replica]) -> Result<(), &'static str> {
+        let outcomes = replicas.iter().map(|replica| self.judge(operator, replica));
+        outcomes.reduce(if matches!(self, Self::Alive) { Result::or } else { Result::and }).expect("never empty")?;
+        match (self, &replicas[0].group) {
+            (Self::GroupRead, Some(group)) if operator.is_etcd() && !awaits_older_peer(operator, &replicas[0]) => {
+                let read = group.client().with_timeout(READ_TIMEOUT).read(Bytes::new()).await;
+                read.map(drop).or(Err(ReasonCode::NoLeader.as_str()))
             }
+            _ => Ok(()),
         }
-        outcome
     }
 
-    async fn run_on(self, operator: &Operator, replica: &Replica) -> Result<(), ReasonCode> {
-        let health = replica.status();
-        let has_caught_up = replica.group.is_some() && operator.sole.as_ref().is_none_or(|sole| sole.has_caught_up());
-        let code = health.map_or_else(|| operator.waits().1, |health| health.reason_code);
+    /// Decides from what the replica knows about itself. Each check also fails for the causes above its arm.
+    pub(super) fn judge(self, operator: &Operator, replica: &Replica) -> Result<(), &'static str> {
+        let (status, sole) = (replica.status(), operator.sole.as_ref());
+        let code = status.map_or_else(|| operator.waits(replica).1, |status| status.reason_code);
+        let unready = replica.overview.as_ref().and_then(|overview| overview.unready);
+        let is_healthy = replica.group.is_some() && status.is_some_and(Status::is_healthy);
         match self {
-            _ if matches!(code, ReasonCode::CoreStalled | ReasonCode::Stopped) => Err(code),
+            _ if matches!(code, ReasonCode::CoreStalled | ReasonCode::Stopped) => Err(code.as_str()),
             Self::Alive => Ok(()),
-            // That peer must dial this node, whose name may resolve only once it is ready. This node follows the WAL
-            // meanwhile, so it can take over.
-            _ if code == ReasonCode::PeerUnreachable
-                && operator.monitor.get().is_some_and(Monitor::awaits_older_peer) =>
-            {
-                Ok(())
+            _ if sole.is_some_and(|sole| sole.is_unusable()) => Err("corrupt"),
+            Self::Healthy => is_healthy.then_some(()).ok_or(code.as_str()),
+            _ if unready == Some(Unready::Corrupt) => Err("corrupt"),
+            Self::Intact => Ok(()),
+            _ if awaits_older_peer(operator, replica) => Ok(()),
+            _ if replica.group.is_none() || sole.is_some_and(|sole| !sole.has_caught_up()) => {
+                Err(ReasonCode::Starting.as_str())
             }
-            _ if !has_caught_up => Err(ReasonCode::Starting),
             Self::LocalRead => Ok(()),
-            // A rolling restart must not go on to the leader meanwhile.
-            Self::GroupRead if code == ReasonCode::Lagging && health.iter().all(|own| !own.is_serving_leader()) => {
-                Err(code)
+            _ if !is_healthy => Err(if code.can_serve() { ReasonCode::NoLeader } else { code }.as_str()),
+            _ if status.is_some_and(Status::is_serving_leader) => Ok(()),
+            // A rolling restart must not go on to the leader while this follower could not take over.
+            _ if code == ReasonCode::Lagging || unready == Some(Unready::Lagging) => Err(ReasonCode::Lagging.as_str()),
+            // The code has covered a recovery, and is more recent.
+            _ if operator.is_candidate && unready.is_some_and(|cause| cause != Unready::Recovering) => {
+                Err("cannot_take_over")
             }
-            Self::GroupRead if !code.can_serve() => Err(code),
-            Self::GroupRead => match replica.group.as_ref().filter(|_| operator.is_etcd()) {
-                Some(group) => {
-                    let read = group.client().with_timeout(READ_TIMEOUT).read(Bytes::new()).await;
-                    read.map(drop).or(Err(ReasonCode::NoLeader))
-                }
-                None => health.filter(|health| health.is_healthy()).map(drop).ok_or(ReasonCode::NoLeader),
-            },
+            Self::GroupRead => Ok(()),
         }
     }
 }
 
+/// That peer must dial this node, whose name may resolve only once it is ready. This node follows the WAL meanwhile, so
+/// it can take over.
+fn awaits_older_peer(operator: &Operator, replica: &Replica) -> bool {
+    replica.status().is_some_and(|status| status.reason_code == ReasonCode::PeerUnreachable)
+        && operator.monitor.get().is_some_and(Monitor::awaits_older_peer)
+}
+
 /// `GET /livez` and `GET /readyz`, or one of their checks as a sub-path.
 pub(super) async fn probe(State(operator): State<Arc<Operator>>, uri: Uri) -> Response {
-    let all: &[_] = if uri.path().starts_with("/livez") { &LIVENESS } else { &READINESS };
+    let (all, replicas): (&[_], _) = if uri.path().starts_with("/livez") {
+        (&LIVENESS, operator.select(&uri))
+    } else {
+        (&READINESS, operator.select_required(&uri))
+    };
     let only = uri.path().split('/').nth(2);
     if only.is_some_and(|only| all.iter().all(|(name, _)| *name != only)) {
         let body = json!({ "error": "no_such_path", "paths": ["/livez", "/readyz"] });
         return (StatusCode::NOT_FOUND, Json(body)).into_response();
     }
-    let replicas = match operator.select(&uri) {
+    let replicas = match replicas {
         Ok(replicas) => replicas,
         Err(refusal) => return refusal.into_response(),
     };

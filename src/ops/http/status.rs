@@ -45,10 +45,11 @@ pub(super) async fn status(State(operator): State<Arc<Operator>>, uri: Uri) -> R
 
 /// `GET /health`, which describes the replica that is in the worst condition.
 pub(super) async fn health(State(operator): State<Arc<Operator>>, uri: Uri) -> Result<Response, Refusal> {
-    let replicas = operator.select(&uri)?;
+    let replicas = operator.select_required(&uri)?;
+    let is_healthy = |replica| Check::Healthy.judge(&operator, replica).is_ok();
     let is_ok = |replica: &Replica| replica.status().is_some_and(|status| status.reason_code == ReasonCode::Ok);
-    let worst = replicas.iter().min_by_key(|replica| (replica.is_healthy(), is_ok(replica))).expect("never empty");
-    let (mut healthy, mut body) = (worst.is_healthy(), summary(&operator, worst));
+    let worst = replicas.iter().min_by_key(|replica| (is_healthy(*replica), is_ok(replica))).expect("never empty");
+    let (mut healthy, mut body) = (is_healthy(worst), summary(&operator, worst));
     // Only callers with credentials see the reason, and so the name.
     if let (2.., Some(group), Some(reason)) = (replicas.len(), &worst.overview, body["reason"].as_str()) {
         body["reason"] = format!("group {}: {reason}", group.name).into();
@@ -110,13 +111,14 @@ fn summary(operator: &Operator, replica: &Replica) -> Value {
         }),
         None => starting(operator, replica),
     };
-    body["healthy"] = replica.is_healthy().into();
+    body["healthy"] = Check::Healthy.judge(operator, replica).is_ok().into();
     body
 }
 
 fn starting(operator: &Operator, replica: &Replica) -> Value {
-    let (waits, code, reason) = operator.waits();
-    let mut body = json!({ "role": role(ReplicaRole::Starting), "mode": mode(&waits), "reason": reason, "reason_code": code.as_str() });
+    let (waits, code, reason) = operator.waits(replica);
+    let phase = if code == ReasonCode::Stopped { ReplicaRole::Stopped } else { ReplicaRole::Starting };
+    let mut body = json!({ "role": role(phase), "mode": mode(&waits), "reason": reason, "reason_code": code.as_str() });
     // A join lasts as long as the restore, which can be many minutes.
     if let Some(Status { store: found, reason, reason_code, .. }) = replica.status().cloned() {
         let awaits_repair = reason_code == ReasonCode::AwaitingRepair;

@@ -1,6 +1,6 @@
 //! [`Monitor`]: reads a node's statistics without involving its Raft thread.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use bequest_recovery::address::Address;
@@ -32,6 +32,8 @@ struct Groups {
     handles: HashMap<String, Group>,
     /// The groups that the node has left or failed to join, with the causes, oldest first.
     absent: VecDeque<(String, String)>,
+    /// The groups that the node must run to be ready, each with the error of its latest join if that has failed.
+    required: BTreeMap<String, Option<String>>,
 }
 
 impl Groups {
@@ -99,7 +101,35 @@ impl Monitor {
         if groups.absent.len() == ABSENT_MAX {
             groups.absent.pop_front();
         }
+        groups.required.entry(name.to_owned()).and_modify(|failure| *failure = Some(cause.clone()));
         groups.absent.push_back((name.to_owned(), cause));
+    }
+
+    /// Makes the node unready while it does not run this group.
+    pub(crate) fn require(&self, name: &str) {
+        let mut groups = lock(&self.groups);
+        groups.required.insert(name.to_owned(), None);
+        groups.handles.remove(name);
+    }
+
+    /// Undoes [`Self::require`].
+    pub(crate) fn release(&self, name: &str) {
+        lock(&self.groups).required.remove(name);
+    }
+
+    /// Returns the first required group that has no running replica, and the error if it has failed.
+    #[cfg(feature = "http")]
+    pub(crate) fn first_missing(&self) -> Option<(String, Option<String>)> {
+        let groups = lock(&self.groups);
+        let joined: HashMap<_, _> = groups.joined.iter().map(|(name, seen)| (name, seen)).collect();
+        groups.required.iter().find_map(|(name, failure)| {
+            let Some(seen) = joined.get(name) else { return Some((name.clone(), failure.clone())) };
+            match seen.borrow().status().stopped? {
+                // A new join has removed the old replica's handle.
+                cause if cause.releases_node() => (!groups.handles.contains_key(name)).then(|| (name.clone(), None)),
+                cause => Some((name.clone(), Some(cause.to_string()))),
+            }
+        })
     }
 
     pub(super) fn has_no_replica(&self) -> bool {

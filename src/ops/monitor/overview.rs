@@ -79,6 +79,9 @@ pub struct GroupOverview {
     pub snapshot_age: Duration,
     /// The last 16 changes of leader since this node joined, newest first.
     pub failovers: Vec<Failover>,
+    /// Why this replica could not take over now.
+    #[cfg(feature = "http")]
+    pub(crate) unready: Option<crate::replica::status::Unready>,
 }
 
 impl GroupOverview {
@@ -106,6 +109,8 @@ impl GroupOverview {
             members,
             snapshot_age: statistics.snapshot_seen.elapsed(),
             failovers: statistics.failovers.recent.iter().cloned().collect(),
+            #[cfg(feature = "http")]
+            unready: statistics.members.iter().find(|link| link.node.0 == node).and_then(|own| own.unready),
         }
     }
 

@@ -83,6 +83,12 @@ async fn probes_answer_as_etcds_and_liveness_outlasts_an_outage() {
     assert_eq!(probe("/livez?verbose").await, (200, "[+]serializable_read ok\nok\n".to_owned()));
     assert_eq!(probe("/readyz/data_corruption").await, (200, "ok\n".to_owned()));
     assert_eq!(probe("/livez/linearizable_read").await.0, 404);
+    for (action, status) in [("ACTIVATE", 503), ("DEACTIVATE", 200)] {
+        let alarm = format!(r#"{{"action":"{action}","memberID":1,"alarm":"CORRUPT"}}"#);
+        assert_eq!(send(http, "POST", "/v3/maintenance/alarm", &[], alarm.as_bytes()).await.status, 200);
+        get_until(http, "/readyz/data_corruption", |response| response.status == status).await;
+        assert_eq!([probe("/health").await.0, probe("/livez").await.0], [status, 200]);
+    }
 
     single.zookeeper.server_mut().kill().await.expect("ZooKeeper stops");
     get_until(http, "/health", |health| health.json()["reason_code"] == "zookeeper_unavailable").await;

@@ -7,8 +7,9 @@ use axum::routing::get;
 use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
 use bequest::security::{ClientPort, ServerTls, Tokens};
-use bequest::{Node, OpenError, TypedClient};
+use bequest::{MachineError, Node, OpenError, Restore, Snapshot, StateMachine, Typed, TypedClient};
 use bequest_harness::Authority;
+use bytes::Bytes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Barrier;
 
@@ -20,6 +21,13 @@ use crate::support::wait::{eventually, require};
 use crate::support::TestResult;
 
 const CALL: &str = "NodeBuilder::http";
+const READY: [u16; 3] = [200; 3];
+const UNREADY: [u16; 3] = [200, 503, 503];
+
+async fn probes(node: &Node) -> [u16; 3] {
+    let ask = async |path| send(node.http_address().expect("a port"), "GET", path, &[], b"").await.status;
+    [ask("/livez").await, ask("/health").await, ask("/readyz").await]
+}
 
 async fn two_groups() -> TestResult<Cluster> {
     let cluster = Cluster::start().await?.with_group(GroupBuilder::new("later", &[1, 2])).await?;
@@ -50,6 +58,8 @@ async fn one_port_serves_every_group_through_a_restart_and_a_rebirth() -> TestRe
         assert_eq!([ask("/livez").await.status, ask("/readyz").await.status], [200, 503]);
         join(&nodes, GROUP).await?;
         assert_eq!(ask("/leader").await.status, 200);
+        assert_eq!(probes(&nodes[0]).await, UNREADY);
+        assert!(ask("/health").await.text().contains("group later: not joined yet"));
         assert_eq!(ask("/health?group=later").await.json()["error"], "not_joined");
         let later = join(&nodes, "later").await?;
         for (path, status, part) in [
@@ -96,6 +106,105 @@ async fn a_stopped_group_fails_readiness_but_not_liveness_until_it_is_left() -> 
     assert_eq!(send(port, "GET", "/readyz", &[], b"").await.status, 200);
     node.join_typed("later", Sum::default()).await?;
     get_until(port, "/leader?group=later", |response| response.status == 200).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_is_unready_while_a_group_opens_and_after_its_join_has_failed() -> TestResult {
+    let cluster = Cluster::start().await?.with_group(GroupBuilder::new("foreign", &[2])).await?;
+    let node = open(&cluster, 1, HttpPort::new("127.0.0.1:0")).await?;
+    node.join_typed(GROUP, Sum::default()).await?.propose(1).await?;
+    for name in ["foreign", "unknown", GROUP] {
+        node.join_typed(name, Sum::default()).await.map(drop).expect_err(name);
+        assert_eq!(probes(&node).await, READY, "{name}");
+    }
+    cluster.create(GroupBuilder::new("shard", &[1, 2]).api("sum")).await?;
+    let ((began, opening), (finish, finished)) = (tokio::sync::oneshot::channel(), std::sync::mpsc::channel::<()>());
+    let joining = node.join_api::<Typed<Sum>>("shard", "sum", move |_| {
+        let _ = (began.send(()), finished.recv());
+        Err(MachineError::new("a bad page"))
+    });
+    let probing = async { (opening.await, probes(&node).await, finish.send(())).1 };
+    assert_eq!([tokio::join!(joining, probing).1, probes(&node).await], [UNREADY; 2]);
+    let health = send(node.http_address().expect("a port"), "GET", "/health", &[], b"").await;
+    assert!(health.json()["reason_code"] == "stopped" && health.text().contains("a bad page"), "{}", health.text());
+    node.leave("shard").await?;
+    assert_eq!(probes(&node).await, READY);
+
+    node.join_typed("shard", Sum::default()).await.map(drop).expect_err("another API");
+    assert_eq!(probes(&node).await, UNREADY);
+    cluster.admin().await?.remove_member("shard", 1).await?;
+    eventually("readiness", async || require(probes(&node).await, |found| *found == READY)).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removal_or_deletion_leaves_the_node_ready_while_it_runs_another_group() -> TestResult {
+    let cluster = two_groups().await?;
+    let (node, admin) = (open(&cluster, 1, HttpPort::new("127.0.0.1:0")).await?, cluster.admin().await?);
+    let last = node.join_typed(GROUP, Sum::default()).await?;
+    last.propose(1).await?;
+    for deletes in [false, true] {
+        admin.add_member("later", 1).await?;
+        let later = node.join_typed("later", Sum::default()).await?;
+        if deletes {
+            admin.delete_group("later", admin.group("later").await?.uuid).await?;
+        } else {
+            admin.remove_member("later", 1).await?;
+        }
+        within(later.client().ended()).await;
+        assert_eq!(probes(&node).await, READY);
+        assert_eq!(
+            send(node.http_address().expect("a port"), "GET", "/readyz?group=later", &[], b"").await.status,
+            503
+        );
+    }
+    admin.remove_member(GROUP, 1).await?;
+    within(last.client().ended()).await;
+    assert_eq!(probes(&node).await, [503; 3]);
+    Ok(())
+}
+
+struct Unwilling(Typed<Sum>);
+
+impl StateMachine for Unwilling {
+    fn apply(&mut self, index: u64, command: &Bytes) -> Bytes {
+        self.0.apply(index, command)
+    }
+
+    fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
+        self.0.query(query)
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
+        self.0.restore()
+    }
+
+    fn ready_to_lead(&self) -> bool {
+        false
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_could_not_take_over_is_ready_only_if_it_was_never_meant_to() -> TestResult {
+    let (cluster, port) = (Cluster::start().await?, HttpPort::new("127.0.0.1:0"));
+    let leader = open(&cluster, 1, port.clone()).await?;
+    leader.join_typed(GROUP, Sum::default()).await?.propose(1).await?;
+    for (is_candidate, expected) in [(true, [200, 200, 503]), (false, READY)] {
+        let node = Box::pin(cluster.builder(2).candidate(is_candidate).http(port.clone()).open()).await?;
+        node.join(GROUP, Unwilling(Typed::new(Sum::default()))).await?;
+        eventually("the probes", async || {
+            let members = node.monitor().overview().groups.remove(0).members;
+            require(members, |all| all.iter().flat_map(|one| &one.unready).any(|why| !why.contains("recovering")))?;
+            require([probes(&leader).await, probes(&node).await], |found| *found == [READY, expected])
+        })
+        .await;
+        node.shutdown().await?;
+    }
     Ok(())
 }
 
