@@ -18,7 +18,7 @@ mod usage;
 mod view;
 
 pub use crate::genesis::found_configured_group as found_group;
-pub(crate) use deletion::replace_deleted;
+pub(crate) use deletion::{delete_if_unchanged, replace_deleted};
 pub use deletion::{release_store, reuse_name};
 pub use error::{limit_remedy, AdminError};
 pub use migration::{move_progress, MoveProgress};

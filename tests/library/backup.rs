@@ -1,6 +1,7 @@
 //! Backup, rescue and restore of a custom durable state machine, through the library.
 
 mod poison;
+mod repeated;
 
 use std::path::{Path, PathBuf};
 use std::sync::{mpsc, Arc, Mutex};

@@ -9,6 +9,7 @@
 use bytes::Bytes;
 
 use super::error::AdminError;
+use super::rules::Change;
 use super::transport::{children, refused_path, transact, Transport};
 use super::view::{read, GroupView};
 use crate::format::level::{Configuration, StoredBallot};
@@ -73,6 +74,22 @@ pub(crate) async fn replace_deleted(
     }
 }
 
+/// Writes the tombstone of a group without a leader, unless its ballot has changed since `view`. Read it again.
+pub(crate) async fn delete_if_unchanged(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> {
+    set_configuration(zk, view, Change::Delete(view.uuid).apply(view, 0)?).await.map(drop)
+}
+
+/// Returns `false` if the ballot has changed since `view`.
+async fn set_configuration(zk: &impl Transport, view: &GroupView, config: Configuration) -> Result<bool, AdminError> {
+    let data = StoredBallot::new(view.ballot.record.clone(), Some(config)).encode();
+    let ops = [Op::Set { path: view.paths().ballot(), data, version: view.version }, view.check_anchor()];
+    match transact(zk, &ops).await? {
+        Ok(()) => Ok(true),
+        Err(Refusal { op: 0, .. }) => Ok(false),
+        Err(refusal) => Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) }),
+    }
+}
+
 /// Records that the objects of the deleted group `uuid` have been removed, or are left behind on purpose.
 ///
 /// Does nothing if the group had no store, or its name has been reused.
@@ -89,12 +106,8 @@ pub async fn release_store(zk: &impl Transport, name: &str, uuid: Uuid) -> Resul
         // The write below fences concurrent purges, which take that as proof that nothing is left.
         purge(zk, &view).await?;
         let config = Configuration { is_store_released: true, ..old };
-        let data = StoredBallot::new(view.ballot.record.clone(), Some(config)).encode();
-        let ops = [Op::Set { path: view.paths().ballot(), data, version: view.version }, view.check_anchor()];
-        match transact(zk, &ops).await? {
-            Ok(()) => return Ok(()),
-            Err(Refusal { op: 0, .. }) => {}
-            Err(refusal) => return Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) }),
+        if set_configuration(zk, &view, config).await? {
+            return Ok(());
         }
     }
 }

@@ -5,7 +5,8 @@
 //! 3. *Publish* in one transaction: the manifest, the pointer, a WAL with one no-op, the notes, and a vacant ballot.
 //!
 //! The ballot holds a hash of the file, the epoch, the members, the store and the last index. A repeated or concurrent
-//! restore with the same hash writes the same snapshot, so it simply joins in. Any other one is refused.
+//! restore with the same hash writes the same snapshot, so it simply joins in. Any other one is refused, except as
+//! [`Plan::of_state`] describes.
 //!
 //! Each run names its objects with a random nonce, and publishes only those. Their term is below every leader's, so the
 //! first leader collects the objects of all other runs, which can no longer publish.
@@ -40,6 +41,7 @@ use crate::zk::keeper::{Op, Reason, Refusal};
 /// A manifest with this many names still fits ZooKeeper's default request size. It leaves room for a full WAL beside the
 /// largest snapshot.
 const FRAMES_MAX: usize = 2 * CHUNKS_MAX;
+const ID_BYTES: usize = 16;
 
 /// Why a restore was refused or interrupted. It is always safe to repeat.
 #[derive(Debug, thiserror::Error)]
@@ -142,6 +144,8 @@ pub struct Plan {
     epoch: u64,
     store: Option<String>,
     pack_bytes: u64,
+    /// Follows the ID in the ballot. Empty unless the file was written from a state machine.
+    state: Bytes,
 }
 
 impl Plan {
@@ -172,7 +176,16 @@ impl Plan {
         check_epoch(epoch, file.last.max(file.metadata.last_term))?;
         let (tail, store) =
             (file.tails.last().expect("a file has its own tail").clone(), store.map(Location::to_string));
-        Ok(Self { file, tail, name: name.to_owned(), members, epoch, store, pack_bytes: PACK_BYTES })
+        Ok(Self {
+            file,
+            tail,
+            name: name.to_owned(),
+            members,
+            epoch,
+            store,
+            pack_bytes: PACK_BYTES,
+            state: Bytes::new(),
+        })
     }
 
     /// Drops the entries after `index`. The epoch is still checked against the whole file.
@@ -201,7 +214,15 @@ impl Plan {
             // No member has the id 0.
             id.update(&0u64.to_le_bytes()).update(url.as_bytes());
         }
-        Bytes::copy_from_slice(&id.finalize().as_bytes()[..16])
+        [&id.finalize().as_bytes()[..ID_BYTES], &self.state].concat().into()
+    }
+
+    /// Marks the file as one that cannot be written again with the same bytes. The run deletes an unfinished restore
+    /// of this kind, and accepts a finished one with this fingerprint of the state as its own.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_state(self, state: Bytes) -> Self {
+        Self { state, ..self }
     }
 
     /// Makes packs small, for tests.
@@ -213,6 +234,16 @@ impl Plan {
     /// The number of bytes that a run reads from the file.
     pub fn input_bytes(&self) -> u64 {
         self.file.bytes + if self.tail.resume_at.is_some() { self.file.bytes } else { self.file.entries.bytes }
+    }
+
+    /// Checks the epoch against a deleted group of this name, as a run would.
+    #[doc(hidden)]
+    pub async fn check(&self, zk: &impl Transport) -> Result<(), RestoreError> {
+        match admin::read(zk, &self.name).await {
+            Ok(view) if view.ballot.is_deleted() => check_epoch(self.epoch, view.ballot.term),
+            Err(error @ AdminError::NoAnswer { .. }) => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Runs the restore in an existing cluster. `input` is the file again.
@@ -284,6 +315,9 @@ impl Plan {
                 }
                 view => view?,
             };
+            let found_id = view.ballot.config.as_ref().map_or(&[][..], |found| &found.restore_id);
+            let (id, state) = found_id.split_at(found_id.len().min(ID_BYTES));
+            let are_states = !state.is_empty() && !self.state.is_empty();
             match &view.ballot.config {
                 _ if view.ballot.has_tombstone(uuid) => return Err(AdminError::Deleted { name: name() }.into()),
                 _ if view.ballot.is_deleted() => {
@@ -291,7 +325,9 @@ impl Plan {
                     // The term is kept so that its epoch stays known if this restore is discarded.
                     admin::replace_deleted(zk, &view, uuid, genesis.clone(), config.clone(), view.ballot.term).await?;
                 }
-                Some(found) if found.restore_id == config.restore_id => return Ok(view),
+                _ if *id == config.restore_id[..ID_BYTES] => return Ok(view),
+                Some(found) if are_states && found.is_restoring => admin::delete_if_unchanged(zk, &view).await?,
+                _ if are_states && state == self.state => return Ok(view),
                 Some(found) if found.is_restoring => return Err(RestoreError::OtherRestore { name: name() }),
                 _ => return Err(RestoreError::Exists { name: name() }),
             }

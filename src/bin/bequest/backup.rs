@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use anyhow::{bail, Context, Result};
 use bequest::admin::Admin;
 use bequest::backup::{
-    self, format_indexes, BackupInfo, BackupJob, Dropped, ImportJob, Imported, Progress, RescueJob, Rescued,
-    RestoreJob, Restored, Stage,
+    self, format_indexes, BackupError, BackupInfo, BackupJob, Dropped, ImportJob, Imported, Progress, RescueJob,
+    Rescued, RestoreError, RestoreJob, Restored, Stage,
 };
 use serde_json::Value;
 
@@ -101,7 +101,7 @@ async fn rescue(dir: &Path, group: &str, output: PathBuf, limits: &LimitOptions)
 
 pub(crate) async fn restore(options: Restore) -> Result<()> {
     let Restore { cluster, input, epoch, to_index, group, format, all_groups, .. } = &options;
-    let remedy = "repeat the command to finish the restore";
+    let remedy = "repeat the command to finish the restore, with the same backup";
     if *all_groups {
         return until_signal(restore_all(&options), remedy).await;
     }
@@ -142,7 +142,20 @@ async fn restore_all(options: &Restore) -> Result<()> {
     let Restore { cluster, input: dir, epoch, format, .. } = options;
     let names = directory::read_list(dir)?;
     let admin = Admin::connect(&cluster.zk).await?;
+    // These errors need other flags, with which a repetition would refuse the groups that were already restored.
+    let mut obstacle = None;
+    for name in &names {
+        use RestoreError::{Admin, Epoch, TooLarge};
+        let checked = restore_job(options, &directory::file(dir, name), None).check(&admin).await;
+        if let Err(BackupError::Restore(error @ (Epoch { .. } | TooLarge { .. } | Admin(_)))) = checked {
+            obstacle = Some(format!("not attempted, because of group {name}: {error}"));
+            break;
+        }
+    }
     let restore = async |name: &str| {
+        if let Some(obstacle) = &obstacle {
+            bail!("{obstacle}");
+        }
         directory::verify(dir, name).await?;
         let (restored, info) = restore_job(options, &directory::file(dir, name), None).run(&admin).await?;
         // These go to the log, which names the group.

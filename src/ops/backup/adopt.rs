@@ -2,9 +2,11 @@
 
 use std::io::BufWriter;
 
-use bequest_recovery::admin;
-use bequest_recovery::backup::{FileWriter, Metadata};
+use bequest_recovery::admin::{self, AdminError};
+use bequest_recovery::backup::{FileWriter, Metadata, RestoreError};
 use bequest_recovery::epoch::epoch_of;
+use bytes::Bytes;
+use prost::Message;
 use tempfile::NamedTempFile;
 
 use super::background::{self, Observer, Reporter, Stage};
@@ -23,7 +25,10 @@ use crate::state_machine::traits::{MachineError, StateMachine};
 /// The nodes then start with empty states, and restore it.
 ///
 /// The snapshot passes through a file in [`std::env::temp_dir`]. The group begins in epoch 1, like a
-/// [restored](RestoreJob) one, or above the epoch of a deleted group of its name. If the call is interrupted, repeat it.
+/// [restored](RestoreJob) one, or above the epoch of a deleted group of its name.
+///
+/// If the call is interrupted, repeat it: it replaces what an unfinished call has left. If the earlier call had
+/// finished, it returns [`Bootstrapped::AlreadyThere`], provided that the snapshot has the same bytes in any order.
 ///
 /// # Errors
 /// [`BackupError::State`], or as for [`Admin::create`] and [`RestoreJob::run`]. An existing group is never overwritten.
@@ -40,16 +45,30 @@ pub async fn create_from(
         Err(_) => 1,
     };
     let store = metadata.snapshot_store.clone();
-    let file = background::run(Observer::default(), move |mut reporter| {
+    let (file, state) = background::run(Observer::default(), move |mut reporter| {
         write(&mut machine, &metadata, &mut reporter).map_err(|error| BackupError::State { cause: error.to_string() })
     })
     .await?;
-    let job = store.into_iter().fold(RestoreJob::new(file.path(), epoch), RestoreJob::snapshot_store);
-    let (restored, _) = job.run(admin).await?;
-    Ok(if restored.was_complete { Bootstrapped::AlreadyThere } else { Bootstrapped::Created })
+    loop {
+        let mut job = store.iter().fold(RestoreJob::new(file.path(), epoch), RestoreJob::snapshot_store);
+        job.state = state.clone();
+        match job.run(admin).await {
+            Ok((restored, _)) if restored.was_complete => return Ok(Bootstrapped::AlreadyThere),
+            // The restore deletes an unfinished attempt only in ZooKeeper.
+            Err(BackupError::Restore(RestoreError::Admin(AdminError::ObjectsRemain { name, uuid, .. }))) => {
+                admin.delete_group(&name, uuid).await.map_err(|error| BackupError::Restore(error.into()))?;
+            }
+            result => return result.map(|_| Bootstrapped::Created),
+        }
+    }
 }
 
-fn write(machine: &mut dyn StateMachine, group: &Metadata, job: &mut Reporter) -> Result<NamedTempFile, MachineError> {
+/// Returns the file, and a fingerprint that does not depend on the order in which a hash map is written.
+fn write(
+    machine: &mut dyn StateMachine,
+    group: &Metadata,
+    job: &mut Reporter,
+) -> Result<(NamedTempFile, Bytes), MachineError> {
     let applied = machine.recover()?.applied;
     if applied > 0 {
         let remedy = "copy that group with `bequest backup` and `bequest restore`";
@@ -59,7 +78,7 @@ fn write(machine: &mut dyn StateMachine, group: &Metadata, job: &mut Reporter) -
     let unwritable = |error| MachineError::new(in_scratch(error).to_string());
     let file = NamedTempFile::with_prefix("bequest-state-").map_err(unwritable)?;
     let mut writer = FileWriter::new(BufWriter::new(file.as_file()), 1).map_err(unwritable)?;
-    let mut add = |chunk: bytes::Bytes| match reported.unwrap_or(writer.bytes() + chunk.len() as u64) {
+    let mut add = |chunk: Bytes| match reported.unwrap_or(writer.bytes() + chunk.len() as u64) {
         bytes if bytes > limit => Err(MachineError::new(format!(
             "it is too large: bytes={bytes} or more, limit={limit}; raise the state limit, or use a snapshot store"
         ))),
@@ -67,7 +86,17 @@ fn write(machine: &mut dyn StateMachine, group: &Metadata, job: &mut Reporter) -
     };
     let version = *machine.supported_versions().end();
     write_preamble(Header { applied: 1, state_limit: None, time_nanos: None, version }, &[], &mut add)?;
-    machine.snapshot()?.write_to(&mut add)?;
+    let (mut counts, mut checksum_bytes, mut last) = ([0u64; 256], None, Bytes::new());
+    machine.snapshot()?.write_to(&mut |chunk| {
+        chunk.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+        // A snapshot of files ends with a checksum, which depends on the order.
+        checksum_bytes.get_or_insert(if chunk.starts_with(b"bqfiles") { 8 } else { 0 });
+        last = chunk.clone();
+        add(chunk)
+    })?;
+    last.iter().rev().take(checksum_bytes.unwrap_or(0)).for_each(|byte| counts[usize::from(*byte)] -= 1);
     writer.finish(group).map_err(unwritable)?;
-    Ok(file)
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(counts.map(u64::to_le_bytes).as_flattened()).update(&version.to_le_bytes());
+    Ok((file, Bytes::copy_from_slice(&hasher.update(&group.encode_to_vec()).finalize().as_bytes()[..16])))
 }

@@ -8,6 +8,7 @@ use bequest_recovery::backup::{Plan, Random, RestoreError, Restored};
 use bequest_recovery::level::STATE_BYTES_MAX;
 use bequest_recovery::record::Uuid;
 use bequest_recovery::store::{Location, LocationError};
+use bytes::Bytes;
 
 use super::background::{self, Observer, Progress, Stage};
 use super::entries;
@@ -55,6 +56,8 @@ pub struct RestoreJob {
     store: Option<Result<Location, LocationError>>,
     cap: RateCap,
     observer: Observer,
+    /// See [`Plan::of_state`].
+    pub(super) state: Bytes,
 }
 
 impl RestoreJob {
@@ -64,8 +67,8 @@ impl RestoreJob {
     /// [`EPOCH_MAX`](super::EPOCH_MAX). The first restore can use 1. Only the backup's own epoch can be checked, and that
     /// of a deleted group whose name is reused.
     pub fn new(input: impl Into<PathBuf>, epoch: u64) -> Self {
-        let (input, observer) = (input.into(), Observer::default());
-        Self { input, epoch, up_to: None, name: None, members: None, store: None, cap: RateCap::default(), observer }
+        let (input, cap, observer) = (input.into(), RateCap::default(), Observer::default());
+        Self { input, epoch, up_to: None, name: None, members: None, store: None, cap, observer, state: Bytes::new() }
     }
 
     /// Keeps the entries up to and including `index`, and drops all later ones, even if they were acknowledged.
@@ -110,13 +113,24 @@ impl RestoreJob {
         Self { observer: Observer::new(observe), ..self }
     }
 
+    /// Checks that the epoch and the lack of a store suit the file and any deleted group of its name. Changes nothing.
+    #[doc(hidden)]
+    pub async fn check(self, admin: &Admin) -> Result<(), BackupError> {
+        let store = self.store.transpose().map_err(BootstrapError::StoreUrl)?;
+        let Input { summary, info, .. } =
+            background::run(self.observer, move |mut reporter| Input::open(&self.input, &mut reporter)).await?;
+        let plan = Plan::new(summary, &self.name.unwrap_or(info.name), &info.members, self.epoch, store.as_ref());
+        async { plan?.check(&admin.connection.operation()).await }.await.map_err(BackupError::Restore)
+    }
+
     /// Restores into the cluster of `admin`. Returns the new group, and the description of the file.
     ///
     /// # Errors
     /// [`BackupError::Config`], [`BackupError::Read`], [`BackupError::Index`], [`BackupError::Bootstrap`] or
     /// [`BackupError::Restore`].
     pub async fn run(self, admin: &Admin) -> Result<(Restored, BackupInfo), BackupError> {
-        let (Self { input: path, epoch, up_to, name, members, store, cap, observer }, admin) = (self, admin.clone());
+        let Self { input: path, epoch, up_to, name, members, store, cap, observer, state } = self;
+        let admin = admin.clone();
         check_rate_cap(cap)?;
         let store = store.transpose().map_err(BootstrapError::StoreUrl)?;
         let access = StoreAccess::new(admin.connection.credentials());
@@ -150,7 +164,7 @@ impl RestoreJob {
             caller.block_on(quota::warn_if_exceeded(&admin.connection, &group))?;
             let input = BufReader::new(reporter.watch(Stage::Uploading, file, plan.input_bytes()));
             let random = Random { uuid: Uuid(rand::random()), nonce: rand::random() };
-            match caller.block_on(plan.run(&zk, &access, input, random))? {
+            match caller.block_on(plan.of_state(state).run(&zk, &access, input, random))? {
                 Ok(restored) => Ok((restored, info)),
                 Err(RestoreError::File(cause)) => Err(BackupError::read(&path, cause)),
                 Err(error) => Err(BackupError::Restore(error)),

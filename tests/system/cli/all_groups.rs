@@ -82,6 +82,20 @@ async fn a_backup_and_a_restore_continue_past_a_failure_and_finish_when_repeated
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_can_be_repeated_with_the_higher_epoch_that_one_group_needs() -> TestResult {
+    let (old, new) = (sharded().await?, Cluster::empty().await);
+    let _one = serve(old.builder(1), 1).await?;
+    let run = async |url, line, code, part| check(command(url, line).dir(old.scratch.path()), code, part).await;
+    run(&old.url, "backup --all-groups --output saved", 0, "3 of 3").await;
+    run(&new.url, "restore --input saved/b.backup --epoch 1", 0, "restored").await;
+    let admin = new.admin().await?;
+    admin.delete_group("b", admin.group("b").await?.uuid).await?;
+    run(&new.url, "restore --all-groups --input saved --epoch 1", 1, "group b: bad epoch").await;
+    run(&new.url, "restore --all-groups --input saved --epoch 2", 0, "restored 3 of 3").await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_is_replaced_in_every_group_although_some_fail_at_first() -> TestResult {
     let cluster = sharded().await?;
     let (_one, (two, _)) = (serve(cluster.builder(1), 1).await?, serve(cluster.builder(2), 2).await?);

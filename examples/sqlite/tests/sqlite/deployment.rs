@@ -96,8 +96,11 @@ impl Deployment {
     pub(crate) async fn start_with(store: StoreKind, wal_mib: u32, version: u32, arguments: &[&str]) -> Self {
         let mut this = Self::without_group(store, wal_mib).await;
         let init = this.command("init").args(["--store", &this.store.url(), "--wal-limit-mib", &wal_mib.to_string()]);
-        let (status, output) = init.args(arguments).run(TIMEOUT).await.unwrap();
-        assert!(status.success(), "{output}");
+        // It is safe to repeat.
+        for _ in 0..2 {
+            let (status, output) = init.clone().args(arguments).run(TIMEOUT).await.unwrap();
+            assert!(status.success(), "{output}");
+        }
         (0..2).for_each(|node| this.spawn(node, version));
         this.leader().await;
         this
