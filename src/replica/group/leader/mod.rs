@@ -330,8 +330,10 @@ impl Leader {
             return Some(Exit::Yield(peer, StepDownCause::StoreUnavailable));
         }
         let has_never_answered = shared.lag.is_excessive() && shared.apply.applied() < self.first_index;
+        // A command can outlast a sample of the speed, so only the start of the wait needs progress.
+        let is_slow = shared.lag.is_excessive() && (shared.lag.is_moving() || self.outdone_since.is_some());
         let cause = first_cause([
-            (has_never_answered || (shared.lag.is_excessive() && shared.lag.is_moving()), StepDownCause::Slow),
+            (has_never_answered || is_slow, StepDownCause::Slow),
             (self.snapshotter.machine_fails(cx), StepDownCause::SnapshotFailing),
         ]);
         let peer = cause.filter(|_| cx.facts.sends_reports).and_then(|_| shared.peers_for(cx, Need::Automatic).next());
