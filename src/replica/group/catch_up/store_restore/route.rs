@@ -36,7 +36,10 @@ impl Route {
             });
         let from_snapshot =
             |snapshot: &Extent| Self { origin: Origin::Snapshot(*snapshot), logs: catalog.route(snapshot).to_vec() };
-        let mut routes: Vec<_> = from_state.into_iter().chain(catalog.snapshots.iter().map(from_snapshot)).collect();
+        // The previous manifest can still name a snapshot of a side that was discarded.
+        let floor = shared.notes.get().resolved.min(catalog.snapshot().end.index);
+        let snapshots = catalog.snapshots.iter().filter(|snapshot| snapshot.end.index >= floor);
+        let mut routes: Vec<_> = from_state.into_iter().chain(snapshots.map(from_snapshot)).collect();
         if planted!(NoOlderSnapshot) {
             routes.drain(..routes.len() - 1);
         }
