@@ -28,7 +28,7 @@ const CALLS_MAX: usize = 1 << 20;
 const PROPOSAL_BYTES: RangeInclusive<usize> = 1 << 20..=4 << 30;
 /// Three heartbeats at the shortest interval.
 const FAST_FAILOVER_MIN: Duration = Duration::from_millis(15);
-const LOG_MEMORY: u64 = 256 << 20;
+const LOG_MEMORY: u64 = crate::replica::Options::LOG_MEMORY;
 const LOG_MEMORY_RANGE: RangeInclusive<u64> = 16 << 20..=1 << 40;
 const HISTORY_BYTES: usize = 4 << 20;
 /// Only this many groups have a history by default, so that a node with thousands does not pay for it unasked.

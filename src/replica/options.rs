@@ -42,6 +42,24 @@ pub struct Options {
     pub pack_bytes: Option<u64>,
 }
 
+impl Options {
+    pub(crate) const LOG_MEMORY: u64 = 256 << 20;
+
+    /// The options of a node with default settings. The driver and the simulator both start from them.
+    #[doc(hidden)]
+    pub fn standard() -> Self {
+        Self {
+            replica_reports: true,
+            early_snapshot_interval: Some(Duration::from_secs(1)),
+            // About 25 ms of replay, or a fifth of the time that a process takes to start.
+            early_snapshot_floor_bytes: 3 << 20,
+            log_memory: Some(Self::LOG_MEMORY),
+            has_store_client: cfg!(feature = "object-store"),
+            ..Self::default()
+        }
+    }
+}
+
 /// The most that a node sends to ZooKeeper. A rate must not be zero.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]

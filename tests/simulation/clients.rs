@@ -99,7 +99,8 @@ impl World {
         let mut roll = self.roll(Part::Client(group, client));
         let think = self.lasts(&mut roll, self.mix.think);
         self.after(think, Happening::Client(group, client));
-        if self.mix.forwarding != Forwarding::Off && roll.random_ratio(3, 4) {
+        let quarters = if self.mix.forwarding == Forwarding::Sometimes { 1 } else { 3 };
+        if self.mix.forwarding != Forwarding::Off && roll.random_ratio(quarters, 4) {
             return self.call_any_node(&mut roll, group);
         }
         let act = roll.random_range(0..100);

@@ -43,9 +43,9 @@ pub fn handle(core: &mut Core, now: Now, inputs: Vec<Input>, groups: usize) -> O
 
 #[test]
 fn the_released_calls_give_the_same_run() {
-    let base = mix::named("store-budgets").expect("the mix exists");
+    let base = Mix { is_legacy: true, ..*mix::named("store-budgets").expect("the mix exists") };
     let run = |seed, uses_released_calls| {
-        let mix = Mix { uses_released_calls, fast_timeout: Some(30 * MILLI), entry_bytes_max: Some(160), ..*base };
+        let mix = Mix { uses_released_calls, fast_timeout: Some(30 * MILLI), entry_bytes_max: Some(160), ..base };
         let mut world = World::new(seed, Box::leak(Box::new(mix)), false);
         world.run(3_000, Micros::MAX, |_| false);
         let replicas = world.processes.values().flat_map(|process| &process.replicas);

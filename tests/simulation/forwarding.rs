@@ -96,7 +96,7 @@ impl CallChecker {
 impl World {
     /// Makes one call on a random node.
     pub fn call_any_node(&mut self, roll: &mut Roll, group: usize) {
-        let may_fail = self.mix.forwarding == Forwarding::MayFail;
+        let may_fail = self.mix.forwarding != Forwarding::MustSucceed;
         let accepts = |process: &&Process| {
             let replica = &process.replicas[group];
             replica.joined && (may_fail || replica.tokens.len() < QUEUED_MAX)

@@ -37,8 +37,7 @@ pub fn create_as(zoo: &mut ZooModel, mix: &Mix, uuid: impl Fn(usize) -> Uuid) {
     cluster.extend(cluster_parents());
     let session = zoo.connect(0);
     // Administrators raise the level themselves.
-    let needs_level_2 = (mix.uses_time || mix.has_releases || mix.entry_bytes_max.is_some())
-        && mix.administration == Administration::Off;
+    let needs_level_2 = !mix.is_legacy && mix.administration == Administration::Off;
     let found = if needs_level_2 { found_configured_group } else { found_group };
     let groups = (0..mix.groups).map(|group| match (mix.store, mix.administration) {
         (Some(_), Administration::Off) => {

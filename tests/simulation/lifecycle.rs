@@ -87,7 +87,7 @@ impl World {
             return self.after(5 * MILLI, Happening::Rejoin(pid, group));
         }
         let state = self.disks.entry(process.place).or_default().group(group).machine;
-        let release = self.mix.has_releases.then(|| old.host.version_max());
+        let release = (!self.mix.is_legacy).then(|| old.host.version_max());
         let host = Host::new(self.durable, self.mix.uses_time, release, &state);
         let mut new = Replica::new(GroupNumber(old.number.0 + GROUPS_MAX), host);
         // Calls that are still in the inbox are answered in the old replica's name.

@@ -5,7 +5,7 @@ mod kinds;
 
 pub use fault::Fault;
 use kinds::{CAPS, EXTENSIONS, SITES, STORES};
-pub use kinds::{MIXES, QUIET, SPREADS};
+pub use kinds::{FAST_TIMEOUT, MIXES, QUIET, SPREADS};
 
 /// Microseconds of simulated time.
 pub type Micros = u64;
@@ -37,6 +37,8 @@ pub enum Machines {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forwarding {
     Off,
+    /// Like `MayFail`, but most calls still go to the leader.
+    Sometimes,
     /// With any timeout, and regardless of the queues' limits.
     MayFail,
     /// No fault of the mix may cause an error on a surviving node.
@@ -160,6 +162,8 @@ pub struct Mix {
     pub servers: usize,
     pub machines: Machines,
     pub clients: u64,
+    /// Whether the cores start from no options instead of a node's defaults, and groups are created at level 1.
+    pub is_legacy: bool,
     pub forwarding: Forwarding,
     pub administration: Administration,
     /// Whether nodes withdraw their candidacy and transfer the leadership to chosen nodes.
@@ -174,7 +178,7 @@ pub struct Mix {
     pub uses_released_calls: bool,
     /// Whether every command grants a lease in group time. The mix must not make clocks run fast then.
     pub uses_time: bool,
-    /// Whether nodes restart with newer releases of the service, and replicas exchange reports and digests.
+    /// Whether nodes restart with newer releases of the service.
     pub has_releases: bool,
     pub takeover_bound: Option<Micros>,
     /// Per 10,000 jobs of a state machine: it finds its state corrupt.
@@ -228,16 +232,26 @@ pub struct Mix {
     /// Transactions that requests share, on their way at once.
     pub shared: usize,
     pub log_cache_bytes: u64,
-    /// The node's budget for log entries in memory.
+    /// The node's budget for log entries in memory, if it is not the default.
     pub log_memory: Option<u64>,
     /// The bytes and transactions that a node may send to ZooKeeper per second.
     pub rate_cap: Option<(u64, u64)>,
-    /// If set, leaders take early snapshots at this interval, after a few entries.
+    /// If set, leaders take early snapshots at this interval, after a few entries instead of the default size.
     pub early_snapshots: Option<Micros>,
 }
 
-/// A mix by its name.
+impl Mix {
+    /// The same runs without anything that was added after release 0.1.0.
+    pub const fn legacy(self) -> Self {
+        Self { is_legacy: true, forwarding: Forwarding::Off, fast_timeout: None, early_snapshots: None, ..self }
+    }
+}
+
+/// A mix by its name. The prefix `legacy-` selects its [legacy form](Mix::legacy).
 pub fn named(name: &str) -> Option<&'static Mix> {
+    if let Some(base) = name.strip_prefix("legacy-") {
+        return Some(Box::leak(Box::new(Mix { name: name.to_owned().leak(), ..named(base)?.legacy() })));
+    }
     MIXES.iter().chain(EXTENSIONS).chain(STORES).chain(SITES).chain(CAPS).chain(SPREADS).find(|mix| mix.name == name)
 }
 

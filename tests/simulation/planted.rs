@@ -15,13 +15,16 @@ use crate::{golden, of_seed, quietly, said, schedules, setting, THREADS};
 
 mod kept;
 
+/// A search ends at its first failure. The limit is generous, because any change to the core changes every run.
+const RUNS_MAX: u64 = mix::BASE_SEEDS;
+
 /// How a bug is found.
 #[derive(Clone, Copy, Debug)]
 enum By {
     /// By one of the first lives of the suite.
-    Lives(u64),
+    Lives,
     /// By one of the first lives of this kind.
-    LivesOf(&'static str, u64),
+    LivesOf(&'static str),
     /// By this schedule: an invariant breaks in it.
     Schedule(&'static str),
     /// By this golden script: something else happens in it than is written there.
@@ -38,8 +41,8 @@ fn by(bug: Bug) -> By {
     use Bug::*;
     match bug {
         LateSealForgotten => By::Schedule("a_seal_that_lands_late_is_given_back"),
-TransactionWithoutAnchor => By::Schedule("a_delayed_vacate_does_not_change_a_recreated_group"),
-PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
+        TransactionWithoutAnchor => By::Schedule("a_delayed_vacate_does_not_change_a_recreated_group"),
+        PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         ClosingCheckIgnored => By::Schedule("what_a_pass_misses_is_not_believed_once_the_ballot_moved"),
         AnyIncarnationIsHeard => By::Covered(
             "A follower is told nothing that ZooKeeper lacks (`Outbox`), and reads it before it hears anybody: its next life \
@@ -73,9 +76,9 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         PassWithoutOpening => By::Schedule("a_pass_is_opened_on_its_own_session"),
         ReadByAnEarlierFence => By::Schedule("a_read_is_not_confirmed_by_what_was_asked_before_it"),
         DeposedAnswersDone => By::Schedule("a_deposed_leader_answers_nothing_as_done"),
-        SealBySupersededProcess => By::LivesOf("twins", 50),
-        UnrefusedIsDone => By::LivesOf("shared", 50),
-        PointerBeforeChunks => By::LivesOf("connections", 50),
+        SealBySupersededProcess => By::LivesOf("twins"),
+        UnrefusedIsDone => By::LivesOf("shared"),
+        PointerBeforeChunks => By::LivesOf("connections"),
         AttemptOfAnyTerm => By::Schedule("an_attempt_of_an_earlier_term_is_dropped"),
         RefusalNotCounted => By::Schedule("a_duplicate_of_a_refused_attempt_is_dropped"),
         RetryOnANewBallot => By::Schedule("forwarded_calls_succeed_whenever_the_leader_dies"),
@@ -86,8 +89,8 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         MembersInUncheckedZnode => By::Schedule("a_removed_node_does_not_win_with_a_delayed_seal"),
         BallotDeleted => By::Schedule("a_delayed_vacate_does_not_change_a_group_that_reuses_the_name"),
         LevelInFormatOne => By::Schedule("an_older_release_cannot_erase_the_configuration"),
-        TickSampledEarly | ClockRunsBeforeTheTerm | SnapshotWithoutTime => By::LivesOf("time", 20),
-        SnapshotWithoutVersion => By::LivesOf("releases", 20),
+        TickSampledEarly | ClockRunsBeforeTheTerm | SnapshotWithoutTime => By::LivesOf("time"),
+        SnapshotWithoutVersion => By::LivesOf("releases"),
         VersionIgnoresSilentPeers => By::Schedule("the_version_waits_for_every_member"),
         VersionOfAnAbsentPeer => By::Schedule("the_report_of_a_dead_process_raises_no_version"),
         ReportsSentOnce => By::Schedule("a_stop_is_reported_although_messages_are_lost"),
@@ -105,11 +108,11 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         RiseNeedsNoSnapshot => By::Schedule("both_snapshots_follow_a_rise_whenever_the_leader_dies"),
         FirstTickWaits => By::Schedule("a_lease_expires_though_no_term_lasts_long"),
         OutageCounts => By::Schedule("an_outage_does_not_expire_a_lease"),
-        UnfinishedRunKept | SnapshotInMidRun | AnyFragmentIsTheNext => By::LivesOf("large", 20),
+        UnfinishedRunKept | SnapshotInMidRun | AnyFragmentIsTheNext => By::LivesOf("large"),
         CommitInMidRun => By::Schedule("a_restart_replays_an_unfinished_run"),
         RunSurvivesRestore => By::Schedule("a_restore_replaces_an_unfinished_run"),
-        ManifestBeforePacks | FailedPutIsStored | ObjectNamesReused | CollectsThePrevious => By::LivesOf("store", 10),
-        CollectsOpenUploads | CollectsLaterUploads | AnyExtentIsContinued => By::LivesOf("store-late", 20),
+        ManifestBeforePacks | FailedPutIsStored | ObjectNamesReused | CollectsThePrevious => By::LivesOf("store"),
+        CollectsOpenUploads | CollectsLaterUploads | AnyExtentIsContinued => By::LivesOf("store-late"),
         CollectsHigherTerms => By::Covered(
             "A leader checks the ballot between its listing and its deletions, so the listing has no later term.",
             &[CollectionUnconfirmed],
@@ -137,9 +140,9 @@ PassOverTwoSessions => By::Schedule("a_pass_ends_with_its_session"),
         AnySnapshotIsFresh => By::Schedule("an_old_answer_completes_no_rebuild"),
         RebuildKeepsTheState => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildSurvivesItsSeal => By::Schedule("a_rebuild_makes_way_whenever_the_leader_dies"),
-        BacklogOutOfOrder => By::LivesOf("caps", 20),
+        BacklogOutOfOrder => By::LivesOf("caps"),
         RefusalSpansAGap => By::Schedule("at_a_cap_each_write_waits_for_its_own_timeout"),
-        _ => By::Lives(50),
+        _ => By::Lives,
     }
 }
 
@@ -155,7 +158,8 @@ fn lives(bugs: &[Bug], kind: Option<&'static str>, most: u64) -> Option<Life> {
         let trial = of_seed(seed);
         let trial = Trial { mix: kind.map_or(trial.mix, mix_named), ..trial };
         let ended = with(bugs, || trial.run(false)).ok()?;
-        ended.failure.map(|what| (trial, what))
+        // A run that also fails without the bug proves nothing.
+        ended.failure.filter(|_| trial.run(false).failure.is_none()).map(|what| (trial, what))
     })
 }
 
@@ -188,8 +192,8 @@ fn with<T>(bugs: &[Bug], act: impl FnOnce() -> T) -> Result<T, String> {
 /// In which kind of lives a bug is looked for, and in how many.
 fn searched(bug: Bug) -> (Option<&'static str>, u64) {
     match by(bug) {
-        By::Lives(most) => (None, most),
-        By::LivesOf(kind, most) => (Some(kind), most),
+        By::Lives => (None, RUNS_MAX),
+        By::LivesOf(kind) => (Some(kind), RUNS_MAX),
         By::Script(_) | By::Schedule(_) | By::Covered(..) | By::Cover => (None, 0),
     }
 }
@@ -223,7 +227,7 @@ fn check_each_bug(check: impl Fn(Bug) -> Option<String> + Sync) {
 fn every_planted_bug_is_found() {
     check_each_bug(|bug| {
         let found = match by(bug) {
-            By::Lives(_) | By::LivesOf(..) => failing_run(bug),
+            By::Lives | By::LivesOf(..) => failing_run(bug),
             By::Schedule(name) => failing_schedule(&[bug], Some(name)),
             By::Script(name) => differing_script(&[bug], Some(name)),
             By::Covered(_, masks, name) => failing_schedule(&[&[bug], masks].concat(), Some(name)),

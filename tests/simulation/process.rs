@@ -177,15 +177,16 @@ impl World {
     }
 
     fn options(&self, node: u64) -> Options {
-        let mut options = Options::default();
+        let mut options = if self.mix.is_legacy { Options::default() } else { Options::standard() };
         options.fast_timeout = self.mix.fast_timeout.map(Duration::from_micros);
         options.lead_near_zookeeper = self.mix.lead_near_zookeeper && !self.network.without_features.contains(&node);
         options.spread_leaders = self.mix.spreading_nodes.contains(&node);
-        options.early_snapshot_interval = self.mix.early_snapshots.map(Duration::from_micros);
-        options.early_snapshot_floor_bytes = 16 << 10;
-        options.replica_reports = self.mix.has_releases;
+        if let Some(interval) = self.mix.early_snapshots {
+            options.early_snapshot_interval = Some(Duration::from_micros(interval));
+            options.early_snapshot_floor_bytes = 16 << 10;
+        }
         options.takeover_bound = self.mix.takeover_bound.map(Duration::from_micros);
-        options.log_memory = self.mix.log_memory;
+        options.log_memory = self.mix.log_memory.or(options.log_memory);
         (options.rate_cap.bytes_per_second, options.rate_cap.transactions_per_second) = self.mix.rate_cap.unzip();
         options.has_store_client = self.mix.store.is_some();
         options.entry_bytes_max = self.mix.entry_bytes_max;

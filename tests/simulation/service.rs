@@ -26,11 +26,11 @@ impl World {
     pub fn installed_release(&self, node: u64) -> Option<u32> {
         let by_time = (1 + self.now / RELEASE_INTERVAL).saturating_sub(node - 1).clamp(1, VERSION_MAX.into()) as u32;
         let version = if self.by_hand { self.service.installed.get(&node).copied().unwrap_or(1) } else { by_time };
-        self.mix.has_releases.then_some(version)
+        (!self.mix.is_legacy).then_some(if self.mix.has_releases { version } else { 1 })
     }
 
     pub fn report_versions(&mut self, pid: Pid, group: usize) {
-        let Some(process) = self.processes.get(&pid).filter(|_| self.mix.has_releases) else { return };
+        let Some(process) = self.processes.get(&pid).filter(|_| !self.mix.is_legacy) else { return };
         for report in process.replicas[group].host.versions() {
             self.report_machine(pid, group, report);
         }
@@ -46,10 +46,13 @@ impl World {
         assert_eq!(index, first, "I4: {pid:?} reached version {version} at another index");
     }
 
-    /// No correct replica is reported as diverged.
+    /// No correct replica is reported as diverged. After a rollback of ZooKeeper, there can be two histories.
     pub fn check_no_divergence(&self, pid: Pid, group: usize) {
         let divergence = self.processes[&pid].replicas[group].details.divergence;
-        assert!(self.by_hand || divergence.is_none(), "{pid:?} reports a false divergence: {divergence:?}");
+        assert!(
+            self.by_hand || self.fork.is_some() || divergence.is_none(),
+            "{pid:?} reports a false divergence: {divergence:?}"
+        );
     }
 
     /// After the last fault, each group reaches the highest version that all its members support.

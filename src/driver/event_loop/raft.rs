@@ -44,9 +44,6 @@ use crate::wire::handshake::Identity;
 /// How often the members' links and lag, and the stores' progress, are sampled for metrics.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const EXPIRED: &str = "the deadline passed before the call was started";
-/// About 25 ms of replay, or a fifth of the time that a process takes to start.
-const EARLY_SNAPSHOT_FLOOR_BYTES: u64 = 3 << 20;
-const EARLY_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The lifecycle of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,18 +169,16 @@ pub(super) async fn run(driver: Driver) {
         close_session,
     } = driver;
     let node = config.node;
+    let standard = Options::standard();
     let options = Options {
         fast_timeout,
         lead_near_zookeeper,
         spread_leaders,
-        replica_reports: true,
         takeover_bound,
-        early_snapshot_interval: early_snapshots.then_some(EARLY_SNAPSHOT_INTERVAL),
-        early_snapshot_floor_bytes: EARLY_SNAPSHOT_FLOOR_BYTES,
+        early_snapshot_interval: standard.early_snapshot_interval.filter(|_| early_snapshots),
         log_memory: Some(log_memory),
         rate_cap,
-        has_store_client: cfg!(feature = "object-store"),
-        ..Options::default()
+        ..standard
     };
     let mut raft = EventLoop {
         core: Core::with_options(config, &options),

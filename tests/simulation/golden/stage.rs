@@ -33,6 +33,9 @@ pub const CALM: Mix = Mix {
     ..QUIET
 };
 
+/// Golden scripts and the model's traces cover the protocol alone, without reports and notes.
+const RECORDED: Mix = CALM.legacy();
+
 // A condition that does not hold after this long never will.
 const PATIENCE: Micros = 60 * SECOND;
 // Longer than three beats.
@@ -48,7 +51,7 @@ const fn fixed(delay: Micros) -> Delay {
 /// If it is no script, or the world does not allow a command.
 pub fn play(text: &str) -> Result<String, Failure> {
     let script: Script = text.parse()?;
-    let mut stage = Stage { mix: CALM, world: None };
+    let mut stage = Stage { mix: RECORDED, world: None };
     let mut played = Vec::new();
     for block in &script.blocks {
         let mut lines = block.head.clone();
@@ -112,7 +115,7 @@ impl Stage {
 
 /// A world without chance, to be told what to do.
 pub fn empty() -> World {
-    calm(&CALM)
+    calm(&RECORDED)
 }
 
 fn calm(mix: &'static Mix) -> World {

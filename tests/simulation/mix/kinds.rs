@@ -1,6 +1,9 @@
 //! Every kind of run there is.
 
-use super::{delay, Administration, Forwarding, Machines, Mix, StoreMix, Weights, MILLI, SECOND};
+use super::{delay, Administration, Forwarding, Machines, Micros, Mix, StoreMix, Weights, MILLI, SECOND};
+
+/// The default of `bequest serve`. An embedded node has none.
+pub const FAST_TIMEOUT: Option<Micros> = Some(60 * MILLI);
 
 const ROUGH: Weights = Weights {
     kill: 10,
@@ -81,17 +84,18 @@ const NOTHING: Weights = Weights {
 
 const TWO: Mix = Mix {
     name: "two",
-    share: 8,
+    share: 4,
     nodes: 2,
     groups: 1,
     servers: 3,
     machines: Machines::Any,
     clients: 3,
-    forwarding: Forwarding::Off,
+    is_legacy: false,
+    forwarding: Forwarding::Sometimes,
     administration: Administration::Off,
     steers_elections: false,
     disturbs_replicas: false,
-    fast_timeout: None,
+    fast_timeout: FAST_TIMEOUT,
     lead_near_zookeeper: false,
     spreading_nodes: &[],
     uses_released_calls: false,
@@ -129,7 +133,7 @@ const TWO: Mix = Mix {
     log_cache_bytes: 2 * 1024,
     log_memory: None,
     rate_cap: None,
-    early_snapshots: None,
+    early_snapshots: Some(SECOND),
 };
 
 /// ZooKeeper goes back to an older state, after what is usual before it.
@@ -154,9 +158,11 @@ const BACKWARDS: Mix = Mix {
     ..TWO
 };
 
-/// The runs in which clients call the leader and the members never change.
+/// The runs in which clients mostly call the leader and the members never change.
 pub const MIXES: &[Mix] = &[
     TWO,
+    Mix { name: "embedded", share: 2, fast_timeout: None, ..TWO },
+    Mix { name: "legacy", share: 2, ..TWO.legacy() },
     // Deaths of whole machines and disks, one after the other, and little else.
     Mix {
         name: "rebirth",
@@ -329,7 +335,7 @@ pub const MIXES: &[Mix] = &[
         ..TWO
     },
     // A log too long to be snapshotted within a run: long replays.
-    Mix { name: "deep", share: 2, wal_bytes: 4 << 20, wal_segments: 100_000, ..TWO },
+    Mix { name: "deep", share: 2, wal_bytes: 4 << 20, wal_segments: 100_000, early_snapshots: None, ..TWO },
     // Several groups share a session, a registration and the links.
     Mix { name: "groups", share: 3, groups: 3, clients: 2, ..TWO },
     Mix { name: "one", share: 2, nodes: 1, ..TWO },
@@ -381,6 +387,7 @@ pub const EXTENSIONS: &[Mix] = &[
         weights: Weights { kill: 10, power: 3, hand_over: 3, election: 2, ..NOTHING },
         wal_bytes: 4 << 20,
         wal_segments: 100_000,
+        early_snapshots: None,
         ..FORWARDING
     },
     Mix {
@@ -616,6 +623,8 @@ pub const QUIET: Mix = Mix {
     share: 0,
     machines: Machines::Durable,
     clients: 0,
+    fast_timeout: None,
+    early_snapshots: None,
     weights: NOTHING,
     calm: delay(SECOND, SECOND),
     dropped: 0,

@@ -1,8 +1,11 @@
 //! The scripted run: everything that matters happens in it once, and hardly anything else does.
 
+use bequest::Role;
+
 use super::strike::Strike;
 use crate::dice::Dice;
-use crate::mix::{Delay, Machines, Micros, Mix, MILLI, QUIET, SECOND};
+use crate::forwarding::LONG_TIMEOUT;
+use crate::mix::{Delay, Machines, Micros, Mix, FAST_TIMEOUT, MILLI, QUIET, SECOND};
 use crate::world::{Happening, Pid, World};
 
 /// Everything takes as long every time. The log is so short that three snapshots are taken, one of which is collected.
@@ -10,6 +13,7 @@ pub const MIX: Mix = Mix {
     name: "pairs",
     clients: 1,
     servers: 1,
+    fast_timeout: FAST_TIMEOUT,
     machines: Machines::Durable,
     keeper: fixed(MILLI),
     network: fixed(200),
@@ -85,8 +89,8 @@ impl World {
         self.wait("another leader", |world| world.leader().is_some() && world.groups[0].mirror.ballot.0.term > term);
     }
 
-    /// Writes at whoever leads, one by one, until something is so and one more write was acknowledged. A write whose
-    /// outcome is not known, or that was refused, is followed by another.
+    /// Writes at the leader and the follower in turn, until something is so and one more write was acknowledged.
+    /// A write whose outcome is not known, or that was refused, is followed by another.
     fn write_until(&mut self, what: &str, mut so: impl FnMut(&mut Self) -> bool) {
         let before = self.groups[0].clients.acknowledged;
         let mut next = self.now;
@@ -103,7 +107,12 @@ impl World {
             if world.now >= next {
                 if let Some(leader) = world.leader() {
                     next = world.now + RETRY;
-                    world.write(0, leader);
+                    let follower =
+                        world.pids().into_iter().find(|pid| world.processes[pid].replicas[0].role() == Role::Follower);
+                    match follower.filter(|_| world.groups[0].history.writes.len() % 2 == 1) {
+                        Some(follower) => world.forward_write(0, follower, LONG_TIMEOUT),
+                        None => world.write(0, leader),
+                    }
                 }
             }
             false

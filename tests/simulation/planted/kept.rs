@@ -10,17 +10,15 @@ use crate::decisions::Allowed;
 use crate::shrink::{class, Shrunk};
 use crate::shrunk::{self, Script, Written};
 
-/// Lives in which a bug is looked for that is stated to be found otherwise.
-const LIVES: u64 = 100;
-
 fn named(name: &str) -> Bug {
     *Bug::ALL.iter().find(|bug| format!("{bug:?}") == name).unwrap_or_else(|| panic!("no such bug: {name}"))
 }
 
-/// The first life that shows a bug, be it stated to be found by one or not.
+/// The first life that shows a bug, in the mix of its script if it has one.
 fn life(bug: Bug) -> Life {
-    let (kind, most) = searched(bug);
-    lives(&[bug], kind, most.max(LIVES)).unwrap_or_else(|| panic!("{bug:?} is shown by no life"))
+    let recorded = shrunk::kept().into_iter().find(|(_, script)| script.bug == Some(format!("{bug:?}")));
+    let kind = recorded.map(|(_, script)| script.trial.mix.name).or(searched(bug).0);
+    lives(&[bug], kind, RUNS_MAX).unwrap_or_else(|| panic!("{bug:?} is shown by no life"))
 }
 
 /// The first life that shows a bug, made small.

@@ -1,5 +1,6 @@
 //! A ZooKeeper that is older than what a node knows of it, or empty.
 
+use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::model::Backup;
 use bequest_recovery::path::{self, NODES};
 
@@ -140,7 +141,7 @@ fn sleeps_while_a_term_is_taken_once_more(mix: &'static Mix, written: Micros) ->
     };
     let term_of = |world: &World| {
         let ballot = world.zoo.head().get(&GroupPaths::new(&genesis::name(0)).ballot()).expect("a ballot is there");
-        record::open::<record::Ballot>(&ballot.data, None).expect("a ballot").term
+        StoredBallot::decode(&ballot.data, None).expect("a ballot").record.term
     };
     let (backup, reached) = (world.zoo.backup(), world.groups[0].mirror.end().index);
     leads_again(&mut world, false);

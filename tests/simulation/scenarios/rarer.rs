@@ -153,7 +153,9 @@ fn where_all_have_to_read_one_takes_the_ballot_first_and_the_others_wait_until_i
 
 #[test]
 fn writes_in_quick_succession_are_told_to_the_follower_together() {
-    let mut world = serving(&ROOMY);
+    // Simulated state machines report digests after every batch, which would be counted too.
+    const WITHOUT_DIGESTS: Mix = ROOMY.legacy();
+    let mut world = serving(&WITHOUT_DIGESTS);
     let (leader, _) = world.leader_and_follower();
     let so_far = |world: &World| (world.groups[0].clients.acknowledged, world.counts.get("message"));
     let (before, mut next) = (so_far(&world), world.now);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::{stage, Stage};
 use crate::genesis;
 use crate::golden::stage::CALM;
+use crate::mix::Mix;
 
 const NEW_UUID: Uuid = Uuid([0x77; 16]);
 
@@ -73,8 +74,9 @@ impl Stage {
 
 /// Delays the requests that `commands` cause on `node` until the group is re-created.
 fn delayed_requests_have_no_effect(node: u64, commands: &str) {
-    for created_with_anchor in [true, false] {
-        stage(&CALM, |stage| {
+    const LEGACY: Mix = CALM.legacy();
+    for (mix, created_with_anchor) in [(&CALM, true), (&CALM, false), (&LEGACY, true), (&LEGACY, false)] {
+        stage(mix, |stage| {
             if !created_with_anchor {
                 stage.remove_anchor();
             }
@@ -85,7 +87,9 @@ fn delayed_requests_have_no_effect(node: u64, commands: &str) {
             let successes =
                 |stage: &Stage| (stage.0.groups[0].clients.acknowledged, stage.0.groups[0].clients.answered);
             let (znodes, answers) = (stage.znodes(), successes(stage));
-            stage.play(&format!("release n{node} requests; pass 20ms"));
+            // A replica with notes tries for 2 s to store why it stops.
+            let time = if mix.is_legacy { "20ms" } else { "2100ms" };
+            stage.play(&format!("release n{node} requests; pass {time}"));
             assert!(stage.znodes() == znodes, "I2: the old group wrote to the new one");
             assert_eq!(successes(stage), answers, "I2: the old group served a client");
             assert_eq!(stage.role(node), Role::Stopped);
