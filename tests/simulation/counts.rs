@@ -46,6 +46,7 @@ pub const IMPORTANT: &[&str] = &[
     "log fetched from disk",
     "outcome unknown to a client",
     "pause outlived the session",
+    "ready standby took over",
     "read",
     "read refused",
     "restore finished",

@@ -1,13 +1,21 @@
 //! The end of a run: every fault ends, and then the group must serve, without anybody's help (I8).
 
+use bequest::replica::input::Input;
+use bequest::ReasonCode;
+use rand::Rng;
+
+use crate::death::Death;
 use crate::dice::Part;
+use crate::forwarding::LONG_TIMEOUT;
 use crate::mix::{Micros, MILLI, SECOND};
-use crate::world::{Group, World};
+use crate::world::{Group, Pid, World};
 
 // Within this much simulated time somebody serves again. A ballot's back-off doubles up to 30 seconds.
 const SERVES_WITHIN: Micros = 120 * SECOND;
 // Within this much more everybody has caught up and every question is answered.
 const CONVERGES_WITHIN: Micros = 60 * SECOND;
+// A failover may have to wait for one back-off.
+const FAILS_OVER_WITHIN: Micros = 40 * SECOND;
 
 impl World {
     /// A whole run, as its mix wants it.
@@ -58,6 +66,43 @@ impl World {
             self.must_collect();
             self.must_converge();
         }
+        self.must_fail_over();
+    }
+
+    /// The process that leads group 0 under the current ballot.
+    pub fn leader(&self) -> Option<Pid> {
+        let term = self.groups[0].mirror.ballot.0.term;
+        self.leaders(0).into_iter().find(|(_, led)| *led == term).map(|(pid, _)| pid)
+    }
+
+    /// I12: if the leader of group 0 reports a ready standby, kills it and requires an acknowledged write.
+    pub fn must_fail_over(&mut self) {
+        let Some(leader) = self.leader() else { return };
+        self.enqueue(leader, Input::Inspect(self.processes[&leader].replicas[0].number));
+        self.step(leader);
+        let Some(process) = self.processes.get(&leader) else { return };
+        let details = &process.replicas[0].details;
+        let mut peers = details.members.iter().flatten().filter(|member| member.node.0 != process.place.node);
+        let has_standby = peers.any(|peer| {
+            let is_ready = peer.silent_for.is_some() && peer.stopped.is_none() && peer.unready.is_none();
+            is_ready || details.reason_code == Some(ReasonCode::Ok)
+        });
+        if !has_standby {
+            return;
+        }
+        let death = if self.roll(Part::Driver).random_bool(0.5) { Death::Process } else { Death::Power };
+        self.die(leader, death);
+        let first = self.groups[0].history.writes.keys().next_back().map_or(0, |value| value + 1);
+        let is_acknowledged = self.run(u64::MAX, self.now + FAILS_OVER_WITHIN, |world| {
+            let Group { clients, history, .. } = &world.groups[0];
+            let is_done = history.writes.range(first..).any(|(_, write)| write.acknowledged.is_some());
+            if let Some(pid) = world.leader().filter(|_| !is_done && clients.waiting() == 0) {
+                world.forward_write(0, pid, LONG_TIMEOUT);
+            }
+            is_done
+        });
+        assert!(is_acknowledged, "I12: a standby was reported ready, but no write succeeds: {}", self.situation());
+        self.counts.one("ready standby took over");
     }
 
     pub fn must_serve(&mut self) {

@@ -119,6 +119,16 @@ impl Host {
         self.window.lock().unwrap_or_else(PoisonError::into_inner).spoils_answer = true;
     }
 
+    /// Makes the next command give a wrong answer, and leave a state of this [side](State::side).
+    pub fn diverge(&mut self, side: u64) {
+        self.spoil_next_answer();
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).next_side = Some(side);
+    }
+
+    pub fn side(&self) -> u64 {
+        self.list(machine::SIDE)[0]
+    }
+
     pub fn has_deadline(&self) -> bool {
         self.time_to_deadline.is_some()
     }

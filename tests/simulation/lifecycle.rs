@@ -19,7 +19,7 @@ const ENDS_WITHIN: Micros = 120 * SECOND;
 pub struct Lifecycle {
     pub is_leaving: bool,
     /// The rebuilds without an answer, each with the end of the WAL at its call.
-    rebuilds: Vec<(Token, u64)>,
+    pub rebuilds: Vec<(Token, u64)>,
     pub rebuilt: Vec<Result<u64, RebuildError>>,
     /// The indexes of the snapshots that its state machine has taken.
     pub taken: Vec<u64>,

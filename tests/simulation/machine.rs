@@ -20,6 +20,8 @@ const EVERYTHING: u64 = u64::MAX;
 const LEASES: u64 = u64::MAX - 1;
 // Where a key is expected in a snapshot: the number of upgrades.
 const UPGRADES: u64 = u64::MAX - 2;
+/// Where a key is expected in a snapshot or a query: the side.
+pub const SIDE: u64 = u64::MAX - 3;
 
 /// Expiries in group time, by the value that granted them.
 type Leases = BTreeMap<u64, Duration>;
@@ -32,6 +34,8 @@ pub struct State {
     pub accounts: Accounts,
     pub leases: Leases,
     pub upgrades: u64,
+    /// Names the last injected divergence that this state descends from. Only an odd one changes the state's digest.
+    pub side: u64,
     pub rows: BTreeMap<Bytes, Bytes>,
 }
 
@@ -53,6 +57,8 @@ pub struct Window {
     pub upgrades: Vec<(u32, u64)>,
     /// Makes the next answer differ from the other replicas'.
     pub spoils_answer: bool,
+    /// Makes the next command move the state to this side.
+    pub next_side: Option<u64>,
     /// The durable state to be written, if a batch ended since it was taken last.
     pub committed: Option<State>,
     /// Whether the machine says that it is ready to lead.
@@ -154,6 +160,8 @@ impl StateMachine for Lists {
             None => self.state.lists.entry(key).or_default().push(value),
         }
         self.window().took.push(Took { index, key, value });
+        let next_side = self.window().next_side.take();
+        self.state.side = next_side.unwrap_or(self.state.side);
         let is_spoiled = std::mem::take(&mut self.window().spoils_answer);
         bytes_of(&[index, 0][..1 + usize::from(is_spoiled)])
     }
@@ -171,8 +179,13 @@ impl StateMachine for Lists {
 
     fn state_digest(&self, index: u64) -> Option<u64> {
         self.index.set(index);
-        let State { lists, leases, upgrades, .. } = &self.state;
-        Some(lists.values().filter_map(|list| list.last()).sum::<u64>() ^ (leases.len() as u64) << 32 ^ upgrades << 56)
+        let State { lists, leases, upgrades, side, .. } = &self.state;
+        Some(
+            lists.values().filter_map(|list| list.last()).sum::<u64>()
+                ^ (leases.len() as u64) << 32
+                ^ (side % 2 * side) << 44
+                ^ upgrades << 56,
+        )
     }
 
     fn uses_time(&self) -> bool {
@@ -217,6 +230,8 @@ impl StateMachine for Lists {
                 numbers.push(list(key).len() as u64);
                 numbers.extend(list(key));
             }
+        } else if key == SIDE {
+            numbers.push(self.state.side);
         } else {
             numbers.extend(list(key));
         }
@@ -229,6 +244,7 @@ impl StateMachine for Lists {
             self.state.accounts,
             self.state.leases.clone(),
             self.state.upgrades,
+            self.state.side,
         )))
     }
 
@@ -239,6 +255,7 @@ impl StateMachine for Lists {
             accounts: Accounts::default(),
             leases: Leases::new(),
             upgrades: 0,
+            side: 0,
         }))
     }
 
@@ -251,7 +268,7 @@ fn bytes_of(numbers: &[u64]) -> Bytes {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>().into()
 }
 
-struct View(BTreeMap<u64, Vec<u64>>, Accounts, Leases, u64);
+struct View(BTreeMap<u64, Vec<u64>>, Accounts, Leases, u64, u64);
 
 // Values of one list in one chunk: small enough for many chunks, and an unchanged part of a list is an unchanged chunk.
 const CHUNK_VALUES: usize = 16;
@@ -271,6 +288,9 @@ impl Snapshot for View {
         if self.3 > 0 {
             chunk(bytes_of(&[UPGRADES, self.3]))?;
         }
+        if self.4 > 0 {
+            chunk(bytes_of(&[SIDE, self.4]))?;
+        }
         if self.1.untouched() {
             return Ok(());
         }
@@ -284,6 +304,7 @@ struct Incoming<'a> {
     accounts: Accounts,
     leases: Leases,
     upgrades: u64,
+    side: u64,
 }
 
 impl Restore for Incoming<'_> {
@@ -293,6 +314,10 @@ impl Restore for Incoming<'_> {
         };
         if key == UPGRADES {
             self.upgrades = from;
+            return Ok(());
+        }
+        if key == SIDE {
+            self.side = from;
             return Ok(());
         }
         if key == LEASES {
@@ -322,6 +347,7 @@ impl Restore for Incoming<'_> {
             accounts: self.accounts,
             leases: self.leases,
             upgrades: self.upgrades,
+            side: self.side,
             rows,
         };
         machine.index.set(applied);

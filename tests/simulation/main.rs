@@ -40,6 +40,7 @@ mod machine;
 mod mix;
 mod network;
 mod nightly;
+mod operator;
 mod pairs;
 #[cfg(planted)]
 mod planted;

@@ -5,7 +5,7 @@ mod kinds;
 
 pub use fault::Fault;
 use kinds::{CAPS, EXTENSIONS, SITES, STORES};
-pub use kinds::{FAST_TIMEOUT, MIXES, QUIET, SPREADS};
+pub use kinds::{FAST_TIMEOUT, MIXES, OPERATED, QUIET, SPREADS};
 
 /// Microseconds of simulated time.
 pub type Micros = u64;

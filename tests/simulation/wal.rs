@@ -133,6 +133,12 @@ impl Mirror {
         self.catalogs.get(&(name.index, name.term))
     }
 
+    /// The chunks of a published snapshot that is stored in ZooKeeper.
+    pub fn chunks(&self, name: SnapshotName, zoo: &ZooModel) -> Vec<Bytes> {
+        let paths = self.manifests[&(name.index, name.term)].chunks.iter().map(|chunk| self.paths.chunk(&chunk.hash));
+        paths.map(|path| zoo.head().get(&path).expect("the chunk exists").data.clone()).collect()
+    }
+
     /// The catalogs that the pointer names, newest first.
     pub fn published(&self) -> impl Iterator<Item = &Catalog> {
         [self.pointer.newest, self.pointer.previous].into_iter().filter_map(|name| self.catalog(name?))

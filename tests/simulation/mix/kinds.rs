@@ -636,3 +636,30 @@ pub const QUIET: Mix = Mix {
     given_up: 0,
     ..TWO
 };
+
+const OPERATOR: Mix = Mix {
+    name: "operator",
+    nodes: 3,
+    administration: Administration::Membership,
+    wal_bytes: 4 * 1024,
+    wal_segments: 24,
+    ..QUIET
+};
+
+/// The runs of `operator.rs`, which injects its own faults.
+pub const OPERATED: &[Mix] = &[
+    OPERATOR,
+    Mix {
+        name: "operator-store",
+        store: Some(StoreMix { lost: 0, late: 0, snapshot_slowdown: 2, ..UNRELIABLE }),
+        machines: Machines::Any,
+        ..OPERATOR
+    },
+    Mix {
+        name: "operator-fast",
+        machines: Machines::Any,
+        fast_timeout: FAST_TIMEOUT,
+        early_snapshots: Some(SECOND),
+        ..OPERATOR
+    },
+];

@@ -74,12 +74,6 @@ impl World {
         assert!(reached, "I8: never came: {what}; {}", self.situation());
     }
 
-    /// Who leads under the ballot.
-    fn leader(&self) -> Option<Pid> {
-        let term = self.groups[0].mirror.ballot.0.term;
-        self.leaders(0).into_iter().find(|(_, led)| *led == term).map(|(pid, _)| pid)
-    }
-
     /// Does something to the leader, and waits until there is another leadership.
     fn leader_gone(&mut self, goes: impl FnOnce(&mut Self, Pid)) {
         self.wait("a leader", |world| world.leader().is_some());

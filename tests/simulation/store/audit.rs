@@ -75,7 +75,7 @@ impl World {
                 }
                 catalog.extents().for_each(|extent| self.check_stored(group, extent));
                 for snapshot in catalog.snapshots.iter().filter(is_new) {
-                    self.check_snapshot(group, snapshot);
+                    self.groups[group].history.check_state("the snapshot in the store", &self.restore(group, snapshot));
                     self.counts.one("store: snapshot published");
                     self.counts.add("store: snapshot beside offloads", u64::from(catalog.route(snapshot).len() > 1));
                     self.counts.add("store: snapshot of several packs", u64::from(snapshot.packs > 1));
@@ -108,13 +108,12 @@ impl World {
         packs
     }
 
-    fn check_snapshot(&self, group: usize, snapshot: &Extent) {
+    pub fn restore(&self, group: usize, snapshot: &Extent) -> Host {
         let chunks = self.packs(group, snapshot).into_iter().flat_map(|pack| match pack {
             Pack::Chunks(chunks) => chunks.clone(),
             Pack::Log(_) => panic!("I10: a snapshot holds a log pack: {snapshot:?}"),
         });
-        let host = Host::restored(self.mix.uses_time, chunks.collect(), snapshot.end.index);
-        self.groups[group].history.check_state("the snapshot in the store", &host);
+        Host::restored(self.mix.uses_time, chunks.collect(), snapshot.end.index)
     }
 
     fn check_log(&self, group: usize, log: &Extent) {

@@ -1,0 +1,387 @@
+//! Random operator actions on groups of up to three members, between divergences, crashes and lost disks.
+//!
+//! I11 is checked after every step, and I12 is one of the actions. The operator knows which state is right, and never
+//! rebuilds or removes a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`.
+//!
+//! `BEQUEST_FIRST_SEED` and `BEQUEST_SEEDS` select the runs, and `BEQUEST_TRACE=1` traces them.
+
+use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::time::Duration;
+
+use bequest::replica::event::NodeId;
+use bequest::replica::input::GroupInput;
+use bequest::{ReasonCode, Role};
+use bequest_recovery::admin::Change;
+use bequest_recovery::record::Pointer;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::counts::Counts;
+use crate::death::Death;
+use crate::dice::Dice;
+use crate::host::Host;
+use crate::mix::{Micros, MILLI, OPERATED, SECOND};
+use crate::process::Replica;
+use crate::world::{Happening, Pid, Place, World};
+use crate::{quietly, said, setting, store};
+
+const SEEDS: u64 = 60;
+const ROUNDS: u64 = 2;
+/// Longer than a poll, so every member has the current notes and reports.
+const SETTLES_WITHIN: Micros = 1_500 * MILLI;
+const TIMEOUT: Micros = 120 * SECOND;
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    Add,
+    Remove,
+    Withdraw,
+    Transfer,
+    Rebuild,
+    Start,
+    Kill,
+    Restart,
+    Wipe,
+    Write,
+    FailOver,
+}
+
+const ACTIONS: &[Action] = {
+    use Action::*;
+    &[Add, Add, Remove, Withdraw, Transfer, Rebuild, Rebuild, Start, Start, Kill, Restart, Wipe, Write, Write, FailOver]
+};
+
+struct Operator {
+    world: World,
+    random: StdRng,
+    /// What has been done, for the message of a failure.
+    actions: Vec<String>,
+    /// The index of the latest divergence, once the members have had time to learn of it.
+    diverged_at: Option<u64>,
+    /// The [side](crate::machine::State::side) that the operator wants to keep.
+    chosen: u64,
+    /// The operator has rebuilt or removed a member while none had the chosen side, and so accepts any one side.
+    accepts_any: bool,
+    /// All members have reported `ok` since the latest divergence.
+    is_resolved: bool,
+    /// The sides of the stored snapshots, cached for this pointer.
+    stored: (Pointer, Vec<u64>),
+}
+
+fn place(node: u64) -> Place {
+    Place { node, host: 0 }
+}
+
+impl Operator {
+    fn new(seed: u64) -> Self {
+        let mix = &OPERATED[seed as usize % OPERATED.len()];
+        let mut world = World::empty(Dice::seeded(seed), mix, setting("BEQUEST_TRACE") == Some(1));
+        world.by_hand = true;
+        let (random, actions) = (StdRng::seed_from_u64(seed), vec![format!("{} durable={}", mix.name, world.durable)]);
+        Self {
+            world,
+            random,
+            actions,
+            diverged_at: None,
+            chosen: 0,
+            accepts_any: false,
+            is_resolved: true,
+            stored: Default::default(),
+        }
+    }
+
+    fn run(&mut self) {
+        self.change(Change::Upgrade);
+        if self.world.mix.store.is_some() {
+            self.change(Change::MoveToStore(store::location()));
+        }
+        if self.random.random_bool(0.5) {
+            self.act(Action::Add, 3);
+        }
+        self.recover();
+        for round in 1..=ROUNDS {
+            if self.random.random_bool(0.8) {
+                self.diverge(round);
+            }
+            for _ in 0..self.random.random_range(3..16) {
+                let (action, node) = (self.pick(ACTIONS), self.pick(&[1, 2, 3]));
+                self.act(action, node);
+            }
+            self.recover();
+        }
+        self.world.must_converge();
+        self.world.must_fail_over();
+    }
+
+    /// Does nothing if the action does not apply to the node. The pause after it may be too short for it to finish.
+    fn act(&mut self, action: Action, node: u64) {
+        let (is_member, pid) = (self.world.is_member(node), self.pid(node));
+        let may_discard = !self.has_chosen_side(node) || self.is_resolved;
+        let has_joined = self.replica(node).is_some_and(|replica| replica.joined);
+        let applies = match action {
+            Action::Add => !is_member && pid.is_none(),
+            Action::Remove => is_member && may_discard && self.members().len() > 1,
+            Action::Rebuild => has_joined && may_discard,
+            Action::Withdraw | Action::Transfer | Action::Write => has_joined,
+            Action::Start => is_member && pid.is_none(),
+            Action::Kill | Action::Restart | Action::Wipe | Action::FailOver => true,
+        };
+        if !applies {
+            return;
+        }
+        self.log(&format!("{action:?}"), node);
+        match action {
+            Action::Add => self.change(Change::Add(node)),
+            Action::Remove => {
+                self.change(Change::Remove(node));
+                self.accept_if_lost();
+            }
+            Action::Withdraw => self.tell(node, GroupInput::SetCandidate(false)),
+            Action::Transfer => self.transfer(node),
+            Action::Rebuild => self.world.rebuild(pid.expect("it runs"), 0),
+            Action::Start => {}
+            Action::Kill | Action::Restart => self.kill(node),
+            Action::Wipe => {
+                self.kill(node);
+                self.world.disks.remove(&place(node));
+            }
+            Action::Write => (0..self.pick(&[1, 10, 40])).for_each(|_| self.write(node)),
+            Action::FailOver => {
+                self.pass(SETTLES_WITHIN);
+                self.until("the rebuilds end", |this| !this.is_rebuilding());
+                self.world.must_fail_over();
+            }
+        }
+        if matches!(action, Action::Add | Action::Start | Action::Restart | Action::Wipe) && self.world.is_member(node)
+        {
+            self.world.give_birth(place(node));
+        }
+        let longest = self.pick(&[20 * MILLI, 200 * MILLI, 600 * MILLI]);
+        let pause = self.random.random_range(1..longest);
+        self.pass(pause);
+    }
+
+    /// Moves one member's state to a new side. A third member may be down meanwhile.
+    fn diverge(&mut self, round: u64) {
+        let members = self.members();
+        let (wrong, absent) = (self.pick(&members), self.pick(&members));
+        if members.len() == 3 && absent != wrong {
+            self.act(Action::Kill, absent);
+        }
+        self.until("the members catch up", Self::has_caught_up);
+        self.log("Diverge", wrong);
+        (self.diverged_at, self.is_resolved) = (None, false);
+        let side = 2 * round + self.pick(&[0, 1]);
+        self.world.replica_mut(self.pid(wrong).expect("it runs"), 0).host.diverge(side);
+        self.write(wrong);
+        self.until("the divergence is detected", Self::reports_divergence);
+        let found = self.replicas().find_map(|replica| replica.details.divergence);
+        self.pass(SETTLES_WITHIN);
+        self.diverged_at = found.map(|divergence| divergence.index);
+        // The stored snapshots now take the leader's side.
+        self.act(Action::Write, wrong);
+    }
+
+    /// Brings at least two members back, and resolves a divergence by rebuilding all others from one of them.
+    fn recover(&mut self) {
+        self.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
+        if let [only] = self.members()[..] {
+            self.act(Action::Add, only % 3 + 1);
+        }
+        for node in self.members() {
+            self.act(Action::Start, node);
+            self.tell(node, GroupInput::SetCandidate(true));
+        }
+        self.until("the members catch up", Self::has_caught_up);
+        if self.reports_divergence() {
+            let members = self.members();
+            let source = members.iter().copied().find(|node| self.has_chosen_side(*node)).unwrap_or(members[0]);
+            self.log("Choose", source);
+            self.repeat("the transfer", |this| this.transfer(source), |this| this.world.leader() == this.pid(source));
+            for node in members.into_iter().filter(|node| *node != source) {
+                let pid = self.pid(node).expect("it runs");
+                self.world.replica_mut(pid, 0).lifecycle.rebuilt.clear();
+                let is_rebuilt =
+                    |this: &Self| this.replica(node).is_some_and(|it| it.lifecycle.rebuilt.iter().any(Result::is_ok));
+                self.repeat("the rebuild", |this| this.world.rebuild(pid, 0), is_rebuilt);
+            }
+        }
+        self.until("all members report ok", |this| this.replicas().all(is_ok));
+        let side = self.replicas().next().expect("members run").host.side();
+        (self.chosen, self.accepts_any, self.is_resolved) = (side, false, true);
+    }
+
+    /// I11: while any member reports `ok`, the states in use and the stored snapshots are of the chosen side.
+    fn check(&mut self) {
+        let Some(index) = self.diverged_at else { return };
+        if self.is_rebuilding() {
+            self.accept_if_lost();
+        }
+        let Some(side) = self.replicas().find(|replica| is_ok(replica)).map(|replica| replica.host.side()) else {
+            return;
+        };
+        let chosen = if self.accepts_any { side } else { self.chosen };
+        let is_in_use =
+            |it: &&Replica| matches!(it.role(), Role::Leader | Role::Follower) && it.host.applied() >= index;
+        let are_chosen = self.replicas().filter(is_in_use).all(|replica| replica.host.side() == chosen);
+        assert!(are_chosen, "I11: ok is reported with a state of a side that was not chosen");
+        let are_chosen = self.stored_sides().iter().all(|side| *side == chosen);
+        assert!(are_chosen, "I11: ok is reported with a snapshot of a side that was not chosen");
+    }
+
+    fn stored_sides(&mut self) -> &[u64] {
+        let (world, mirror) = (&self.world, &self.world.groups[0].mirror);
+        if self.stored.0 != mirror.pointer {
+            let names = [mirror.pointer.previous, mirror.pointer.newest].into_iter().flatten();
+            let sides = match mirror.published().next() {
+                Some(catalog) => catalog.snapshots.iter().map(|snapshot| world.restore(0, snapshot).side()).collect(),
+                None => names
+                    .map(|name| Host::restored(false, mirror.chunks(name, &world.zoo), name.index).side())
+                    .collect(),
+            };
+            self.stored = (mirror.pointer.clone(), sides);
+        }
+        &self.stored.1
+    }
+
+    fn accept_if_lost(&mut self) {
+        self.accepts_any |= !self.is_resolved && !self.members().into_iter().any(|node| self.has_chosen_side(node));
+    }
+
+    /// Whether the node's state, in memory or else on its disk, has passed the divergence on the chosen side.
+    fn has_chosen_side(&self, node: u64) -> bool {
+        let on_disk = || self.world.disks.get(&place(node)).map(|disk| disk.group(0).machine);
+        let state = self.replica(node).map(|replica| (replica.host.side(), replica.host.applied()));
+        let state = state.or_else(|| on_disk().map(|state| (state.side, state.applied)));
+        state.is_some_and(|(side, applied)| side == self.chosen && Some(applied) >= self.diverged_at)
+    }
+
+    fn reports_divergence(&self) -> bool {
+        self.replicas().any(|replica| replica.details.divergence.is_some())
+    }
+
+    fn is_rebuilding(&self) -> bool {
+        self.replicas().any(|replica| !replica.lifecycle.rebuilds.is_empty())
+    }
+
+    fn has_caught_up(&self) -> bool {
+        let group = &self.world.groups[0];
+        let is_current = |it: &Replica| {
+            matches!(it.role(), Role::Leader | Role::Follower) && it.host.applied() == group.mirror.end().index
+        };
+        let is_idle = group.clients.waiting() == 0 && !self.is_rebuilding();
+        is_idle && !group.mirror.ballot.0.vacant && self.world.leader().is_some() && self.replicas().all(is_current)
+    }
+
+    fn members(&self) -> Vec<u64> {
+        self.world.groups[0].mirror.configurations.current().members.clone()
+    }
+
+    fn pid(&self, node: u64) -> Option<Pid> {
+        self.world.at(place(node))
+    }
+
+    /// The replica of a running member.
+    fn replica(&self, node: u64) -> Option<&Replica> {
+        self.pid(node).filter(|_| self.world.is_member(node)).map(|pid| &self.world.processes[&pid].replicas[0])
+    }
+
+    fn replicas(&self) -> impl Iterator<Item = &Replica> {
+        (1..=3).filter_map(|node| self.replica(node))
+    }
+
+    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
+        *from.choose(&mut self.random).expect("there is a choice")
+    }
+
+    fn change(&mut self, change: Change) {
+        assert_eq!(self.world.reconfigure(change), Ok(true));
+    }
+
+    fn tell(&mut self, node: u64, input: GroupInput) {
+        self.world.tell_group(self.pid(node).expect("it runs"), 0, input);
+    }
+
+    fn transfer(&mut self, node: u64) {
+        if let Some(leader) = self.world.leader() {
+            self.world.tell_group(leader, 0, GroupInput::TransferTo(NodeId(node)));
+        }
+    }
+
+    fn kill(&mut self, node: u64) {
+        let Some(pid) = self.pid(node) else { return };
+        let death = self.pick(&[Death::Process, Death::Power, Death::Exit]);
+        self.world.die(pid, death);
+    }
+
+    fn write(&mut self, node: u64) {
+        self.world.forward_write(0, self.pid(node).expect("it runs"), Duration::from_secs(3));
+        self.pass(10 * MILLI);
+    }
+
+    fn pass(&mut self, time: Micros) {
+        let end = self.world.now + time;
+        self.world.after(time, Happening::Moment);
+        while self.world.run(1, end, |_| false) {
+            self.check();
+        }
+    }
+
+    fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
+        let end = self.world.now + TIMEOUT;
+        while !holds(self) {
+            assert!(self.world.now < end, "I8: timed out before {what}: {}", self.world.situation());
+            self.pass(10 * MILLI);
+        }
+    }
+
+    /// Repeats a request, which may be refused while links and reports are not yet up to date.
+    fn repeat(&mut self, what: &str, request: impl Fn(&mut Self), is_done: impl Fn(&Self) -> bool) {
+        let end = self.world.now + TIMEOUT;
+        while !is_done(self) {
+            assert!(self.world.now < end, "I8: {what} never succeeds: {}", self.world.situation());
+            request(self);
+            self.pass(100 * MILLI);
+            self.until("the members catch up", Self::has_caught_up);
+        }
+    }
+
+    /// Records an action, with each running member's role, reason code and side before it.
+    fn log(&mut self, action: &str, node: u64) {
+        let millis = self.world.now / MILLI;
+        let mut line = format!("{millis} ms: {action} n{node}; snapshots={:?}", self.stored_sides());
+        for (node, replica) in (1..=3).filter_map(|node| Some((node, self.replica(node)?))) {
+            line += &format!(" n{node}={:?}", (replica.role(), replica.details.reason_code, replica.host.side()));
+        }
+        self.world.counts.one(action);
+        self.world.note(&line, || line.clone());
+        self.actions.push(line);
+    }
+}
+
+fn is_ok(replica: &Replica) -> bool {
+    replica.details.reason_code == Some(ReasonCode::Ok)
+}
+
+#[test]
+fn operator_actions_keep_the_invariants() {
+    let (first, seeds) = (setting("BEQUEST_FIRST_SEED").unwrap_or(0), setting("BEQUEST_SEEDS").unwrap_or(SEEDS));
+    let (mut counts, mut failed) = (Counts::default(), Vec::new());
+    for seed in first..first + seeds {
+        let mut operator = Operator::new(seed);
+        let result = quietly(|| catch_unwind(AssertUnwindSafe(|| operator.run())));
+        operator.world.trace.lines().for_each(|line| eprintln!("{line}"));
+        counts.merge(&operator.world.counts);
+        if let Err(payload) = result {
+            operator.log("End", 0);
+            println!("seed {seed}: {}\n  {}", said(&*payload), operator.actions.join("\n  "));
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "replay with BEQUEST_SEEDS=1 and one of these as BEQUEST_FIRST_SEED: {failed:?}");
+    let outcomes = ["Choose", "rebuild completed", "ready standby took over"].map(String::from);
+    for what in ACTIONS.iter().map(|action| format!("{action:?}")).chain(outcomes) {
+        assert!(seeds < SEEDS || counts.get(&what) > 0, "never reached: {what}");
+    }
+}
