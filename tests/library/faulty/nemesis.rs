@@ -1,13 +1,15 @@
-//! Seeded combinations of faults. Two rules must hold:
+//! Seeded combinations of faults. Three rules must hold:
 //!
 //! 1. While one replica has the right state, the group keeps it: in that replica, or in a backup that can be restored.
 //! 2. When both nodes report `ok`, a failover or a rebirth gives the right state, and no node has hung for long.
+//! 3. A backup and restore keeps a divergence and a version hold.
 //!
 //! In each round, only the *victim's* state goes wrong. The seed fixes the faults, but not the timing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bequest::backup::BackupJob;
 use bequest::durable::Result;
 use bequest::ReasonCode;
 use rand::rngs::StdRng;
@@ -43,6 +45,54 @@ struct Nemesis {
 impl Nemesis {
     async fn round(&mut self) -> Result<()> {
         use Fault::{Absence, Corrupt, Hang, Restart, Slow, Transfer, Upgrade, Wipe};
+        self.disturb(&[Slow, Hang, Corrupt, Corrupt, Upgrade, Upgrade, Restart, Absence, Absence, Wipe, Transfer])
+            .await?;
+        Box::pin(self.resolve()).await?;
+        Box::pin(self.check()).await
+    }
+
+    /// The operator holds or releases the version, and after the faults replaces the group with its backup.
+    async fn round_with_backup(&mut self) -> Result<()> {
+        use Fault::{Absence, Transfer, Upgrade, Wipe};
+        let (admin, name) = (self.pair.cluster.admin(), self.pair.cluster.group_name().to_owned());
+        let supported = 1 + self.pair.host(1).upgrades.min(self.pair.host(2).upgrades);
+        let hold = self.random.random_bool(0.6).then_some(supported);
+        println!("hold={hold:?}");
+        admin.hold_version(&name, hold).await?;
+        self.disturb(&[Upgrade, Upgrade, Upgrade, Absence, Wipe, Transfer]).await?;
+        let dir = tempfile::tempdir()?;
+        let file = dir.path().join("backup");
+        BackupJob::new(&name, &file).run(&admin).await?;
+        let restored = Box::pin(self.pair.restore(&file)).await?.ok_or("the state is corrupt")?;
+        if let Some(dropped) = self.dropped {
+            Box::pin(self.accept(dropped, restored.contains(&dropped))).await?;
+        }
+        Box::pin(self.check()).await?;
+        for status in [1, 2].map(|node| self.pair.status(node)) {
+            assert_eq!(status.version_hold, hold, "the restore has changed the hold");
+            assert!(hold.is_none_or(|hold| status.version <= hold), "the version has passed the hold: {status:?}");
+        }
+        Ok(())
+    }
+
+    /// Accepts the state that was restored from the backup of a diverged group.
+    async fn accept(&mut self, dropped: u64, is_right: bool) -> Result<()> {
+        let codes = || [1, 2].map(|node| self.pair.status(node).reason_code);
+        let has_settled = async || codes().iter().all(|code| matches!(code, ReasonCode::Ok | ReasonCode::Diverged));
+        self.pair.until("the group settles", has_settled).await;
+        assert_eq!(codes(), [ReasonCode::Diverged; 2], "I11: the restore hides a divergence: is_right={is_right}");
+        self.rebuild(3 - self.pair.cluster.leader().await?).await;
+        self.acknowledged.retain(|number| is_right || *number != dropped);
+        Ok(())
+    }
+
+    async fn rebuild(&self, node: u64) {
+        println!("node {node} is rebuilt");
+        self.pair.until("a rebuild", async || self.pair.client(node).client().rebuild().await.is_ok()).await;
+    }
+
+    /// Injects some of these faults, in half of the calls after a divergence.
+    async fn disturb(&mut self, faults: &[Fault]) -> Result<()> {
         (self.victim, self.dropped, self.is_corrupt) = (self.random.random_range(1..=2), None, false);
         if self.random.random_bool(0.5) {
             self.sent += 1;
@@ -52,7 +102,6 @@ impl Nemesis {
             self.dropped = Some(self.sent);
         }
         for _ in 0..self.random.random_range(2..=5) {
-            let faults = [Slow, Hang, Corrupt, Corrupt, Upgrade, Upgrade, Restart, Absence, Absence, Wipe, Transfer];
             let (fault, node) = (*faults.choose(&mut self.random).ok_or("no fault")?, self.random.random_range(1..=2));
             println!("{fault:?}: node={node} victim={}", self.victim);
             Box::pin(self.inject(fault, node)).await?;
@@ -61,8 +110,7 @@ impl Nemesis {
         }
         [1, 2].into_iter().for_each(|node| self.pair.host(node).apply_time = Duration::ZERO);
         self.pair.host(self.victim).corrupts_next = false;
-        Box::pin(self.resolve()).await?;
-        Box::pin(self.check()).await
+        Ok(())
     }
 
     async fn inject(&mut self, fault: Fault, node: u64) -> Result<()> {
@@ -134,8 +182,7 @@ impl Nemesis {
         }
         assert!([1, 2].iter().all(|node| self.pair.status(*node).divergence.is_some()), "the alarm has cleared");
         if self.pair.read(right).await?.is_some_and(|numbers| numbers.contains(&dropped)) {
-            println!("node {wrong} is rebuilt");
-            self.pair.until("a rebuild", async || self.pair.client(wrong).client().rebuild().await.is_ok()).await;
+            self.rebuild(wrong).await;
             return Ok(());
         }
         println!("the backup of node {right} is restored");
@@ -168,19 +215,28 @@ impl Nemesis {
     }
 }
 
-async fn run(seed: u64, rounds: u32) -> Result<()> {
+async fn run(seed: u64, rounds: u32, backups: u32) -> Result<()> {
     let (pair, random, acknowledged) = (Pair::start().await?, StdRng::seed_from_u64(seed), BTreeSet::new());
     let mut nemesis = Nemesis { pair, random, sent: 0, acknowledged, victim: 1, dropped: None, is_corrupt: false };
-    for round in 0..rounds {
+    for round in 0..rounds + backups {
         println!("seed={seed} round={round}");
-        nemesis.round().await?;
+        if round < rounds {
+            Box::pin(nemesis.round()).await?;
+        } else {
+            Box::pin(nemesis.round_with_backup()).await?;
+        }
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn the_right_state_survives_combined_faults() -> Result<()> {
-    run(1, 6).await
+    run(1, 6, 0).await
+}
+
+#[tokio::test]
+async fn a_divergence_and_a_hold_survive_backups() -> Result<()> {
+    run(std::env::var("TMP_SEED").map_or(1, |s| s.parse().unwrap()), 0, 3).await
 }
 
 #[tokio::test]
@@ -189,7 +245,7 @@ async fn the_right_state_survives_many_seeds() -> Result<()> {
     let setting = |name, default| std::env::var(name).map_or(Ok(default), |text| text.parse::<u64>());
     let first = setting("BEQUEST_FIRST_SEED", 2)?;
     for seed in first..first + setting("BEQUEST_SEEDS", 20)? {
-        run(seed, 10).await?;
+        run(seed, 10, 3).await?;
     }
     Ok(())
 }
