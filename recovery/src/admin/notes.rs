@@ -68,8 +68,10 @@ async fn update(
             Some(version) => Op::Set { path, data, version },
             None => Op::Create { path, data, ephemeral: false },
         };
-        // The ballot changes if the group is deleted.
-        if transact(zk, &[view.check_ballot(), write]).await?.is_ok() {
+        // The ballot changes if the group is deleted. One that is re-created by hand may reach the same versions.
+        let mut ops = vec![view.check_ballot(), write];
+        ops.extend(view.has_anchor.then(|| view.check_anchor()));
+        if transact(zk, &ops).await?.is_ok() {
             return Ok(true);
         }
     }
