@@ -84,7 +84,9 @@ impl World {
         let details = &process.replicas[0].details;
         let mut peers = details.members.iter().flatten().filter(|member| member.node.0 != process.place.node);
         let has_standby = peers.any(|peer| {
-            let is_ready = peer.silent_for.is_some() && peer.stopped.is_none() && peer.unready.is_none();
+            // The group has not settled while the link to a dead host is timing out.
+            let is_linked = peer.silent_for.is_some_and(|time| time.as_secs() == 0);
+            let is_ready = is_linked && peer.stopped.is_none() && peer.unready.is_none();
             is_ready || details.reason_code == Some(ReasonCode::Ok)
         });
         if !has_standby {

@@ -1,7 +1,7 @@
 //! Random operator actions on groups of up to three members, between divergences, crashes and lost disks.
 //!
 //! I11 is checked after every step, and I12 is one of the actions. The operator knows which state is right, and never
-//! rebuilds or removes a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`.
+//! rebuilds a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`.
 //!
 //! `BEQUEST_FIRST_SEED` and `BEQUEST_SEEDS` select the runs, and `BEQUEST_TRACE=1` traces them.
 
@@ -11,12 +11,15 @@ use std::time::Duration;
 use bequest::replica::event::NodeId;
 use bequest::replica::input::GroupInput;
 use bequest::{ReasonCode, Role};
-use bequest_recovery::admin::Change;
+use bequest_recovery::admin::{accept_state, Change};
+use bequest_recovery::notes::Notes;
+use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::Pointer;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
+use crate::admin::call::Call;
 use crate::counts::Counts;
 use crate::death::Death;
 use crate::dice::Dice;
@@ -24,7 +27,7 @@ use crate::host::Host;
 use crate::mix::{Micros, MILLI, OPERATED, SECOND};
 use crate::process::Replica;
 use crate::world::{Happening, Pid, Place, World};
-use crate::{quietly, said, setting, store};
+use crate::{genesis, quietly, said, setting, store};
 
 const SEEDS: u64 = 60;
 const ROUNDS: u64 = 2;
@@ -34,6 +37,7 @@ const TIMEOUT: Micros = 120 * SECOND;
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
+    Accept,
     Add,
     Remove,
     Withdraw,
@@ -49,7 +53,10 @@ enum Action {
 
 const ACTIONS: &[Action] = {
     use Action::*;
-    &[Add, Add, Remove, Withdraw, Transfer, Rebuild, Rebuild, Start, Start, Kill, Restart, Wipe, Write, Write, FailOver]
+    &[
+        Accept, Add, Add, Remove, Withdraw, Transfer, Rebuild, Rebuild, Start, Start, Kill, Restart, Wipe, Write,
+        Write, FailOver,
+    ]
 };
 
 struct Operator {
@@ -61,7 +68,9 @@ struct Operator {
     diverged_at: Option<u64>,
     /// The [side](crate::machine::State::side) that the operator wants to keep.
     chosen: u64,
-    /// The operator has rebuilt or removed a member while none had the chosen side, and so accepts any one side.
+    /// The member that left the chosen side.
+    wrong: u64,
+    /// Another member was rebuilt while a wrong state led, which may count as choosing it. Any one side will do then.
     accepts_any: bool,
     /// All members have reported `ok` since the latest divergence.
     is_resolved: bool,
@@ -85,6 +94,7 @@ impl Operator {
             actions,
             diverged_at: None,
             chosen: 0,
+            wrong: 0,
             accepts_any: false,
             is_resolved: true,
             stored: Default::default(),
@@ -117,12 +127,12 @@ impl Operator {
     /// Does nothing if the action does not apply to the node. The pause after it may be too short for it to finish.
     fn act(&mut self, action: Action, node: u64) {
         let (is_member, pid) = (self.world.is_member(node), self.pid(node));
-        let may_discard = !self.has_chosen_side(node) || self.is_resolved;
         let has_joined = self.replica(node).is_some_and(|replica| replica.joined);
         let applies = match action {
+            Action::Accept => self.has_chosen_side(node) && self.has_caught_up(),
             Action::Add => !is_member && pid.is_none(),
-            Action::Remove => is_member && may_discard && self.members().len() > 1,
-            Action::Rebuild => has_joined && may_discard,
+            Action::Remove => is_member && self.members().len() > 1,
+            Action::Rebuild => has_joined && (self.is_resolved || !self.has_chosen_side(node)),
             Action::Withdraw | Action::Transfer | Action::Write => has_joined,
             Action::Start => is_member && pid.is_none(),
             Action::Kill | Action::Restart | Action::Wipe | Action::FailOver => true,
@@ -132,11 +142,13 @@ impl Operator {
         }
         self.log(&format!("{action:?}"), node);
         match action {
-            Action::Add => self.change(Change::Add(node)),
-            Action::Remove => {
-                self.change(Change::Remove(node));
-                self.accept_if_lost();
+            Action::Accept => {
+                let call = Call::new(async move |zk| accept_state(zk, &genesis::name(0), node).await);
+                call.complete(&mut self.world.zoo).expect("it is a member");
+                self.world.pump();
             }
+            Action::Add => self.change(Change::Add(node)),
+            Action::Remove => self.change(Change::Remove(node)),
             Action::Withdraw => self.tell(node, GroupInput::SetCandidate(false)),
             Action::Transfer => self.transfer(node),
             Action::Rebuild => self.world.rebuild(pid.expect("it runs"), 0),
@@ -171,7 +183,7 @@ impl Operator {
         }
         self.until("the members catch up", Self::has_caught_up);
         self.log("Diverge", wrong);
-        (self.diverged_at, self.is_resolved) = (None, false);
+        (self.diverged_at, self.is_resolved, self.wrong) = (None, false, wrong);
         let side = 2 * round + self.pick(&[0, 1]);
         self.world.replica_mut(self.pid(wrong).expect("it runs"), 0).host.diverge(side);
         self.write(wrong);
@@ -183,7 +195,7 @@ impl Operator {
         self.act(Action::Write, wrong);
     }
 
-    /// Brings at least two members back, and resolves a divergence by rebuilding all others from one of them.
+    /// Brings at least two members back, and resolves a divergence by accepting one and rebuilding the others.
     fn recover(&mut self) {
         self.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
         if let [only] = self.members()[..] {
@@ -199,6 +211,8 @@ impl Operator {
             let source = members.iter().copied().find(|node| self.has_chosen_side(*node)).unwrap_or(members[0]);
             self.log("Choose", source);
             self.repeat("the transfer", |this| this.transfer(source), |this| this.world.leader() == this.pid(source));
+            self.chosen = self.replica(source).expect("it runs").host.side();
+            self.act(Action::Accept, source);
             for node in members.into_iter().filter(|node| *node != source) {
                 let pid = self.pid(node).expect("it runs");
                 self.world.replica_mut(pid, 0).lifecycle.rebuilt.clear();
@@ -215,9 +229,9 @@ impl Operator {
     /// I11: while any member reports `ok`, the states in use and the stored snapshots are of the chosen side.
     fn check(&mut self) {
         let Some(index) = self.diverged_at else { return };
-        if self.is_rebuilding() {
-            self.accept_if_lost();
-        }
+        let mut others = (1..=3).filter(|node| *node != self.wrong).filter_map(|node| self.replica(node));
+        let leads_wrongly = |it: &Replica| it.role() == Role::Leader && it.host.side() != self.chosen;
+        self.accepts_any |= others.any(|it| !it.lifecycle.rebuilds.is_empty()) && self.replicas().any(leads_wrongly);
         let Some(side) = self.replicas().find(|replica| is_ok(replica)).map(|replica| replica.host.side()) else {
             return;
         };
@@ -245,16 +259,10 @@ impl Operator {
         &self.stored.1
     }
 
-    fn accept_if_lost(&mut self) {
-        self.accepts_any |= !self.is_resolved && !self.members().into_iter().any(|node| self.has_chosen_side(node));
-    }
-
-    /// Whether the node's state, in memory or else on its disk, has passed the divergence on the chosen side.
+    /// Whether the member runs, and has passed the divergence on the chosen side.
     fn has_chosen_side(&self, node: u64) -> bool {
-        let on_disk = || self.world.disks.get(&place(node)).map(|disk| disk.group(0).machine);
-        let state = self.replica(node).map(|replica| (replica.host.side(), replica.host.applied()));
-        let state = state.or_else(|| on_disk().map(|state| (state.side, state.applied)));
-        state.is_some_and(|(side, applied)| side == self.chosen && Some(applied) >= self.diverged_at)
+        self.replica(node)
+            .is_some_and(|it| it.host.side() == self.chosen && Some(it.host.applied()) >= self.diverged_at)
     }
 
     fn reports_divergence(&self) -> bool {
@@ -375,6 +383,9 @@ fn operator_actions_keep_the_invariants() {
         counts.merge(&operator.world.counts);
         if let Err(payload) = result {
             operator.log("End", 0);
+            if let Some(notes) = operator.world.zoo.head().get(&GroupPaths::new(&genesis::name(0)).notes()) {
+                operator.actions.push(format!("{:?}", Notes::decode_for(&notes.data, genesis::uuid(0))));
+            }
             println!("seed {seed}: {}\n  {}", said(&*payload), operator.actions.join("\n  "));
             failed.push(seed);
         }

@@ -81,7 +81,9 @@ impl Nemesis {
         let has_settled = async || codes().iter().all(|code| matches!(code, ReasonCode::Ok | ReasonCode::Diverged));
         self.pair.until("the group settles", has_settled).await;
         assert_eq!(codes(), [ReasonCode::Diverged; 2], "I11: the restore hides a divergence: is_right={is_right}");
-        self.rebuild(3 - self.pair.cluster.leader().await?).await;
+        let leader = self.pair.cluster.leader().await?;
+        self.pair.cluster.admin().accept_state(self.pair.cluster.group_name(), leader).await?;
+        self.rebuild(3 - leader).await;
         self.acknowledged.retain(|number| is_right || *number != dropped);
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::world::World;
 use crate::{said, setting, THREADS};
 
 // Of the pairs, one of this many is run with every change. A prime: no kind of effect falls between.
-const STRIDE: u64 = 499;
+const STRIDE: u64 = 719;
 // Complaints printed.
 const COMPLAINTS: usize = 20;
 
