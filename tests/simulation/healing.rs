@@ -77,6 +77,8 @@ impl World {
 
     /// I12: if the leader of group 0 reports a ready standby, kills it and requires an acknowledged write.
     pub fn must_fail_over(&mut self) {
+        // The group has not settled while a link to a dead host is timing out.
+        self.run(u64::MAX, self.now + CONVERGES_WITHIN, |world| !world.has_dead_link());
         let Some(leader) = self.leader() else { return };
         self.enqueue(leader, Input::Inspect(self.processes[&leader].replicas[0].number));
         self.step(leader);
@@ -84,9 +86,7 @@ impl World {
         let details = &process.replicas[0].details;
         let mut peers = details.members.iter().flatten().filter(|member| member.node.0 != process.place.node);
         let has_standby = peers.any(|peer| {
-            // The group has not settled while the link to a dead host is timing out.
-            let is_linked = peer.silent_for.is_some_and(|time| time.as_secs() == 0);
-            let is_ready = is_linked && peer.stopped.is_none() && peer.unready.is_none();
+            let is_ready = peer.silent_for.is_some() && peer.stopped.is_none() && peer.unready.is_none();
             is_ready || details.reason_code == Some(ReasonCode::Ok)
         });
         if !has_standby {

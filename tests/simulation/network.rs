@@ -61,6 +61,11 @@ impl World {
         self.network.blocked.get(&(from, to)).copied()
     }
 
+    pub fn has_dead_link(&self) -> bool {
+        let mut ends = self.processes.values().flat_map(|process| process.ends.up.values());
+        ends.any(|end| !self.processes.contains_key(&end.peer))
+    }
+
     fn listener(&self, address: &str) -> Option<Pid> {
         self.processes.values().find(|process| process.place.address() == address).map(|process| process.pid)
     }

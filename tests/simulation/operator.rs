@@ -29,7 +29,7 @@ use crate::process::Replica;
 use crate::world::{Happening, Pid, Place, World};
 use crate::{genesis, quietly, said, setting, store};
 
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 90;
 const ROUNDS: u64 = 2;
 /// Longer than a poll, so every member has the current notes and reports.
 const SETTLES_WITHIN: Micros = 1_500 * MILLI;
@@ -207,6 +207,7 @@ impl Operator {
         }
         self.until("the members catch up", Self::has_caught_up);
         if self.reports_divergence() {
+            self.pass(SETTLES_WITHIN);
             let members = self.members();
             let source = members.iter().copied().find(|node| self.has_chosen_side(*node)).unwrap_or(members[0]);
             self.log("Choose", source);

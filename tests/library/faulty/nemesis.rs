@@ -238,7 +238,7 @@ async fn the_right_state_survives_combined_faults() -> Result<()> {
 
 #[tokio::test]
 async fn a_divergence_and_a_hold_survive_backups() -> Result<()> {
-    run(std::env::var("TMP_SEED").map_or(1, |s| s.parse().unwrap()), 0, 3).await
+    run(1, 0, 3).await
 }
 
 #[tokio::test]

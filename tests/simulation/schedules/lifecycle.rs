@@ -172,11 +172,13 @@ pub fn a_discarded_state_does_not_return_from_an_old_disk() {
         let mut old = stage.0.disks[&Stage::place(2)].clone();
         old.flush_machines();
         stage.start_rebuild(2);
+        // A second snapshot would trim the log that the old state needs.
+        stage.until("a snapshot is taken", |stage| !stage.process(1).replicas[0].lifecycle.taken.is_empty());
+        stage.play("hold n1 machine");
         stage.await_rebuild(2).expect("the peer works");
         stage.until("that is noted", |stage| stage.stored_notes().is_trusted(2));
         stage.play("kill n2");
         stage.0.disks.insert(Stage::place(2), old);
-        // The leader would otherwise trim the log that the old state needs.
         stage.play("kill n1; start n2; until n2 leads");
         assert_eq!(stage.count("restore finished"), 2, "I11: the discarded state leads");
     });
