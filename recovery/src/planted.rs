@@ -115,6 +115,7 @@ mod chosen {
         EarlyDigestsDropped: "a replica drops a peer's digests of entries that it has not applied yet",
         AnyRestoreEndsDivergence: "a divergence ends when a replica restores a snapshot by itself",
         RestoreIsNotAnnounced: "a diverged replica restores a snapshot before the notes say so",
+        ReplayKeepsItsSide: "a state that applies the differing entry again still counts as equal to its side",
         DiscardedStateReturns: "a state from before a rebuild continues after a restart",
         DivergenceIgnoresSnapshots: "a divergence ends while a snapshot still holds the other side",
         RebuildNeedsNoEvidence: "a replica replaces its state without checking that it is corrupt",

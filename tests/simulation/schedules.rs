@@ -96,6 +96,7 @@ schedules! {
     lifecycle::a_rebuild_ends_a_divergence,
     lifecycle::a_discarded_state_does_not_return_from_an_old_disk,
     lifecycle::a_state_whose_restore_was_interrupted_is_not_trusted,
+    lifecycle::a_replayed_state_is_not_taken_for_a_copy,
     lifecycle::an_old_answer_completes_no_rebuild,
     lifecycle::a_rebuild_makes_way_whenever_the_leader_dies,
     lifecycle::a_rebuild_gives_up_without_a_peer_or_a_store,

@@ -138,11 +138,7 @@ impl Notes {
         let [one, other] = nodes.map(|node| self.side(node));
         let new = Difference { index, low: one.min(other), high: one.max(other), of_state };
         if one == other {
-            // The side has split, so its copies are no longer known to be equal.
-            let copies = self.sides.iter_mut().filter(|(node, side)| **side == one && **node != one);
-            copies.for_each(|(_, side)| *side = UNKNOWN);
-            self.terms.retain(|_, side| *side != one);
-            self.chosen.take_if(|side| *side == one);
+            self.split(one);
         } else if let Some(known) = self.divergences.iter_mut().find(|known| known.peer_of(one) == Some(other)) {
             *known = if known.index > index { new } else { *known };
         } else if new.low != UNKNOWN && new.high < ANONYMOUS {
@@ -206,6 +202,16 @@ impl Notes {
         }
     }
 
+    /// Records that `node` has applied the first differing entry again, perhaps with another result than its side had.
+    #[doc(hidden)]
+    pub fn replayed(&mut self, node: u64) {
+        if self.side(node) == node {
+            self.split(node);
+        } else if self.side(node) < ANONYMOUS {
+            self.sides.insert(node, UNKNOWN);
+        }
+    }
+
     /// Chooses the side that `node` has now, whatever its origin.
     pub fn accept(&mut self, node: u64) {
         if !self.is_trusted(node) {
@@ -239,6 +245,14 @@ impl Notes {
         } else {
             format!("members or states were replaced since; compare the states, then {accept}, or restore a saved copy")
         }
+    }
+
+    /// The copies of this side are no longer known to be equal.
+    fn split(&mut self, split: u64) {
+        let copies = self.sides.iter_mut().filter(|(node, side)| **side == split && **node != split);
+        copies.for_each(|(_, side)| *side = UNKNOWN);
+        self.terms.retain(|_, side| *side != split);
+        self.chosen.take_if(|side| *side == split);
     }
 
     fn side(&self, node: u64) -> u64 {

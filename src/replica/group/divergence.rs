@@ -26,6 +26,15 @@ pub(super) fn restored(shared: &mut Shared, cx: &mut Context<'_>, snapshot: Snap
     }
 }
 
+/// The state machine reports a new applied index. A state that passes the divergence by itself is no copy of another.
+pub(super) fn applied(shared: &mut Shared, cx: &mut Context<'_>, index: u64) {
+    let Some(first) = shared.notes.get().divergence() else { return };
+    let before = shared.apply.applied().max(shared.apply.last_restored().index);
+    if before < first.index && first.index <= index && !planted!(ReplayKeepsItsSide) {
+        shared.note(cx, Change::Replayed);
+    }
+}
+
 /// Whether the replica has started with a state that was discarded, and must restore a snapshot.
 pub(super) fn is_discarded(shared: &Shared, cx: &Context<'_>) -> bool {
     let floor = shared.notes.get().state_floor(cx.config.node.0);

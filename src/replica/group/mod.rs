@@ -249,6 +249,7 @@ impl Replica {
 
     pub(crate) fn machine_event(&mut self, cx: &mut Context<'_>, event: MachineEvent) {
         if let MachineEvent::Applied { index, ready_to_lead } = event {
+            divergence::applied(&mut self.shared, cx, index);
             if self.shared.apply.update(index, ready_to_lead) {
                 self.run(cx, RoleState::became_eligible);
             }

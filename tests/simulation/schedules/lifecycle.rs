@@ -197,3 +197,28 @@ pub fn a_state_whose_restore_was_interrupted_is_not_trusted() {
         assert!(!stage.stored_notes().is_repaired_by(1, 2), "I11: after a crash, node 2 would pass for its old side");
     });
 }
+
+/// Node 2 restores a snapshot of node 1. One of them then applies the differing entry again, without the fault.
+pub fn a_replayed_state_is_not_taken_for_a_copy() {
+    for is_snapshot_older in [true, false] {
+        stage(&Mix { wal_bytes: 4 << 10, machines: Machines::Volatile, ..PLAIN }, |stage| {
+            stage.play(START);
+            if !is_snapshot_older {
+                stage.diverge(1);
+            }
+            stage.write_until(1, "a snapshot", |stage| stage.0.groups[0].mirror.pointer.newest.is_some());
+            stage.play("pass 100ms");
+            if is_snapshot_older {
+                stage.diverge(1);
+            }
+            stage.play("pass 100ms; kill n2; wipe n2; start n2; pass 1s");
+            if !is_snapshot_older {
+                stage.play("kill n1; start n1; pass 1s");
+            }
+            assert_eq!(stage.count("restore finished"), 1);
+            let mut notes = stage.stored_notes();
+            notes.accept(2);
+            assert!(!notes.is_trusted(1), "I11: two different states count as one side: {notes:?}");
+        });
+    }
+}
