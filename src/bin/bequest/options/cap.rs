@@ -1,6 +1,6 @@
 //! Options that cap what a process sends to ZooKeeper.
 
-use clap::Args;
+use clap::{ArgMatches, Args};
 
 use super::values;
 
@@ -25,4 +25,17 @@ fn rate(text: &str, parse: fn(&str) -> Result<u64, String>) -> Result<RateOrOff,
         return Ok(None);
     }
     parse(text.strip_suffix("/s").unwrap_or(&text)).map(Some)
+}
+
+/// Returns a warning if the cap on bytes has a unit that often means bits, as in `80Mb/s`.
+pub(super) fn unit_warning(matches: &ArgMatches) -> Option<String> {
+    let text = values::text(matches.try_get_raw("zk_bytes_per_second").ok()??.next_back()?.to_str()?).ok()?;
+    let bytes = rate(&text, values::size).ok()??;
+    text.trim_end_matches("/s").trim_end().ends_with('b').then(|| {
+        format!(
+            "--zk-bytes-per-second={text} is read as {bytes} bytes per second, not bits; \
+             write B for bytes, or {} if you meant bits",
+            bytes / 8
+        )
+    })
 }

@@ -26,13 +26,14 @@ pub(super) fn prepare(command: Command) -> Command {
     })
 }
 
-/// Returns a warning for each setting that has no effect.
+/// Returns a warning for each setting that has no effect or is ambiguous.
 ///
 /// # Errors
 /// If it would be unsafe to continue without one of them.
 pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, clap::Error> {
     check_all_groups(innermost(command, matches).1)?;
-    Ok([empty::check(command, matches)?, check_names(command, matches)?].concat())
+    let unit = Vec::from_iter(super::cap::unit_warning(innermost(command, matches).1));
+    Ok([empty::check(command, matches)?, check_names(command, matches)?, unit].concat())
 }
 
 /// `--all-groups` overrides the group's variable. A conflict that is declared to clap would refuse that too.
