@@ -1,15 +1,16 @@
-//! What can go wrong, by what a caller does about it.
+//! The errors of calls, groups and nodes.
 
 use bequest_recovery::record::{Addresses, Uuid};
 
+use crate::busy::BusyCause;
 use crate::node_id::NodeId;
 
 /// The id and addresses of a group's leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// The node.
+    /// The node's ID.
     pub node: NodeId,
-    /// Where it can be reached.
+    /// Its peer and client addresses.
     pub addresses: Addresses,
 }
 
@@ -17,67 +18,67 @@ pub struct Leader {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// This node does not lead. Nothing was done. Ask `leader`, or wait for one.
+    /// This node is not the leader. The write had no effect. Retry on `leader`, or wait for an election.
     #[error("not leader: leader={}", named(.leader.as_ref()))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<Leader>,
     },
-    /// A queue or the WAL is full. Nothing was done. Wait a little and try again.
+    /// A limit was reached, which [`busy_cause`](Self::busy_cause) identifies. The write had no effect. Retry later.
     #[error("busy: {reason}; try again later")]
     Busy {
-        /// Which bound was met.
+        /// A description of the limit.
         reason: &'static str,
     },
-    /// It exceeds the size that the group's level and WAL limit allow. Nothing was done. Split it.
+    /// The command is larger than the group's level and WAL limit allow. It had no effect. Split it.
     #[error("proposal too large: size={size} limit={limit}; split it")]
     ProposalTooLarge {
-        /// Bytes of the command.
+        /// The command's size in bytes.
         size: usize,
-        /// Bytes it may have.
+        /// The maximum size in bytes.
         limit: usize,
     },
-    /// It may take effect, may have taken effect, or never will. Find out by reading, or propose through a client
+    /// The write may or may not take effect, now or later. Read the state to find out, or write through a client
     /// session, whose retries take effect once.
     #[error("outcome unknown: the proposal may or may not take effect")]
     Unknown,
-    /// The client session was closed, evicted or never opened. This attempt was not applied; earlier ones are unknown.
+    /// The client session was closed, evicted or never opened. This attempt was not applied; earlier ones may have been.
     #[error("client session gone: session={session}; open a new one")]
     SessionGone {
-        /// The session.
+        /// The session's ID.
         session: u64,
     },
-    /// The sequence number was another command's: two clients use the session, or one resumed it with too low a number. This command was not
-    /// applied by this attempt, and the other one's answer is not given away.
+    /// Another command used this sequence number: two clients share the session, or one resumed it with too low a
+    /// number. This attempt was not applied, and the other command's response is not returned.
     #[error("sequence number reused: session={session} sequence={sequence} had another command; open a new session")]
     SequenceReused {
-        /// The session.
+        /// The session's ID.
         session: u64,
         /// The request's sequence number.
         sequence: u64,
     },
-    /// The sequence number is below one this session declared closed, or below what it kept when it had too many open. This
-    /// attempt was not applied; earlier ones are unknown.
+    /// The session has closed this sequence number, or has evicted it because too many requests were open. This
+    /// attempt was not applied; earlier ones may have been.
     #[error("superseded: session={session} sequence={sequence}")]
     Superseded {
-        /// The session.
+        /// The session's ID.
         session: u64,
         /// The request's sequence number.
         sequence: u64,
     },
-    /// These numbers cannot be those of a request in a client session. Nothing was done.
+    /// The session request has an invalid number. The call had no effect.
     #[error("bad session request: field={field}; numbers count from 1, and lowest_open is at most sequence")]
     BadSessionRequest {
         /// The field of [`SessionRequest`](crate::SessionRequest).
         field: &'static str,
     },
-    /// The group is refused on this node until an operator acts, or the node has ended by itself. Nothing was done.
+    /// The replica has stopped, or its node has failed. The call had no effect.
     #[error("group stopped: {0}")]
     Stopped(GroupError),
-    /// The node is shutting down. Nothing was done.
+    /// The node is shutting down. The call had no effect.
     #[error("node is shutting down")]
     ShuttingDown,
-    /// A session's request was addressed to a different group. Nothing was done.
+    /// A session's request was addressed to a different group. The call had no effect.
     #[error("request sent to another group: name={name} uuid={found}, session's group uuid={expected}; send it to a replica of the group that opened the session")]
     OtherGroup {
         /// The name of the group that the request was addressed to.
@@ -87,7 +88,7 @@ pub enum ProposeError {
         /// The UUID of the group that the request was addressed to.
         found: Uuid,
     },
-    /// The group's level does not allow this operation, because older nodes could not apply it. Nothing was done.
+    /// The group's level does not allow this operation, because older nodes could not apply it. The call had no effect.
     #[error("group level too low: level={level} required={required}; upgrade every node, then run `bequest upgrade`")]
     LevelTooLow {
         /// The group's level, as this node last saw it.
@@ -97,41 +98,57 @@ pub enum ProposeError {
     },
 }
 
+impl ProposeError {
+    /// Returns the cause of a [`Busy`](Self::Busy) error, and `None` for any other error.
+    pub fn busy_cause(&self) -> Option<BusyCause> {
+        let Self::Busy { reason } = self else { return None };
+        Some(BusyCause::of(reason))
+    }
+}
+
 /// An error from a read. Reads are always safe to retry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// This node does not lead, or ceased to while the read waited. Ask `leader`, or wait for one.
+    /// This node is not the leader, or lost the leadership during the read. Retry on `leader`, or wait for an election.
     #[error("not leader: leader={}", named(.leader.as_ref()))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<Leader>,
     },
-    /// Too many reads wait. Wait a little and try again.
+    /// A limit was reached, which [`busy_cause`](Self::busy_cause) identifies. Retry later.
     #[error("busy: {reason}; try again later")]
     Busy {
-        /// Which bound was met.
+        /// A description of the limit.
         reason: &'static str,
     },
-    /// The state machine refused the question.
+    /// The state machine rejected the query.
     #[error("query refused: {message}")]
     Query {
-        /// Its words.
+        /// The underlying error message.
         message: String,
     },
-    /// The state machine could not read its state: its disk failed, mostly, and the node is about to end. Ask again, also
+    /// The state machine could not read its state, usually because of a disk failure that will stop the node. Retry on
     /// another node.
     #[error("state unreadable: {message}")]
     Unreadable {
-        /// The state machine's words.
+        /// The state machine's error message.
         message: String,
     },
-    /// The group is refused on this node until an operator acts, or the node has ended by itself.
+    /// The replica has stopped, or its node has failed.
     #[error("group stopped: {0}")]
     Stopped(GroupError),
     /// The node is shutting down.
     #[error("node is shutting down")]
     ShuttingDown,
+}
+
+impl ReadError {
+    /// Returns the cause of a [`Busy`](Self::Busy) error, and `None` for any other error.
+    pub fn busy_cause(&self) -> Option<BusyCause> {
+        let Self::Busy { reason } = self else { return None };
+        Some(BusyCause::of(reason))
+    }
 }
 
 /// Ends the `found` text of [`GroupError::WentBackwards`] if the znode is not the one that was created with the group.
@@ -152,20 +169,20 @@ fn rollback_remedy(found: &str) -> &'static str {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// The group has no genesis: it was never created here. Joining never creates one.
+    /// ZooKeeper has no metadata for the group. Joining never creates a group.
     #[error("no such group: path={path}; check the ZooKeeper path. A new group is created once, with `bequest init`. If it was there, ZooKeeper lost it: restore ZooKeeper's data, and keep the nodes' directories")]
     NoSuchGroup {
-        /// Where it was looked for.
+        /// The path of the missing znode.
         path: String,
     },
     /// The local disk belongs to another group of the same name.
     #[error("other group: name={name} local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if every group in it was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`")]
     OtherGroup {
-        /// The name.
+        /// The group's name.
         name: String,
-        /// What the disk says.
+        /// The UUID on the local disk.
         local: Uuid,
-        /// What the genesis says.
+        /// The UUID in ZooKeeper.
         found: Uuid,
     },
     /// This node is not a member of the group.
@@ -199,24 +216,26 @@ pub enum GroupError {
         /// The group's name.
         name: String,
     },
-    /// ZooKeeper shows less than this node knows it to have held: it was restored, wiped, or is another one.
+    /// ZooKeeper's data is older than this node has seen: the ensemble was rolled back, erased or replaced.
     #[error("zookeeper went backwards: {what} seen={seen} found={found}; {}", rollback_remedy(.found))]
     WentBackwards {
-        /// What is behind.
+        /// The record that is out of date.
         what: &'static str,
-        /// What this node had seen.
+        /// The value that this node has seen.
         seen: String,
-        /// What is there now.
+        /// The current value.
         found: String,
     },
-    /// A record in ZooKeeper is missing or damaged, confirmed under the fence. It is never skipped.
-    #[error("damaged in zookeeper: path={path} index={index} {what}")]
+    /// A record in ZooKeeper is missing or corrupt, as confirmed by a fenced read. It is never skipped.
+    #[error(
+        "damaged in zookeeper: path={path} index={index} {what}; keep the nodes' directories, and run `bequest doctor`"
+    )]
     Damaged {
-        /// The znode.
+        /// The znode's path.
         path: String,
-        /// First index concerned.
+        /// The first affected log index.
         index: u64,
-        /// What is wrong with it.
+        /// A description of the problem.
         what: String,
     },
     /// An object in the snapshot store is missing or corrupt, no other snapshot avoids it, and no member has the
@@ -226,46 +245,46 @@ pub enum GroupError {
     ObjectUnreadable {
         /// The object's URL.
         object: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         what: String,
     },
-    /// A record carries a format newer than this release reads.
+    /// A record's format is too new for this release.
     #[error("unsupported format: path={path} found={found} max={max}; run a newer release here")]
     UnsupportedFormat {
-        /// The znode.
+        /// The znode's path.
         path: String,
-        /// Its format.
+        /// The record's format version.
         found: u32,
-        /// The newest this release reads.
+        /// The newest supported version.
         max: u32,
     },
-    /// Somebody else wrote under this leadership's ballot. Two writers are never resolved by guessing.
-    #[error("wal conflict: path={path} holds other bytes than this leadership wrote; two writers")]
+    /// Another ZooKeeper client wrote to this leader's WAL.
+    #[error("wal conflict: path={path} differs from what this leader wrote; two writers: stop the other ZooKeeper client, then run `bequest doctor`")]
     WalConflict {
-        /// The znode.
+        /// The znode's path.
         path: String,
     },
     /// ZooKeeper denies access.
     #[error("access denied by zookeeper: path={path}; check the ACL and the credentials in the address")]
     Denied {
-        /// The znode.
+        /// The znode's path.
         path: String,
     },
     /// The state machine or the local disk failed.
     #[error("{message}")]
     Failed {
-        /// Its words.
+        /// The underlying error message.
         message: String,
     },
-    /// The node has ended by itself, and with it all of its groups.
+    /// The node has failed, which stops all of its groups.
     #[error("node has ended: {0}")]
     Node(NodeError),
-    /// A committed entry this release cannot interpret.
+    /// This release cannot decode a committed entry.
     #[error("entry not understood: index={index} {what}; run a newer release here")]
     UnknownEntry {
-        /// Its index.
+        /// The entry's index.
         index: u64,
-        /// What is unknown about it.
+        /// The part that cannot be decoded.
         what: String,
     },
     /// The durable state machine holds the state of a different group.
@@ -291,17 +310,17 @@ pub enum GroupError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebuildError {
-    /// No other member is running and linked to this node. Nothing was done.
+    /// No other member is running and linked to this node. The call had no effect.
     #[error("no other working member to rebuild from; start one, wait until it is healthy, and try again")]
     NoPeer,
-    /// The replica is not a settled leader or follower. Nothing was done.
+    /// The replica is not a settled leader or follower. The call had no effect.
     #[error("the replica is starting, leaving, changing its role or already rebuilding; try again later")]
     Busy,
     /// The rebuild gave up, because the other member or its snapshot became unavailable.
     #[error("rebuild interrupted: {cause}; the old state is kept, so fix that and try again")]
     #[non_exhaustive]
     Interrupted {
-        /// What happened.
+        /// The cause of the interruption.
         cause: String,
     },
     /// The replica has stopped.
@@ -319,7 +338,7 @@ pub enum NodeError {
     /// The chroot holds no cluster. Starting a node never creates one.
     #[error("no such cluster: path={path}; check the ZooKeeper path. A new cluster is created once, with `bequest init`. If it was there, ZooKeeper lost it: restore ZooKeeper's data, and keep the nodes' directories")]
     NoSuchCluster {
-        /// Where it was looked for.
+        /// The path of the missing znode.
         path: String,
     },
     /// The data directory belongs to another cluster.
@@ -327,55 +346,55 @@ pub enum NodeError {
         "other cluster: local uuid={local} uuid in zookeeper={found}; check the ZooKeeper path and the data directory. Only if every group in it was restored from a backup, empty the directory with `mv DIR/rocksdb DIR/old-1`"
     )]
     OtherCluster {
-        /// What the disk says.
+        /// The UUID on the local disk.
         local: Uuid,
-        /// What ZooKeeper says.
+        /// The UUID in ZooKeeper.
         found: Uuid,
     },
-    /// The node is registered and the process answers at its address.
+    /// A running process is already registered with this node's ID.
     #[error("node already running: id={id} address={address}; stop it first, or choose another --node")]
     NodeAlreadyRunning {
-        /// The node.
+        /// The node's ID.
         id: u64,
-        /// Where it answers.
+        /// That process's peer address.
         address: String,
     },
     /// Another process registered as this node later.
-    #[error("superseded: id={id} incarnation={incarnation} newer={newer} address={address}; another process runs as this node: end one of them for good")]
+    #[error("superseded: id={id} incarnation={incarnation} newer={newer} address={address}; another process runs as this node: stop one of them permanently")]
     Superseded {
-        /// The node.
+        /// The node's ID.
         id: u64,
-        /// This process' incarnation.
+        /// This process's incarnation.
         incarnation: u64,
-        /// The newer one.
+        /// The other process's incarnation.
         newer: u64,
-        /// Where its peers reach it; empty if that is not known.
+        /// The other process's peer address, or empty if it is unknown.
         address: String,
     },
     /// ZooKeeper denies access.
     #[error("access denied by zookeeper: path={path}; check the ACL and the credentials in the address")]
     Denied {
-        /// The znode.
+        /// The znode's path.
         path: String,
     },
-    /// A record that concerns the node itself is damaged or of a newer format.
-    #[error("record refused: path={path} {what}")]
+    /// A record of the node or the cluster is corrupt, or has a newer format.
+    #[error("record refused: path={path} {what}; run a newer release if the format is unsupported, or else `bequest doctor`")]
     Record {
-        /// The znode.
+        /// The znode's path.
         path: String,
-        /// What is wrong.
+        /// A description of the problem.
         what: String,
     },
-    /// The local disk failed. What it lost is in ZooKeeper: start the node again, on a disk that works.
+    /// The local disk failed. Restart the node on a working disk, and it recovers from ZooKeeper.
     #[error("local disk failed: {message}")]
     Disk {
-        /// Its words.
+        /// The underlying error message.
         message: String,
     },
-    /// A defect of this library, found by one of its own assertions.
+    /// An internal assertion failed, which is a bug in this library.
     #[error("defect: {message}; please report it, then start the node again")]
     Internal {
-        /// Which.
+        /// The assertion's message.
         message: String,
     },
 }

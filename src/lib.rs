@@ -68,6 +68,7 @@ extern crate self as bequest;
 
 #[cfg(feature = "node-lite")]
 pub mod admin;
+mod busy;
 #[cfg(feature = "node-lite")]
 mod client;
 #[doc(hidden)]

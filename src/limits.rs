@@ -7,6 +7,7 @@ pub(crate) mod range;
 #[cfg(feature = "node-lite")]
 pub(crate) mod usage;
 
+pub use crate::busy::BusyCause;
 #[doc(inline)]
 pub use crate::command::LARGE_PROPOSAL_BYTES_MAX;
 #[doc(inline)]

@@ -78,4 +78,7 @@ pub enum BackendError {
     /// The replica has stopped or is shutting down.
     #[error("server stopped")]
     Stopped,
+    /// Like [`Busy`](Self::Busy), with a cause that clients receive as the metadata `bequest-busy-cause`.
+    #[error("too many requests: cause={0}")]
+    BusyBecause(&'static str),
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::group::Group;
+use crate::busy::Busy;
 use crate::command::{Command, Control};
 use crate::driver::event_loop::call::Call;
 use crate::driver::runtime;
@@ -81,7 +82,7 @@ pub(super) async fn read(
             Some(Ok(Err(ReadError::Busy { .. }))) if Instant::now() + RETRY_INTERVAL < deadline => {}
             Some(Ok(result)) => return result,
             Some(Err(_)) => return Err(group.unread()),
-            None => return Err(ReadError::Busy { reason: "no answer from the state machine before the deadline" }),
+            None => return Err(Busy::NoAnswer.into()),
         }
         runtime::sleep(RETRY_INTERVAL).await;
     }

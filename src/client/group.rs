@@ -173,6 +173,11 @@ impl Group {
         self.shared.status.borrow().statistics.write_failed(error);
     }
 
+    /// The `Busy` error for the limit that delays or refuses writes at the leader, as far as this node knows.
+    pub(crate) fn bottleneck(&self) -> Option<ProposeError> {
+        self.shared.status.borrow().bottleneck.clone()
+    }
+
     pub(super) fn read_failed(&self, error: &ReadError) {
         self.shared.status.borrow().statistics.read_failed(error);
     }

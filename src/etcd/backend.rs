@@ -9,6 +9,7 @@ use bequest_recovery::backup::Metadata;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::busy::BusyCause;
 use crate::election::{ElectionError, Member};
 use crate::{Client, Group, ProposeError, ReadError, Uuid};
 
@@ -102,7 +103,7 @@ fn urls(address: String) -> Vec<String> {
 fn of_proposal(error: ProposeError) -> BackendError {
     match error {
         ProposeError::NotLeader { .. } => BackendError::NoLeader,
-        ProposeError::Busy { .. } => BackendError::Busy,
+        ProposeError::Busy { reason } => BackendError::BusyBecause(BusyCause::of(reason).as_str()),
         ProposeError::ProposalTooLarge { .. } => BackendError::TooLarge,
         ProposeError::Stopped(_) | ProposeError::ShuttingDown => BackendError::Stopped,
         // The rest are errors of sessions, which are not used.

@@ -255,6 +255,7 @@ mod tests {
                 last: 4,
                 size_limit: Some(100),
                 is_capped: false,
+                busy: None,
             })),
             forward(ForwardBody::ReadRequest(ReadIndex { origin: 9, number: 1, index: 0 })),
             forward(ForwardBody::ReadReply(ReadIndex { origin: 9, number: 1, index: u64::MAX })),
@@ -290,9 +291,21 @@ mod tests {
                     notes_version: Some(0),
                     wants_progress: true,
                     is_answering: true,
+                    bottleneck: None,
                 }),
                 commit: 9,
                 applied: 7,
+                ..ReplicaReport::default()
+            }),
+            forward(ForwardBody::Refused(Refused {
+                busy: Some(crate::busy::Busy::WalReserve.into()),
+                ..Refused::default()
+            })),
+            Body::Report(ReplicaReport {
+                standing: Some(crate::replica::message::Standing {
+                    bottleneck: Some(crate::busy::Busy::RateCap.into()),
+                    ..Default::default()
+                }),
                 ..ReplicaReport::default()
             }),
         ];

@@ -118,6 +118,9 @@ pub(crate) struct Standing {
     /// It leads, and its state machine has committed an entry of this term.
     #[prost(bool, tag = "6")]
     pub(crate) is_answering: bool,
+    /// The limit that delays or refuses the writes that it leads.
+    #[prost(enumeration = "crate::busy::Busy", optional, tag = "7")]
+    pub(crate) bottleneck: Option<i32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -228,7 +231,7 @@ pub(crate) struct Attempts {
     pub(crate) first: u64,
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub(crate) commands: Vec<Bytes>,
-    /// How long each command may wait for the leader's rate cap. Older releases leave it empty.
+    /// How long each command may wait in the leader's backlog. Older releases leave it empty.
     #[prost(uint32, repeated, tag = "5")]
     pub(crate) waits_ms: Vec<u32>,
 }
@@ -271,6 +274,9 @@ pub(crate) struct Refused {
     /// They have waited for the rate cap for as long as they may, and need no retry.
     #[prost(bool, tag = "5")]
     pub(crate) is_capped: bool,
+    /// Why the leader is busy. Older releases do not say.
+    #[prost(enumeration = "crate::busy::Busy", optional, tag = "6")]
+    pub(crate) busy: Option<i32>,
 }
 
 /// A request for the index at which a linearizable read may run, or the reply with that index.

@@ -32,8 +32,8 @@
 //! 1. A `Client` sends `GroupInput::Submit`, which queues the command until a leader can take it
 //!    (`group/shared/forward/writes.rs`). On the leader, it is admitted in the same step (`group/leader/forwarded.rs`).
 //!    A follower sends it there first (`group/follower/forward.rs`). The leader checks the limits, tags the command
-//!    with its origin, and adds it to a batch (`group/shared/batch.rs`). With a rate cap, it first waits for its
-//!    turn (`group/shared/backlog.rs`).
+//!    with its origin, and adds it to a batch (`group/shared/batch.rs`). With a rate cap or a takeover bound, it first
+//!    waits for its turn (`group/shared/backlog.rs`).
 //! 2. At the end of the step, the leader gives the batch to raft-rs (`group/leader/proposals.rs`). The new entries go
 //!    to the local disk (`group/shared/local_log.rs`).
 //! 3. In parallel, they go to ZooKeeper as a segment, in a transaction that also checks the ballot's version

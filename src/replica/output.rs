@@ -10,6 +10,7 @@ use super::event::{Effect, GroupNumber, NodeId, Now, Token};
 use super::input::StoreCall;
 use super::notice::Notice;
 use super::status::{Divergence, FailoverCause, ReasonCode, StoreStatus, Unready};
+use crate::error::ProposeError;
 pub use crate::error::RebuildError;
 
 /// The result of one step.
@@ -52,6 +53,10 @@ pub struct GroupDetails {
     pub version_hold: Option<u32>,
     /// The first difference between two replicas, while the group has diverged.
     pub divergence: Option<Divergence>,
+    /// The `Busy` error for the limit that delays or refuses writes at the leader, if any. It needs replica reports.
+    pub bottleneck: Option<ProposeError>,
+    /// This node's caps on bytes and on transactions per second.
+    pub(crate) rate_caps: [Option<u64>; 2],
     /// What a copy of the state must carry, once the notes have been read.
     pub(crate) marks: Option<Marks>,
     /// The state of the group's snapshot store, if it has one.

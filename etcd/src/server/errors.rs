@@ -12,7 +12,15 @@ pub(super) fn too_large() -> Status {
 }
 
 pub(super) fn busy() -> Status {
-    Status::resource_exhausted("etcdserver: too many requests")
+    busy_because("overloaded")
+}
+
+fn busy_because(cause: &str) -> Status {
+    let mut status = Status::resource_exhausted("etcdserver: too many requests");
+    if let Ok(cause) = cause.parse() {
+        status.metadata_mut().insert("bequest-busy-cause", cause);
+    }
+    status
 }
 
 pub(super) fn no_leader() -> Status {
@@ -59,6 +67,7 @@ pub(super) fn of_backend(error: BackendError) -> Status {
     match error {
         BackendError::NoLeader => no_leader(),
         BackendError::Busy => busy(),
+        BackendError::BusyBecause(cause) => busy_because(cause),
         BackendError::TooLarge => too_large(),
         BackendError::Full => of_store(StoreError::NoSpace),
         BackendError::Unknown => timed_out(),

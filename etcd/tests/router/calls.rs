@@ -134,6 +134,17 @@ async fn only_a_write_without_effect_is_sent_to_another_node() {
 }
 
 #[tokio::test]
+async fn the_cause_of_a_refusal_is_in_the_metadata() {
+    let node = Node::new();
+    for (failure, cause) in [(BackendError::Busy, "overloaded"), (BackendError::BusyBecause("wal_full"), "wal_full")] {
+        *node.log.failure.lock().unwrap() = Some(failure);
+        let status = node.call::<()>(path::PUT, put("a", "1")).await.unwrap_err();
+        assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
+        assert_eq!(status.metadata().get("bequest-busy-cause").unwrap(), cause);
+    }
+}
+
+#[tokio::test]
 async fn only_callers_that_require_a_leader_are_refused_without_one() {
     let patient = Node::new();
     let strict = Node { needs_leader: true, ..patient.clone() };

@@ -32,7 +32,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::Router;
 use bequest::etcd::Etcd;
-use bequest::limits::PROPOSAL_BYTES_MAX;
+use bequest::limits::{BusyCause, PROPOSAL_BYTES_MAX};
 use bequest::{operator_routes, Group, Operator, SoleGroup};
 use tokio::sync::{Semaphore, SetOnce};
 
@@ -153,7 +153,7 @@ fn key_value_routes(service: &Arc<Service>) -> Router<Arc<Service>> {
 
 async fn bounded(State(service): State<Arc<Service>>, request: Request, next: Next) -> Response {
     let Ok(_permit) = service.requests.try_acquire() else {
-        return Refusal::Busy { reason: "requests in flight" }.into_response();
+        return Refusal::Busy { reason: "requests in flight", cause: Some(BusyCause::Overloaded) }.into_response();
     };
     next.run(request).await
 }

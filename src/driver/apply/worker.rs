@@ -20,6 +20,7 @@ use super::activity::Activity;
 use super::change_log::{ChangeLog, Recorder};
 use super::job::{MachineJob, ProposeAnswer};
 use super::safekeeping::{Occasion, StateCopy};
+use crate::busy::Busy;
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::sync::lock;
 use crate::error::{GroupError, ReadError};
@@ -540,7 +541,7 @@ fn encode_index(index: u64) -> Bytes {
 }
 
 pub(super) fn restoring_now() -> ReadError {
-    ReadError::Busy { reason: "a snapshot is being restored" }
+    Busy::Restoring.into()
 }
 
 fn send_chunks(stream: SnapshotStream, upload: u64, group: GroupNumber, inbox: &Inbox, credits: &Receiver<u32>) {

@@ -4,6 +4,7 @@ use bequest_recovery::record::Limits;
 
 use super::statistics::GroupStatistics;
 use super::status::{ReplicaRole, Status};
+use crate::error::ProposeError;
 use crate::replica::status::{Mode, ReasonCode};
 
 /// An uninterrupted period in which this node leads and its state machine has caught up.
@@ -21,6 +22,7 @@ pub(crate) struct Observations {
     pub(super) reported: Status,
     pub(crate) version_min: u32,
     pub(crate) marks: Option<bequest_recovery::backup::Marks>,
+    pub(crate) bottleneck: Option<ProposeError>,
     pub(super) core_stalled: bool,
     /// How often the core has stalled.
     pub(super) stalls: u64,
@@ -32,7 +34,16 @@ pub(crate) struct Observations {
 impl Observations {
     pub(super) fn new(reported: Status) -> Self {
         let statistics = GroupStatistics::default();
-        Self { reported, version_min: 1, marks: None, core_stalled: false, stalls: 0, caught_up: None, statistics }
+        Self {
+            reported,
+            version_min: 1,
+            marks: None,
+            bottleneck: None,
+            core_stalled: false,
+            stalls: 0,
+            caught_up: None,
+            statistics,
+        }
     }
 
     pub(crate) fn role(&self) -> ReplicaRole {
@@ -64,6 +75,8 @@ impl Observations {
         {
             // `status.reason` is left alone, because operators match on its text.
             status.reason_code = ReasonCode::StateNearlyFull;
+        } else if status.reason_code == ReasonCode::Ok && status.overload.is_some() {
+            status.reason_code = ReasonCode::Overloaded;
         }
         status
     }

@@ -5,6 +5,7 @@ pub(crate) mod health;
 mod latency;
 pub(crate) mod log_relay;
 pub(crate) mod notice_log;
+mod overload;
 pub(crate) mod publisher;
 mod restore_log;
 pub(crate) mod statistics;

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::health::Observations;
 use super::notice_log::NoticeLog;
+use super::overload::Overload;
 use super::restore_log::RestoreLog;
 use super::status::{is_nearly_full, ReplicaRole, Status};
 use crate::driver::sync::lock;
@@ -25,6 +26,7 @@ pub(crate) struct Publisher {
     name: String,
     size_warned: AtomicBool,
     restore_log: Mutex<RestoreLog>,
+    overload: Mutex<Overload>,
     /// Shared with the observations, so that a write need not lock them.
     commit_latency: Histogram,
     sender: watch::Sender<Observations>,
@@ -37,6 +39,7 @@ impl Publisher {
             name: name.to_owned(),
             size_warned: AtomicBool::new(false),
             restore_log: Mutex::default(),
+            overload: Mutex::default(),
             commit_latency: observations.statistics.commit_latency.clone(),
             sender: watch::Sender::new(observations),
         }
@@ -107,6 +110,8 @@ impl Publisher {
             }
             (current.version_min, current.reported.version_hold) = (details.version_min, details.version_hold);
             current.marks = details.marks;
+            current.bottleneck.clone_from(&details.bottleneck);
+            [current.reported.zk_bytes_per_second, current.reported.zk_transactions_per_second] = details.rate_caps;
             if let Some(members) = &details.members {
                 current.statistics.members.clone_from(members);
             }
@@ -151,6 +156,7 @@ impl Publisher {
             reported.reason_code = ReasonCode::Stopped;
             reported.role = ReplicaRole::Stopped;
             reported.mode = Mode::Fenced;
+            reported.overload = None;
             reported.store = reported.store.take().map(|store| StoreStatus { url: store.url, ..Default::default() });
             describe(reported);
         });
@@ -170,6 +176,14 @@ impl Publisher {
         } else if is_nearly_full(bytes, limit) && !self.size_warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(group = self.name, bytes, limit, "state is nearly full; delete data to free space");
         }
+    }
+
+    pub(super) fn sample_overload(&self, now: Instant) {
+        let cause =
+            lock(&self.overload).sample(now, &self.name, |cause| self.sender.borrow().statistics.busy_count(cause));
+        self.sender.send_if_modified(|Observations { reported, .. }| {
+            reported.role != ReplicaRole::Stopped && std::mem::replace(&mut reported.overload, cause) != cause
+        });
     }
 
     pub(super) fn set_core_stalled(&self, stalled: bool) {

@@ -7,6 +7,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use super::failovers::FailoverLog;
 use super::latency::latency_histogram;
+use crate::busy::BusyCause;
 use crate::error::{ProposeError, ReadError};
 use crate::replica::notice::{Notice, SnapshotCause, StepDownCause};
 use crate::replica::MemberLink;
@@ -17,6 +18,7 @@ pub(crate) struct GroupStatistics {
     pub(crate) commit_latency: Histogram,
     pub(crate) write_refusals: Counts,
     pub(crate) read_refusals: Counts,
+    pub(crate) busy: Counts,
     pub(crate) failovers: FailoverLog,
     pub(crate) step_downs: Counts,
     pub(crate) snapshots: Counts,
@@ -33,6 +35,7 @@ impl Default for GroupStatistics {
             commit_latency: latency_histogram(),
             write_refusals: Counts::new(&["not_leader", "busy", "too_large", "unknown", "stopped", "invalid"]),
             read_refusals: Counts::new(&["not_leader", "busy", "stopped", "invalid"]),
+            busy: Counts::new(BusyCause::LABELS),
             failovers: FailoverLog::default(),
             step_downs: Counts::new(StepDownCause::LABELS),
             snapshots: Counts::new(SnapshotCause::LABELS),
@@ -56,7 +59,18 @@ impl GroupStatistics {
         }
     }
 
+    pub(super) fn busy_count(&self, cause: BusyCause) -> u64 {
+        self.busy.0[cause as usize].1.load(Ordering::Relaxed)
+    }
+
+    fn count_busy(&self, cause: Option<BusyCause>) {
+        if let Some(cause) = cause {
+            self.busy.count(cause.as_str());
+        }
+    }
+
     pub(crate) fn write_failed(&self, error: &ProposeError) {
+        self.count_busy(error.busy_cause());
         self.write_refusals.count(match error {
             ProposeError::NotLeader { .. } => "not_leader",
             ProposeError::Busy { .. } => "busy",
@@ -68,6 +82,7 @@ impl GroupStatistics {
     }
 
     pub(crate) fn read_failed(&self, error: &ReadError) {
+        self.count_busy(error.busy_cause());
         self.read_refusals.count(match error {
             ReadError::NotLeader { .. } => "not_leader",
             ReadError::Busy { .. } => "busy",

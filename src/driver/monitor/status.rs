@@ -2,6 +2,7 @@
 
 use bequest_recovery::record::Limits;
 
+use crate::busy::BusyCause;
 use crate::error::{GroupError, Leader};
 use crate::replica::event::default_limits;
 use crate::replica::status::{Divergence, GroupStatus, Mode, ReasonCode, Role, StoreStatus, SuccessionReport};
@@ -111,6 +112,12 @@ pub struct Status {
     pub proposals: u64,
     /// The proposals rejected as busy since the join.
     pub proposals_busy: u64,
+    /// The main cause, if this node has refused calls because of load in the last three seconds.
+    pub overload: Option<BusyCause>,
+    /// This node's [cap](crate::NodeBuilder::zk_bytes_per_second) on the bytes that it sends to ZooKeeper.
+    pub zk_bytes_per_second: Option<u64>,
+    /// This node's [cap](crate::NodeBuilder::zk_transactions_per_second) on its ZooKeeper transactions.
+    pub zk_transactions_per_second: Option<u64>,
     /// The failovers to this node since the join.
     pub failovers: u64,
     /// The steps of the last of them.
@@ -143,6 +150,9 @@ impl Status {
             store: None,
             proposals: 0,
             proposals_busy: 0,
+            overload: None,
+            zk_bytes_per_second: None,
+            zk_transactions_per_second: None,
             failovers: 0,
             last_failover: SuccessionReport::default(),
         }

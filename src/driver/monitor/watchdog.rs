@@ -1,8 +1,8 @@
-//! Detects an event loop that has stopped turning, and marks every group's status.
+//! Detects an event loop that has stopped turning, and marks every group's status. It also samples overloads.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{RecvTimeoutError, Sender};
 
@@ -40,6 +40,8 @@ impl Watchdog {
             let mut stalled = false;
             while stopped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 stalled = shared.check(stalled);
+                let (groups, now) = (lock(&shared.groups).clone(), Instant::now());
+                groups.iter().filter_map(Weak::upgrade).for_each(|group| group.sample_overload(now));
             }
         })?;
         Ok(watchdog)

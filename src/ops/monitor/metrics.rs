@@ -46,7 +46,7 @@ pub(super) struct GroupCounts {
     commit_latency: Histogram,
     refusals: Vec<(&'static str, &'static str, u64)>,
     /// In the order of [`CAUSE_COUNTERS`].
-    causes: [Vec<(&'static str, u64)>; 3],
+    causes: [Vec<(&'static str, u64)>; 4],
     snapshot_bytes: u64,
     snapshot_seconds: f64,
     failover_durations: Vec<(FailoverCause, Histogram)>,
@@ -65,6 +65,7 @@ impl GroupCounts {
                 failovers.counts().map(|(cause, count)| (cause.as_str(), count)).to_vec(),
                 statistics.step_downs.counts().collect(),
                 statistics.snapshots.counts().collect(),
+                statistics.busy.counts().collect(),
             ],
             snapshot_bytes: statistics.snapshot_bytes,
             snapshot_seconds: statistics.snapshot_time.as_secs_f64(),
@@ -78,15 +79,17 @@ impl GroupCounts {
 type Labels = Vec<(&'static str, String)>;
 type Gauge = (&'static str, &'static str, fn(&GroupOverview) -> Option<u64>);
 
-const CAUSE_COUNTERS: [(&str, &str); 3] = [
+const CAUSE_COUNTERS: [(&str, &str); 4] = [
     ("failovers", "Times that this node became the leader."),
     ("step_downs", "Times that this node lost or gave up the leadership."),
     ("snapshots", "Snapshots that this node has published."),
+    ("busy", "Writes and reads that this node refused as busy."),
 ];
 
-const GROUP_GAUGES: [Gauge; 25] = [
+const GROUP_GAUGES: [Gauge; 26] = [
     ("healthy", "Whether the replica is a working leader or follower.", |g| Some(g.status.is_healthy().into())),
     ("leader", "Whether the replica is a working leader.", |g| Some(g.status.is_serving_leader().into())),
+    ("overloaded", "Whether the node is refusing calls because of load.", |g| Some(g.status.overload.is_some().into())),
     ("term", "The replica's Raft term.", |g| Some(g.status.term)),
     ("members", "The number of nodes in the group.", |g| Some(g.members.len() as u64).filter(|count| *count > 0)),
     ("standbys", "Connected members that could take over from this leader.", |g| Some(g.standbys()? as u64)),

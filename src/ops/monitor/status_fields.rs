@@ -59,6 +59,11 @@ impl Serialize for Status {
             },
             store: &self.store,
             busy: self.proposals_busy,
+            overload: self.overload.map(|cause| cause.as_str()),
+            rate_caps: object! {
+                bytes_per_second: self.zk_bytes_per_second,
+                transactions_per_second: self.zk_transactions_per_second,
+            },
             proposals: self.proposals,
             successions: self.failovers,
             succession: failover(self.last_failover),

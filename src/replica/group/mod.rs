@@ -88,7 +88,9 @@ impl Replica {
         let joins_waiting_batch = !batch.is_empty() && status.due_at().is_some() && self.role.leads();
         self.shared.accept(cx, Proposal { caller: Caller::Local(token), node: cx.config.node, data, wait_ms: None });
         // A full segment does not have to wait.
-        !joins_waiting_batch || self.shared.batch.entry_bytes() >= cx.config.segment_bytes as u64 / 2
+        !joins_waiting_batch
+            || !self.shared.backlog.is_empty()
+            || self.shared.batch.entry_bytes() >= cx.config.segment_bytes as u64 / 2
     }
 
     fn check_proposal(&mut self, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
@@ -96,7 +98,8 @@ impl Replica {
         if !self.role.accepts_proposals(&self.shared, cx) {
             return Err(ProposeError::NotLeader { leader: self.shared.ballot.other_leader(cx) });
         }
-        self.role.check_capacity(&self.shared, cx, size)
+        self.shared.check_wal_capacity(size, 0)?;
+        Ok(self.role.check_capacity(&self.shared, cx, size)?)
     }
 
     pub(crate) fn read(&mut self, cx: &mut Context<'_>, token: Token) {
@@ -539,8 +542,9 @@ impl Replica {
     }
 
     /// The details without the members, which cost several allocations.
-    pub(crate) fn details(&self, own: NodeId) -> GroupDetails {
-        let Shared { apply, ballot, info, notes, status, .. } = &self.shared;
+    pub(crate) fn details(&self, env: &Environment) -> GroupDetails {
+        let Shared { apply, ballot, info, notes, reports, status, .. } = &self.shared;
+        let caps = env.calls.cap.rates();
         GroupDetails {
             reason_code: status.code(),
             failover_cause: status.failover_cause(),
@@ -548,7 +552,9 @@ impl Replica {
             version: apply.version(),
             version_min: *apply.supported_versions().start(),
             version_hold: notes.get().version_hold,
-            divergence: notes.divergence(own),
+            divergence: notes.divergence(env.config.node),
+            bottleneck: reports.bottleneck(&env.facts).map(Into::into),
+            rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
             marks: notes.marks(),
             store: self.store_status(),
             members: None,

@@ -10,7 +10,8 @@ use bequest_recovery::store;
 use super::catch_up::CatchUp;
 use super::failover::Failover;
 use super::shared::{Cause, Condition, RoleStatus, Shared, Tag, VersionedBallot};
-use crate::error::{GroupError, ProposeError, ReadError};
+use crate::busy::Busy;
+use crate::error::{GroupError, ReadError};
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
 use crate::replica::event::{MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
@@ -32,7 +33,7 @@ pub(super) fn or_fail<T>(result: Result<T, GroupError>) -> Step<T> {
 pub(super) fn or_await_repair<T>(result: Result<T, GroupError>, shared: &mut Shared) -> Step<T> {
     let is_repairable = match &result {
         Err(GroupError::ObjectUnreadable { .. }) => true,
-        Err(GroupError::Damaged { path, index, what }) => shared.report_znode(path, *index, what),
+        Err(GroupError::Damaged { path, index, .. }) => shared.report_znode(path, *index),
         _ => false,
     };
     match result {
@@ -291,7 +292,7 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
     }
 
     /// Checks that a proposal of `size` bytes is within the limits.
-    fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
+    fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), Busy> {
         shared.batch.check_in_flight(cx, shared.backlog.size(), size)?;
         shared.check_wal_room(size)
     }

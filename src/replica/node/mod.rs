@@ -134,7 +134,7 @@ impl Core {
         let replica = self.replicas.get(group)?;
         let members =
             has_members.then(|| replica.voters().iter().map(|node| replica.member_link(&self.env, *node)).collect());
-        Some(GroupDetails { members, ..replica.details(self.env.config.node) })
+        Some(GroupDetails { members, ..replica.details(&self.env) })
     }
 
     /// If an effect at `from` or later stops the node, returns the effects up to that one.

@@ -47,6 +47,8 @@ pub enum ReasonCode {
     Lagging,
     /// A leader is serving, but a connected peer could not take over now.
     PeerNotReady,
+    /// This node has recently refused calls because of their number or size. It serves the others.
+    Overloaded,
 }
 
 impl ReasonCode {
@@ -73,6 +75,7 @@ impl ReasonCode {
             Self::RateCapped => "rate_capped",
             Self::Lagging => "lagging",
             Self::PeerNotReady => "peer_not_ready",
+            Self::Overloaded => "overloaded",
         }
     }
 
@@ -84,6 +87,7 @@ impl ReasonCode {
             | Self::PeerStopped
             | Self::Diverged
             | Self::RateCapped
+            | Self::Overloaded
             | Self::Lagging
             | Self::PeerNotReady
             | Self::SnapshotFailing

@@ -118,7 +118,9 @@ impl hyper::body::Body for SizedBody {
 pub(super) fn failure(status: &Status) -> Response {
     // Older clients read `error`, and newer ones `message`.
     let body = json!({ "error": status.message(), "code": status.code() as i32, "message": status.message() });
-    respond(http_status(status.code()), body.to_string().into())
+    let mut response = respond(http_status(status.code()), body.to_string().into());
+    response.headers_mut().extend(status.metadata().clone().into_headers());
+    response
 }
 
 /// Sends each message as one line in its own HTTP chunk. etcd3gw parses chunks, and other clients lines.

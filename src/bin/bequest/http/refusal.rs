@@ -23,6 +23,7 @@ use axum::body::Bytes;
 use axum::http::{header, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::Json;
+use bequest::limits::BusyCause;
 use bequest::{Leader, ProposeError, ReadError};
 use serde_json::{json, Value};
 
@@ -35,8 +36,8 @@ pub(crate) enum Refusal {
     NotLeader { node: u64, http: String, path: String },
     /// Nobody is known to lead.
     NoLeader,
-    /// A bound was met.
-    Busy { reason: &'static str },
+    /// A limit was reached.
+    Busy { reason: &'static str, cause: Option<BusyCause> },
     /// The group is not joined yet.
     Starting,
     /// The group is refused on this node.
@@ -76,7 +77,7 @@ impl Refusal {
     pub(crate) fn of_proposal(error: ProposeError, node: u64, path: &str) -> Self {
         match error {
             ProposeError::NotLeader { leader } => Self::not_leader(leader, node, path),
-            ProposeError::Busy { reason } => Self::Busy { reason },
+            ProposeError::Busy { reason } => Self::Busy { reason, cause: error.busy_cause() },
             ProposeError::ProposalTooLarge { size, limit } => Self::TooLarge { size: Some(size), limit },
             ProposeError::Stopped(error) => Self::Stopped { reason: error.to_string() },
             ProposeError::ShuttingDown => Self::ShuttingDown,
@@ -89,7 +90,7 @@ impl Refusal {
     pub(crate) fn of_read(error: ReadError, node: u64, path: &str) -> Self {
         match error {
             ReadError::NotLeader { leader } => Self::not_leader(leader, node, path),
-            ReadError::Busy { reason } => Self::Busy { reason },
+            ReadError::Busy { reason } => Self::Busy { reason, cause: error.busy_cause() },
             ReadError::Query { message } => Self::BadRequest { reason: message },
             ReadError::Unreadable { message } => Self::Unreadable { reason: message },
             ReadError::Stopped(error) => Self::Stopped { reason: error.to_string() },
@@ -136,7 +137,9 @@ impl Refusal {
                 json!({ "error": "not_leader", "leader": { "node": node, "http": http } })
             }
             Self::NoLeader => json!({ "error": "no_leader" }),
-            Self::Busy { reason } => json!({ "error": "busy", "reason": reason }),
+            Self::Busy { reason, cause } => {
+                json!({ "error": "busy", "reason": reason, "cause": cause.map(BusyCause::as_str) })
+            }
             Self::Starting => json!({ "error": "starting" }),
             Self::Stopped { reason } => json!({ "error": "stopped", "reason": reason }),
             Self::Unreadable { reason } => json!({ "error": "unreadable", "reason": reason }),

@@ -60,7 +60,7 @@ impl Store<'_> {
                 outcome => return outcome,
             };
         }
-        Err(Refusal::Busy { reason: "concurrent writes to the key" })
+        Err(Refusal::Busy { reason: "concurrent writes to the key", cause: None })
     }
 
     /// Returns the index that the read reflects, and the key's value.

@@ -214,7 +214,7 @@ impl WalRead {
         self.snapshot = next;
         if next == SnapshotChoice::Previous {
             shared.snapshots.mark_unreadable(index);
-            shared.report_znode(&path, index, &what);
+            shared.report_znode(&path, index);
         }
         shared.status.set_condition(Condition::ReadRestarted(format!("{what}: path={path}")));
         self.retry_later(cx);

@@ -11,7 +11,7 @@ use super::pin::Pin;
 use crate::replica::context::{Context, RoleCall, RETRY};
 use crate::replica::event::{Effect, Now};
 use crate::replica::group::divergence;
-use crate::replica::group::shared::{Shared, CHUNK_REFUSED};
+use crate::replica::group::shared::Shared;
 
 /// How many chunks may be requested but not yet consumed by the state machine.
 const CHUNKS_IN_FLIGHT: usize = 8;
@@ -99,13 +99,18 @@ impl Restore {
     /// I6: only a chunk that matches its hash reaches the state machine.
     pub(super) fn chunk_outcome(
         &mut self,
-        shared: &Shared,
+        shared: &mut Shared,
         cx: &mut Context<'_>,
         number: usize,
         outcome: Outcome,
     ) -> Result<(), BadChunk> {
         let hash = &self.manifest().chunks[number].hash;
-        let bad = |problem| Err(BadChunk { path: shared.info.paths().chunk(hash), problem });
+        let is_refused = matches!(outcome, Outcome::Refused(_));
+        let mut bad = |problem| {
+            let path = shared.info.paths().chunk(hash);
+            shared.refused_chunk = is_refused.then(|| path.clone());
+            Err(BadChunk { path, problem })
+        };
         match outcome {
             Outcome::Ok(Reply::Data(Some((bytes, _)))) if blake3::hash(&bytes).as_bytes()[..] == hash[..] => {
                 self.buffered.insert(number, bytes);
@@ -113,7 +118,7 @@ impl Restore {
             }
             Outcome::Ok(Reply::Data(Some(_))) => return bad("chunk damaged"),
             Outcome::Ok(Reply::Data(None)) => return bad("chunk missing"),
-            Outcome::Refused(_) => return bad(CHUNK_REFUSED),
+            Outcome::Refused(_) => return bad("chunk refused"),
             Outcome::Ok(_) | Outcome::Unknown(_) => {
                 self.unanswered.push(number);
                 self.retry_at.get_or_insert(cx.now + RETRY);

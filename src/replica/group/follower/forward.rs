@@ -37,7 +37,7 @@ fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64)
     let attempts = |first: Tag, commands: Vec<Bytes>, waits_ms| {
         ForwardBody::Attempts(Attempts { term, origin: first.origin, first: first.number, commands, waits_ms })
     };
-    while writes.sent_bytes() < WINDOW_BYTES && !writes.is_backing_off(cx, term) {
+    while writes.sent_bytes() < WINDOW_BYTES && writes.select_next(cx, term) {
         let limit = writes.sent_bytes() + MESSAGE_BYTES;
         let Some((first, command, wait_ms)) = writes.start_attempt(cx, term) else { break };
         if sizes.is_split(command.len()) {
@@ -46,7 +46,10 @@ fn send_to(shared: &mut Shared, cx: &mut Context<'_>, leader: NodeId, term: u64)
             continue;
         }
         let (mut commands, mut waits_ms) = (vec![command], vec![wait_ms]);
-        while writes.sent_bytes() < limit && writes.next_size().is_some_and(|size| !sizes.is_split(size)) {
+        while writes.sent_bytes() < limit
+            && writes.select_next(cx, term)
+            && writes.next_size().is_some_and(|size| !sizes.is_split(size))
+        {
             let Some((_, command, wait_ms)) = writes.start_attempt(cx, term) else { break };
             commands.push(command);
             waits_ms.push(wait_ms);

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use bequest_recovery::planted;
 use bytes::Bytes;
 
+use crate::busy::Busy;
 use crate::command::{Control, Payload};
 use crate::error::ProposeError;
-use crate::replica::context::Context;
+use crate::replica::context::{Context, RETRY};
 use crate::replica::event::NodeId;
-use crate::replica::group::shared::{Caller, Proposal, Shared, Tag, CAPPED};
+use crate::replica::group::shared::{Caller, Proposal, Shared, Tag};
 use crate::replica::message::{Attempts, ForwardBody, Refused};
 
 /// The highest attempt number of each origin in this term. It needs no disk, because a term has one process.
@@ -46,7 +47,7 @@ pub(super) fn admit_remote(
     cx: &Context<'_>,
     node: NodeId,
     attempts: Attempts,
-    mut check: impl FnMut(&Shared, usize) -> Result<(), ProposeError>,
+    mut check: impl FnMut(&Shared, usize) -> Result<(), Busy>,
 ) -> Option<Refused> {
     let Attempts { origin, first, commands, waits_ms, .. } = attempts;
     let end = first + commands.len() as u64;
@@ -57,17 +58,15 @@ pub(super) fn admit_remote(
         }
         let (size, caller) = (data.len(), Caller::Forwarded(Tag { origin, number }));
         let wait_ms = waits_ms.get((number - first) as usize).copied();
-        match shared.check_size(cx, size).and_then(|()| check(shared, size + Tag::BYTES).map_err(without_tag)) {
-            Ok(()) => shared.accept(cx, Proposal { caller, node, data, wait_ms }),
-            Err(error) => {
-                shared.status.count_rejection(&error);
-                let size_limit = match error {
-                    ProposeError::ProposalTooLarge { limit, .. } => Some(limit as u64),
-                    _ => None,
-                };
-                return Some(Refused { origin, first: number, last: end - 1, size_limit, is_capped: false });
-            }
+        let fits = shared.check_size(cx, size).and_then(|()| shared.check_wal_capacity(size, Tag::BYTES));
+        if let Err(ProposeError::ProposalTooLarge { limit, .. }) = fits {
+            return Some(Refused { size_limit: Some(limit as u64), ..refusal(origin, number, end - 1, None) });
         }
+        if let Err(busy) = check(shared, size + Tag::BYTES) {
+            shared.status.count_rejection(&busy.into());
+            return Some(refusal(origin, number, end - 1, Some(busy)));
+        }
+        shared.accept(cx, Proposal { caller, node, data, wait_ms });
     }
     None
 }
@@ -77,17 +76,22 @@ pub(super) fn admit_local(
     shared: &mut Shared,
     cx: &mut Context<'_>,
     term: u64,
-    mut check: impl FnMut(&Shared, &Context<'_>, usize) -> Result<(), ProposeError>,
+    mut check: impl FnMut(&Shared, &Context<'_>, usize) -> Result<(), Busy>,
 ) {
     while let Some(size) = shared.forwarder.writes.next_size() {
-        match check(shared, cx, size + Tag::BYTES).map_err(without_tag) {
-            Ok(()) => {
+        match shared.check_wal_capacity(size, Tag::BYTES).map(|()| check(shared, cx, size + Tag::BYTES)) {
+            Ok(Ok(())) => {
                 let (tag, data, wait_ms) =
                     shared.forwarder.writes.start_attempt(cx, term).expect("there is a next proposal");
                 let (caller, node) = (Caller::Forwarded(tag), cx.config.node);
                 shared.accept(cx, Proposal { caller, node, data, wait_ms: Some(wait_ms) });
             }
-            Err(ProposeError::Busy { .. }) => return shared.forwarder.writes.leader_is_busy(cx),
+            Ok(Err(busy)) => {
+                shared.forwarder.writes.back_off(cx.now + RETRY, busy);
+                if !shared.forwarder.writes.overtake() {
+                    return;
+                }
+            }
             Err(error) => shared.forwarder.writes.reject_next(cx, error),
         }
     }
@@ -106,9 +110,9 @@ fn may_be_forwarded(data: &Bytes, level: u32) -> bool {
     }
 }
 
-/// Refuses proposals that were in the backlog. Their origins retry them, unless the error is [`CAPPED`].
-pub(super) fn refuse(shared: &mut Shared, cx: &mut Context<'_>, proposals: Vec<Proposal>, error: &ProposeError) {
-    let (is_capped, mut ranges) = (*error == CAPPED, Vec::<(NodeId, Refused)>::new());
+/// Refuses proposals that were in the backlog.
+pub(super) fn refuse(shared: &mut Shared, cx: &mut Context<'_>, proposals: Vec<Proposal>, busy: Busy) {
+    let (error, mut ranges) = (&ProposeError::from(busy), Vec::<(NodeId, Refused)>::new());
     for Proposal { caller, node, .. } in proposals {
         shared.status.count_rejection(error);
         caller.reject(cx, error);
@@ -116,7 +120,7 @@ pub(super) fn refuse(shared: &mut Shared, cx: &mut Context<'_>, proposals: Vec<P
         match ranges.iter_mut().rfind(|(_, range)| range.origin == origin) {
             // I7: an attempt between two overdue ones may still commit.
             Some((_, range)) if range.last + 1 == number || planted!(RefusalSpansAGap) => range.last = number,
-            _ => ranges.push((node, Refused { origin, first: number, last: number, size_limit: None, is_capped })),
+            _ => ranges.push((node, refusal(origin, number, number, Some(busy)))),
         }
     }
     for (node, range) in ranges {
@@ -128,13 +132,14 @@ pub(super) fn refuse(shared: &mut Shared, cx: &mut Context<'_>, proposals: Vec<P
     }
 }
 
-/// Restates a size limit in terms of the caller's command.
-fn without_tag(error: ProposeError) -> ProposeError {
-    match error {
-        ProposeError::ProposalTooLarge { size, limit } => {
-            ProposeError::ProposalTooLarge { size: size - Tag::BYTES, limit: limit.saturating_sub(Tag::BYTES) }
-        }
-        error => error,
+fn refusal(origin: u64, first: u64, last: u64, busy: Option<Busy>) -> Refused {
+    Refused {
+        origin,
+        first,
+        last,
+        size_limit: None,
+        is_capped: busy == Some(Busy::RateCap),
+        busy: busy.map(Into::into),
     }
 }
 

@@ -32,12 +32,11 @@ use super::divergence;
 use super::failover::Failover;
 use super::peers::{self, Rejected};
 use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
-use super::shared::{
-    Condition, InFlight, Proposal, Report, RoleStatus, Shared, Tag, VersionedBallot, CAPPED, WAL_FULL,
-};
+use super::shared::{Condition, InFlight, Proposal, Report, RoleStatus, Shared, Tag, VersionedBallot};
+use crate::busy::Busy;
 use crate::command::Control;
 use crate::error::{ProposeError, ReadError};
-use crate::replica::context::{Context, Lane, RoleCall, StorePurpose};
+use crate::replica::context::{Context, Lane, RoleCall, StorePurpose, RETRY};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now, Token};
 use crate::replica::liveness::Claim;
 use crate::replica::message::{Attempts, ForwardBody, Fragment, RaftBytes};
@@ -64,6 +63,8 @@ const HEARTBEATS_PER_TICK: u32 = 4;
 const APPLYING_MAX: Duration = Duration::from_secs(10);
 /// The room that the WAL must have for the group time to advance by itself: about that of a small command.
 const RENEWAL_BYTES: usize = 128;
+/// A limit is reported as the bottleneck for this long after it has delayed or refused a write.
+const BOTTLENECK_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Leader {
@@ -87,6 +88,8 @@ pub(super) struct Leader {
     reports: ReportReader,
     store_failover: StoreFailover,
     pacing: Pacing,
+    /// The WAL limit or takeover bound that a write last met, and when.
+    bottleneck: Option<(Busy, Now)>,
     /// Since when a standby has been ready while this node could not do all its work.
     outdone_since: Option<Now>,
     transfer: Option<Transfer>,
@@ -113,6 +116,7 @@ impl Leader {
             reports: ReportReader::default(),
             store_failover: StoreFailover::default(),
             pacing: Pacing::default(),
+            bottleneck: None,
             outdone_since: None,
             transfer: None,
             failover,
@@ -183,24 +187,36 @@ impl Leader {
         }
     }
 
-    /// On this group's turn, moves up to a segment of proposals from the backlog to the batch.
+    /// Moves proposals from the backlog to the batch. With a rate cap, that is up to a segment on this group's turn.
     fn drain_backlog(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        if cx.calls.cap.reached().is_some() {
+        let standby = self.waits_for_standby(shared, cx).then_some(Busy::Standby);
+        if let Some(busy) = standby.or(cx.calls.cap.reached().map(|_| Busy::RateCap)) {
             let overdue = shared.backlog.take_overdue(cx.now);
-            forwarded::refuse(shared, cx, overdue, &CAPPED);
+            forwarded::refuse(shared, cx, overdue, busy);
         }
-        // A transfer does not wait for the cap: the check below refuses the backlog.
-        if self.transfer.is_none() && !self.take_write_turn(shared, cx) {
+        // A transfer does not wait: the check below refuses the backlog.
+        let is_capped = cx.calls.cap.is_on();
+        if is_capped && self.transfer.is_none() && !self.take_write_turn(shared, cx) {
             return;
         }
         let limit = cx.calls.cap.turn_bytes().min(cx.config.segment_bytes.saturating_sub(RENEWAL_BYTES) as u64);
+        let mut overtaken = Vec::new();
         while let Some(size) = shared.backlog.next_size() {
-            if let Err(error) = self.check_room(shared, cx, InFlight::default(), size) {
-                let all = std::iter::from_fn(|| shared.backlog.pop()).collect();
-                return forwarded::refuse(shared, cx, all, &error);
+            match self.check_room(shared, cx, InFlight::default(), size) {
+                Ok(()) => {}
+                Err(Busy::WalReserve) => {
+                    overtaken.extend(shared.backlog.pop());
+                    continue;
+                }
+                Err(busy) => {
+                    let all = std::iter::from_fn(|| shared.backlog.pop()).collect();
+                    forwarded::refuse(shared, cx, all, busy);
+                    break;
+                }
             }
-            if !shared.batch.is_empty() && shared.batch.entry_bytes() + size as u64 > limit {
-                return;
+            let ends_turn = is_capped && !shared.batch.is_empty() && shared.batch.entry_bytes() + size as u64 > limit;
+            if ends_turn || self.waits_for_standby(shared, cx) {
+                break;
             }
             let Proposal { caller, node, data, .. } = shared.backlog.pop().expect("there is a next proposal");
             shared.batch.push(cx.facts.sizes, caller, data);
@@ -208,37 +224,41 @@ impl Leader {
                 self.replication.expedite(shared.log.last_index() + shared.batch.len() as u64);
             }
         }
+        forwarded::refuse(shared, cx, overtaken, Busy::WalReserve);
     }
 
-    fn take_write_turn(&self, shared: &Shared, cx: &mut Context<'_>) -> bool {
+    fn waits_for_standby(&mut self, shared: &Shared, cx: &Context<'_>) -> bool {
+        let waits = !self.pacing.admits(shared, cx);
+        if waits {
+            self.bottleneck = Some((Busy::Standby, cx.now));
+        }
+        waits
+    }
+
+    /// A turn that sends nothing costs nothing, so a group that waits for its standby would get turns without end.
+    fn take_write_turn(&mut self, shared: &Shared, cx: &mut Context<'_>) -> bool {
         !shared.backlog.is_empty()
+            && !self.waits_for_standby(shared, cx)
             && self.appender.has_room_for_backlog(shared, cx)
             && cx.calls.cap.take_turn(shared.info.number(), Lane::Writes)
     }
 
     /// Checks that a proposal of `size` bytes is within the limits, behind the given backlog.
-    fn check_room(
-        &mut self,
-        shared: &Shared,
-        cx: &Context<'_>,
-        backlog: InFlight,
-        size: usize,
-    ) -> Result<(), ProposeError> {
+    fn check_room(&mut self, shared: &Shared, cx: &Context<'_>, backlog: InFlight, size: usize) -> Result<(), Busy> {
         if self.transfer.is_some() {
-            return Err(ProposeError::Busy { reason: "handing over" });
+            return Err(Busy::Transfer);
         }
         if self.serving && shared.append_failures.cause().is_some() {
-            return Err(ProposeError::Busy { reason: "appends failing" });
+            return Err(Busy::Appends);
         }
         shared.batch.check_in_flight(cx, self.proposals.in_flight().plus(backlog), size)?;
         let full = match shared.check_wal_room(size) {
-            Err(error) if error == WAL_FULL => error,
-            Ok(()) if self.snapshotter.wal_segments() >= shared.info.limits().wal_segments => {
-                ProposeError::Busy { reason: "wal segments" }
-            }
-            other => return other,
+            Err(full) => full,
+            Ok(()) if self.snapshotter.wal_segments() >= shared.info.limits().wal_segments => Busy::WalSegments,
+            Ok(()) => return Ok(()),
         };
         self.snapshotter.wal_overflowed();
+        self.bottleneck = Some((full, cx.now));
         Err(full)
     }
 
@@ -354,7 +374,16 @@ impl RoleState for Leader {
     fn status(&self, cx: &Context<'_>) -> RoleStatus<'_> {
         let (wal_segments, snapshot_problem) = (self.snapshotter.wal_segments(), self.snapshotter.problem(cx));
         let (store_problem, corruption) = (self.snapshotter.store_problem(), self.snapshotter.corruption());
-        RoleStatus { wal_segments, snapshot_problem, store_problem, corruption, ..RoleStatus::new(self.kind()) }
+        let recent = self.bottleneck.filter(|(_, at)| cx.now.since(*at) < BOTTLENECK_TIME);
+        let bottleneck = recent.map(|(busy, _)| busy).or(cx.calls.cap.reached().map(|_| Busy::RateCap));
+        RoleStatus {
+            wal_segments,
+            snapshot_problem,
+            store_problem,
+            corruption,
+            bottleneck,
+            ..RoleStatus::new(self.kind())
+        }
     }
 
     fn store_status(&self) -> StoreStatus {
@@ -412,8 +441,10 @@ impl RoleState for Leader {
         let tick = if self.is_idle(shared, cx) { shared.status.due_at() } else { Some(next_tick) };
         let timers =
             [tick, self.appender.retry_at(), self.replication.due_at(self.appender.writer()), self.time_due_at(shared)];
-        let expiry = shared.backlog.next_expiry().filter(|at| *at > cx.now);
-        Timers::at(timers.into_iter().flatten().chain(expiry).chain(self.snapshotter.wake_at(cx)).min())
+        // No event shows that a standby has hung.
+        let recheck = self.bottleneck.filter(|_| !shared.backlog.is_empty()).map(|(_, at)| at + RETRY);
+        let backlog = shared.backlog.next_expiry().into_iter().chain(recheck).filter(|at| *at > cx.now);
+        Timers::at(timers.into_iter().flatten().chain(backlog).chain(self.snapshotter.wake_at(cx)).min())
     }
 
     fn is_blocked(&self, _: &Shared, _: &Context<'_>) -> bool {
@@ -563,9 +594,8 @@ impl RoleState for Leader {
         true
     }
 
-    fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), ProposeError> {
-        self.check_room(shared, cx, shared.backlog.size(), size)?;
-        self.pacing.admits(shared, cx).then_some(()).ok_or(ProposeError::Busy { reason: "standby lags" })
+    fn check_capacity(&mut self, shared: &Shared, cx: &Context<'_>, size: usize) -> Result<(), Busy> {
+        self.check_room(shared, cx, shared.backlog.size(), size)
     }
 
     fn snapshot_progressed(&mut self, now: Now) {

@@ -32,10 +32,10 @@ struct Standby {
 pub(super) struct Pacing(BTreeMap<NodeId, Standby>);
 
 impl Pacing {
-    /// Whether one more proposal may be accepted: some standby has room for it, or none is making progress.
+    /// Whether one more proposal may leave the backlog: some standby has room for it, or none is making progress.
     pub(super) fn admits(&mut self, shared: &Shared, cx: &Context<'_>) -> bool {
         let Some(bound) = cx.facts.takeover_bound else { return true };
-        let end = shared.log.last_index() + (shared.batch.len() + shared.backlog.size().count) as u64;
+        let end = shared.log.last_index() + shared.batch.len() as u64;
         let mut limit = None;
         for peer in shared.peers_for(cx, Need::Pacing) {
             let Some(applied) = shared.reports.applied_by(peer) else { continue };

@@ -1,4 +1,4 @@
-//! Proposals that wait for the node's rate cap, in order of arrival. Without a cap, the backlog stays empty.
+//! Proposals that wait for the rate cap or the takeover bound, in order of arrival. Without either, there are none.
 //!
 //! They are in no log, so each can still be refused with a definite error (I7). They leave in order, because the
 //! commit of a forwarded attempt tells its origin that no earlier one will commit (I5).
@@ -23,7 +23,7 @@ pub(crate) struct Proposal {
     /// The node with the caller.
     pub(crate) node: NodeId,
     pub(crate) data: Bytes,
-    /// How long it may wait for the cap.
+    /// How long it may wait in the backlog.
     pub(crate) wait_ms: Option<u32>,
 }
 

@@ -6,7 +6,8 @@
 use bytes::Bytes;
 
 use super::forward::Tag;
-use crate::command::Part;
+use crate::busy::Busy;
+use crate::command::{Part, COMMAND_OVERHEAD_BYTES_MAX};
 use crate::error::ProposeError;
 use crate::replica::context::sizes::Sizes;
 use crate::replica::context::Context;
@@ -14,13 +15,20 @@ use crate::replica::event::{Effect, Token, ENTRY_MEMORY, ENTRY_OVERHEAD};
 
 /// The part of the WAL that snapshots cannot free, because they need internal entries.
 const WAL_RESERVED_BYTES: u64 = 256;
-
-pub(crate) const WAL_FULL: ProposeError = ProposeError::Busy { reason: "wal bytes" };
+/// Large writes leave the WAL limit divided by this to small ones, such as lease renewals.
+const SMALL_WRITES_DIVISOR: u64 = 16;
+/// The largest encoded command that counts as a small write.
+pub(super) const SMALL_BYTES_MAX: usize = 4096 + COMMAND_OVERHEAD_BYTES_MAX;
 
 /// Returns the size of the largest encoded command that a group accepts on every node, in bytes.
 pub fn proposal_bytes_max(level: u32, wal_bytes: u64) -> usize {
-    let room = wal_bytes.saturating_sub(WAL_RESERVED_BYTES + ENTRY_OVERHEAD + Tag::BYTES as u64);
-    Sizes::default().proposal_bytes_max(level, wal_bytes).min(usize::try_from(room).unwrap_or(usize::MAX))
+    Sizes::default().proposal_bytes_max(level, wal_bytes).min(wal_capacity(wal_bytes, Tag::BYTES))
+}
+
+/// The largest encoded command that fits a trimmed WAL, beside an entry context of the given size.
+pub(super) fn wal_capacity(wal_bytes: u64, context_bytes: usize) -> usize {
+    let room = wal_bytes.saturating_sub(WAL_RESERVED_BYTES + ENTRY_OVERHEAD + context_bytes as u64);
+    room.try_into().unwrap_or(usize::MAX)
 }
 
 /// Accepted proposals outside the batch: in the backlog, or in the log but not yet applied.
@@ -94,30 +102,31 @@ impl ProposalBatch {
         InFlight { count: self.list.len(), bytes: self.bytes }
     }
 
-    pub(crate) fn check_in_flight(&self, cx: &Context<'_>, logged: InFlight, size: usize) -> Result<(), ProposeError> {
+    pub(crate) fn check_in_flight(&self, cx: &Context<'_>, logged: InFlight, size: usize) -> Result<(), Busy> {
         let count = logged.count + self.list.len();
         if count >= cx.config.proposals_in_flight {
-            return Err(ProposeError::Busy { reason: "proposals in flight" });
+            return Err(Busy::Proposals);
         }
         if count > 0 && logged.bytes + self.bytes + size > cx.config.proposal_bytes_in_flight {
-            return Err(ProposeError::Busy { reason: "proposal bytes in flight" });
+            return Err(Busy::ProposalBytes);
         }
         let needed = (logged.bytes + self.bytes + size) as u64 + (count as u64 + 1) * ENTRY_MEMORY;
         if count > 0 && needed > cx.calls.memory.allowance() {
-            return Err(ProposeError::Busy { reason: "log memory of the node" });
+            return Err(Busy::LogMemory);
         }
         Ok(())
     }
 
     /// `used` comes from the local log. A candidate's may be shorter than the WAL, which then exceeds `limit` once, by
     /// no more than the bytes in flight.
-    pub(super) fn check_wal_room(&self, used: u64, limit: u64, size: usize) -> Result<(), ProposeError> {
-        let (needed, room) = (size as u64 + ENTRY_OVERHEAD, limit.saturating_sub(WAL_RESERVED_BYTES));
-        if needed > room {
-            return Err(ProposeError::ProposalTooLarge { size, limit: room.saturating_sub(ENTRY_OVERHEAD) as usize });
-        }
-        if used + self.entry_bytes() + needed > limit {
-            return Err(WAL_FULL);
+    pub(super) fn check_wal_room(&self, used: u64, limit: u64, size: usize) -> Result<(), Busy> {
+        let needed = size as u64 + ENTRY_OVERHEAD;
+        // Two snapshots trim the whole WAL, so one of them frees half of it, however many small writes arrive. A command
+        // that needs more could starve: it leaves no reserve, and is not overtaken.
+        let is_large = size > SMALL_BYTES_MAX + Tag::BYTES;
+        let reserve = if is_large { (limit / 2).saturating_sub(needed).min(limit / SMALL_WRITES_DIVISOR) } else { 0 };
+        if used + self.entry_bytes() + needed + reserve > limit {
+            return Err(if reserve > 0 { Busy::WalReserve } else { Busy::WalBytes });
         }
         Ok(())
     }

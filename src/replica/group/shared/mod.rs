@@ -30,6 +30,7 @@ mod yields;
 
 use bequest_recovery::{planted, store};
 
+use crate::busy::Busy;
 use crate::error::{GroupError, ProposeError};
 use crate::replica::context::{Context, Facts, StorePurpose};
 use crate::replica::event::{GroupNumber, LocalGroup, NodeId, Now};
@@ -43,12 +44,12 @@ use ballot::BallotView;
 pub(super) use ballot::{BallotNews, VersionedBallot};
 pub use batch::proposal_bytes_max;
 use batch::ProposalBatch;
-pub(super) use batch::{Caller, InFlight, WAL_FULL};
+pub(super) use batch::{Caller, InFlight};
 pub(super) use condition::{Cause, Condition, Stall};
 pub(super) use detector::Decision;
 use detector::FailureDetector;
 use forward::Forwarder;
-pub(super) use forward::{Tag, CAPPED};
+pub(super) use forward::Tag;
 use hints::RecoveryHints;
 use info::GroupInfo;
 use lag::Lag;
@@ -78,8 +79,6 @@ use yields::Yields;
 
 /// A replica with fewer unapplied entries than this can take over without a noticeable delay.
 pub(super) const CAUGHT_UP_ENTRIES: u64 = 8_192;
-/// The defect of a chunk that ZooKeeper does not let this node read.
-pub(super) const CHUNK_REFUSED: &str = "chunk refused";
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -90,6 +89,8 @@ pub(crate) struct Shared {
     pub(super) apply: ApplyProgress,
     pub(super) snapshots: SnapshotState,
     pub(super) findings: Findings,
+    /// The path of the last unreadable chunk, if ZooKeeper refused to return it.
+    pub(super) refused_chunk: Option<String>,
     pub(super) repair_wait: Option<RepairWait>,
     pub(super) rebuild: Rebuild,
     /// The replica accepts no more writes, and stops as soon as it can.
@@ -126,6 +127,7 @@ impl Shared {
             apply: ApplyProgress::new(applied),
             snapshots: SnapshotState::default(),
             findings: Findings::default(),
+            refused_chunk: None,
             repair_wait: None,
             rebuild: Rebuild::default(),
             is_leaving: false,
@@ -211,11 +213,11 @@ impl Shared {
     }
 
     /// Adds an unreadable znode to this node's report, if new snapshots would replace it. Returns whether they would.
-    pub(super) fn report_znode(&mut self, path: &str, index: u64, what: &str) -> bool {
+    pub(super) fn report_znode(&mut self, path: &str, index: u64) -> bool {
         let paths = self.info.paths();
         let is_data = [paths.chunks(), paths.manifests(), paths.wals()].iter().any(|parent| path.starts_with(parent));
         // Index 0 stands for a directory of the WAL. A refusal is caused by this node's credentials.
-        let is_replaceable = is_data && index > 0 && what != CHUNK_REFUSED;
+        let is_replaceable = is_data && index > 0 && self.refused_chunk.as_deref() != Some(path);
         if is_replaceable {
             self.findings.set_znode(path, index);
         }
@@ -303,14 +305,22 @@ impl Shared {
         }
     }
 
-    pub(super) fn check_wal_room(&self, size: usize) -> Result<(), ProposeError> {
+    /// Checks that a command could ever fit the WAL, beside an entry context of the given size.
+    pub(super) fn check_wal_capacity(&self, size: usize, context_bytes: usize) -> Result<(), ProposeError> {
+        match batch::wal_capacity(self.info.limits().wal_bytes, context_bytes) {
+            limit if size > limit => Err(ProposeError::ProposalTooLarge { size, limit }),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn check_wal_room(&self, size: usize) -> Result<(), Busy> {
         self.batch.check_wal_room(self.wal_bytes(), self.info.limits().wal_bytes, size)
     }
 
-    /// Adds a proposal that is within the limits to the batch, or to the backlog if the node has a rate cap.
+    /// Adds a proposal that is within the limits to the batch, or to the backlog if it may have to wait.
     pub(super) fn accept(&mut self, cx: &Context<'_>, proposal: Proposal) {
         self.status.count_proposal();
-        if cx.calls.cap.is_on() {
+        if cx.calls.cap.is_on() || cx.facts.takeover_bound.is_some() {
             self.backlog.push(cx.now, proposal);
         } else {
             self.batch.push(cx.facts.sizes, proposal.caller, proposal.data);
@@ -454,6 +464,7 @@ impl Shared {
             notes_version: self.notes.version(),
             wants_progress: role.kind == Role::Leader && cx.facts.takeover_bound.is_some(),
             is_answering: role.kind == Role::Leader && applied >= self.led_from,
+            bottleneck: self.append_failures.cause().map(|_| Busy::Appends).or(role.bottleneck).map(Into::into),
         };
         self.reports.send(cx, &self.info, &self.notes, OwnCondition { standing, error: role.error, commit, applied });
     }

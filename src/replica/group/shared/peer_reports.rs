@@ -11,6 +11,7 @@ use bequest_recovery::planted;
 use super::comparison::{Comparison, Mismatch, Window};
 use super::info::GroupInfo;
 use super::notes::NotesView;
+use crate::busy::Busy;
 use crate::error::GroupError;
 use crate::replica::context::{Context, Facts};
 use crate::replica::event::{NodeId, Now};
@@ -233,6 +234,12 @@ impl PeerReports {
     pub(crate) fn is_answering(&self, facts: &Facts, node: NodeId) -> Option<bool> {
         self.report(facts, node)
             .map_or((!facts.is_linked(node)).then_some(false), |report| Some(report.standing?.is_answering))
+    }
+
+    /// The limit on writes that this replica or a linked peer reports.
+    pub(crate) fn bottleneck(&self, facts: &Facts) -> Option<Busy> {
+        let of_peer = || self.peers.keys().find_map(|node| self.report(facts, *node)?.standing?.bottleneck);
+        self.standing.bottleneck.or_else(of_peer)?.try_into().ok()
     }
 
     /// The applied index of a peer whose release reports it.

@@ -8,6 +8,7 @@ use super::condition::{Condition, Stall};
 use super::info::GroupInfo;
 use super::notes::NotesView;
 use super::peer_reports::{PeerReports, NOT_JOINED};
+use crate::busy::Busy;
 use crate::error::{GroupError, Leader, ProposeError};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, NodeId, Now};
@@ -29,11 +30,20 @@ pub(crate) struct RoleStatus<'a> {
     pub(crate) store_problem: Option<&'a str>,
     /// The stored data that the leader is replacing.
     pub(crate) corruption: Option<&'a str>,
+    pub(crate) bottleneck: Option<Busy>,
 }
 
 impl RoleStatus<'_> {
     pub(crate) fn new(kind: Role) -> Self {
-        Self { kind, error: None, wal_segments: 0, snapshot_problem: None, store_problem: None, corruption: None }
+        Self {
+            kind,
+            error: None,
+            wal_segments: 0,
+            snapshot_problem: None,
+            store_problem: None,
+            corruption: None,
+            bottleneck: None,
+        }
     }
 }
 

@@ -17,7 +17,6 @@ use crate::replica::event::{GroupNumber, Now};
 use reads::ForwardedReads;
 pub(crate) use tag::Tag;
 use writes::ForwardedWrites;
-pub(crate) use writes::CAPPED;
 
 #[derive(Debug)]
 pub(crate) struct Forwarder {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bequest_recovery::planted;
 
 use super::tag::Tag;
+use crate::busy::Busy;
 use crate::error::{Leader, ReadError};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, GroupNumber, Now, Token};
@@ -124,7 +125,7 @@ impl ForwardedReads {
     /// Fails the overdue reads, and returns the next deadline.
     pub(super) fn expire(&mut self, cx: &mut Context<'_>, leader: Option<Leader>) -> Option<Now> {
         let no_answer = match cx.calls.cap.reached() {
-            Some(_) if leader.is_none() => ReadError::Busy { reason: "zookeeper rate cap" },
+            Some(_) if leader.is_none() => Busy::RateCap.into(),
             _ => ReadError::NotLeader { leader },
         };
         let mut keep = |token, deadline, error: &ReadError| {
@@ -133,7 +134,7 @@ impl ForwardedReads {
             }
             cx.now < deadline
         };
-        let lagging = ReadError::Busy { reason: "index not applied before the deadline" };
+        let lagging = Busy::NotApplied.into();
         self.unconfirmed.retain(|read| keep(read.token, read.deadline, &no_answer));
         self.confirmed.retain(|(_, token), deadline| keep(*token, *deadline, &lagging));
         self.unconfirmed.iter().map(|read| read.deadline).chain(self.confirmed.values().copied()).min()

@@ -12,12 +12,13 @@ use bequest_recovery::entry::Entry;
 use bytes::Bytes;
 
 use super::tag::Tag;
+use crate::busy::{Busy, BusyCause};
 use crate::error::{Leader, ProposeError};
 use crate::replica::context::{Context, RETRY};
 use crate::replica::event::{Effect, Now, Token};
+use crate::replica::group::shared::batch::SMALL_BYTES_MAX;
 use crate::replica::message::Refused;
 
-pub(crate) const CAPPED: ProposeError = ProposeError::Busy { reason: "zookeeper rate cap" };
 /// The wait after the leader has refused a command that is sent in fragments.
 const SPLIT_RETRY: Duration = Duration::from_millis(200);
 
@@ -26,7 +27,7 @@ struct Write {
     token: Token,
     data: Bytes,
     deadline: Now,
-    /// When it stops waiting for a rate cap. The rest of its time is left for the commit, or the result would be unknown.
+    /// When it must leave the backlog. The rest of its time is left for the commit, or the result would be unknown.
     cap_deadline: Now,
 }
 
@@ -51,6 +52,8 @@ pub(crate) struct ForwardedWrites {
     probe_at: Option<Now>,
     /// Set while the leader is busy: when to try again.
     retry_at: Option<Now>,
+    /// The cause of the leader's last refusal, until writes pass again.
+    busy: Option<Busy>,
 }
 
 impl ForwardedWrites {
@@ -94,14 +97,15 @@ impl ForwardedWrites {
 
     /// Starts an attempt for the next proposal. An entry of `term` must have been applied, which settled all older ones.
     ///
-    /// Also returns the milliseconds for which the attempt may wait for a rate cap.
+    /// Also returns the milliseconds for which the attempt may wait in the leader's backlog.
     pub(crate) fn start_attempt(&mut self, cx: &Context<'_>, term: u64) -> Option<(Tag, Bytes, u32)> {
         assert!(self.sent.is_empty() || self.term == term, "attempts in two terms: {} and {term}", self.term);
         let write = self.pop_unsent()?;
         let (tag, data) = (self.next_tag(), write.data.clone());
         let wait_ms = write.cap_deadline.since(cx.now).as_millis().try_into().unwrap_or(u32::MAX);
         self.term = term;
-        self.retry_at = None;
+        let overtakes = self.busy == Some(Busy::WalReserve) && data.len() <= SMALL_BYTES_MAX && !self.unsent.is_empty();
+        self.retry_at.take_if(|_| !overtakes);
         self.sent_bytes += data.len();
         self.sent.push_back(Attempt { number: tag.number, write });
         Some((tag, data, wait_ms))
@@ -134,6 +138,7 @@ impl ForwardedWrites {
         self.sent.front().filter(|attempt| attempt.number == tag.number)?;
         let write = self.sent.pop_front()?.write;
         self.sent_bytes -= write.data.len();
+        self.busy.take_if(|_| self.retry_at.is_none());
         Some(write.token)
     }
 
@@ -144,24 +149,39 @@ impl ForwardedWrites {
             return;
         }
         self.retry(from, to);
+        let busy = if refused.is_capped { Busy::RateCap } else { refused.busy() };
         match (refused.size_limit, self.next_size()) {
-            _ if refused.is_capped => (from..to).for_each(|_| self.reject_next(cx, CAPPED)),
+            // These have waited in the backlog for as long as they may.
+            _ if matches!(busy, Busy::RateCap | Busy::Standby) => {
+                (from..to).for_each(|_| self.reject_next(cx, busy.into()))
+            }
             (Some(limit), Some(size)) if size as u64 > limit => {
                 self.reject_next(cx, ProposeError::ProposalTooLarge { size, limit: limit as usize });
             }
             // Each retry sends the whole command again.
-            (_, Some(size)) if cx.facts.sizes.is_split(size) => self.retry_at = Some(cx.now + SPLIT_RETRY),
-            _ => self.leader_is_busy(cx),
+            (_, Some(size)) if cx.facts.sizes.is_split(size) => self.back_off(cx.now + SPLIT_RETRY, busy),
+            _ => self.back_off(cx.now + RETRY, busy),
         }
     }
 
-    pub(crate) fn leader_is_busy(&mut self, cx: &Context<'_>) {
-        self.retry_at = Some(cx.now + RETRY);
+    pub(crate) fn back_off(&mut self, until: Now, busy: Busy) {
+        (self.retry_at, self.busy) = (Some(until), Some(busy));
     }
 
-    /// Whether to wait before sending more to the leader of `term`.
-    pub(crate) fn is_backing_off(&self, cx: &Context<'_>, term: u64) -> bool {
-        self.term == term && self.retry_at.is_some_and(|at| cx.now < at)
+    /// Selects the next proposal for the leader of `term`. Returns `false` if all must wait for the back-off.
+    pub(crate) fn select_next(&mut self, cx: &Context<'_>, term: u64) -> bool {
+        self.term != term || self.retry_at.is_none_or(|at| cx.now >= at) || self.overtake()
+    }
+
+    /// Moves a small write to the front if the leader refuses only large ones. I5: unsent writes have no numbers yet.
+    pub(crate) fn overtake(&mut self) -> bool {
+        if self.busy != Some(Busy::WalReserve) {
+            return false;
+        }
+        let small = self.unsent.iter().position(|write| write.data.len() <= SMALL_BYTES_MAX);
+        let Some(write) = small.and_then(|at| self.unsent.remove(at)) else { return false };
+        self.unsent.push_front(write);
+        true
     }
 
     /// Queues all open attempts again. The caller must know that none of them can commit.
@@ -193,7 +213,7 @@ impl ForwardedWrites {
     /// Fails the overdue proposals, and returns the next deadline.
     pub(super) fn expire(&mut self, cx: &mut Context<'_>, leader: Option<Leader>) -> Option<Now> {
         let unsent_error = if self.retry_at.is_some() || self.has_open_attempts() {
-            ProposeError::Busy { reason: "no room at the leader before the deadline" }
+            self.busy.filter(|busy| busy.cause() != BusyCause::Overloaded).unwrap_or(Busy::NoRoom).into()
         } else {
             ProposeError::NotLeader { leader }
         };
@@ -209,6 +229,7 @@ impl ForwardedWrites {
         // These timers must not outlive their calls, or a later call would get a needless probe or the wrong error.
         self.probe_at.take_if(|_| self.sent.is_empty());
         self.retry_at.take_if(|_| self.unsent.is_empty());
+        self.busy.take_if(|_| self.unsent.is_empty());
         self.sent.iter().map(|attempt| &attempt.write).chain(&self.unsent).map(|write| write.deadline).min()
     }
 
@@ -246,7 +267,7 @@ mod tests {
     fn a_busy_leader_is_not_blamed_for_the_timeout_of_a_later_call() {
         let (mut env, mut writes) = (Environment::new(test_config()), ForwardedWrites::new(1));
         let cx = &mut env.context();
-        writes.leader_is_busy(cx);
+        writes.back_off(cx.now + RETRY, Busy::NoRoom);
         for token in [1, 2] {
             writes.push(cx, Token(token), Bytes::new(), cx.now).expect("the queue is empty");
             writes.expire(cx, None);

@@ -1,0 +1,125 @@
+//! Why a call is refused as busy.
+//!
+//! The released `Busy` errors can hold only a text. The core uses [`Busy`], and one table converts in both directions.
+
+use crate::error::{ProposeError, ReadError};
+
+/// Why a call was refused as busy. See [`ProposeError::busy_cause`] and [`ReadError::busy_cause`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum BusyCause {
+    /// Calls arrive faster than the group completes them. Send fewer, and retry with a back-off.
+    Overloaded,
+    /// The leader is at its cap on traffic to ZooKeeper. Reduce the load or raise the cap.
+    RateCapped,
+    /// The WAL is full until a snapshot trims it. Check that snapshots succeed, or raise the group's WAL limits.
+    WalFull,
+    /// The takeover bound delays writes for a slow standby. Speed up that node or raise the bound.
+    StandbyLagging,
+    /// The leader cannot write to ZooKeeper. Its status has the cause.
+    AppendsFailing,
+    /// The leader is transferring its leadership. Retry.
+    Transferring,
+    /// This replica is behind, or is restoring a snapshot. Read from another node.
+    ReplicaLagging,
+}
+
+impl BusyCause {
+    pub(crate) const LABELS: &[&str] = &[
+        "overloaded",
+        "rate_capped",
+        "wal_full",
+        "standby_lagging",
+        "appends_failing",
+        "transferring",
+        "replica_lagging",
+    ];
+
+    /// Returns the stable name of the cause, in snake case.
+    pub fn as_str(self) -> &'static str {
+        Self::LABELS[self as usize]
+    }
+
+    /// Any text that is not in the table names a full queue.
+    pub(crate) fn of(reason: &str) -> Self {
+        TABLE.iter().find(|(text, _)| *text == reason).map_or(Self::Overloaded, |(_, cause)| *cause)
+    }
+}
+
+impl std::fmt::Display for BusyCause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// The limit that a call has met. The numbers are part of the peer protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum Busy {
+    /// A queue of the leader is full, or its release names no cause.
+    NoRoom = 0,
+    Proposals = 1,
+    ProposalBytes = 2,
+    LogMemory = 3,
+    RateCap = 4,
+    WalBytes = 5,
+    /// The rest of the WAL is kept for small writes, which may overtake this one.
+    WalReserve = 6,
+    WalSegments = 7,
+    Standby = 8,
+    Appends = 9,
+    Transfer = 10,
+    NotApplied = 11,
+    Restoring = 12,
+    NoAnswer = 13,
+}
+
+/// The released text and the cause of each [`Busy`], by its number.
+const TABLE: [(&str, BusyCause); 14] = [
+    ("no room at the leader before the deadline", BusyCause::Overloaded),
+    ("proposals in flight", BusyCause::Overloaded),
+    ("proposal bytes in flight", BusyCause::Overloaded),
+    ("log memory of the node", BusyCause::Overloaded),
+    ("zookeeper rate cap", BusyCause::RateCapped),
+    ("wal bytes", BusyCause::WalFull),
+    ("wal bytes", BusyCause::WalFull),
+    ("wal segments", BusyCause::WalFull),
+    ("standby lags", BusyCause::StandbyLagging),
+    ("appends failing", BusyCause::AppendsFailing),
+    ("handing over", BusyCause::Transferring),
+    ("index not applied before the deadline", BusyCause::ReplicaLagging),
+    ("a snapshot is being restored", BusyCause::ReplicaLagging),
+    ("no answer from the state machine before the deadline", BusyCause::ReplicaLagging),
+];
+
+impl Busy {
+    pub(crate) fn cause(self) -> BusyCause {
+        TABLE[self as usize].1
+    }
+}
+
+impl From<Busy> for ProposeError {
+    fn from(busy: Busy) -> Self {
+        Self::Busy { reason: TABLE[busy as usize].0 }
+    }
+}
+
+impl From<Busy> for ReadError {
+    fn from(busy: Busy) -> Self {
+        Self::Busy { reason: TABLE[busy as usize].0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_cause_survives_the_public_errors() {
+        for busy in (0..100).filter_map(|number: i32| Busy::try_from(number).ok()) {
+            let causes = [ProposeError::from(busy).busy_cause(), ReadError::from(busy).busy_cause()];
+            assert_eq!(causes, [Some(busy.cause()); 2]);
+        }
+        assert_eq!(ProposeError::Busy { reason: "overloaded" }.busy_cause(), Some(BusyCause::Overloaded));
+        assert_eq!(ProposeError::Unknown.busy_cause(), None);
+    }
+}
