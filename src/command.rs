@@ -13,6 +13,8 @@ use crate::state_machine::stamp::Stamp;
 
 /// Bytes by which an encoded command may be longer than the data it carries.
 pub const COMMAND_OVERHEAD_BYTES_MAX: usize = 64;
+/// Encoded commands up to this size, such as lease renewals, may overtake larger ones.
+pub(crate) const SMALL_BYTES_MAX: usize = 4096 + COMMAND_OVERHEAD_BYTES_MAX;
 
 /// The maximum size of a command in a group of level 2, in bytes. See `Client::proposal_bytes_max`.
 pub const LARGE_PROPOSAL_BYTES_MAX: usize = 8 << 20;

@@ -1,5 +1,7 @@
 //! What the server needs from the replicated log under the store.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
@@ -14,6 +16,12 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// On success, this node's store has applied the command.
     fn propose(&self, command: Bytes) -> BoxFuture<'_, Result<Bytes, BackendError>>;
+
+    /// What the server calls to propose. A backend that shares its capacity fairly or refuses late commands overrides it.
+    fn propose_for(&self, proposer: Proposer, command: Bytes) -> BoxFuture<'_, Result<Bytes, BackendError>> {
+        let _ = proposer;
+        self.propose(command)
+    }
 
     /// Returns once this node's store has applied every command that was acknowledged before the call.
     fn barrier(&self) -> BoxFuture<'_, Result<(), BackendError>>;
@@ -31,6 +39,18 @@ pub trait Backend: Send + Sync + 'static {
     fn describe_group(&self) -> BoxFuture<'_, Result<Bytes, BackendError>> {
         Box::pin(async { Ok(Bytes::new()) })
     }
+}
+
+/// For whom a command is proposed.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Proposer {
+    /// Differs between open [connections](crate::Connection).
+    pub connection: u64,
+    /// The command renews leases, and should not wait behind the connection's other writes.
+    pub is_renewal: bool,
+    /// The time until the client's deadline or the server's timeout, whichever is first.
+    pub timeout: Duration,
 }
 
 /// One node's view of its group. Start from [`Default`] and set the fields.

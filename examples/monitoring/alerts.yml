@@ -187,6 +187,14 @@ groups:
           summary: "Writes to group {{ $labels.group }} keep failing as {{ $labels.reason }}."
           description: The group is overloaded, its WAL is full, or ZooKeeper is unstable.
 
+      - alert: BequestOverloaded
+        expr: avg_over_time(bequest_overloaded[2m]) > 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is refusing calls to group {{ $labels.group }} because of load."
+          description: bequest_busy_total has the cause, and the node's log has the remedy.
+
       - alert: BequestCertificateExpiring
         expr: bequest_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         labels: {severity: warning}

@@ -7,11 +7,13 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::{self, error::RecvError};
 
+use super::admission::{Flow, Request, OVERLOADED_READ};
 use super::group::Group;
 use crate::busy::Busy;
 use crate::command::{Command, Control};
+use crate::driver::apply::ProposeAnswer;
 use crate::driver::event_loop::call::Call;
 use crate::driver::runtime;
 use crate::error::{ProposeError, ReadError};
@@ -33,32 +35,45 @@ pub struct Committed<T = Bytes> {
     pub answer: T,
 }
 
-pub(super) async fn close_session(group: &Group, timeout: Duration, session: u64) -> Result<(), ProposeError> {
-    group.require_level(Control::LEVEL)?;
-    write_encoded(group, timeout, Control::CloseSession(session).encode()).await.map(drop)
+/// Who makes a call, and for how long they wait.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller {
+    pub(crate) flow: Flow,
+    pub(crate) timeout: Duration,
 }
 
-pub(super) async fn write(group: &Group, timeout: Duration, command: Command) -> Result<Committed, ProposeError> {
+impl Caller {
+    pub(crate) fn new() -> Self {
+        Self { flow: Flow::Handle(Flow::unique_number()), timeout: DEFAULT_TIMEOUT }
+    }
+
+    fn request(self, bytes: usize) -> Request {
+        Request { flow: self.flow, bytes, arrived: Instant::now(), timeout: Some(self.timeout), fails_fast: false }
+    }
+}
+
+pub(super) async fn close_session(group: &Group, caller: Caller, session: u64) -> Result<(), ProposeError> {
+    group.require_level(Control::LEVEL)?;
+    write_encoded(group, caller, Control::CloseSession(session).encode()).await.map(drop)
+}
+
+pub(super) async fn write(group: &Group, caller: Caller, command: Command) -> Result<Committed, ProposeError> {
     let count = |error: &ProposeError| group.write_failed(error);
     let data = group.encode(command).inspect_err(count)?;
-    let Committed { index, answer } = write_encoded(group, timeout, data).await.inspect_err(count)?;
+    let Committed { index, answer } = write_encoded(group, caller, data).await.inspect_err(count)?;
     Ok(Committed { index, answer: answer.into_result().inspect_err(count)? })
 }
 
 /// Replicates an entry's data, which must be valid: an entry that cannot be decoded stops every replica.
 pub(crate) async fn write_encoded(
     group: &Group,
-    timeout: Duration,
+    caller: Caller,
     data: Bytes,
 ) -> Result<Committed<Answer>, ProposeError> {
-    let (shared, deadline) = (&group.shared, Instant::now() + timeout);
-    let permit = until(deadline, shared.client_writes.admit(data.len())).await;
-    let permit = permit.ok_or(ProposeError::Busy { reason: QUEUE_FULL })?;
-    let (answer, answered) = oneshot::channel();
-    if !shared.calls.send(Call::Submit { group: shared.number, data, deadline, answer, permit }) {
-        return Err(group.unsent());
-    }
-    match until(deadline + GRACE, answered).await {
+    let (shared, request, (answer, answered)) = (&group.shared, caller.request(data.len()), ProposeAnswer::channel());
+    let deadline = request.arrived + caller.timeout;
+    let call = Call::Submit { group: shared.number, data, deadline, answer };
+    match answer_of(shared.writes.submit(request, call), deadline, answered).await {
         Some(Ok(result)) => result.map(|(index, answer)| Committed { index, answer }),
         Some(Err(_)) | None => Err(ProposeError::Unknown),
     }
@@ -66,18 +81,29 @@ pub(crate) async fn write_encoded(
 
 pub(super) async fn read(
     group: &Group,
-    timeout: Duration,
+    caller: Caller,
     min_index: Option<u64>,
-    query: Bytes,
+    mut query: Bytes,
 ) -> Result<Bytes, ReadError> {
-    let (shared, deadline) = (&group.shared, Instant::now() + timeout);
-    let query = until(deadline, shared.client_reads.admit_bytes(query)).await;
-    let query = query.ok_or(ReadError::Busy { reason: QUEUE_FULL })?;
+    let (shared, request) = (&group.shared, caller.request(query.len()));
+    let deadline = request.arrived + caller.timeout;
+    if min_index.is_some() {
+        query =
+            until(deadline, shared.reads_at.admit_bytes(query)).await.ok_or(ReadError::Busy { reason: QUEUE_FULL })?;
+    }
     loop {
         let (answer, answered) = oneshot::channel();
-        // A failed send drops `answer`.
-        shared.calls.send(Call::Query { group: shared.number, query: query.clone(), min_index, deadline, answer });
-        match until(deadline + GRACE, answered).await {
+        let call = Call::Query { group: shared.number, query: query.clone(), min_index, deadline, answer };
+        let waiting = match min_index {
+            None => Some(shared.reads.submit(request, call)),
+            Some(_) => {
+                // A failed send drops `answer`.
+                shared.calls.send(call);
+                None
+            }
+        };
+        match answer_of(waiting, deadline, answered).await {
+            Some(Ok(Err(error))) if error == OVERLOADED_READ => return Err(error),
             // The state machine is restoring a snapshot, or its queue is full.
             Some(Ok(Err(ReadError::Busy { .. }))) if Instant::now() + RETRY_INTERVAL < deadline => {}
             Some(Ok(result)) => return result,
@@ -85,6 +111,20 @@ pub(super) async fn read(
             None => return Err(Busy::NoAnswer.into()),
         }
         runtime::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// A call that is still `waiting` at its deadline is refused.
+async fn answer_of<T>(
+    waiting: impl Sized,
+    deadline: Instant,
+    mut answered: oneshot::Receiver<T>,
+) -> Option<Result<T, RecvError>> {
+    let in_time = until(deadline, &mut answered).await;
+    drop(waiting);
+    match in_time {
+        None => until(deadline + GRACE, answered).await,
+        answer => answer,
     }
 }
 

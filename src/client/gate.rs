@@ -1,4 +1,4 @@
-//! Admission control: bounds the calls that wait for the core, and rejects further ones as busy.
+//! Bounds the leader-only reads that wait for the core, and rejects further ones as busy.
 
 use std::sync::Arc;
 
@@ -14,7 +14,6 @@ const UNIT_BYTES: usize = 1024;
 pub(crate) struct Gate {
     calls: Arc<Semaphore>,
     units: Arc<Semaphore>,
-    proposal_bytes_in_flight: usize,
 }
 
 impl Gate {
@@ -22,16 +21,7 @@ impl Gate {
     /// it has accepted.
     pub(crate) fn new(calls: usize, proposal_bytes_in_flight: usize) -> Self {
         let units = proposal_bytes_in_flight / UNIT_BYTES * 2;
-        Self {
-            calls: Arc::new(Semaphore::new(calls)),
-            units: Arc::new(Semaphore::new(units)),
-            proposal_bytes_in_flight,
-        }
-    }
-
-    /// Admits a proposal. The core takes one that exceeds a group's bytes in flight, so it must be able to pass here.
-    pub(crate) fn enter_proposal(&self, bytes: usize) -> Result<Permits, &'static str> {
-        self.enter(bytes.min(self.proposal_bytes_in_flight))
+        Self { calls: Arc::new(Semaphore::new(calls)), units: Arc::new(Semaphore::new(units)) }
     }
 
     /// Admits a call of this size, or names the limit that it exceeds.

@@ -1,17 +1,18 @@
 //! [`Group`]: a replica's channels to the event loop, the checks of every command, and the leader-only path.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::sync::{watch, Semaphore};
 
+use super::admission::{Admission, Flow, Request, Waiting};
 use super::gate::Gate;
 use super::quota::Quota;
 use crate::command::{Command, Control, SessionRequest, COMMAND_OVERHEAD_BYTES_MAX};
-use crate::driver::apply::{Machine, ProposeResult};
+use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
@@ -25,6 +26,8 @@ use crate::state_machine::version::FIRST_VERSION;
 
 // Maximum stale reads queued for the state machine.
 const STALE_READS_MAX: usize = 4096;
+/// A leader-only write has no timeout, and a full queue could take minutes at a low rate cap.
+const CAPPED_WAIT: Duration = Duration::from_millis(2_500);
 
 /// This node's replica of a group, as a join returns it. Most callers need only its [`client`](Self::client).
 ///
@@ -44,8 +47,10 @@ pub(crate) struct Shared {
     pub(crate) number: GroupNumber,
     pub(crate) calls: ReplicaCalls,
     pub(crate) gate: Arc<Gate>,
-    pub(crate) client_writes: Quota,
-    pub(crate) client_reads: Quota,
+    pub(crate) writes: Arc<Admission>,
+    pub(crate) reads: Arc<Admission>,
+    pub(crate) reads_at: Quota,
+    pub(crate) has_rate_cap: bool,
     pub(crate) election_timeout: Duration,
     pub(crate) machine: Machine,
     pub(crate) uses_time: bool,
@@ -147,13 +152,14 @@ impl Group {
     /// Each [`ProposeError`] says whether the command may have taken effect. A retry after `Unknown` may apply the
     /// command twice; a [`Session`](crate::session::Session) prevents that.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Bytes, ProposeError> {
-        let answered = self.submit(Command::Plain(command.into()))?;
+        let (_waiting, answered) = self.submit(Command::Plain(command.into()))?;
         outcome(answered.await).and_then(Answer::into_result).inspect_err(|error| self.write_failed(error))
     }
 
     /// Replicates any kind of command without forwarding it.
     pub(crate) async fn propose_as_leader(&self, command: Command) -> Result<Answer, ProposeError> {
-        outcome(self.submit(command)?.await).inspect_err(|error| self.write_failed(error))
+        let (_waiting, answered) = self.submit(command)?;
+        outcome(answered.await).inspect_err(|error| self.write_failed(error))
     }
 
     pub(crate) async fn propose_in_session_as_leader(
@@ -165,17 +171,17 @@ impl Group {
         answer.into_result().inspect_err(|error| self.write_failed(error))
     }
 
-    fn submit(&self, command: Command) -> Result<oneshot::Receiver<ProposeResult>, ProposeError> {
-        self.enqueue(command).inspect_err(|error| self.write_failed(error))
+    /// Queues a command. Not async, so that the thousands of futures that may be waiting stay small.
+    fn submit(&self, command: Command) -> Result<(Waiting<'_>, oneshot::Receiver<ProposeResult>), ProposeError> {
+        let data = self.encode(command).inspect_err(|error| self.write_failed(error))?;
+        let (timeout, (answer, answered)) = (self.shared.has_rate_cap.then_some(CAPPED_WAIT), ProposeAnswer::channel());
+        let request =
+            Request { flow: Flow::LeaderOnly, bytes: data.len(), arrived: Instant::now(), timeout, fails_fast: true };
+        Ok((self.shared.writes.submit(request, Call::Propose { group: self.shared.number, data, answer }), answered))
     }
 
     pub(super) fn write_failed(&self, error: &ProposeError) {
         self.shared.status.borrow().statistics.write_failed(error);
-    }
-
-    /// The `Busy` error for the limit that delays or refuses writes at the leader, as far as this node knows.
-    pub(crate) fn bottleneck(&self) -> Option<ProposeError> {
-        self.shared.status.borrow().bottleneck.clone()
     }
 
     pub(super) fn read_failed(&self, error: &ReadError) {
@@ -209,23 +215,6 @@ impl Group {
             level if level < required => Err(ProposeError::LevelTooLow { level, required }),
             _ => Ok(()),
         }
-    }
-
-    /// Queues a command. Not async, so that the thousands of futures that may be waiting stay small.
-    fn enqueue(&self, command: Command) -> Result<oneshot::Receiver<ProposeResult>, ProposeError> {
-        let (size, data) = (command.carried_bytes(), self.encode(command)?);
-        let permits = self.shared.gate.enter_proposal(size).map_err(|reason| ProposeError::Busy { reason })?;
-        let (answer, answered) = oneshot::channel();
-        let call = Call::Propose { group: self.shared.number, data, answer, permits };
-        if !self.shared.calls.send(call) {
-            return Err(self.unsent());
-        }
-        Ok(answered)
-    }
-
-    /// Why the event loop takes no more proposals.
-    pub(super) fn unsent(&self) -> ProposeError {
-        self.stopped().map_or(ProposeError::ShuttingDown, ProposeError::Stopped)
     }
 
     /// Runs a linearizable query: the result reflects every command acknowledged before this call.

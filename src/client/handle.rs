@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::changes::Changes;
 use super::election::Election;
-use super::forward::{self, Committed};
+use super::forward::{self, Caller, Committed};
 use super::group::Group;
 use super::session::Session;
 use crate::command::{Command, SessionRequest};
@@ -23,6 +23,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Each call waits out failovers, full queues and ZooKeeper elections until its [timeout](Self::with_timeout). Clones
 /// may be used concurrently.
 ///
+/// Under overload, a client and its clones get one fair share of the group. Call [`Group::client`] again for work that
+/// must not wait behind this client's, such as heartbeats beside an import.
+///
 /// ```no_run
 /// # async fn example(group: bequest::Group) -> Result<(), Box<dyn std::error::Error>> {
 /// let client = group.client();
@@ -34,13 +37,13 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 #[derive(Clone, Debug)]
 pub struct Client {
     group: Group,
-    timeout: Duration,
+    caller: Caller,
 }
 
 impl Group {
     /// Returns a handle for writes, reads and status that works on every node and waits out failovers.
     pub fn client(&self) -> Client {
-        Client { group: self.clone(), timeout: forward::DEFAULT_TIMEOUT }
+        Client { group: self.clone(), caller: Caller::new() }
     }
 }
 
@@ -50,7 +53,12 @@ impl Client {
     /// It covers all waiting. If the state machine or the Raft thread is stalled, a call returns 100 ms after it.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
-        Self { timeout: timeout.min(TIMEOUT_MAX), ..self }
+        Self { caller: Caller { timeout: timeout.min(TIMEOUT_MAX), ..self.caller }, ..self }
+    }
+
+    #[cfg(feature = "etcd")]
+    pub(crate) fn with_flow(self, flow: super::admission::Flow) -> Self {
+        Self { caller: Caller { flow, ..self.caller }, ..self }
     }
 
     /// The replica that this client uses, for its name and the leader-only path.
@@ -66,11 +74,11 @@ impl Client {
     /// # Errors
     /// Only after `Unknown` may the command take effect.
     /// - `Unknown`: while it was in flight, the timeout passed, or this replica stopped or had to restore a snapshot.
-    /// - `Busy`: there was no room for it before the timeout.
+    /// - `Busy`: it could not have finished before the timeout, or the group is overloaded.
     /// - `NotLeader`: no leader served before the timeout, or the named one is unreachable or runs an older release.
     /// - `ProposalTooLarge`, `LevelTooLow`, `Stopped` and `ShuttingDown`: see [`ProposeError`].
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Committed, ProposeError> {
-        forward::write(&self.group, self.timeout, Command::Plain(command.into())).await
+        forward::write(&self.group, self.caller, Command::Plain(command.into())).await
     }
 
     /// Opens a client session, whose requests take effect at most once even if they are retried.
@@ -82,7 +90,7 @@ impl Client {
     /// # Errors
     /// As for [`propose`](Self::propose). After `Unknown`, open another session; the first is eventually evicted.
     pub async fn open_session(&self) -> Result<Session, ProposeError> {
-        Ok(self.resume_session(forward::write(&self.group, self.timeout, Command::OpenSession).await?.index, 1))
+        Ok(self.resume_session(forward::write(&self.group, self.caller, Command::OpenSession).await?.index, 1))
     }
 
     /// Resumes a session that was opened on any node of this group.
@@ -90,7 +98,7 @@ impl Client {
     /// Every request below `next_sequence` must be completed or abandoned, and no later one may have been sent. To
     /// resume after a crash, call [`Session::request`], persist [`Session::next_sequence`], and only then send.
     pub fn resume_session(&self, session: u64, next_sequence: u64) -> Session {
-        Session::new(self.group.clone(), session, next_sequence, Some(self.timeout))
+        Session::new(self.group.clone(), session, next_sequence, Some(self.caller.timeout))
     }
 
     /// Closes a session and frees its stored responses. Succeeds also if the session is already gone.
@@ -101,7 +109,7 @@ impl Client {
     /// `LevelTooLow` at [level](Status::level) 1, where sessions end only by eviction. Otherwise as for
     /// [`propose`](Self::propose). It is always safe to retry.
     pub async fn close_session(&self, session: u64) -> Result<(), ProposeError> {
-        forward::close_session(&self.group, self.timeout, session).await
+        forward::close_session(&self.group, self.caller, session).await
     }
 
     /// Sends one attempt of a session request that the caller has numbered. [`Session`] does the numbering for you.
@@ -117,7 +125,7 @@ impl Client {
         request: SessionRequest,
         command: impl Into<Bytes>,
     ) -> Result<Committed, ProposeError> {
-        forward::write(&self.group, self.timeout, Command::InSession(request, command.into())).await
+        forward::write(&self.group, self.caller, Command::InSession(request, command.into())).await
     }
 
     /// Runs a linearizable query on this node: the result reflects every command acknowledged before this call.
@@ -126,7 +134,7 @@ impl Client {
     /// `NotLeader` as for [`propose`](Self::propose). `Busy` if this node's state machine did not catch up and answer
     /// before the timeout. See [`ReadError`] for the rest.
     pub async fn read(&self, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
-        forward::read(&self.group, self.timeout, None, query.into())
+        forward::read(&self.group, self.caller, None, query.into())
             .await
             .inspect_err(|error| self.group.read_failed(error))
     }
@@ -153,7 +161,7 @@ impl Client {
     /// # Errors
     /// `Busy` if `index` was not applied before the timeout. See [`ReadError`] for the rest.
     pub async fn read_at(&self, index: u64, query: impl Into<Bytes>) -> Result<Bytes, ReadError> {
-        forward::read(&self.group, self.timeout, Some(index), query.into())
+        forward::read(&self.group, self.caller, Some(index), query.into())
             .await
             .inspect_err(|error| self.group.read_failed(error))
     }

@@ -1,5 +1,6 @@
 //! Handles to a joined group. [`handle`] has the `Client`, which builds on the others, and [`group`] is below them all.
 
+pub(crate) mod admission;
 pub mod changes;
 pub(crate) mod election;
 pub(crate) mod forward;

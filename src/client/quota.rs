@@ -1,4 +1,4 @@
-//! Admission control for [`Client`](crate::Client) calls, which wait for room in order of arrival.
+//! Bounds the reads that wait for an index. How long they take says nothing about the load, so they have no window.
 
 use std::sync::Arc;
 
@@ -20,23 +20,28 @@ impl Quota {
     }
 
     /// Waits for room. A call that exceeds the whole quota is admitted alone.
-    pub(super) async fn admit(&self, bytes: usize) -> OwnedSemaphorePermit {
+    async fn admit(&self, bytes: usize) -> OwnedSemaphorePermit {
         let slots = bytes.div_ceil(self.slot_bytes).clamp(1, self.slots) as u32;
         self.free.clone().acquire_many_owned(slots).await.expect("the semaphore is never closed")
     }
 
     /// Waits for room, which stays taken while any queue holds the returned bytes, even after the caller has left.
     pub(super) async fn admit_bytes(&self, data: Bytes) -> Bytes {
-        Bytes::from_owner(Admitted { _permit: self.admit(data.len()).await, data })
+        holding(self.admit(data.len()).await, data)
     }
 }
 
-struct Admitted {
-    data: Bytes,
-    _permit: OwnedSemaphorePermit,
+/// Keeps `room` until the last copy of the returned bytes is dropped.
+pub(super) fn holding(room: impl Send + 'static, data: Bytes) -> Bytes {
+    Bytes::from_owner(Holding { data, _room: room })
 }
 
-impl AsRef<[u8]> for Admitted {
+struct Holding<T> {
+    data: Bytes,
+    _room: T,
+}
+
+impl<T> AsRef<[u8]> for Holding<T> {
     fn as_ref(&self) -> &[u8] {
         &self.data
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::forward::{self, Committed};
+use super::admission::Flow;
+use super::forward::{self, Caller, Committed};
 use super::group::Group;
 use super::messages::{decode_answer, Messages, TypedError};
 use super::sequence::Sequences;
@@ -66,11 +67,11 @@ impl Session {
     /// # Errors
     /// As for [`Client::close_session`](crate::Client::close_session).
     pub async fn close(&self) -> Result<(), ProposeError> {
-        forward::close_session(&self.group, self.timeout(), self.id).await
+        forward::close_session(&self.group, self.caller(), self.id).await
     }
 
-    fn timeout(&self) -> Duration {
-        self.forward_timeout.unwrap_or(forward::DEFAULT_TIMEOUT)
+    fn caller(&self) -> Caller {
+        Caller { flow: Flow::Session(self.id), timeout: self.forward_timeout.unwrap_or(forward::DEFAULT_TIMEOUT) }
     }
 
     fn numbers(&self) -> MutexGuard<'_, Sequences> {
@@ -112,7 +113,9 @@ impl Request {
         }
         let (numbers, command) = (self.numbers(), self.command.clone());
         match self.session.forward_timeout {
-            Some(timeout) => Ok(forward::write(group, timeout, Command::InSession(numbers, command)).await?.answer),
+            Some(_) => {
+                Ok(forward::write(group, self.session.caller(), Command::InSession(numbers, command)).await?.answer)
+            }
             None => group.propose_in_session_as_leader(numbers, command).await,
         }
     }
@@ -194,7 +197,7 @@ impl<M: Messages> TypedRequest<M> {
     pub async fn send(&self) -> Result<Committed<M::Answer>, TypedError> {
         let Request { session, command, .. } = &self.request;
         let attempt = Command::InSession(self.numbers(), command.clone());
-        decode_answer(forward::write(&session.group, session.timeout(), attempt).await?)
+        decode_answer(forward::write(&session.group, session.caller(), attempt).await?)
     }
 
     /// Returns the numbers for a [retry on another node](crate::TypedClient::propose_in_session).

@@ -25,3 +25,4 @@ pub(crate) mod sandbox;
 #[cfg(feature = "object-store")]
 pub(crate) mod store;
 pub(crate) mod sync;
+pub(crate) mod ticket;

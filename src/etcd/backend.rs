@@ -4,12 +4,13 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use bequest_etcd::{proto, Backend, BackendError, BackendStatus};
+use bequest_etcd::{proto, Backend, BackendError, BackendStatus, Proposer};
 use bequest_recovery::backup::Metadata;
 use bytes::Bytes;
 use prost::Message;
 
 use crate::busy::BusyCause;
+use crate::client::admission::Flow;
 use crate::election::{ElectionError, Member};
 use crate::{Client, Group, ProposeError, ReadError, Uuid};
 
@@ -33,6 +34,16 @@ impl GroupBackend {
 impl Backend for GroupBackend {
     fn propose(&self, command: Bytes) -> Call<'_, Bytes> {
         Box::pin(async move { self.client.propose(command).await.map(|done| done.answer).map_err(of_proposal) })
+    }
+
+    fn propose_for(
+        &self,
+        Proposer { connection, is_renewal, timeout, .. }: Proposer,
+        command: Bytes,
+    ) -> Call<'_, Bytes> {
+        let flow = if is_renewal { Flow::Renewals(connection) } else { Flow::Connection(connection) };
+        let client = self.client.clone().with_flow(flow).with_timeout(timeout - timeout / 20);
+        Box::pin(async move { client.propose(command).await.map(|done| done.answer).map_err(of_proposal) })
     }
 
     fn barrier(&self) -> Call<'_, ()> {

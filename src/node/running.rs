@@ -20,6 +20,7 @@ use super::replicas::{Replicas, Reserved};
 use super::settings::Settings;
 use super::threads::Threads;
 use super::{cluster, erase, history, local_store, standby};
+use crate::client::admission::{Admission, Load};
 use crate::client::gate::Gate;
 use crate::client::group::{Group, ReplicaCalls, Shared};
 use crate::client::quota::Quota;
@@ -328,6 +329,8 @@ impl Node {
             Some(error) => return Err(JoinError::Group(error)),
         }
         reserved.joined();
+        let bytes = self.settings.proposal_bytes_in_flight;
+        let admission = |calls| Admission::new(self.calls.clone(), status.clone(), Load { calls, bytes });
         let group = Group::new(Shared {
             name,
             uuid,
@@ -335,8 +338,10 @@ impl Node {
             calls: ReplicaCalls::new(self.calls.clone(), status.clone()),
             gate: self.gate.clone(),
             // These equal the core's limits, so the core has room for every admitted call.
-            client_writes: Quota::new(self.settings.proposals_in_flight, self.settings.proposal_bytes_in_flight),
-            client_reads: Quota::new(self.settings.reads_in_flight, self.settings.proposal_bytes_in_flight),
+            writes: admission(self.settings.proposals_in_flight),
+            reads: admission(self.settings.reads_in_flight),
+            reads_at: Quota::new(self.settings.reads_in_flight, bytes),
+            has_rate_cap: self.settings.rate_cap.is_on(),
             election_timeout: self.settings.election_timeout,
             machine,
             uses_time,

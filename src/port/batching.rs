@@ -1,34 +1,84 @@
-//! Lets the responses of one connection share socket writes.
+//! Schedules one connection: its responses share socket writes, and it takes turns with the other connections.
 //!
 //! Each HTTP/2 stream is a task, whose response wakes the connection. Tokio runs a woken task next, so every response
 //! would get a write of its own.
+//!
+//! A connection can also spawn tasks faster than they run, and every other task would wait behind them. It therefore
+//! reads a bounded amount per turn, and nothing while its tasks have yet to start. TCP holds the rest at the client.
 
 use std::future::{poll_fn, Future};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
+use futures::task::AtomicWaker;
 use futures::FutureExt;
 use hyper::rt::Executor;
 
-/// Runs the streams of one connection, and counts the open ones.
+/// A few hundred small requests.
+const TURN_BYTES: usize = 16 << 10;
+/// For a connection whose requests are large.
+const BULK_TURN_BYTES: usize = 128 << 10;
+const UNSTARTED_MAX: usize = 32;
+
+/// Runs the streams of one connection.
 #[derive(Clone, Default)]
-pub(super) struct Streams(Arc<AtomicUsize>);
+pub(super) struct Streams(Arc<Counts>);
+
+#[derive(Default)]
+struct Counts {
+    open: AtomicUsize,
+    unstarted: AtomicUsize,
+    /// The streams that were opened in this turn, and the bytes that it may still read.
+    opened: AtomicUsize,
+    allowance: AtomicUsize,
+    reader: AtomicWaker,
+}
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
     fn execute(&self, stream: F) {
-        let open = self.0.clone();
-        open.fetch_add(1, Relaxed);
-        tokio::spawn(stream.map(move |()| open.fetch_sub(1, Relaxed)));
+        let (starting, ending) = (self.0.clone(), self.0.clone());
+        for count in [&self.0.open, &self.0.unstarted, &self.0.opened] {
+            count.fetch_add(1, SeqCst);
+        }
+        let start = futures::future::lazy(move |_| {
+            if starting.unstarted.fetch_sub(1, SeqCst) == 1 {
+                starting.reader.wake();
+            }
+            stream
+        });
+        tokio::spawn(start.flatten().map(move |()| ending.open.fetch_sub(1, SeqCst)));
     }
 }
 
 impl Streams {
+    /// Ready if the connection may read now.
+    pub(super) fn poll_turn(&self, context: &mut Context<'_>) -> Poll<()> {
+        let is_behind = || self.0.unstarted.load(SeqCst) > UNSTARTED_MAX;
+        if is_behind() {
+            self.0.reader.register(context.waker());
+            if is_behind() {
+                return Poll::Pending;
+            }
+        }
+        if self.0.allowance.load(SeqCst) == 0 {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    }
+
+    pub(super) fn has_read(&self, bytes: usize) {
+        self.0.allowance.store(self.0.allowance.load(SeqCst).saturating_sub(bytes), SeqCst);
+    }
+
     /// Runs `connection`. While it has several streams, the worker's other ready tasks go first each time it is woken.
     ///
     /// A yield usually wakes another worker, which a lone request should not pay for.
     pub(super) async fn batch(self, mut connection: impl Future<Output = ()> + Unpin) {
         loop {
+            let is_bulk = self.0.opened.swap(0, SeqCst) < UNSTARTED_MAX && self.0.allowance.load(SeqCst) == 0;
+            self.0.allowance.store(if is_bulk { BULK_TURN_BYTES } else { TURN_BYTES }, SeqCst);
             let mut is_polled = false;
             let until_woken = poll_fn(|context| match std::mem::replace(&mut is_polled, true) {
                 false => connection.poll_unpin(context).map(Some),
@@ -36,7 +86,7 @@ impl Streams {
             });
             match until_woken.await {
                 Some(()) => return,
-                None if self.0.load(Relaxed) > 1 => tokio::task::yield_now().await,
+                None if self.0.open.load(SeqCst) > 1 => tokio::task::yield_now().await,
                 None => {}
             }
         }
@@ -48,6 +98,21 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_connection_reads_nothing_until_its_streams_have_started() {
+        let (streams, mut most) = (Streams::default(), 0);
+        let flood = async {
+            for _ in 0..100 {
+                poll_fn(|context| streams.poll_turn(context)).await;
+                streams.has_read(1_000);
+                (0..20).for_each(|_| streams.execute(std::future::pending()));
+                most = most.max(streams.0.unstarted.load(SeqCst));
+            }
+        };
+        streams.clone().batch(Box::pin(flood)).await;
+        assert!(most <= UNSTARTED_MAX + 20, "{most}");
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn responses_that_are_ready_together_share_a_write() {
@@ -63,7 +128,7 @@ mod tests {
                 }
             };
             streams.clone().batch(Box::pin(write)).await;
-            (writes, streams.0.load(Relaxed))
+            (writes, streams.0.open.load(SeqCst))
         });
         let (writes, open) = connection.await.expect("no panic");
         // The worker's periodic poll for I/O may split them once.

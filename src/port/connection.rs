@@ -26,6 +26,7 @@ use super::request_body::RequestBody;
 use super::socket::{IdleExemption, Socket};
 use super::unread::{Limit, Unread, STREAM_BYTES};
 use super::{etcd, Phase, Shared};
+use crate::client::admission::{Flow, CONNECTION};
 use crate::security::{is_health_check, Caller};
 
 /// Pings keep a quiet HTTP/2 connection from reaching the idle timeout, and detect a dead client.
@@ -75,7 +76,7 @@ async fn run(
     streams: Streams,
 ) {
     let (exemption, unread) = (IdleExemption::default(), Unread::new(port.unread_bytes.clone()));
-    let socket = Socket::new(stream, port.idle_max, exemption.clone(), unread.clone());
+    let socket = Socket::new(stream, port.idle_max, exemption.clone(), unread.clone(), streams.clone());
     let Some(accepted) = port.security.accept(socket, from).await else { return };
     let mut stream = Scanned::new(accepted.stream);
     tokio::select! {
@@ -96,7 +97,8 @@ async fn run(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let state =
         Arc::new(Connection { port: port.clone(), router, caller: accepted.caller, place, etcd, unread, exemption });
-    let service = service_fn(move |request| state.clone().respond(request));
+    let number = Flow::unique_number();
+    let service = service_fn(move |request| CONNECTION.scope(number, state.clone().respond(request)));
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     let outcome = tokio::select! {
         // A request that has already arrived is still served.

@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, Instant, Sleep};
 
+use super::batching::Streams;
 use super::request_body::DISCARD_TIME_MAX;
 use super::unread::Unread;
 
@@ -62,15 +63,22 @@ pub(super) struct Socket {
     linger_end: Option<Instant>,
     exemption: IdleExemption,
     unread: Arc<Unread>,
+    streams: Streams,
 }
 
 impl Socket {
-    pub(super) fn new(stream: TcpStream, idle_max: Duration, exemption: IdleExemption, unread: Arc<Unread>) -> Self {
+    pub(super) fn new(
+        stream: TcpStream,
+        idle_max: Duration,
+        exemption: IdleExemption,
+        unread: Arc<Unread>,
+        streams: Streams,
+    ) -> Self {
         // A small response must not wait for the acknowledgement of the one before.
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         let timer = Box::pin(sleep(idle_max));
-        Self { stream, idle_max, timer, rests: true, is_blocked: false, linger_end: None, exemption, unread }
+        Self { stream, idle_max, timer, rests: true, is_blocked: false, linger_end: None, exemption, unread, streams }
     }
 
     /// Returns the outcome of a read or write, or an error if the connection has been idle for too long.
@@ -109,7 +117,12 @@ impl Borrow<TcpStream> for Socket {
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, to: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let read = Pin::new(&mut self.stream).poll_read(context, to);
+        let before = to.filled().len();
+        let read = match self.streams.poll_turn(context) {
+            Poll::Ready(()) => Pin::new(&mut self.stream).poll_read(context, to),
+            Poll::Pending => Poll::Pending,
+        };
+        self.streams.has_read(to.filled().len() - before);
         self.watched(context, read, false)
     }
 }

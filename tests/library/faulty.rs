@@ -2,6 +2,7 @@
 
 mod adoption;
 mod nemesis;
+mod overload;
 mod standby;
 mod state;
 

@@ -229,6 +229,8 @@ pub struct Mix {
     pub segments_in_flight: usize,
     /// Segments of all groups on their way before groups wait for each other.
     pub appends_in_flight: usize,
+    /// The limits on the number and the bytes of proposals in flight.
+    pub proposals_in_flight: (usize, usize),
     /// Transactions that requests share, on their way at once.
     pub shared: usize,
     pub log_cache_bytes: u64,

@@ -207,8 +207,8 @@ impl World {
             segment_bytes: self.mix.segment_bytes,
             segments_in_flight: self.mix.segments_in_flight,
             appends_in_flight: self.mix.appends_in_flight,
-            proposal_bytes_in_flight: 2 * 1024,
-            proposals_in_flight: 16,
+            proposal_bytes_in_flight: self.mix.proposals_in_flight.1,
+            proposals_in_flight: self.mix.proposals_in_flight.0,
             reads_in_flight: 8,
             log_cache_bytes: self.mix.log_cache_bytes,
         }

@@ -7,6 +7,7 @@
 mod anchors;
 mod append_failures;
 mod backup;
+mod busy;
 mod cap;
 mod elections;
 mod forwarding;
@@ -150,6 +151,12 @@ schedules! {
     time::a_tick_shares_its_segment_and_an_idle_group_writes_nothing,
     time::a_lease_expires_though_no_term_lasts_long,
     time::an_outage_does_not_expire_a_lease,
+    busy::small_writes_pass_and_leases_expire_while_large_writes_fill_the_wal,
+    busy::small_writes_do_not_starve_the_largest_command,
+    busy::a_burst_waits_for_the_takeover_bound,
+    busy::a_write_that_outwaits_the_takeover_bound_names_the_standby,
+    busy::a_backlog_delays_no_transfer_failover_or_liveness_probe,
+    busy::a_follower_learns_of_a_cap_and_leases_expire_behind_its_backlog,
     cap::at_a_cap_each_write_waits_for_its_own_timeout,
     cap::a_cap_delays_no_failover,
     cap::group_time_keeps_running_at_a_cap,

@@ -3,6 +3,7 @@
 mod admin;
 mod all_groups;
 mod backup;
+mod busy;
 mod conditional;
 mod dev;
 mod differential;

@@ -28,7 +28,7 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 const INLINE_ENCODING_BYTES_MAX: usize = 256 << 10;
 
 /// What a waiting call takes beside its request.
-const CALL_BYTES: usize = 2 << 10;
+const CALL_BYTES: usize = 4 << 10;
 
 pub(super) async fn serve(replica: Arc<Replica>, request: Request) -> Response {
     replica.counters.requests.fetch_add(1, Relaxed);
@@ -55,7 +55,7 @@ fn dispatch(path: &str, call: Call) -> Outcome {
         path::WATCH => call.bidirectional(Class::Stream, watch::watch),
         path::LEASE_GRANT => call.unary(lease::grant),
         path::LEASE_REVOKE => call.unary(lease::revoke),
-        path::LEASE_KEEP_ALIVE => call.bidirectional(Class::Small, lease::keep_alive),
+        path::LEASE_KEEP_ALIVE => call.bidirectional(Class::Liveness, lease::keep_alive),
         path::LEASE_TIME_TO_LIVE => call.unary(lease::time_to_live),
         path::LEASE_LEASES => call.unary(lease::leases),
         path::MEMBER_LIST => call.unary(cluster::member_list),
@@ -212,7 +212,7 @@ impl Call {
         Box::pin(async move {
             let Self { caller, wire, body } = self;
             let (request, _request_memory) = receive(&caller, wire, body).await?;
-            let (slot, outlet) = (caller.admit_stream()?, Outlet::new(caller.account.clone(), Class::Small));
+            let (slot, outlet) = (caller.admit_stream()?, Outlet::new(caller.account.clone(), Class::Liveness));
             wire.stream(supervise(&caller, slot, pending(), health::watch(&caller.replica.health, &request)), outlet)
                 .await
         })
@@ -222,7 +222,7 @@ impl Call {
 /// Reserves the memory for a small response. A call that must wait for it counts as request memory.
 async fn admit(caller: &Caller, request: &impl Message, bytes: usize) -> Result<Reservation, Status> {
     let mut _waiting = None;
-    if !caller.account.has_room(Class::Small) {
+    if !caller.account.has_room(Class::Small) && !caller.account.is_quiet(Class::Small) {
         _waiting =
             Some(caller.replica.request_memory.charge(CALL_BYTES + request.encoded_len()).ok_or_else(errors::busy)?);
     }

@@ -29,8 +29,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Each class has its own pool, so that lists cannot hold up writes, nor watches lease renewals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
-    /// Responses without much data, and lease renewals.
+    /// Responses without much data.
     Small,
+    /// Lease renewals and health reports.
+    Liveness,
     /// Other responses to writes, and to reads up to [`ORDINARY_BYTES_MAX`].
     Ordinary,
     /// Larger reads, and watch responses for very large revisions.
@@ -40,7 +42,7 @@ pub(super) enum Class {
 }
 
 impl Class {
-    const ALL: [Self; 4] = [Self::Small, Self::Ordinary, Self::Large, Self::Stream];
+    const ALL: [Self; 5] = [Self::Small, Self::Liveness, Self::Ordinary, Self::Large, Self::Stream];
 }
 
 type Pools = [Pool; Class::ALL.len()];
@@ -96,6 +98,7 @@ pub(super) struct ResponseMemory {
 impl ResponseMemory {
     pub(super) fn start(bytes_max: usize) -> Self {
         let pools = Arc::new(Class::ALL.map(|class| match class {
+            Class::Liveness => Pool::new(bytes_max / 16),
             Class::Small | Class::Stream => Pool::new(bytes_max / 4),
             Class::Ordinary | Class::Large => Pool::new(bytes_max),
         }));

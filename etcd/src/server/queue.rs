@@ -120,7 +120,10 @@ struct Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let (Some(caller), Ok(runtime)) = (self.cleaner.take(), tokio::runtime::Handle::try_current()) else { return };
+        let (Some(mut caller), Ok(runtime)) = (self.cleaner.take(), tokio::runtime::Handle::try_current()) else {
+            return;
+        };
+        caller.deadline = None;
         // The client may already have called again, on any node, and must then keep the key.
         let unchanged = equals(self.kv.key.clone(), CompareTarget::Mod, TargetUnion::ModRevision(self.kv.mod_revision));
         // If this fails, the key ends with its lease.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{timeout, Instant};
 use tonic::Status;
 
 use super::barrier::Barriers;
@@ -19,7 +19,7 @@ use super::stats::Counters;
 use crate::proto::ResponseHeader;
 use crate::store::admission::{self, DELETIONS_MAX};
 use crate::store::{Answer, Command, Reader};
-use crate::{Backend, BackendError};
+use crate::{Backend, BackendError, Proposer};
 
 /// How long a call that also works without a leader waits for a barrier.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,12 +93,20 @@ impl Replica {
     }
 
     /// Commits a command. Handlers use [`Caller::propose`](super::caller::Caller::propose), which checks access.
-    pub(super) async fn commit(&self, command: Command) -> Result<Answer, Status> {
+    pub(super) async fn commit(
+        &self,
+        command: Command,
+        connection: u64,
+        deadline: Option<Instant>,
+    ) -> Result<Answer, Status> {
+        let is_renewal = matches!(command, Command::LeaseRenew(_));
         let encoded = command.encode().map_err(errors::of_store)?;
         // A starting replica may restore a snapshot, which would leave the outcome of a proposal unknown.
         self.recover().await.map_err(|_| errors::try_another_node())?;
         self.admit(command).await?;
-        let answer = match timeout(self.config.request_timeout, self.backend.propose(encoded)).await {
+        let left = deadline.map_or(Duration::MAX, |deadline| deadline.duration_since(Instant::now()));
+        let proposer = Proposer { connection, is_renewal, timeout: left.min(self.config.request_timeout) };
+        let answer = match timeout(self.config.request_timeout, self.backend.propose_for(proposer, encoded)).await {
             Ok(Err(BackendError::Stopped)) => Err(errors::try_another_node()),
             Ok(result) => result.map_err(errors::of_backend),
             Err(_) => Err(errors::timed_out()),

@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::body::HttpBody;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -33,6 +34,7 @@ use axum::routing::get;
 use axum::Router;
 use bequest::etcd::Etcd;
 use bequest::limits::{BusyCause, PROPOSAL_BYTES_MAX};
+use bequest::security::Caller;
 use bequest::{operator_routes, Group, Operator, SoleGroup};
 use tokio::sync::{Semaphore, SetOnce};
 
@@ -40,6 +42,10 @@ use refusal::Refusal;
 
 /// Requests answered at once. Each may hold a body; further ones are busy.
 const REQUESTS_MAX: usize = 1024;
+/// Beyond that, small requests use a reserve. It is divided by connection, so a few busy ones cannot exhaust it.
+const RESERVE_PARTS: usize = 251;
+const RESERVE_PART_REQUESTS: usize = 4;
+const SMALL_BYTES_MAX: u64 = 4 << 10;
 /// Bytes of a request's body: no larger proposal can be made of it.
 pub(crate) const BODY_BYTES_MAX: usize = PROPOSAL_BYTES_MAX;
 
@@ -58,6 +64,7 @@ pub(crate) struct Service {
     /// Set before `group`, if that has etcd's API.
     etcd: OnceLock<Etcd>,
     requests: Semaphore,
+    reserve: Vec<Semaphore>,
     log_lines_dropped: Arc<AtomicU64>,
 }
 
@@ -73,6 +80,7 @@ impl Service {
             has_caught_up: AtomicBool::new(false),
             etcd: OnceLock::new(),
             requests: Semaphore::new(REQUESTS_MAX),
+            reserve: (0..RESERVE_PARTS).map(|_| Semaphore::new(RESERVE_PART_REQUESTS)).collect(),
             log_lines_dropped,
         }
     }
@@ -152,7 +160,11 @@ fn key_value_routes(service: &Arc<Service>) -> Router<Arc<Service>> {
 }
 
 async fn bounded(State(service): State<Arc<Service>>, request: Request, next: Next) -> Response {
-    let Ok(_permit) = service.requests.try_acquire() else {
+    let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= SMALL_BYTES_MAX);
+    let port =
+        request.extensions().get::<Caller>().filter(|_| is_small).map(|caller| usize::from(caller.address.port()));
+    let reserve = || service.reserve[port? % RESERVE_PARTS].try_acquire().ok();
+    let Some(_permit) = service.requests.try_acquire().ok().or_else(reserve) else {
         return Refusal::Busy { reason: "requests in flight", cause: Some(BusyCause::Overloaded) }.into_response();
     };
     next.run(request).await

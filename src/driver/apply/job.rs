@@ -4,6 +4,7 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
 use super::safekeeping::StateCopy;
+use crate::driver::ticket::Ticket;
 use crate::error::{ProposeError, ReadError};
 use crate::replica::event::Apply;
 use crate::state_machine::applier::Answer;
@@ -11,7 +12,26 @@ use crate::state_machine::applier::Answer;
 /// The index of a proposal's entry, and its answer.
 pub(crate) type ProposeResult = Result<(u64, Answer), ProposeError>;
 /// Returns a proposal's result. Dropping it reports an unknown outcome.
-pub(crate) type ProposeAnswer = oneshot::Sender<ProposeResult>;
+pub(crate) struct ProposeAnswer {
+    /// Declared first, so that the room is free before the caller wakes.
+    pub(crate) ticket: Option<Ticket>,
+    sender: oneshot::Sender<ProposeResult>,
+}
+
+impl ProposeAnswer {
+    pub(crate) fn channel() -> (Self, oneshot::Receiver<ProposeResult>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self { ticket: None, sender }, receiver)
+    }
+
+    pub(crate) fn send(self, result: ProposeResult) -> Result<(), ProposeResult> {
+        if let Some(ticket) = &mut { self.ticket } {
+            ticket.is_served = result.is_ok();
+        }
+        self.sender.send(result)
+    }
+}
+
 /// Returns a read's result. Dropping it reports that the node has stopped.
 pub(crate) type ReadAnswer = oneshot::Sender<Result<Bytes, ReadError>>;
 

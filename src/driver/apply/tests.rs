@@ -102,7 +102,7 @@ fn entry(index: u64, command: &[u8]) -> Apply {
 
 /// Has a machine apply a command; and where its answer comes.
 fn job(index: u64, command: &[u8]) -> (MachineJob, oneshot::Receiver<ProposeResult>) {
-    let (sender, answer) = oneshot::channel();
+    let (sender, answer) = ProposeAnswer::channel();
     (MachineJob::Apply { entries: vec![entry(index, command)], answers: vec![Some(sender)] }, answer)
 }
 

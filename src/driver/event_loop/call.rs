@@ -20,7 +20,6 @@ pub(crate) enum Call {
         group: GroupNumber,
         data: Bytes,
         answer: ProposeAnswer,
-        permits: Permits,
     },
     Read {
         group: GroupNumber,
@@ -28,15 +27,14 @@ pub(crate) enum Call {
         answer: ReadAnswer,
         permits: Permits,
     },
-    /// A forwarded proposal. Its permit is held as long as the core queues it.
+    /// A forwarded proposal.
     Submit {
         group: GroupNumber,
         data: Bytes,
         deadline: Instant,
         answer: ProposeAnswer,
-        permit: OwnedSemaphorePermit,
     },
-    /// A read in any role. The query's bytes own its permit.
+    /// A read in any role. The query's bytes own its room.
     Query {
         group: GroupNumber,
         query: Bytes,

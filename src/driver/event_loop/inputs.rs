@@ -37,7 +37,12 @@ pub(crate) fn channels() -> (Inbox, Calls, Inputs) {
 impl Calls {
     /// Queues a call. Drops it and returns `false` if the event loop has exited.
     pub(crate) fn send(&self, call: Call) -> bool {
-        self.0.send(call).is_ok()
+        self.try_send(call).is_none()
+    }
+
+    /// Queues a call, or returns it if the event loop has exited.
+    pub(crate) fn try_send(&self, call: Call) -> Option<Call> {
+        self.0.send(call).err().map(|error| error.0)
     }
 }
 
@@ -115,8 +120,8 @@ mod tests {
             let permit = || waiting.clone().try_acquire_owned().expect("there are enough");
             let tell = || inbox.put(Input::Message { peer: NodeId(1), message: Bytes::new(), permit: permit() });
             let ask = || {
-                let (group, data, answer) = (GroupNumber(1), Bytes::new(), oneshot::channel().0);
-                calls.send(Call::Propose { group, data, answer, permits: [permit(), permit()] })
+                let (group, query, answer) = (GroupNumber(1), Bytes::new(), oneshot::channel().0);
+                calls.send(Call::Read { group, query, answer, permits: [permit(), permit()] })
             };
             std::thread::scope(|threads| {
                 threads.spawn(|| while tell() {});

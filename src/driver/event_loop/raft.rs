@@ -138,7 +138,7 @@ impl Group {
 }
 
 enum Waiter {
-    Propose(GroupNumber, ProposeAnswer, Option<OwnedSemaphorePermit>, Now),
+    Propose(GroupNumber, ProposeAnswer, Now),
     Read(GroupNumber, Bytes, ReadAnswer),
 }
 
@@ -413,9 +413,8 @@ impl EventLoop<'_> {
 
     fn take_call(&mut self, call: Call) -> Option<NodeState> {
         match call {
-            Call::Propose { group, data, answer, permits } => {
-                self.keep(permits);
-                let token = self.wait(Waiter::Propose(group, answer, None, self.turn_began));
+            Call::Propose { group, data, answer } => {
+                let token = self.wait(Waiter::Propose(group, answer, self.turn_began));
                 self.push(Event::Propose { group, token, data });
             }
             Call::Read { group, query, answer, permits } => {
@@ -423,9 +422,9 @@ impl EventLoop<'_> {
                 let token = self.wait(Waiter::Read(group, query, answer));
                 self.push(Event::Read { group, token });
             }
-            Call::Submit { group, data, deadline, answer, permit } => match time_left(deadline) {
+            Call::Submit { group, data, deadline, answer } => match time_left(deadline) {
                 Some(timeout) => {
-                    let token = self.wait(Waiter::Propose(group, answer, Some(permit), self.turn_began));
+                    let token = self.wait(Waiter::Propose(group, answer, self.turn_began));
                     self.inputs.push(CoreInput::Group(group, GroupInput::Submit { token, data, timeout }));
                 }
                 None => drop(answer.send(Err(ProposeError::Busy { reason: EXPIRED }))),
@@ -634,7 +633,7 @@ impl EventLoop<'_> {
     fn committed(&mut self, group: GroupNumber, tokens: impl Iterator<Item = Token>) -> Vec<Option<ProposeAnswer>> {
         let group = self.groups.get(&group);
         let take = |token| {
-            let Waiter::Propose(_, answer, _permit, since) = self.waiters.remove(&token)? else { return None };
+            let Waiter::Propose(_, answer, since) = self.waiters.remove(&token)? else { return None };
             group?.status.record_commit(self.turn_began.since(since));
             Some(answer)
         };

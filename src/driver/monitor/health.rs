@@ -46,6 +46,11 @@ impl Observations {
         }
     }
 
+    /// Whether this node knows a leader that serves.
+    pub(crate) fn is_served(&self) -> bool {
+        self.reported.serving_leader().is_some()
+    }
+
     pub(crate) fn role(&self) -> ReplicaRole {
         self.reported.role
     }
@@ -66,6 +71,7 @@ impl Observations {
 
     pub(crate) fn status(&self) -> Status {
         let mut status = self.reported.clone();
+        status.proposals_busy += self.statistics.unadmitted.load(std::sync::atomic::Ordering::Relaxed);
         if self.core_stalled && status.reason_code != ReasonCode::Stopped {
             status.reason_code = ReasonCode::CoreStalled;
             status.mode = Mode::Recovering;

@@ -17,6 +17,8 @@ use crate::replica::MemberLink;
 pub(crate) struct GroupStatistics {
     pub(crate) commit_latency: Histogram,
     pub(crate) write_refusals: Counts,
+    /// Proposals that were refused as busy before they reached the core, which counts the others.
+    pub(crate) unadmitted: AtomicU64,
     pub(crate) read_refusals: Counts,
     pub(crate) busy: Counts,
     pub(crate) failovers: FailoverLog,
@@ -34,6 +36,7 @@ impl Default for GroupStatistics {
         Self {
             commit_latency: latency_histogram(),
             write_refusals: Counts::new(&["not_leader", "busy", "too_large", "unknown", "stopped", "invalid"]),
+            unadmitted: AtomicU64::new(0),
             read_refusals: Counts::new(&["not_leader", "busy", "stopped", "invalid"]),
             busy: Counts::new(BusyCause::LABELS),
             failovers: FailoverLog::default(),

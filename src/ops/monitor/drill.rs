@@ -125,7 +125,7 @@ async fn await_answer(group: &Group, node: u64) -> Result<Duration, DrillError> 
 async fn write(group: &Group) -> Result<(u64, Duration), ProposeError> {
     let started = Instant::now();
     Ok((
-        forward::write_encoded(group, forward::DEFAULT_TIMEOUT, Command::Internal.encode()).await?.index,
+        forward::write_encoded(group, forward::Caller::new(), Command::Internal.encode()).await?.index,
         started.elapsed(),
     ))
 }

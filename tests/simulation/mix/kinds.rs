@@ -129,6 +129,7 @@ const TWO: Mix = Mix {
     segment_bytes: 512,
     segments_in_flight: 8,
     appends_in_flight: 1,
+    proposals_in_flight: (16, 2 * 1024),
     shared: 8,
     log_cache_bytes: 2 * 1024,
     log_memory: None,

@@ -18,6 +18,7 @@ async fn a_capped_group_says_why_it_is_busy_and_keeps_exactly_the_acknowledged_w
     let (done, refused): (Vec<_>, Vec<_>) = answers.iter().partition(|answer| answer.status == 200);
     assert!(!done.is_empty() && !refused.is_empty());
     assert!(refused.iter().all(|answer| answer.json()["reason"] == "zookeeper rate cap"));
+    assert!(refused.iter().all(|answer| answer.json()["cause"] == "rate_capped"));
     assert_eq!(pair.ask(leader, "GET", "/status", b"").await.json()["reason_code"], "rate_capped");
     assert_eq!(pair.ask(leader, "GET", "/readyz", b"").await.status, 200);
     let metrics = pair.ask(leader, "GET", "/metrics", b"").await.text();

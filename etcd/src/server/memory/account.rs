@@ -19,6 +19,9 @@ const PROGRESS_BYTES: usize = 1 << 20;
 /// Responses are passed to the connection in pieces of this size, whose release shows its progress.
 const PIECE_BYTES: usize = 256 << 10;
 
+/// By default, this part of a connection's limit is 16 calls.
+const QUIET_SHARE: usize = 512;
+
 /// What a queued response takes beside its bytes.
 const OVERHEAD_BYTES: usize = 512;
 
@@ -61,6 +64,14 @@ impl Account {
         self.full_pool(&[class]).is_none()
     }
 
+    /// Whether the connection holds so little that it need not wait behind the others for the node's pool.
+    pub(in crate::server) fn is_quiet(&self, class: Class) -> bool {
+        let (own, node) = (&self.own[class as usize], &self.node[class as usize]);
+        class == Class::Small
+            && own.bytes() < own.bytes_max / QUIET_SHARE
+            && node.bytes() < node.bytes_max + node.bytes_max / 8
+    }
+
     /// Waits until all of `classes` have room at once.
     pub(in crate::server) async fn room(&self, classes: &[Class]) {
         while let Some(pool) = self.full_pool(classes) {
@@ -76,6 +87,10 @@ impl Account {
         timeout: Duration,
     ) -> Option<Reservation> {
         let (own, mut reservation) = (&self.own[class as usize], self.overdraw(class));
+        if self.is_quiet(class) {
+            reservation.resize(bytes);
+            return Some(reservation);
+        }
         let reserve = async {
             own.reserve(bytes).await;
             reservation.own_bytes = bytes;

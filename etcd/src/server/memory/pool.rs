@@ -23,6 +23,10 @@ impl Pool {
         Self { bytes_max, level: watch::Sender::default(), queue: Semaphore::new(1) }
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.level.borrow().bytes
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.level.borrow().is_full
     }

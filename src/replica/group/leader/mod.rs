@@ -3,6 +3,7 @@
 //! All state of a leadership is in [`Leader`], so none of it can leak into the next one.
 
 mod append;
+mod chunk_window;
 mod clock;
 mod early_snapshot;
 mod exit;

@@ -14,6 +14,7 @@ use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::store;
 
 use super::append::Appender;
+use super::chunk_window::ChunkWindow;
 use super::early_snapshot;
 use super::exit::Exit;
 use super::offload::Offloader;
@@ -27,8 +28,6 @@ use crate::replica::group::shared::{Report, Shared, VersionedBallot};
 use crate::replica::notice::{first_cause, Notice, SnapshotCause};
 use crate::replica::status::{StoreContents, StoreStatus};
 
-/// How many chunks the state machine may send before the first is stored.
-const INITIAL_CREDIT: u32 = 8;
 /// A smaller snapshot does no harm, whatever the limit.
 const OVERSIZE_MIN: u64 = 4 << 20;
 /// A state of unknown size is found to be too large only by uploading it, so that is rarely repeated.
@@ -47,6 +46,7 @@ pub(super) struct Snapshotter {
     requests: SnapshotRequests,
     /// The archive's transactions that wait for the node's rate cap. To the archive, they are merely slow.
     capped: VecDeque<Ask>,
+    window: ChunkWindow,
     elected_at: Now,
     /// The state machine has been asked for a snapshot, and has not completed it.
     is_incomplete: bool,
@@ -62,7 +62,7 @@ impl Snapshotter {
         let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
         let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(shared, cx.now, ballot)));
         let schedule = Schedule::new(bytes_since_snapshot(shared));
-        let (znode_repair, requests, capped) = Default::default();
+        let (znode_repair, requests, capped, window) = Default::default();
         Self {
             archive,
             schedule,
@@ -70,6 +70,7 @@ impl Snapshotter {
             znode_repair,
             requests,
             capped,
+            window,
             elected_at: cx.now,
             is_incomplete: false,
             chunk_bytes: 0,
@@ -279,7 +280,11 @@ impl Snapshotter {
             }
         } else {
             self.started = Some((cause, cx.now));
-            cx.push(Effect::SnapshotTake { group, upload: shared.snapshots.next_upload_id(), credit: INITIAL_CREDIT });
+            cx.push(Effect::SnapshotTake {
+                group,
+                upload: shared.snapshots.next_upload_id(),
+                credit: self.window.begin(),
+            });
         }
         cx.calls.uploads.started(group, cx.now, self.archive.newest_bytes() + bytes_since_snapshot(shared));
         self.schedule.started(cx.now);
@@ -367,7 +372,10 @@ impl Snapshotter {
                 archive.abandon(format!("no snapshot can be made of index {applied}"))
             }
             MachineEvent::SnapshotChunk { upload, chunk } if upload == current => match fits {
-                Ok(()) => archive.chunk(chunk),
+                Ok(()) => {
+                    self.window.sent(cx.now);
+                    archive.chunk(chunk)
+                }
                 Err(_) if !self.schedule.is_taking() => return Ok(()),
                 Err(cause) => {
                     self.schedule.pause(cx.now + OVERSIZE_PAUSE);
@@ -400,7 +408,8 @@ impl Snapshotter {
         }
         for event in events {
             match event {
-                ArchiveEvent::Credit(credit) => {
+                ArchiveEvent::Credit(chunks) => {
+                    let credit = (0..chunks).map(|_| self.window.stored(cx.now)).sum();
                     self.schedule.progressed(cx.now);
                     cx.calls.uploads.moved(group, cx.now);
                     cx.push(Effect::SnapshotCredit { group, upload: shared.snapshots.upload_id(), credit });

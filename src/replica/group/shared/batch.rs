@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::forward::Tag;
 use crate::busy::Busy;
-use crate::command::{Part, COMMAND_OVERHEAD_BYTES_MAX};
+use crate::command::{Part, SMALL_BYTES_MAX};
 use crate::error::ProposeError;
 use crate::replica::context::sizes::Sizes;
 use crate::replica::context::Context;
@@ -17,8 +17,6 @@ use crate::replica::event::{Effect, Token, ENTRY_MEMORY, ENTRY_OVERHEAD};
 const WAL_RESERVED_BYTES: u64 = 256;
 /// Large writes leave the WAL limit divided by this to small ones, such as lease renewals.
 const SMALL_WRITES_DIVISOR: u64 = 16;
-/// The largest encoded command that counts as a small write.
-pub(super) const SMALL_BYTES_MAX: usize = 4096 + COMMAND_OVERHEAD_BYTES_MAX;
 
 /// Returns the size of the largest encoded command that a group accepts on every node, in bytes.
 pub fn proposal_bytes_max(level: u32, wal_bytes: u64) -> usize {

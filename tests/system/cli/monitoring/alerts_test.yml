@@ -52,6 +52,8 @@ tests:
       - {series: 'bequest_state_bytes{job="bequest",group="full"}', values: 80x20}
       - {series: 'bequest_state_limit_bytes{job="bequest",group="full"}', values: 100x20}
       - {series: 'bequest_refusals_total{job="bequest",group="kv",operation="write",reason="busy"}', values: 0+9x20}
+      - {series: 'bequest_overloaded{job="bequest",group="kv"}', values: 1x20}
+      - {series: 'bequest_overloaded{job="bequest",group="brief"}', values: 0x18 1 0}
       - {series: 'bequest_certificate_expiry_timestamp_seconds{use="peer"}', values: 600000x20}
       - {series: 'bequest_security_reload_failing{use="peer"}', values: 1x20}
       - {series: 'bequest_store_available{job="bequest",group="kv"}', values: 0x20}
@@ -78,6 +80,7 @@ tests:
           - {labels: '{alertname="BequestWalNearlyFull"}', value: 1}
           - {labels: '{alertname="BequestStateNearlyFull"}', value: 1}
           - {labels: '{alertname="BequestWritesFailing"}', value: 1}
+          - {labels: '{alertname="BequestOverloaded"}', value: 1}
           - {labels: '{alertname="BequestCertificateExpiring"}', value: 1}
           - {labels: '{alertname="BequestReloadFailing"}', value: 1}
 

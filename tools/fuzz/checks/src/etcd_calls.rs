@@ -67,7 +67,11 @@ pub fn etcd_calls(data: &[u8]) -> bool {
         (1, message) => ("application/grpc", [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat()),
         (_, frames) => ("application/grpc", frames.to_vec()),
     };
-    let request = Request::post(path).header("content-type", kind).body(Body::from(body)).expect("a request");
+    // The end of the body doubles as the timeout, if it is valid in a header.
+    let timeout = body[body.len() - body.len() % 11..].try_into().ok();
+    let request = Request::post(path).header("content-type", kind);
+    let mut request = request.body(Body::from(body)).expect("a request");
+    timeout.map(|timeout| request.headers_mut().insert("grpc-timeout", timeout));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     runtime.block_on(async {
         // A server that has never reached a leader makes each call wait for this long.

@@ -13,10 +13,10 @@ use bytes::Bytes;
 
 use super::tag::Tag;
 use crate::busy::{Busy, BusyCause};
+use crate::command::SMALL_BYTES_MAX;
 use crate::error::{Leader, ProposeError};
 use crate::replica::context::{Context, RETRY};
 use crate::replica::event::{Effect, Now, Token};
-use crate::replica::group::shared::batch::SMALL_BYTES_MAX;
 use crate::replica::message::Refused;
 
 /// The wait after the leader has refused a command that is sent in fragments.
