@@ -89,9 +89,9 @@ async fn status(connection: &Connection) -> Result<StatusResponse> {
 
 /// Keys in etcd.
 #[derive(Debug)]
-struct Keys {
-    connections: Vec<Connection>,
-    values: Values,
+pub(crate) struct Keys {
+    pub(crate) connections: Vec<Connection>,
+    pub(crate) values: Values,
 }
 
 impl Target for Keys {

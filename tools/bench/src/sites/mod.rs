@@ -81,6 +81,8 @@ enum Row {
     LeaderDiskHangs,
     /// Every disk stalls for 0.8 s.
     AllDisksStall,
+    /// Puts per second with 2,048 in flight, with ZooKeeper's leader in a node's site. Runs only if named.
+    Throughput,
 }
 
 impl Row {
@@ -106,6 +108,7 @@ impl Row {
             Self::LeaderSiteNear | Self::LeaderSiteFar => Some(Self::LeaderSiteNear),
             Self::FollowerSite | Self::ThirdSiteNear | Self::ThirdSiteFar => Some(Self::FollowerSite),
             Self::Partition | Self::LeaderDiskStalls | Self::LeaderDiskHangs | Self::AllDisksStall => Some(self),
+            Self::Throughput => Some(self),
             Self::SilentFollower => None,
         }
     }
@@ -159,7 +162,8 @@ pub(crate) async fn measure(options: &Options, links: &Result<(), String>, dir: 
     links.clone().and_then(|()| network::available()).map_err(anyhow::Error::msg).context("cannot create the sites")?;
     let _network = Network::create().await.context("cannot create the sites")?;
     let (repeat, rest) = if options.common.quick { (1, 0.5) } else { (3, 3.0) };
-    let default_rows: Vec<Row> = Row::value_variants().iter().copied().filter(|row| !row.stalls_disks()).collect();
+    let default_rows: Vec<Row> =
+        Row::value_variants().iter().copied().filter(|row| !row.stalls_disks() && *row != Row::Throughput).collect();
     let mut run = Run {
         rows: chosen(&options.rows, &default_rows),
         disks: if options.rows.iter().any(|row| row.stalls_disks()) { Disks::mount(dir)? } else { Disks::default() },
@@ -215,6 +219,7 @@ impl Run {
             let follower = (leader + 1) % SITES.len();
             let figures = match row {
                 Row::LatencyNear => clients.latency(leader).await,
+                Row::Throughput => clients.throughput(leader, self.rest).await,
                 Row::LeaderSiteNear => clients.downtime(Fault::Unplug(leader), None).await,
                 Row::Partition => clients.downtime(Fault::Partition([leader, follower]), None).await,
                 _ if row.stalls_disks() => clients.downtime(row.stall(&self.disks, leader), None).await,
@@ -282,7 +287,7 @@ impl Run {
             let leader = leader?;
             let follower = deployment::other_node(leader);
             let fault = match row {
-                Row::LatencyNear | Row::LatencyFar => None,
+                Row::LatencyNear | Row::LatencyFar | Row::Throughput => None,
                 Row::LeaderSiteNear | Row::LeaderSiteFar => Some(Fault::Unplug(leader)),
                 Row::FollowerSite => Some(Fault::Unplug(follower)),
                 Row::ThirdSiteNear | Row::ThirdSiteFar => Some(Fault::Unplug(deployment::THIRD_SITE)),
@@ -294,6 +299,7 @@ impl Run {
             };
             let figures = match fault {
                 Some(fault) => clients.downtime(fault, Some(ensemble)).await?,
+                None if row == Row::Throughput => clients.throughput(leader, self.rest).await?,
                 None => clients.latency(leader).await?,
             };
             self.samples.add(row, contender, figures);

@@ -13,7 +13,7 @@ use super::{name, Contender, Row};
 use crate::outcome::Outcome;
 use crate::results::{told, Bound, Ratio};
 
-const HEAD: [&str; 6] = ["system", "put ms", "range ms", "downtime ms", "ZooKeeper's own ms", "failovers"];
+const HEAD: [&str; 7] = ["system", "put ms", "range ms", "downtime ms", "ZooKeeper's own ms", "failovers", "puts/s"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) enum Figure {
@@ -28,6 +28,8 @@ pub(super) enum Figure {
     /// 1 if the term changed during the fault, or else 0.
     #[serde(rename = "failovers")]
     Failover,
+    #[serde(rename = "puts_per_second")]
+    Rate,
 }
 
 /// Every figure, in the order of repetitions.
@@ -62,7 +64,8 @@ impl Samples {
             all if all.is_empty() => "-".to_owned(),
             all => format!("{} of {}", all.iter().sum::<f64>(), all.len()),
         };
-        [name(contender)].into_iter().chain(times).chain([failovers]).collect()
+        let rate = told(Spread::of(self.get(row, contender, Figure::Rate)), 0);
+        [name(contender)].into_iter().chain(times).chain([failovers, rate]).collect()
     }
 
     /// The goals apply to the default timers.

@@ -15,11 +15,15 @@ use super::disks::Disks;
 use super::network;
 use super::results::Figure;
 use crate::grpc::Connection;
+use crate::load::{self, Timing};
+use crate::peer::Keys;
+use crate::plan::{Case, Kind};
 use crate::services::Members;
 use crate::values::{Values, READ_BYTES};
 use crate::writers::{Ack, Service, Writers};
 
 const WRITERS: usize = 8;
+const IN_FLIGHT: usize = 2048;
 const CALLS: usize = 40;
 /// The least duration of a fault. It outlasts every system's election timeout, so that a late disruption counts.
 const FAULT: Duration = Duration::from_millis(2500);
@@ -113,6 +117,16 @@ impl Clients {
         let put = median(async || connection.ask(&put).await.map(drop)).await?;
         let range = median(async || connection.ask(&range).await.map(drop)).await?;
         Ok(vec![(Figure::Put, put), (Figure::Range, range)])
+    }
+
+    /// Stops the writers and saturates the server in `site`, for `length` after an equally long warm-up.
+    pub(super) async fn throughput(self, site: usize, length: Duration) -> Result<Vec<(Figure, f64)>> {
+        self.writers.stop().await;
+        let (_, address) = self.servers.iter().find(|server| server.0 == site).context("no server in this site")?;
+        let keys = Arc::new(Keys { connections: vec![Connection::open(*address).await?], values: self.values });
+        let case = Case { kind: Kind::Append, bytes: READ_BYTES, in_flight: IN_FLIGHT, writers: 0 };
+        let timing = Timing { warm_up: length.as_secs_f64(), seconds: length.as_secs_f64() };
+        Ok(vec![(Figure::Rate, load::measure(&keys, &Arc::default(), case, timing).await?.per_second())])
     }
 
     /// Injects `fault`, measures the downtime of the system and of its `ensemble`, and ends the fault.
