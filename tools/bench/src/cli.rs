@@ -29,6 +29,8 @@ pub(crate) enum Name {
     Sites(crate::sites::Options),
     /// Ten minutes at full load with snapshots and no fault. Fails on any failover or ZooKeeper election.
     Soak(crate::soak::Options),
+    /// Open-loop puts at up to three times the capacity, beside a quiet client, compared with etcd.
+    Overload(crate::overload::Options),
     /// Recovery time after losing both nodes and both disks, compared with a bare reader; and sustained writes.
     Rebirth(crate::rebirth::Options),
     /// Many groups on one pair of nodes: idle cost, memory, throughput, and failover time.
@@ -37,7 +39,7 @@ pub(crate) enum Name {
     Etcd(crate::etcd::Options),
     /// A state beyond ZooKeeper's heap, in an object store: uploads, failover, memory, and rebirth beside a bare download.
     Store(crate::store::Options),
-    /// Runs all benchmarks except sites and soak, and writes one report.
+    /// Runs all benchmarks except sites, soak and overload, and writes one report.
     All(Everything),
     /// A node that makes the load it is told to make. Started by this program.
     #[command(hide = true)]

@@ -4,6 +4,7 @@
 //! shares the host's cores with etcd, so that overhead would count against etcd.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bequest::etcd::client::Call;
@@ -13,6 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 use tonic::body::Body;
 use tonic::client::Grpc;
+use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
 /// HTTP/2 flow control windows, in bytes.
@@ -43,13 +45,24 @@ impl Connection {
 
     /// Makes one unary call, without retries.
     pub(crate) async fn ask<C: Call>(&self, request: &C) -> Result<C::Response, String> {
+        let response = self.call(Request::new(request.clone())).await;
+        response.map_err(|status| format!("status {}: {}", i32::from(status.code()), status.message()))
+    }
+
+    /// Makes one unary call with a `grpc-timeout`, and cancels it after that time.
+    pub(crate) async fn ask_within<C: Call>(&self, request: C, timeout: Duration) -> Result<C::Response, Status> {
+        let mut request = Request::new(request);
+        request.set_timeout(timeout);
+        tokio::time::timeout(timeout, self.call(request)).await.map_err(|_| Status::deadline_exceeded("timed out"))?
+    }
+
+    async fn call<C: Call>(&self, request: Request<C>) -> Result<C::Response, Status> {
         let mut sender = self.sender.clone();
         let transport = tower::service_fn(move |request| sender.send_request(request));
         let path = PathAndQuery::from_static(C::PATH);
         Grpc::with_origin(transport, self.origin.clone())
-            .unary(tonic::Request::new(request.clone()), path, ProstCodec::default())
+            .unary(request, path, ProstCodec::default())
             .await
             .map(tonic::Response::into_inner)
-            .map_err(|status| format!("status {}: {}", i32::from(status.code()), status.message()))
     }
 }

@@ -21,6 +21,7 @@ mod memory;
 mod node;
 mod options;
 mod outcome;
+mod overload;
 mod pair;
 mod peer;
 mod plan;
@@ -100,6 +101,13 @@ async fn run(name: Name, links: Result<(), String>) -> Result<()> {
                 outcomes.iter().try_for_each(soak::verdict)
             };
             told_of("soak", &options.common, run).await
+        }
+        Name::Overload(options) => {
+            let run = async |dir: &std::path::Path, seed, outcomes: &mut Vec<_>| {
+                outcomes.push(overload::measure(&options, dir, seed).await?);
+                Ok(())
+            };
+            told_of("overload", &options.common, run).await
         }
         Name::Rebirth(options) => {
             let run = async |dir: &std::path::Path, seed, outcomes: &mut Vec<_>| {

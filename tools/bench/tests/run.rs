@@ -277,6 +277,24 @@ async fn the_etcd_api_is_measured_on_both_systems_with_one_client() {
 }
 
 #[tokio::test]
+async fn overload_offers_multiples_of_the_capacity_and_kills_each_served_leader() {
+    let systems = contenders(&["bequest", "embedded", "etcd"]);
+    let (output, json) = bench(&["overload", "--only", &systems.join(","), "--program", &node_program()]).await;
+    let rows = json["measurements"].as_array().expect("measurements");
+    for system in systems {
+        let mut loads = Vec::new();
+        for row in rows.iter().filter(|row| row["contender"] == system) {
+            let number = |name: &str| row[name].as_f64().expect(name);
+            // A quick load lasts half a second.
+            assert!((number("offered") - number("load") * number("capacity") / 2.0).abs() <= 1.0, "{row}");
+            loads.push((number("load"), row["downtime_ms"].is_number()));
+        }
+        let expected = [(0.5, false), (1.0, false), (2.0, false), (3.0, false), (3.0, true)];
+        assert_eq!(loads, expected[..if system == "embedded" { 4 } else { 5 }], "{output}");
+    }
+}
+
+#[tokio::test]
 async fn bad_arguments_are_refused_with_the_value_and_what_is_expected() {
     for (words, told) in [
         (&["failover", "--deaths", "0"][..], "0"),
