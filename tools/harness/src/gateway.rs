@@ -31,6 +31,12 @@ impl Gateway {
         Self { http: HttpClient::new(timeout) }
     }
 
+    /// Also sends the timeout to the server, as the deadline of every call and stream.
+    #[must_use]
+    pub fn with_deadlines(self) -> Self {
+        Self { http: self.http.sending_timeout() }
+    }
+
     /// Makes a unary call.
     ///
     /// # Errors

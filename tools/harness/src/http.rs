@@ -7,7 +7,7 @@ use bequest_security::ClientCredentials;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::header::{HeaderValue, ACCEPT, LOCATION};
+use hyper::header::{HeaderMap, HeaderValue, ACCEPT, LOCATION};
 use hyper::{Method, StatusCode};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -41,7 +41,7 @@ pub struct HttpAnswer {
 pub struct HttpClient {
     client: Client<Connector, Full<Bytes>>,
     timeout: Duration,
-    accept: Option<HeaderValue>,
+    headers: HeaderMap,
 }
 
 impl HttpClient {
@@ -59,12 +59,21 @@ impl HttpClient {
             .pool_timer(TokioTimer::new())
             .retry_canceled_requests(false)
             .build(connector);
-        Self { client, timeout, accept: None }
+        Self { client, timeout, headers: HeaderMap::new() }
     }
 
     /// Asks for JSON in every request.
-    pub(crate) fn accepting_json(self) -> Self {
-        Self { accept: Some(HeaderValue::from_static("application/json")), ..self }
+    pub(crate) fn accepting_json(mut self) -> Self {
+        self.headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+        self
+    }
+
+    /// Sends the timeout as `grpc-timeout` in every request.
+    pub(crate) fn sending_timeout(mut self) -> Self {
+        // The header allows eight digits.
+        let timeout = format!("{}m", self.timeout.as_millis().min(99_999_999));
+        self.headers.insert("grpc-timeout", timeout.parse().expect("digits and a letter are valid"));
+        self
     }
 
     /// Asks a node once. Dropping the future leaves open what becomes of the request.
@@ -117,7 +126,7 @@ impl HttpClient {
             .uri(format!("http://{node}{path}"))
             .body(Full::from(body))
             .map_err(|error| HttpFailure::Invalid(format!("invalid request path {path}: {error}")))?;
-        request.headers_mut().extend(self.accept.clone().map(|accept| (ACCEPT, accept)));
+        request.headers_mut().extend(self.headers.clone());
         self.client.request(request).await.map_err(|error| {
             if error.is_connect() {
                 HttpFailure::NotConnected

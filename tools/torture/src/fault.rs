@@ -111,6 +111,8 @@ pub(crate) enum Kind {
     StoreSwallow,
     /// Cut the link between a node and the S3 server.
     LinkStore,
+    /// Send bursts of writes with short deadlines from 200 more clients.
+    Surge,
 }
 
 /// What a machine must permit.
@@ -143,6 +145,7 @@ const STORE_LINKS: Parts = 0b11 << 9;
 const MEMBERSHIP: Parts = 1 << 11;
 const LATENCY: Parts = 1 << 12;
 const MEMBER_DISKS: Parts = 1 << 13;
+const LOAD: Parts = 1 << 14;
 
 impl Kind {
     /// All of them.
@@ -199,6 +202,7 @@ impl Kind {
         Kind::StoreSilence,
         Kind::StoreSwallow,
         Kind::LinkStore,
+        Kind::Surge,
     ];
 
     /// What it is called on the command line and in reports.
@@ -256,6 +260,7 @@ impl Kind {
             Kind::StoreSilence => "store-silence",
             Kind::StoreSwallow => "store-swallow",
             Kind::LinkStore => "link-store",
+            Kind::Surge => "surge",
         }
     }
 
@@ -315,6 +320,7 @@ impl Kind {
             Kind::Unplug | Kind::FlapAll => of(KEEPERS) | PEERS | of(CLIENTS) | of(STORE_LINKS),
             Kind::SiteLoss => Kind::Unplug.parts(target) | MEMBERS,
             Kind::KeeperDelay => LATENCY,
+            Kind::Surge => LOAD,
             // It overlaps the faults that cause elections. A membership change could time out while it lasts.
             Kind::MemberSlowSync => MEMBER_DISKS | MEMBERSHIP,
             Kind::StoreKill | Kind::StorePause => STORE,
@@ -412,7 +418,7 @@ impl Fault {
             }
             _ if self.kind == Kind::MemberSlowSync => String::new(),
             MEMBERS => format!(" server {}", self.target + 1),
-            NODES | STORE | MEMBERSHIP | LATENCY => String::new(),
+            NODES | STORE | MEMBERSHIP | LATENCY | LOAD => String::new(),
             PEERS if matches!(self.kind, Kind::LinkPeers | Kind::FlapPeers) => String::new(),
             _ => format!(" node {}", self.target % 2 + 1),
         };

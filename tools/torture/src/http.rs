@@ -23,7 +23,7 @@ impl Transport {
     /// A client of etcd's API if there is a journal for it.
     pub(crate) fn new(timeout: Duration, journal: Option<&Arc<etcd::Journal>>) -> Self {
         match journal {
-            Some(journal) => Self::Etcd(etcd::Store::new(timeout, Arc::clone(journal))),
+            Some(journal) => Self::Etcd(etcd::Store::new(timeout, Arc::clone(journal)).with_deadlines()),
             None => Self::KeyValue(Client::new(timeout)),
         }
     }

@@ -25,6 +25,8 @@ pub(crate) const COUNTERS: &str = "c/";
 pub(crate) const ACCOUNTS: &str = "a/";
 /// Keys that are written once and deleted once, and listed.
 pub(crate) const SETS: &str = "s/";
+/// Keys that surges overwrite, one per client.
+pub(crate) const SURGES: &str = "u/";
 /// What the balances of an account sum up to.
 pub(crate) const ACCOUNTS_SUM: i64 = 1000;
 /// The process that reads every key when all is over.
@@ -44,6 +46,11 @@ const REFUSED_LIMIT: Duration = Duration::from_secs(2);
 const REFUSED_PAUSE_MS: u64 = 40;
 /// The chance that a client picks a random node for a request. Otherwise faults would drive all clients to the leader.
 const MOVE_PROBABILITY: f64 = 0.05;
+/// Each has up to two connections, which must fit into the usual limit of 1,024 files.
+const SURGE_CLIENTS: u32 = 200;
+const SURGE_BURSTS: u32 = 4;
+const SURGE_VALUE_BYTES: usize = 1024;
+const SURGE_TIMEOUTS_MS: [u64; 4] = [20, 100, 300, 1000];
 
 /// How clients behave.
 #[derive(Clone, Debug)]
@@ -154,6 +161,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) struct Load {
     stop: watch::Sender<bool>,
     clients: JoinSet<Vec<Record>>,
+    manner: Manner,
+    shared: Arc<Shared>,
 }
 
 impl Load {
@@ -165,7 +174,15 @@ impl Load {
             let seed = manner.seed ^ (id + 1).rotate_left(32);
             clients.spawn(Client::new(manner, shared, seed).work(stopped.clone()));
         }
-        Self { stop, clients }
+        Self { stop, clients, manner: manner.clone(), shared: Arc::clone(shared) }
+    }
+
+    /// Adds clients that write in simultaneous bursts for about `length`.
+    pub(crate) fn surge(&mut self, length: Duration, random: &mut StdRng) {
+        for id in 0..SURGE_CLIENTS {
+            let client = Client::new(&self.manner, &self.shared, random.random());
+            self.clients.spawn(client.surge(format!("{SURGES}{id}"), self.manner.clone(), length));
+        }
     }
 
     /// Lets every client end what it is at; returns what all of them noted.
@@ -220,6 +237,26 @@ impl Client {
                 _ => self.scan().await,
             }
             tokio::time::sleep(self.pause).await;
+        }
+        self.records
+    }
+
+    /// Reads its key between bursts, so that the history shows a refused write that was applied.
+    async fn surge(mut self, key: String, manner: Manner, length: Duration) -> Vec<Record> {
+        let (start, interval) = (tokio::time::Instant::now(), length / SURGE_BURSTS);
+        for burst in 0..SURGE_BURSTS {
+            tokio::time::sleep_until(start + interval * burst).await;
+            let timeout = SURGE_TIMEOUTS_MS[self.random.random_range(0..SURGE_TIMEOUTS_MS.len())];
+            self.http = Transport::new(Duration::from_millis(timeout), manner.journal.as_ref());
+            self.router = Router::new(&self.nodes, self.random.random_range(0..self.nodes.len()));
+            let value = format!("{:.<SURGE_VALUE_BYTES$}", self.shared.value());
+            self.ask_retrying(&key, &Request::Write(Some(value)), Duration::ZERO).await;
+            tokio::time::sleep(interval / 2).await;
+            self.http = Transport::new(manner.timeout, manner.journal.as_ref());
+            self.ask(&key, &Request::Read).await;
+            if start.elapsed() > length {
+                break;
+            }
         }
         self.records
     }
@@ -317,6 +354,10 @@ impl Client {
     /// Asks until there is an answer, or the outcome is unknown, and notes it. Only what was refused is asked again:
     /// repeating what may have been done could do it twice.
     async fn ask(&mut self, key: &str, request: &Request) -> Outcome {
+        self.ask_retrying(key, request, REFUSED_LIMIT).await
+    }
+
+    async fn ask_retrying(&mut self, key: &str, request: &Request, retry_for: Duration) -> Outcome {
         let start = self.shared.clock.now();
         let changes = matches!(request, Request::Write(_) | Request::Swap { .. });
         let began = std::time::Instant::now();
@@ -344,7 +385,7 @@ impl Client {
             if changes && (invalid || failure.is_indeterminate()) {
                 break Outcome::Unknown;
             }
-            if began.elapsed() > REFUSED_LIMIT {
+            if began.elapsed() >= retry_for {
                 break Outcome::Refused;
             }
         };

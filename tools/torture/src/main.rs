@@ -37,7 +37,7 @@ use clap::Parser;
 use fault::Kind;
 use history::{Clock, Outcome, Record, Request, Value};
 use http::Transport;
-use load::{Client, Load, Manner, Shared, SETS};
+use load::{Client, Load, Manner, Shared, SETS, SURGES};
 use nemesis::Nemesis;
 use options::{Api, Options, StoreChoice};
 use plan::Plan;
@@ -122,7 +122,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         seed,
         journal: (options.api == Api::Etcd).then(|| Arc::new(etcd::Journal::new(clock))),
     };
-    let load = Load::start(&manner, &shared);
+    let mut load = Load::start(&manner, &shared);
     let mut workload = manner.journal.clone().map(|journal| {
         etcd::Workload::start(&etcd::Store::new(manner.timeout, journal), &manner.nodes, manner.pause, seed)
     });
@@ -137,7 +137,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
     let began = Instant::now();
     while began.elapsed() < options.length && nemesis.served {
         let faults = plan.round();
-        nemesis.torment(&mut world, &faults).await?;
+        nemesis.torment(&mut world, &mut load, &faults).await?;
         nemesis.wait_until_served(&mut world, &shared, options.patience).await?;
         if faults.iter().any(|fault| fault.kind == Kind::MemberUpgrade) {
             nemesis::wait_for_upgrade(&mut world, options.patience).await?;
@@ -211,6 +211,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         println!("FAILED: {text}");
     }
     tell_kinds(&kinds, &nemesis);
+    print_surges(&records);
     println!("checks in which a follower served writes and reads: {}", nemesis.follower_checks);
     let api = if options.api == Api::Etcd { " --api etcd" } else { "" };
     let store = match store {
@@ -254,6 +255,13 @@ fn tell_kinds(kinds: &[Kind], nemesis: &Nemesis) {
     if !never.is_empty() {
         println!("not injected (run too short): {}", never.join(" "));
     }
+}
+
+fn print_surges(records: &[Record]) {
+    let writes = records.iter().filter(|record| record.key.starts_with(SURGES) && record.request != Request::Read);
+    let [acked, refused, unknown] = [Outcome::Done, Outcome::Refused, Outcome::Unknown]
+        .map(|outcome| writes.clone().filter(|record| record.outcome == outcome).count());
+    println!("writes in surges: {acked} acknowledged, {refused} refused, {unknown} unknown");
 }
 
 /// Reads every key that was ever asked for, of whoever leads.

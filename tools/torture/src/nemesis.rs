@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 use super::fault::{Fault, Kind};
 use super::history::{Clock, Moment};
 use super::limits;
-use super::load::Shared;
+use super::load::{Load, Shared};
 use super::membership::{self, ABSENT_NODE};
 use super::network::{self, Cable};
 use super::world::World;
@@ -86,7 +86,7 @@ impl Nemesis {
     }
 
     /// Brings about a round of faults, and ends it.
-    pub(crate) async fn torment(&mut self, world: &mut World, round: &[Fault]) -> Result<()> {
+    pub(crate) async fn torment(&mut self, world: &mut World, load: &mut Load, round: &[Fault]) -> Result<()> {
         let mut began = Instant::now();
         let mut steps: Vec<(Duration, Step, usize)> = Vec::new();
         for (at, fault) in round.iter().enumerate() {
@@ -110,7 +110,7 @@ impl Nemesis {
                 Step::Begin => {
                     world.note(format!("{} for {:.1} s", fault.describe(), fault.length.as_secs_f64()));
                     from[at] = self.clock.now();
-                    self.begin(world, fault).await?;
+                    self.begin(world, load, fault).await?;
                 }
                 Step::Again(count) => again(world, fault, count).await?,
                 Step::End => {
@@ -192,7 +192,7 @@ impl Nemesis {
         }
     }
 
-    async fn begin(&mut self, world: &mut World, fault: &Fault) -> Result<()> {
+    async fn begin(&mut self, world: &mut World, load: &mut Load, fault: &Fault) -> Result<()> {
         let target = fault.target % 2;
         if fault.kind.excuses_an_end() {
             world.nodes[target].excuse(fault.kind);
@@ -292,6 +292,7 @@ impl Nemesis {
                 world.down = [true; 3];
                 world.ensemble.kill_all().await?;
             }
+            Kind::Surge => load.surge(fault.length, &mut random),
             Kind::NodeAdd => membership::add(world, ABSENT_NODE).await?,
             Kind::NodeRemove | Kind::NodeReplace => membership::evict(world, target).await?,
             kind if kind.is_of_store() => world.store()?.begin(fault).await?,
@@ -347,6 +348,8 @@ impl Nemesis {
                 world.down = [false; 3];
                 world.supervise()?;
             }
+            // Its clients stop by themselves.
+            Kind::Surge => {}
             Kind::NodeAdd => membership::remove(world, ABSENT_NODE).await?,
             Kind::NodeRemove | Kind::NodeReplace => {
                 membership::finish_eviction(world, target).await?;

@@ -162,6 +162,20 @@ async fn a_group_with_a_store_loses_nothing_when_the_store_fails_too() {
 }
 
 #[tokio::test]
+#[ignore = "a minute of surges at a rate cap"]
+async fn surges_apply_no_refused_write_and_lose_nothing() {
+    for api in ["kv", "etcd"] {
+        let dir = tempfile::tempdir().expect("temporary folders can be made");
+        let command = torture(dir.path(), "surge,kill,peer-reset").args(["--api", api, "--minutes", "30s"]);
+        let ran = command.args(["--", "--zk-bytes-per-second=256KiB"]).run(PATIENCE).await;
+        let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
+        assert!(status.success(), "{status}:\n{output}");
+        let writes = output.lines().find_map(|line| line.strip_prefix("writes in surges:"));
+        assert!(writes.is_some_and(|writes| !writes.contains(" 0 ack") && !writes.contains(" 0 refused")), "{output}");
+    }
+}
+
+#[tokio::test]
 async fn a_store_fault_without_a_store_is_refused() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let ran = torture(dir.path(), "kill,store-pause").run(PATIENCE).await;

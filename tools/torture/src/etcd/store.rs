@@ -27,6 +27,10 @@ impl Store {
         Self { gateway: Gateway::new(timeout), journal }
     }
 
+    pub(crate) fn with_deadlines(self) -> Self {
+        Self { gateway: self.gateway.with_deadlines(), ..self }
+    }
+
     /// Sends a request once.
     pub(crate) async fn execute(
         &self,
