@@ -63,7 +63,7 @@ impl Aim {
         match fault {
             KillAll | WipeAll | Outage | Election | SilentLeader => "everybody".to_owned(),
             Lag | Member | SilentServer => format!("server {server}"),
-            Quota | Deny => format!("group {group}"),
+            Quota | Deny | Surge => format!("group {group}"),
             OneWay => format!("n{from} to n{to}"),
             Partition | Reject | Unlink => format!("n{from} and n{to}"),
             Twin | SiteLoss => format!("n{from}"),
@@ -148,6 +148,10 @@ impl World {
             (Election, _) => self.servers_elect(roll),
             (SilentServer | SilentLeader | SiteLoss, _) => self.trouble_site(roll, fault, &aim),
             (Deny, _) => self.deny(roll, &aim),
+            (Surge, _) => {
+                self.struck_all(blow);
+                self.surge(roll, group);
+            }
             (_, None) => {}
             (DiskWrite | DiskSync | DiskFull | Flip, Some((place, pid))) => {
                 self.trouble_disk(roll, fault, (place, pid), spell);

@@ -23,6 +23,7 @@ use crate::world::{Happening, Pid, World};
 /// Longer than any failover.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 const TIMEOUTS_MS: [u64; 6] = [0, 5, 200, 3_000, 3_000, 20_000];
+const SURGE_TIMEOUTS_MS: [u64; 6] = [1, 5, 20, 50, 200, 3_000];
 /// This many calls fit into a core's queues.
 const QUEUED_MAX: usize = 4;
 
@@ -110,6 +111,20 @@ impl World {
             1 if may_fail => self.forward_read(group, pid, Some(acknowledged + 2), timeout.min(Duration::from_secs(1))),
             1..5 => self.forward_read(group, pid, None, timeout),
             _ => self.forward_write(group, pid, timeout),
+        }
+    }
+
+    /// Sends each node up to four times the writes that its core admits, with some reads among them.
+    pub fn surge(&mut self, roll: &mut Roll, group: usize) {
+        let joined = self.processes.values().filter(|process| process.replicas[group].joined);
+        for pid in joined.map(|process| process.pid).collect::<Vec<_>>() {
+            for _ in 0..roll.random_range(16..=64) {
+                let timeout = Duration::from_millis(roll.pick(&SURGE_TIMEOUTS_MS).expect("there are timeouts"));
+                self.forward_write(group, pid, timeout);
+                if roll.random_ratio(1, 8) {
+                    self.forward_read(group, pid, None, timeout);
+                }
+            }
         }
     }
 

@@ -189,8 +189,8 @@ fn one_seed() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let sites = SEEDS - mix::CAP_SEEDS - mix::SITE_SEEDS;
-    let last_blocks = (sites - 4..sites + 2).chain([SEEDS - 1]);
+    let sites = SEEDS - mix::SURGE_SEEDS - mix::CAP_SEEDS - mix::SITE_SEEDS;
+    let last_blocks = (sites - 4..sites + 2).chain([SEEDS - mix::SURGE_SEEDS - 1, SEEDS - 1]);
     for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10).chain(last_blocks) {
         // Whether its trace is kept makes no difference either.
         let (first, second) = (of_seed(seed).run(false), of_seed(seed).run(true));

@@ -4,7 +4,7 @@ mod fault;
 mod kinds;
 
 pub use fault::Fault;
-use kinds::{CAPS, EXTENSIONS, SITES, STORES};
+use kinds::{CAPS, EXTENSIONS, SITES, STORES, SURGES};
 pub use kinds::{FAST_TIMEOUT, MIXES, OPERATED, QUIET, SPREADS};
 
 /// Microseconds of simulated time.
@@ -148,6 +148,8 @@ pub struct Weights {
     pub silent_leader: u32,
     /// A site's nodes and its ZooKeeper server go silent together.
     pub site_loss: u32,
+    /// Every node gets more calls at once than its queues hold, most with short deadlines.
+    pub surge: u32,
 }
 
 /// A kind of run.
@@ -254,7 +256,7 @@ pub fn named(name: &str) -> Option<&'static Mix> {
     if let Some(base) = name.strip_prefix("legacy-") {
         return Some(Box::leak(Box::new(Mix { name: name.to_owned().leak(), ..named(base)?.legacy() })));
     }
-    MIXES.iter().chain(EXTENSIONS).chain(STORES).chain(SITES).chain(CAPS).chain(SPREADS).find(|mix| mix.name == name)
+    [MIXES, EXTENSIONS, STORES, SITES, CAPS, SURGES, SPREADS].into_iter().flatten().find(|mix| mix.name == name)
 }
 
 /// Blocks of seeds rotate through the lists of mixes. The planted bugs depend on the first block, which a new
@@ -264,7 +266,8 @@ pub const EXTENSION_SEEDS: u64 = 150;
 pub const STORE_SEEDS: u64 = 110;
 pub const SITE_SEEDS: u64 = 60;
 pub const CAP_SEEDS: u64 = 60;
-pub const SEEDS: u64 = BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS + SITE_SEEDS + CAP_SEEDS;
+pub const SURGE_SEEDS: u64 = 40;
+pub const SEEDS: u64 = BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS + SITE_SEEDS + CAP_SEEDS + SURGE_SEEDS;
 
 /// The mix of a seed. Within a block, each mix gets its share.
 pub fn of_seed(seed: u64) -> &'static Mix {
@@ -275,8 +278,9 @@ pub fn of_seed(seed: u64) -> &'static Mix {
         place if place < BASE_SEEDS => MIXES,
         place if place < BASE_SEEDS + EXTENSION_SEEDS => EXTENSIONS,
         place if place < BASE_SEEDS + EXTENSION_SEEDS + STORE_SEEDS => STORES,
-        place if place < SEEDS - CAP_SEEDS => SITES,
-        _ => CAPS,
+        place if place < SEEDS - SURGE_SEEDS - CAP_SEEDS => SITES,
+        place if place < SEEDS - SURGE_SEEDS => CAPS,
+        _ => SURGES,
     };
     let total: u64 = mixes.iter().map(|mix| u64::from(mix.share)).sum();
     let mut place = seed % total;

@@ -42,10 +42,11 @@ pub enum Fault {
     SilentServer,
     SilentLeader,
     SiteLoss,
+    Surge,
 }
 
 impl Fault {
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 38] = [
         Self::Kill,
         Self::Power,
         Self::Wipe,
@@ -83,6 +84,7 @@ impl Fault {
         Self::SilentServer,
         Self::SilentLeader,
         Self::SiteLoss,
+        Self::Surge,
     ];
 
     /// In words.
@@ -125,6 +127,7 @@ impl Fault {
             Self::SilentServer => "server silent",
             Self::SilentLeader => "zookeeper's leader silent",
             Self::SiteLoss => "site lost",
+            Self::Surge => "surge of calls",
         }
     }
 
@@ -168,13 +171,14 @@ impl Fault {
             Self::SilentServer => "silent-server",
             Self::SilentLeader => "silent-leader",
             Self::SiteLoss => "site-loss",
+            Self::Surge => "surge",
         }
     }
 }
 
 impl Weights {
     /// All of them by name, to be drawn from.
-    pub fn list(&self) -> [(Fault, u32); 37] {
+    pub fn list(&self) -> [(Fault, u32); 38] {
         use Fault::*;
         [
             (Kill, self.kill),
@@ -214,6 +218,7 @@ impl Weights {
             (SilentServer, self.silent_server),
             (SilentLeader, self.silent_leader),
             (SiteLoss, self.site_loss),
+            (Surge, self.surge),
         ]
     }
 }

@@ -80,6 +80,7 @@ const NOTHING: Weights = Weights {
     silent_server: 0,
     silent_leader: 0,
     site_loss: 0,
+    surge: 0,
 };
 
 const TWO: Mix = Mix {
@@ -596,6 +597,16 @@ pub const CAPS: &[Mix] = &[
     },
     Mix { name: "standby-store", has_releases: true, corrupt_states: 50, nodes: 3, ..STORE },
     Mix { name: "caps-store", rate_cap: Some((24 << 10, 40)), steers_elections: true, ..STORE },
+];
+
+const SURGE: Mix = Mix { name: "surges", weights: Weights { surge: 150, ..ROUGH }, ..FORWARDING };
+
+/// The runs in which most faults are bursts of calls.
+pub const SURGES: &[Mix] = &[
+    SURGE,
+    Mix { name: "surges-groups", groups: 3, clients: 2, ..SURGE },
+    Mix { name: "surges-caps", rate_cap: Some((16 << 10, 1_000)), ..SURGE },
+    Mix { name: "surges-large", nodes: 3, entry_bytes_max: Some(160), ..SURGE },
 ];
 
 /// Faults are far enough apart for leaders to spread between them.
