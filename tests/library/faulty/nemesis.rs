@@ -185,6 +185,12 @@ impl Nemesis {
         assert!([1, 2].iter().all(|node| self.pair.status(*node).divergence.is_some()), "the alarm has cleared");
         if self.pair.read(right).await?.is_some_and(|numbers| numbers.contains(&dropped)) {
             self.rebuild(wrong).await;
+            // A rebuild chooses no side if snapshots have replaced the states.
+            let asks = || self.pair.status(wrong).reason.contains("group accept");
+            self.pair.until("the next step", async || asks() || self.pair.status(wrong).divergence.is_none()).await;
+            if asks() {
+                self.pair.cluster.admin().accept_state(self.pair.cluster.group_name(), right).await?;
+            }
             return Ok(());
         }
         println!("the backup of node {right} is restored");
