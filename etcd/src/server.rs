@@ -20,6 +20,7 @@ mod lease;
 mod lock;
 mod maintenance;
 mod memory;
+mod open_calls;
 mod queue;
 mod read;
 mod replica;

@@ -28,7 +28,7 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 const INLINE_ENCODING_BYTES_MAX: usize = 256 << 10;
 
 /// What a waiting call takes beside its request.
-const CALL_BYTES: usize = 4 << 10;
+const CALL_BYTES: usize = 2 << 10;
 
 pub(super) async fn serve(replica: Arc<Replica>, request: Request) -> Response {
     replica.counters.requests.fetch_add(1, Relaxed);
@@ -170,7 +170,10 @@ impl Call {
     {
         Box::pin(async move {
             let Self { caller, wire, body } = self;
+            let open = caller.replica.calls.admit(&caller.account.calls).ok_or_else(errors::busy)?;
             let (request, _request_memory) = receive(&caller, wire, body).await?;
+            // A call that may wait for ever counts as a stream instead.
+            let _open = (reserved_bytes > 0).then_some(open);
             let small = admit(&caller, &request, reserved_bytes).await?;
             let Reply { message, memory } = handler(caller, request).await?.into_reply();
             let (memory, size) = (memory.unwrap_or(small), prost::Message::encoded_len(&message));

@@ -15,6 +15,7 @@ use super::errors;
 use super::health::Health;
 use super::hub::Watches;
 use super::memory::ResponseMemory;
+use super::open_calls::OpenCalls;
 use super::stats::Counters;
 use crate::proto::ResponseHeader;
 use crate::store::admission::{self, DELETIONS_MAX};
@@ -45,6 +46,7 @@ pub(super) struct Replica {
     pub(super) counters: Arc<Counters>,
     pub(super) health: Health,
     pub(super) watches: Watches,
+    pub(super) calls: OpenCalls,
     pub(super) streams: Arc<Budget>,
     pub(super) snapshots: Arc<Budget>,
     pub(super) request_memory: Arc<Budget>,
@@ -60,6 +62,7 @@ impl Replica {
         Self {
             health: Health::start(backend.clone(), reader.clone()),
             watches: Watches::start(reader.clone(), &config, response_memory.events.clone(), counters.clone()),
+            calls: OpenCalls::new(),
             streams: Budget::new(config.streams_max),
             snapshots: Budget::new(SNAPSHOTS_MAX),
             request_memory: Budget::new(config.request_memory_bytes_max),

@@ -11,6 +11,7 @@ use tokio::time::{sleep, Instant};
 use super::pool::Pool;
 use super::{Class, Pools, CHECK_INTERVAL, ORDINARY_BYTES_MAX};
 use crate::server::budget::Budget;
+use crate::server::open_calls::QUIET_CALLS;
 
 /// A connection has stalled if it has unread responses, and has taken this long for [`PROGRESS_BYTES`] of them.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,6 +27,7 @@ const QUIET_SHARE: usize = 512;
 const OVERHEAD_BYTES: usize = 512;
 
 pub(in crate::server) struct Account {
+    pub(in crate::server) calls: Arc<Budget>,
     own: Pools,
     node: Arc<Pools>,
     /// The events that are queued for the connection's watches. Other connections may share them.
@@ -46,7 +48,14 @@ impl Account {
     pub(super) fn new(node: Arc<Pools>, events: &Budget, divisor: usize, evicted: watch::Sender<bool>) -> Arc<Self> {
         let own = node.each_ref().map(|pool| Pool::new(pool.bytes_max / divisor));
         let backlog = Mutex::new(Backlog { unread_bytes: Default::default(), since: Instant::now(), bytes_since: 0 });
-        Arc::new(Self { own, node, events: Pool::new(events.max / divisor), backlog, evicted })
+        Arc::new(Self {
+            calls: Budget::new(QUIET_CALLS),
+            own,
+            node,
+            events: Pool::new(events.max / divisor),
+            backlog,
+            evicted,
+        })
     }
 
     /// Charges a batch of events, unless the connection has used up its share.
