@@ -23,7 +23,6 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after the deadline for the core's error to arrive. Only the core can tell that a write had no effect.
 const GRACE: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-const QUEUE_FULL: &str = "no room in the forwarding queue before the deadline";
 
 /// The result of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,8 +87,7 @@ pub(super) async fn read(
     let (shared, request) = (&group.shared, caller.request(query.len()));
     let deadline = request.arrived + caller.timeout;
     if min_index.is_some() {
-        query =
-            until(deadline, shared.reads_at.admit_bytes(query)).await.ok_or(ReadError::Busy { reason: QUEUE_FULL })?;
+        query = until(deadline, shared.reads_at.admit_bytes(query)).await.ok_or(OVERLOADED_READ)?;
     }
     loop {
         let (answer, answered) = oneshot::channel();

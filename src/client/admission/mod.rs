@@ -14,6 +14,7 @@ use std::time::Instant;
 use tokio::sync::watch;
 
 use super::quota::holding;
+use crate::busy::Busy;
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
@@ -28,8 +29,8 @@ use policy::{Policy, Verdict};
 use queue::Place;
 pub(crate) use window::Load;
 
-const OVERLOADED: &str = "overloaded";
-pub(super) const OVERLOADED_READ: ReadError = ReadError::Busy { reason: OVERLOADED };
+const QUEUE_FULL: &str = "no room in the forwarding queue before the deadline";
+pub(super) const OVERLOADED_READ: ReadError = ReadError::Busy { reason: QUEUE_FULL };
 
 pub(crate) struct Admission {
     calls: Calls,
@@ -104,14 +105,16 @@ impl Admission {
     /// Without a leader, the queue stands still for that reason, and not for its load.
     fn refuse(&self, call: Call) {
         let is_served = self.status.borrow().is_served();
+        let is_leader_only = matches!(call, Call::Propose { .. });
+        let full = if is_leader_only { Busy::Proposals.into() } else { ProposeError::Busy { reason: QUEUE_FULL } };
         match call {
             Call::Submit { answer, .. } if !is_served => {
-                drop(answer.send(Err(ProposeError::NotLeader { leader: None })))
+                drop(answer.send(Err(ProposeError::NotLeader { leader: None })));
             }
             Call::Propose { answer, .. } | Call::Submit { answer, .. } => {
                 self.status.borrow().statistics.unadmitted.fetch_add(1, Relaxed);
                 let bottleneck = self.status.borrow().bottleneck.clone();
-                drop(answer.send(Err(bottleneck.unwrap_or(ProposeError::Busy { reason: OVERLOADED }))));
+                drop(answer.send(Err(bottleneck.unwrap_or(full))));
             }
             Call::Query { answer, .. } if !is_served => drop(answer.send(Err(ReadError::NotLeader { leader: None }))),
             Call::Query { answer, .. } => drop(answer.send(Err(OVERLOADED_READ))),

@@ -131,23 +131,30 @@ async fn the_timeout_covers_a_missing_leader_a_full_queue_and_a_stuck_state_mach
     let read = async || hasty.read("").await.expect_err("no leader");
     eventually("NotLeader", async || require(read().await, |it| *it == ReadError::NotLeader { leader: None })).await;
 
-    // The bytes of cancelled calls still count.
+    // A cancelled call still counts if it has started, and otherwise never starts.
     let (large, reason) = (|| vec![0; 400_000], "no room in the forwarding queue before the deadline");
     for _ in 0..2 {
         assert!(stays_pending(async { tokio::join!(patient.propose(large()), patient.read(large())) }).await);
     }
-    assert_eq!(within(hasty.propose(large())).await, Err(ProposeError::Busy { reason }));
-    assert_eq!(within(hasty.read(large())).await, Err(ReadError::Busy { reason }));
+    assert_eq!(within(hasty.propose(large())).await, Err(ProposeError::NotLeader { leader: None }));
+    assert_eq!(within(hasty.read(large())).await, Err(ReadError::NotLeader { leader: None }));
     one.client.election().enter().await?;
-    assert_eq!(patient.propose(large()).await?.answer, "1200000");
+    assert_eq!(patient.propose(large()).await?.answer, "800000");
     assert!(matches!(within(hasty.read_at(u64::MAX, "")).await, Err(ReadError::Busy { .. })));
 
     let blocked = block_commits(&one.machine);
     let (applied, _) = one.client.read_stale("").await?;
     assert_eq!(within(hasty.propose("x")).await, Err(ProposeError::Unknown));
     assert!(matches!(within(hasty.read_at(applied + 1, "")).await, Err(ReadError::Busy { .. })));
+    assert!(stays_pending(async { tokio::join!(patient.propose(large()), patient.propose(large())) }).await);
+    assert!(stays_pending(async { tokio::join!(patient.read(large()), patient.read(large())) }).await);
+    assert_eq!(within(hasty.propose(large())).await, Err(ProposeError::Busy { reason }));
+    assert_eq!(within(hasty.read(large())).await, Err(ReadError::Busy { reason }));
     drop(blocked);
-    assert_eq!(patient.read_at(applied + 1, large()).await?, "1200001");
+    // The window decides how many of the two cancelled writes have started. The refused one has not.
+    let sum = patient.propose("").await?.answer;
+    assert!(sum == "1200001" || sum == "1600001", "{sum:?}");
+    assert_eq!(patient.read_at(applied + 1, large()).await?, sum);
     Ok(())
 }
 

@@ -153,7 +153,7 @@ impl ForwardedWrites {
         match (refused.size_limit, self.next_size()) {
             // These have waited in the backlog for as long as they may.
             _ if matches!(busy, Busy::RateCap | Busy::Standby) => {
-                (from..to).for_each(|_| self.reject_next(cx, busy.into()))
+                (from..to).for_each(|_| self.reject_next(cx, busy.into()));
             }
             (Some(limit), Some(size)) if size as u64 > limit => {
                 self.reject_next(cx, ProposeError::ProposalTooLarge { size, limit: limit as usize });
