@@ -36,6 +36,8 @@ impl Connection {
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
+            // Late responses to cancelled calls must not close the connection.
+            .max_local_error_reset_streams(None)
             .handshake(TokioIo::new(stream))
             .await?;
         // A connection error is reported by the next request.

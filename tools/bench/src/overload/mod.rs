@@ -151,7 +151,9 @@ impl Run<'_> {
         let (bytes, half) = (self.options.bytes, self.length.as_secs_f64() / 2.0);
         let in_flight = if self.options.common.quick { 4 } else { (WINDOW_BYTES / bytes).min(WINDOW_CALLS_MAX) };
         let case = Case { kind: Kind::Append, bytes, in_flight, writers: 0 };
-        let measured = load::measure(&busy, &Arc::default(), case, Timing { warm_up: half, seconds: half }).await?;
+        // The JVM takes longer to warm up under this load than under the general one.
+        let measured =
+            load::measure(&busy, &Arc::default(), case, Timing { warm_up: 5.0 * half, seconds: half }).await?;
         ensure!(measured.answered_ever > 0, "no put succeeded: {:?}", measured.errors);
         // A short measurement can fall into a stall.
         Ok(measured.answered.max(1) as f64 / measured.seconds)
