@@ -325,9 +325,16 @@ async fn garbage_is_collected_and_foreign_objects_are_not() {
     // A finished snapshot may wait for the next manifest, so this needs writes too.
     stage
         .write_until("only named objects", async |stage| {
-            let manifests = stage.manifests().await;
-            let named = manifests.iter().flat_map(|manifest| manifest.names(manifest.catalog.extents()));
-            stage.names().await == named.chain(foreign.clone()).collect()
+            // Each round of writes can start an upload, whose objects have no name until it has ended.
+            for _ in 0..30 {
+                let manifests = stage.manifests().await;
+                let named = manifests.iter().flat_map(|manifest| manifest.names(manifest.catalog.extents()));
+                if stage.names().await == named.chain(foreign.clone()).collect() {
+                    return true;
+                }
+                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            }
+            false
         })
         .await;
     stage.cluster.lose_both_disks().await;
