@@ -335,7 +335,7 @@ impl Leadership {
 }
 
 fn is_withdrawn(link: &MemberLink) -> bool {
-    link.unready == Some(Unready::Withdrawn)
+    matches!(link.unready, Some(Unready::Withdrawn | Unready::NoCandidate))
 }
 
 async fn with_timeout<T>(request: impl Future<Output = Result<T, ElectionError>>) -> Result<T, ElectionError> {

@@ -17,7 +17,9 @@ pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
         (status.version, own.and_then(|own| own.version_max).unwrap_or(status.version));
     report.version_min = seen.version_min;
     // The members are sampled less often than the status.
-    let readiness = own.and_then(MemberLink::readiness).filter(|own| own.unready != Some(Unready::Recovering));
+    let readiness = own
+        .and_then(MemberLink::readiness)
+        .filter(|own| !matches!(own.unready, Some(Unready::Recovering | Unready::NoCandidate)));
     let need = if status.is_serving_leader() { Need::Working } else { Need::Standby };
     report.unready = match status.reason_code {
         ReasonCode::Stopped => None,

@@ -121,10 +121,12 @@ impl Replica {
             }
             GroupInput::SetCandidate(true) => {
                 shared.apply.set_candidate(true);
+                shared.was_never_candidate = false;
                 self.check_leader(cx);
             }
             GroupInput::SetCandidate(false) => {
                 shared.apply.set_candidate(false);
+                shared.was_never_candidate |= !shared.info.is_identified();
                 self.hand_over(cx);
             }
             GroupInput::TransferTo(peer) => role.transfer_to(shared, cx, peer),

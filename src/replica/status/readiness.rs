@@ -16,12 +16,14 @@ pub enum Unready {
     Declining = 3,
     /// Its node has no connection to ZooKeeper.
     Disconnected = 4,
-    /// It is no candidate, is leaving the group, or is shutting down.
+    /// It has withdrawn its candidacy, is leaving the group, or is shutting down.
     Withdrawn = 5,
     /// The group has diverged, and its state is not one that an operator has chosen.
     Diverged = 6,
     /// Its disk or its state machine hung while it led, and still does.
     Stalled = 7,
+    /// Its node was opened as no candidate. It is no standby, but that is intended and leaves the group healthy.
+    NoCandidate = 8,
 }
 
 /// Continues a sentence that begins with the node.
@@ -34,6 +36,7 @@ impl std::fmt::Display for Unready {
             Self::Declining => "has a state machine that is not ready to lead",
             Self::Disconnected => "has no connection to zookeeper",
             Self::Withdrawn => "has withdrawn its candidacy",
+            Self::NoCandidate => "is configured not to lead",
             Self::Diverged => "may hold a diverged state; resolve the divergence",
             Self::Stalled => "has a disk or a state machine that hangs",
         })
@@ -71,7 +74,9 @@ pub(crate) enum Need {
 
 impl Readiness {
     pub(crate) fn meets(self, need: Need) -> bool {
-        use Unready::{Corrupt, Declining, Disconnected, Diverged, Lagging, Recovering, Stalled, Withdrawn};
+        use Unready::{
+            Corrupt, Declining, Disconnected, Diverged, Lagging, NoCandidate, Recovering, Stalled, Withdrawn,
+        };
         const PLANNED: Duration = Duration::from_millis(999);
         // Without a limit here, `Lagging` is the limit.
         let (time_max, tolerated): (_, &[_]) = match need {
@@ -82,7 +87,7 @@ impl Readiness {
             Need::Rebuild => (Duration::MAX, &[Diverged]),
             Need::Pacing => (Duration::MAX, &[Diverged, Lagging]),
             Need::LastResort => (Duration::MAX, &[Diverged, Lagging, Recovering, Corrupt, Disconnected, Stalled]),
-            Need::Working => (Duration::MAX, &[Diverged, Declining, Withdrawn]),
+            Need::Working => (Duration::MAX, &[Diverged, Declining, Withdrawn, NoCandidate]),
         };
         self.takeover_time <= time_max && self.unready.is_none_or(|cause| tolerated.contains(&cause))
     }

@@ -7,7 +7,8 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ReasonCode {
-    /// A leader is serving, and every other member is connected. Each could take over, or has withdrawn beside one that could.
+    /// A leader is serving, and every other member is connected. Each could take over, has withdrawn beside one that
+    /// could, or is configured not to lead.
     Ok,
     /// A leader is serving, but this node has no connection to at least one peer.
     PeerUnreachable,

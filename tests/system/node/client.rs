@@ -164,6 +164,8 @@ async fn fast_failover_replaces_a_frozen_leader_before_the_normal_timeouts() -> 
     let start = |id| Replica::counter(cluster.builder(id).fast_failover(Duration::from_millis(100)).candidate(id == 1));
     let (one, two) = (start(1).await?, start(2).await?);
     two.client.propose("x").await?;
+    // A node that was never a candidate does not degrade the group.
+    within(one.client.wait_for_status(|status| status.reason_code == bequest::ReasonCode::Ok)).await;
     // The fast timeout does not apply for this long after a connection to ZooKeeper.
     tokio::time::sleep(ELECTION_TIMEOUT * 2).await;
     let _frozen = block_raft_thread(&one.client);

@@ -95,6 +95,8 @@ pub(crate) struct Shared {
     pub(super) rebuild: Rebuild,
     /// The replica accepts no more writes, and stops as soon as it can.
     pub(super) is_leaving: bool,
+    /// It joined as no candidate, and has not been one since.
+    pub(super) was_never_candidate: bool,
     /// The cause of its stop has been noted.
     pub(super) has_failed: bool,
     pub(super) notes: NotesView,
@@ -131,6 +133,7 @@ impl Shared {
             repair_wait: None,
             rebuild: Rebuild::default(),
             is_leaving: false,
+            was_never_candidate: false,
             has_failed: false,
             notes: NotesView::default(),
             lag: Lag::default(),
@@ -406,6 +409,7 @@ impl Shared {
             (self.watchdog.stall_at(facts, now).is_some(), Unready::Stalled),
             (!facts.connected, Unready::Disconnected),
             (!self.apply.machine_would_lead(), Unready::Declining),
+            (self.was_never_candidate, Unready::NoCandidate),
             (!self.is_willing(facts), Unready::Withdrawn),
         ];
         let unready = causes.into_iter().find_map(|(holds, cause)| holds.then_some(cause));

@@ -220,7 +220,7 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
     };
     let lagging = observed.readiness.unready.filter(|cause| *cause == Unready::Lagging);
-    let is_fault = |cause| !matches!(cause, Unready::Withdrawn | Unready::Diverged);
+    let is_fault = |cause| !matches!(cause, Unready::Withdrawn | Unready::NoCandidate | Unready::Diverged);
     let unable = [
         (ReasonCode::PeerNotReady, unready_peers(cx, observed, is_fault)),
         (ReasonCode::Lagging, lagging.map(|cause| format!("this node {cause}"))),
@@ -231,7 +231,7 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         let reason = if health.code == ReasonCode::Ok { reason } else { format!("{reason}; {}", health.reason) };
         health = Health { mode: Mode::Solo, code, reason: reason.into() };
     }
-    // Members may be withdrawn for good, so that is reported only if no standby is left.
+    // A withdrawal is reported only if no standby is left.
     let withdrawn = || unready_peers(cx, observed, |cause| cause == Unready::Withdrawn);
     if let Some(reason) = (health.code == ReasonCode::Ok && !has_standby(cx, observed)).then(withdrawn).flatten() {
         (health.code, health.reason) = (ReasonCode::PeerNotReady, format!("{}; {reason}", health.reason).into());
