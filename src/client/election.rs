@@ -211,13 +211,8 @@ impl Election {
         } else if !target.is_alive {
             return Err(ElectionError::Unreachable { node });
         }
-        match (self.await_standby(|link| link.node == target.node).await, &before.leader) {
-            (Err(ElectionError::TargetNotReady { .. }), Some(own))
-                if self.links().await?.iter().any(|link| link.node == target.node && is_withdrawn(link)) =>
-            {
-                return Err(ElectionError::NotElected { node, leader: own.node.0 });
-            }
-            (result, _) => result?,
+        if let Err(error) = self.await_standby(|link| link.node == target.node).await {
+            return self.check_target(target.node, before.term).await.and(Err(error));
         }
         let next_leader = |seen: &Observations| {
             let status = seen.status();
@@ -225,6 +220,8 @@ impl Election {
         };
         let transfer = async {
             self.send(GroupInput::TransferTo(target.node)).await?;
+            // The target's condition may have changed since the wait.
+            self.check_target(target.node, before.term).await?;
             self.wait_for(next_leader).await
         };
         match with_timeout(transfer).await?.node.0 {
@@ -252,6 +249,20 @@ impl Election {
             return Err(self.why_stopped());
         }
         with_timeout(self.wait_for(|seen| (seen.role() != ReplicaRole::Leader).then_some(()))).await
+    }
+
+    /// Fails if this node still leads in `term` and would ignore a request to transfer to `target`.
+    async fn check_target(&self, target: NodeId, term: u64) -> Result<(), ElectionError> {
+        let link = with_timeout(self.links()).await?.into_iter().find(|link| link.node == target);
+        let (node, status) = (target.0, self.status());
+        let Some(own) = status.leader.filter(|_| status.role == ReplicaRole::Leader && status.term == term) else {
+            return Ok(());
+        };
+        if link.as_ref().is_some_and(is_withdrawn) {
+            return Err(ElectionError::NotElected { node, leader: own.node.0 });
+        }
+        let readiness = link.and_then(|link| link.readiness()).ok_or(ElectionError::Unreachable { node })?;
+        readiness.obstacle(Need::LastResort).map_or(Ok(()), |cause| Err(ElectionError::TargetNotReady { node, cause }))
     }
 
     /// Waits until one of the chosen members could serve at once, or none of them runs.

@@ -93,6 +93,7 @@ async fn a_transfer_goes_to_the_chosen_member_or_says_why_not() -> TestResult {
     two.client.election().leave().await?;
     assert_eq!(election.transfer_to(2).await, Err(ElectionError::NotElected { node: 2, leader: 1 }));
     two.client.election().enter().await?;
+    within(election.leadership()).await?;
 
     let three = Replica::counter(cluster.builder(3).client_address("three")).await?;
     for (from, to) in [(&one, &three), (&three, &one), (&one, &two), (&two, &one)] {
@@ -108,5 +109,23 @@ async fn a_transfer_goes_to_the_chosen_member_or_says_why_not() -> TestResult {
         (dead.is_alive, dead.addresses),
         (false, Some(bequest::Addresses { peer: cluster.peer_address(3).to_string(), client: "three".into() }))
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a minute of races"]
+async fn a_transfer_is_answered_if_its_target_withdraws_at_the_same_time() -> TestResult {
+    let cluster = Cluster::start_with(group_of(&[1, 2])).await?;
+    let (one, two) = cluster.counters().await?;
+    let (leader, target) = (one.client.election(), two.client.election());
+    for _ in 0..12 {
+        let withdraw = async { target.members().await.and(target.leave().await) };
+        let (withdrawn, transferred) = tokio::join!(withdraw, leader.transfer_to(2));
+        withdrawn?;
+        assert!(matches!(transferred, Ok(()) | Err(ElectionError::NotElected { .. })), "{transferred:?}");
+        within(leader.leadership()).await?;
+        target.enter().await?;
+        two.client.read("").await?;
+    }
     Ok(())
 }
