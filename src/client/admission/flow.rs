@@ -9,6 +9,9 @@ pub(crate) enum Flow {
     Handle(u64),
     Session(u64),
     LeaderOnly,
+    /// A connection to the node's other routes.
+    Http(u64),
+    /// A connection to etcd's API.
     Connection(u64),
     /// The lease renewals of a connection.
     Renewals(u64),
@@ -29,7 +32,17 @@ impl Flow {
     pub(super) fn of_task(self) -> Self {
         match self {
             Self::Connection(_) | Self::Renewals(_) => self,
-            _ => CONNECTION.try_with(|number| Self::Connection(*number)).unwrap_or(self),
+            _ => CONNECTION.try_with(|number| Self::Http(*number)).unwrap_or(self),
+        }
+    }
+
+    /// The most that may wait ahead of a call. The node pays for the memory of connections, and other callers for theirs.
+    pub(super) fn queue_bytes_max(self) -> usize {
+        match self {
+            Self::Http(_) => 384 << 20,
+            // Below the request memory of etcd's server, which would refuse quiet and busy connections alike.
+            Self::Connection(_) => 112 << 20,
+            _ => usize::MAX,
         }
     }
 }

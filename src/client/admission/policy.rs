@@ -16,9 +16,6 @@ use crate::driver::ticket::Admitted;
 const OVERLOAD_WAIT: Duration = Duration::from_millis(500);
 /// An overload ends this long after the last refusal.
 const OVERLOAD_MEMORY: Duration = Duration::from_secs(1);
-/// Embedded callers bring their own memory, but the node pays for what connections have queued. This is below the
-/// request memory of etcd's server, which would refuse quiet and busy connections alike.
-const CONNECTION_BYTES_MAX: usize = 112 << 20;
 const SAMPLE_TIME: Duration = Duration::from_millis(250);
 const SAMPLES: std::ops::RangeInclusive<usize> = 4..=8;
 
@@ -92,8 +89,7 @@ impl<T> Policy<T> {
             let is_excess = is_overloaded && wait > OVERLOAD_WAIT && !self.queue.is_light(flow, bytes);
             is_excess || timeout.is_some_and(|timeout| wait + self.window.expected_latency() > timeout)
         });
-        let is_full = (fails_fast && !self.window.is_within_max(ahead))
-            || (matches!(flow, Flow::Connection(_)) && ahead.bytes > CONNECTION_BYTES_MAX);
+        let is_full = (fails_fast && !self.window.is_within_max(ahead)) || ahead.bytes > flow.queue_bytes_max();
         if is_late || is_full {
             self.failed(now, &request);
             return Ok(Verdict::Refuse(call));

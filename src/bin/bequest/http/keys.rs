@@ -106,8 +106,9 @@ pub(super) async fn write(
     Key(key): Key,
     Content(value): Content,
 ) -> Result<Response, Refusal> {
-    let index = change(&service, &uri, &headers, key.into(), Some(value.clone())).await?;
-    Ok(([(header::ETAG, etag(&value))], written(index)).into_response())
+    let tag = etag(&value);
+    let index = change(&service, &uri, &headers, key.into(), Some(value)).await?;
+    Ok(([(header::ETAG, tag)], written(index)).into_response())
 }
 
 /// `DELETE /kv/KEY`
