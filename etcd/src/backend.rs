@@ -23,6 +23,9 @@ pub trait Backend: Send + Sync + 'static {
         self.propose(command)
     }
 
+    /// Called for each unary call that the server refuses at a limit of its own. It must be cheap and never block.
+    fn count_overload(&self) {}
+
     /// Returns once this node's store has applied every command that was acknowledged before the call.
     fn barrier(&self) -> BoxFuture<'_, Result<(), BackendError>>;
 

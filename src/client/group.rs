@@ -180,6 +180,12 @@ impl Group {
         Ok((self.shared.writes.submit(request, Call::Propose { group: self.shared.number, data, answer }), answered))
     }
 
+    /// Counts a call that one of this crate's servers refused at its own limit, so that the status shows the overload.
+    #[doc(hidden)]
+    pub fn count_overload(&self) {
+        self.shared.status.borrow().statistics.count_busy(Some(crate::busy::BusyCause::Overloaded));
+    }
+
     pub(super) fn write_failed(&self, error: &ProposeError) {
         self.shared.status.borrow().statistics.write_failed(error);
     }

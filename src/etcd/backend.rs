@@ -46,6 +46,10 @@ impl Backend for GroupBackend {
         Box::pin(async move { client.propose(command).await.map(|done| done.answer).map_err(of_proposal) })
     }
 
+    fn count_overload(&self) {
+        self.client.group().count_overload();
+    }
+
     fn barrier(&self) -> Call<'_, ()> {
         Box::pin(async { self.client.read(Bytes::new()).await.map(drop).map_err(of_read) })
     }

@@ -170,7 +170,7 @@ impl Call {
     {
         Box::pin(async move {
             let Self { caller, wire, body } = self;
-            let open = caller.replica.calls.admit(&caller.account.calls).ok_or_else(errors::busy)?;
+            let open = caller.replica.calls.admit(&caller.account.calls).ok_or_else(|| caller.replica.overloaded())?;
             let (request, _request_memory) = receive(&caller, wire, body).await?;
             // A call that may wait for ever counts as a stream instead.
             let _open = (reserved_bytes > 0).then_some(open);
@@ -226,8 +226,8 @@ impl Call {
 async fn admit(caller: &Caller, request: &impl Message, bytes: usize) -> Result<Reservation, Status> {
     let mut _waiting = None;
     if !caller.account.has_room(Class::Small) && !caller.account.is_quiet(Class::Small) {
-        _waiting =
-            Some(caller.replica.request_memory.charge(CALL_BYTES + request.encoded_len()).ok_or_else(errors::busy)?);
+        let charge = caller.replica.request_memory.charge(CALL_BYTES + request.encoded_len());
+        _waiting = Some(charge.ok_or_else(|| caller.replica.overloaded())?);
     }
     caller.reserve(Class::Small, bytes).await
 }
@@ -235,7 +235,11 @@ async fn admit(caller: &Caller, request: &impl Message, bytes: usize) -> Result<
 async fn receive<Q: Message>(caller: &Caller, wire: Wire, body: Body) -> Result<(Q, Option<Charge>), Status> {
     let inbound = Inbound::new(wire, body, caller.replica.request_memory.clone());
     let late = |_| Status::deadline_exceeded(format!("the request did not arrive within {RECEIVE_TIMEOUT:?}"));
-    let received = tokio::time::timeout(RECEIVE_TIMEOUT, inbound.single()).await.map_err(late)??;
+    let received = tokio::time::timeout(RECEIVE_TIMEOUT, inbound.single()).await.map_err(late)?;
+    let received = received.map_err(|status| match status.code() {
+        tonic::Code::ResourceExhausted => caller.replica.overloaded(),
+        _ => status,
+    })?;
     caller.check_leader()?;
     Ok(received)
 }

@@ -77,7 +77,8 @@ impl Caller {
     /// Waits for memory for a response. A write must have it before it is proposed.
     pub(super) async fn reserve(&self, class: Class, bytes: usize) -> Result<Reservation, Status> {
         let left = self.deadline.map_or(Duration::MAX, |deadline| deadline.duration_since(Instant::now()));
-        self.account.reserve(class, bytes, left.min(self.replica.config.request_timeout)).await.ok_or_else(errors::busy)
+        let reservation = self.account.reserve(class, bytes, left.min(self.replica.config.request_timeout)).await;
+        reservation.ok_or_else(|| self.replica.overloaded())
     }
 
     /// Counts the call as a stream until the charge is dropped.

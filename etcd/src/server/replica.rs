@@ -87,6 +87,12 @@ impl Replica {
         self.header(revision_of(&header))
     }
 
+    /// The refusal at one of the server's own limits.
+    pub(super) fn overloaded(&self) -> Status {
+        self.backend.count_overload();
+        errors::busy()
+    }
+
     /// Waits for a call of the backend, up to the request timeout.
     pub(super) async fn await_backend<T>(
         &self,
@@ -164,7 +170,7 @@ impl Replica {
         F: FnOnce(&Reader) -> T + Send + 'static,
     {
         let admission = timeout(self.config.request_timeout, self.lanes[lane as usize].clone().acquire_owned());
-        let permit = admission.await.map_err(|_| errors::busy())?;
+        let permit = admission.await.map_err(|_| self.overloaded())?;
         let reader = self.reader.clone();
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;

@@ -35,6 +35,7 @@ pub(crate) struct Log {
     pub(crate) holds_barriers: watch::Sender<bool>,
     /// Proposals fail with this, if it is set.
     pub(crate) failure: Mutex<Option<BackendError>>,
+    pub(crate) overloads: AtomicUsize,
     _directory: tempfile::TempDir,
 }
 
@@ -49,6 +50,7 @@ impl Log {
             barriers: AtomicUsize::new(0),
             holds_barriers: watch::Sender::new(false),
             failure: Mutex::default(),
+            overloads: AtomicUsize::new(0),
             _directory: directory,
         })
     }
@@ -80,6 +82,10 @@ impl Backend for Log {
             self.barrier().await?;
             self.failure.lock().unwrap().clone().map_or_else(|| Ok(self.apply(&command)), Err)
         })
+    }
+
+    fn count_overload(&self) {
+        self.overloads.fetch_add(1, Relaxed);
     }
 
     fn barrier(&self) -> BoxFuture<'_, Result<(), BackendError>> {

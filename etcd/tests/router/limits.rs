@@ -59,6 +59,7 @@ async fn unfinished_large_requests_refuse_only_other_large_ones() {
     let mut stalled = Box::pin(node.post(path::PUT, "application/grpc", unfinished));
     assert!((&mut stalled).now_or_never().is_none());
     assert_eq!(node.refusal(path::PUT, large.clone()).await, busy());
+    assert_eq!(node.log.overloads.load(std::sync::atomic::Ordering::Relaxed), 1);
     node.put("small", "1").await;
     drop(stalled);
     for _ in 0..3 {

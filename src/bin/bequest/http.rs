@@ -165,6 +165,7 @@ async fn bounded(State(service): State<Arc<Service>>, request: Request, next: Ne
         request.extensions().get::<Caller>().filter(|_| is_small).map(|caller| usize::from(caller.address.port()));
     let reserve = || service.reserve[port? % RESERVE_PARTS].try_acquire().ok();
     let Some(_permit) = service.requests.try_acquire().ok().or_else(reserve) else {
+        service.group.get().into_iter().for_each(Group::count_overload);
         return Refusal::Busy { reason: "requests in flight", cause: Some(BusyCause::Overloaded) }.into_response();
     };
     next.run(request).await

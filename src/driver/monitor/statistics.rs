@@ -66,7 +66,7 @@ impl GroupStatistics {
         self.busy.0[cause as usize].1.load(Ordering::Relaxed)
     }
 
-    fn count_busy(&self, cause: Option<BusyCause>) {
+    pub(crate) fn count_busy(&self, cause: Option<BusyCause>) {
         if let Some(cause) = cause {
             self.busy.count(cause.as_str());
         }

@@ -1,8 +1,13 @@
 //! What callers and operators learn about refused calls.
 
-use futures::future::join_all;
+use axum::body::{Body, Bytes};
+use axum::http::Request;
+use futures::future::{join_all, select_all};
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 
+use crate::support::embedded::within;
 use crate::support::http::{get_until, send};
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{address, run};
@@ -29,6 +34,25 @@ async fn a_follower_shows_its_overload_until_it_ends_and_stays_ready() {
         metrics.lines().find_map(|line| line.strip_prefix(r#"bequest_busy_total{group="kv",cause="rate_capped"} "#));
     assert!(count.is_some_and(|count| count != "0"), "{metrics}");
     get_until(http, "/status", |it| it.json()["reason_code"] == "ok" && it.json()["overload"].is_null()).await;
+}
+
+#[tokio::test]
+async fn a_flood_of_key_requests_shows_as_an_overload_and_leaves_room_for_a_quiet_client() {
+    let cluster = ProcessCluster::single(&[]).await;
+    let http = cluster.http();
+    let socket = tokio::net::TcpStream::connect(http).await.expect("a connection");
+    let (mut busy, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(socket)).await.expect("HTTP/2");
+    tokio::spawn(connection);
+    let unfinished = (0..1_025).map(|_| {
+        let body = Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>());
+        Box::pin(busy.send_request(Request::put(format!("http://{http}/kv/busy")).body(body).expect("a request")))
+    });
+    let (refused, _, _open) = within(select_all(unfinished)).await;
+    assert_eq!(refused.expect("a response").status(), 503);
+    get_until(http, "/status", |it| it.json()["overload"] == "overloaded").await;
+    assert_eq!(send(http, "PUT", "/kv/quiet", &[], b"value").await.status, 200);
+    assert_eq!(send(http, "GET", "/kv/quiet", &[], b"").await.text(), "value");
+    assert_eq!(send(http, "GET", "/readyz", &[], b"").await.status, 200);
 }
 
 #[tokio::test]
