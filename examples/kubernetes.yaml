@@ -45,8 +45,11 @@ spec:
   # A pod's ordinal is its node ID. Run `bequest member add` before you add a replica.
   replicas: 2
   ordinals: {start: 1}
-  # Either node can serve alone, so neither waits for the other to start. Updates still replace one at a time.
+  # Either node can serve alone, so neither waits for the other to start.
   podManagementPolicy: Parallel
+  # A rolling update ignores the disruption budget, and would delete pod 2 while pod 1 is down. Evict the pods instead:
+  # see "Updating the pods" in docs/guides/operations.md. The null removes the default from an existing StatefulSet.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {app.kubernetes.io/name: bequest}
   template:
