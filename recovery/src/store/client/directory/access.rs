@@ -44,7 +44,8 @@ pub(super) fn failed<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Err
         let text = format!("cannot {action} {}: {error}", path.display());
         Fault::Other(match error.kind() {
             ErrorKind::ReadOnlyFilesystem => format!(
-                "{text}; mount the store for writing, and under systemd add its directory to the unit's ReadWritePaths"
+                "{text}; mount the store for writing; under systemd, restart the node once the directory exists and \
+                 is in the unit's ReadWritePaths"
             ),
             ErrorKind::PermissionDenied => format!(
                 "{text}{}; the store must belong to the nodes' user: run `chown -R USER` on its directory",
