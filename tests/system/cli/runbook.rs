@@ -27,7 +27,7 @@ struct Host {
 impl Host {
     fn new(dir: &Path, id: u64) -> Self {
         let root = dir.join(format!("host-{id}"));
-        for folder in ["etc/bequest", "etc/bash_completion.d", "var/lib"] {
+        for folder in ["etc/bequest", "var/lib"] {
             fs::create_dir_all(root.join(folder)).expect("a writable directory");
         }
         let data = root.join("var/lib/bequest");
@@ -59,13 +59,16 @@ impl Host {
                 get_until(self.node.http, "/health", |health| health.status == 200).await;
             }
             // A removed node exits by itself.
-            "systemctl stop bequest" => {
+            "systemctl stop bequest" | "systemctl disable --now bequest" => {
                 let process = self.node.process.take().expect("a started node");
                 drop(process.terminate());
                 process.wait().await;
             }
             _ => {
-                assert!(["bequest ", "mv ", "sed "].iter().any(|known| line.starts_with(known)), "unknown: {line}");
+                assert!(
+                    ["bequest ", "mkdir ", "mv ", "sed "].iter().any(|known| line.starts_with(known)),
+                    "unknown: {line}"
+                );
                 if line.ends_with("old-before-epoch-1") {
                     // A node that meets the restored group with its old data names this step.
                     check(self.node.command_for(new_zk), 1, "mv DIR/rocksdb DIR/old-").await;
