@@ -151,6 +151,21 @@ pub enum StorageError {
         /// The directory.
         dir: PathBuf,
     },
+    /// A newer RocksDB than the linked one has opened the directory. Nothing was changed.
+    #[error(
+        "data directory was written by a newer RocksDB: dir={}, found={found}, linked={linked}; run a build with \
+         RocksDB {found} or later (ROCKSDB_COMPILE=1 selects the bundled one), or choose an empty directory",
+        dir.display()
+    )]
+    #[non_exhaustive]
+    NewerRocksDb {
+        /// The directory.
+        dir: PathBuf,
+        /// The version that has opened it.
+        found: String,
+        /// The version in this process.
+        linked: String,
+    },
 }
 
 /// What a caller does about a [`StorageError`].
@@ -176,6 +191,7 @@ impl StorageError {
             | Self::UnsupportedFormat { .. }
             | Self::IdentityMismatch { .. }
             | Self::NeedsRocksDb { .. }
+            | Self::NewerRocksDb { .. }
             | Self::Io { .. } => Remedy::Operator,
             Self::Damaged { .. } | Self::Vanished { .. } | Self::Database { .. } | Self::Poisoned { .. } => {
                 Remedy::Reopen

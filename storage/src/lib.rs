@@ -51,6 +51,9 @@ mod store;
 pub use error::{Remedy, StorageError};
 pub use ids::{GroupMeta, GroupUuid, Identity};
 #[cfg(feature = "rocksdb")]
+#[doc(hidden)]
+pub use kv::database::version::newer_rocksdb;
+#[cfg(feature = "rocksdb")]
 pub use kv::{kv_answer, kv_command, kv_query, kv_response};
 #[cfg(feature = "rocksdb")]
 pub use kv::{KvAnswer, KvCommand, KvError, KvMachine, KvOptions, KvPair, KvQuery, KvResponse, KvRestore, KvSnapshot};

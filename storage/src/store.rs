@@ -70,10 +70,14 @@ impl Store {
     ///
     /// # Errors
     /// [`StorageError::InUse`], [`StorageError::ForeignDirectory`], [`StorageError::UnsupportedFormat`],
-    /// [`StorageError::NeedsRocksDb`]: nothing was changed. [`StorageError::DiskFull`], [`StorageError::Io`],
-    /// [`StorageError::Database`]: the system refused.
+    /// [`StorageError::NeedsRocksDb`], [`StorageError::NewerRocksDb`]: nothing was changed.
+    /// [`StorageError::DiskFull`], [`StorageError::Io`], [`StorageError::Database`]: the system refused.
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<(Self, Opened), StorageError> {
         let directory = Arc::new(Directory::lock(dir.as_ref())?);
+        #[cfg(feature = "rocksdb")]
+        if let Some((found, linked)) = crate::newer_rocksdb(&directory.database()) {
+            return Err(StorageError::NewerRocksDb { dir: directory.path().to_owned(), found, linked });
+        }
         #[cfg_attr(not(feature = "rocksdb"), expect(unused_variables, reason = "both formats have the same log"))]
         let (log, format, opened) = open_log(&directory, options.log_file_bytes)?;
         #[cfg(feature = "rocksdb")]

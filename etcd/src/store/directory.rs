@@ -12,6 +12,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use bequest_storage::newer_rocksdb;
+
 use super::database::Database;
 use super::error::Fault;
 
@@ -35,8 +37,13 @@ impl Directory {
 
     /// Opens the database in use, or an empty one if the directory is new.
     pub(super) fn open(&mut self) -> Result<Database, Fault> {
+        let generations = self.generations().map_err(|error| self.fault(&error))?;
+        if let Some((found, linked)) = generations.iter().find_map(|number| newer_rocksdb(&self.path_of(*number))) {
+            let path = self.path.display();
+            return Err(Fault::Unsupported(format!("the data of RocksDB {found} in {path} with RocksDB {linked}")));
+        }
         let Some(generation) = self.read_pointer()? else {
-            if !self.generations().map_err(|error| self.fault(&error))?.is_empty() {
+            if !generations.is_empty() {
                 return Err(Fault::corrupt("the file GENERATION is missing"));
             }
             let database = self.create_next()?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bequest_etcd::proto::alarm_request::AlarmAction;
 use bequest_etcd::proto::{AlarmRequest, AlarmType};
-use bequest_etcd::store::Command;
+use bequest_etcd::store::{Command, Fault, Store};
 use bytes::Bytes;
 use prost::Message;
 
@@ -71,12 +71,28 @@ fn a_log_of_format_1_gives_the_same_answers_and_state() {
 }
 
 #[test]
+fn the_database_of_a_newer_rocksdb_is_neither_opened_nor_moved_aside() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = |name| dir.path().join("1").join(name);
+    tar("-xzf", dir.path());
+    fs::write(file("OPTIONS-000009"), "rocksdb_version=100.2.0").expect("a file");
+    fs::write(file("000008.sst"), "a future format").expect("a file");
+    let fault = Store::open(dir.path(), LIMIT).err();
+    assert!(matches!(&fault, Some(Fault::Unsupported(what)) if what.contains("RocksDB 100.2")), "{fault:?}");
+    assert!(file("000008.sst").exists() && !file("LOG").exists());
+}
+
+#[test]
 fn a_snapshot_and_a_directory_of_format_1_hold_the_state_of_that_log() {
     let (fixture, mut replayed, mut restored) = (fixture(), Replica::new(LIMIT), Replica::new(LIMIT));
     fixture.entries.iter().for_each(|entry| drop(entry.apply(&mut replayed)));
     restored.restore(&fixture.chunks, replayed.index).expect("a valid snapshot");
     let dir = tempfile::tempdir().expect("a directory");
     tar("-xzf", dir.path());
+    // An older RocksDB can read this fixture, but is refused while the file names a newer one.
+    if bequest_storage::newer_rocksdb(&dir.path().join("1")).is_some() {
+        fs::remove_file(dir.path().join("1/OPTIONS-000007")).expect("the file");
+    }
     let opened = Replica::open(dir, LIMIT);
     assert_eq!(opened.store.recover(), replayed.store.recover());
     let compacted = replayed.reader.compacted();

@@ -11,6 +11,10 @@
 //! about a second of a change. If the new content is invalid, the old content stays in use and a warning is logged. A
 //! reload affects new connections; established ones stay open.
 
+// Every crate that needs Unix depends on this one, so no other error follows.
+#[cfg(not(unix))]
+compile_error!("bequest needs a Unix system such as Linux; on Windows, build and run it in WSL 2");
+
 mod cause;
 mod certificate;
 mod client;

@@ -3,6 +3,7 @@
 pub(crate) mod files;
 pub(crate) mod pace;
 pub(crate) mod tuning;
+pub(crate) mod version;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -404,6 +405,8 @@ fn open_rocks(path: &Path, create: bool, tuning: &Tuning) -> Result<Rocks, OpenF
 /// As [`classify`], for an existing database: files that are missing are damage there.
 fn classify_open(error: &rocksdb::Error) -> OpenFailure {
     match classify(error) {
+        // The library was built without LZ4.
+        OpenFailure::Other(text) if text.contains("not linked with the binary") => OpenFailure::Other(text),
         OpenFailure::Other(text)
             if text.contains("No such file")
                 || matches!(

@@ -2,11 +2,13 @@
 //!
 //! `write_fixture` wrote `fixtures/format-4.tar.gz` with RocksDB and `fixtures/format-5.tar.gz` without it.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bequest_storage::{GroupMeta, HardState, Identity, Known, LogBatch, LogEntry, Opened, Options, Store};
+use bequest_storage::{Remedy, StorageError};
 use tempfile::TempDir;
 
 const GROUP: [u8; 16] = [7; 16];
@@ -43,6 +45,11 @@ fn tar(mode: &str, format: u32, dir: &Path) {
 fn fixture(format: u32) -> TempDir {
     let dir = tempfile::tempdir().expect("scratch directory");
     tar("-xzf", format, dir.path());
+    // An older RocksDB can read this fixture, but is refused while the file names a newer one.
+    #[cfg(feature = "rocksdb")]
+    if bequest_storage::newer_rocksdb(&dir.path().join("rocksdb")).is_some() {
+        fs::remove_file(dir.path().join("rocksdb/OPTIONS-000007")).expect("removes");
+    }
     assert_format(&dir, format);
     dir
 }
@@ -82,19 +89,48 @@ fn adding_rocksdb_copies_the_identity_into_it() {
     open_whole(&dir, 10);
 }
 
+fn files(dir: &TempDir, below: &str) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir.path().join(below)).expect("lists").map(|entry| entry.expect("lists").path());
+    paths.filter(|path| path.is_file()).map(|path| (path.clone(), fs::read(path).expect("reads"))).collect()
+}
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn only_the_directory_of_a_newer_rocksdb_is_refused_and_it_stays_unchanged() {
+    use rand::{rngs::StdRng, Rng, SeedableRng};
+
+    let dir = written();
+    let is_options = |path: &Path| path.to_string_lossy().contains("/OPTIONS-");
+    let (path, text) = files(&dir, "rocksdb").into_iter().find(|(path, _)| is_options(path)).expect("is there");
+    let text = String::from_utf8(text).expect("text");
+    let own = text.lines().find_map(|line| line.trim().strip_prefix("rocksdb_version=")).expect("a version");
+    let own: Vec<u32> = own.split('.').flat_map(str::parse).collect();
+    let stamp = |version: &str| fs::write(&path, format!("rocksdb_version={version}")).expect("writes");
+    let is_newer = || bequest_storage::newer_rocksdb(&dir.path().join("rocksdb")).is_some();
+    let mut random = StdRng::seed_from_u64(1);
+    for _ in 0..200 {
+        let version = [0, 1, 2].map(|part| own[part].saturating_add_signed(random.random_range(-2..=2)));
+        stamp(&version.map(|number| number.to_string()).join("."));
+        assert_eq!(is_newer(), version[..2] > own[..2], "{version:?}");
+    }
+    for malformed in ["", "99", "99.", "-1.0.0", "99999999999.0.0", "é.0.0"] {
+        stamp(malformed);
+        assert!(!is_newer(), "{malformed}");
+    }
+
+    stamp("100.2.0");
+    let all = || ["", "rocksdb", "rocksdb/raft"].map(|below| files(&dir, below));
+    let before = all();
+    let error = Store::open(&dir, Options::default()).expect_err("is refused");
+    assert!(matches!(&error, StorageError::NewerRocksDb { found, .. } if found == "100.2"), "{error}");
+    assert_eq!((error.remedy(), all()), (Remedy::Operator, before));
+    fs::write(&path, &text).expect("writes");
+    open_whole(&dir, 10);
+}
+
 #[cfg(not(feature = "rocksdb"))]
 mod without_rocksdb {
-    use std::collections::BTreeMap;
-    use std::path::PathBuf;
-
-    use bequest_storage::{Remedy, StorageError};
-
     use super::*;
-
-    fn files(dir: &TempDir, below: &str) -> BTreeMap<PathBuf, Vec<u8>> {
-        let paths = fs::read_dir(dir.path().join(below)).expect("lists").map(|entry| entry.expect("lists").path());
-        paths.filter(|path| path.is_file()).map(|path| (path.clone(), fs::read(path).expect("reads"))).collect()
-    }
 
     #[test]
     fn the_files_of_rocksdb_are_left_unchanged() {

@@ -21,7 +21,12 @@ use crate::support::TestResult;
 fn unpack(dir: &Path) -> TestResult<[PathBuf; 2]> {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/release/e0cc4cf.tar.gz");
     run(Command::new("tar").args(["-xzf", archive]).current_dir(dir))?;
-    Ok(["node-1", "node-2"].map(|name| dir.join(name)))
+    let nodes = ["node-1", "node-2"].map(|name| dir.join(name));
+    // An older RocksDB can read this fixture, but is refused while the file names a newer one.
+    for node in nodes.iter().filter(|node| bequest_storage::newer_rocksdb(&node.join("rocksdb")).is_some()) {
+        fs::remove_file(node.join("rocksdb/OPTIONS-000007"))?;
+    }
+    Ok(nodes)
 }
 
 fn scan() -> Vec<u8> {
