@@ -22,10 +22,10 @@ fn program() -> ProcessBuilder {
 
 async fn run(program: ProcessBuilder, dir: &Path, arguments: &[&str]) -> Value {
     let json = dir.join("results.json");
+    let default = Installation::every().expect("Java and ZooKeeper are installed").remove(0);
     let process = program
         .args(["--cycles", "1", "--clients", "4"])
-        // Unless a folder is named, Debian's.
-        .env("ZOOKEEPER_HOME", "")
+        .env("ZOOKEEPER_HOME", home_of(&default).unwrap_or_default())
         // Beside other tests, ZooKeeper may stall for longer than the shipped half second.
         .env("ZOOKEEPER_SYNC_LIMIT", "50")
         // A setting for another cluster, which `bequest serve` would reject.
@@ -158,9 +158,23 @@ async fn url_passed_to_the_wrong_flag_is_reported_without_its_password() {
     }
 }
 
+#[tokio::test]
+async fn under_cargo_run_the_node_program_is_built_first() {
+    // With `sh` as a mock of cargo, `cargo build` runs this file.
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::write(dir.path().join("build"), r#"echo "package=[$CARGO_PKG_NAME] $*"; exit 1"#).expect("a file");
+    let rebirth = program().dir(dir.path()).env("CARGO", "sh").env("CARGO_PKG_NAME", "bequest");
+    let rebirth = rebirth.env("CARGO_MANIFEST_DIR", env!("CARGO_MANIFEST_DIR"));
+    let (status, output) = rebirth.clone().run(PATIENCE).await.expect("it exits");
+    assert_eq!(status.code(), Some(2), "{output}");
+    assert!(output.contains("package=[] --bin bequest --profile ") && output.contains("cannot build"), "{output}");
+    let (_, output) = rebirth.args(["--program", "absent"]).run(PATIENCE).await.expect("it exits");
+    assert!(output.contains("no bequest executable at absent") && !output.contains("package="), "{output}");
+}
+
 /// What `--zookeeper` must name for this installation; `None` for Debian's.
 fn home_of(installation: &Installation) -> Option<String> {
-    let debian = Installation::debian().expect("Debian's ZooKeeper is installed");
-    let home = std::env::var_os("ZOOKEEPER_HOME").filter(|_| *installation != debian)?;
+    let debian = Installation::debian().ok();
+    let home = std::env::var_os("ZOOKEEPER_HOME").filter(|_| Some(installation) != debian.as_ref())?;
     Some(std::fs::canonicalize(home).expect("it exists").display().to_string())
 }

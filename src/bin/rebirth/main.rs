@@ -3,6 +3,7 @@
 //! This is a black-box test: nodes are processes, and clients use the public HTTP API. See `rebirth --help`.
 #![forbid(unsafe_code)]
 
+mod cargo;
 mod clock;
 mod journal;
 mod ledger;
@@ -67,6 +68,9 @@ async fn run(mut options: Options) -> Result<ExitCode> {
             "no snapshot is forced before step f: the WAL limit is above {} MiB",
             options::PADDED_WAL_BYTES_MAX >> 20
         );
+    }
+    if options.program.is_none() {
+        cargo::build_node_program()?;
     }
     let (dir, temporary) = data_folder("rebirth", options.dir.as_deref())?;
     println!("rebirth: seed={seed}; data and logs are in {}", dir.display());

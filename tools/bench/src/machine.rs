@@ -24,7 +24,7 @@ pub(crate) struct Machine {
     pub(crate) cores: usize,
     /// Memory, in MiB.
     pub(crate) memory_mib: u64,
-    /// The kernel.
+    /// The release of Linux; empty without `/proc`.
     pub(crate) kernel: String,
     /// Microseconds that half of the syncs of 512 bytes took at most, on the disk that was used.
     pub(crate) sync_p50_us: u32,
@@ -40,16 +40,16 @@ pub(crate) struct Machine {
 impl Machine {
     /// Looks, and syncs a file in `dir` some hundred times.
     pub(crate) fn look(dir: &Path) -> Result<Self> {
-        let read = |path: &str| std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"));
-        let memory = read("/proc/meminfo")?;
+        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+        let memory = read("/proc/meminfo");
         let kib = memory.lines().find_map(|line| line.strip_prefix("MemTotal:"));
         let kib: u64 = kib.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0);
-        let load = read("/proc/loadavg")?;
+        let load = read("/proc/loadavg");
         let syncs = syncs(dir).context("cannot sync a file where the data goes")?;
         Ok(Self {
             cores: std::thread::available_parallelism().map_or(0, usize::from),
             memory_mib: kib / 1024,
-            kernel: read("/proc/sys/kernel/osrelease")?.trim().to_owned(),
+            kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             sync_p50_us: syncs.micros(0.5).unwrap_or(0),
             sync_p99_us: syncs.micros(0.99).unwrap_or(0),
             calculation_p50_us: calculation(),
@@ -60,8 +60,12 @@ impl Machine {
     /// In words.
     pub(crate) fn in_words(&self) -> String {
         let Self { cores, memory_mib, kernel, sync_p50_us, sync_p99_us, calculation_p50_us, load_before } = self;
+        let system = match kernel.as_str() {
+            "" => "no /proc, so all figures of memory, load and CPU time are 0".to_owned(),
+            _ => format!("{memory_mib} MiB, Linux {kernel}"),
+        };
         format!(
-            "machine: {cores} cores, {memory_mib} MiB, Linux {kernel}; a sync of {SYNC_BYTES} B takes {sync_p50_us} us \
+            "machine: {cores} cores, {system}; a sync of {SYNC_BYTES} B takes {sync_p50_us} us \
              (p50), {sync_p99_us} us (p99); CPU calibration loop {calculation_p50_us} us (p50); load \
              average before the run: {load_before}"
         )

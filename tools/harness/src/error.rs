@@ -10,7 +10,9 @@ use std::time::Duration;
 #[non_exhaustive]
 pub enum Error {
     /// No Java runtime: ZooKeeper cannot be started here.
-    #[error("no java found in JAVA_HOME or PATH: run `apt-get install default-jre-headless`")]
+    #[error(
+        "no java found in JAVA_HOME or PATH: install Java 11 or later, as by `apt-get install default-jre-headless`"
+    )]
     NoJava,
     /// Debian's ZooKeeper package is not installed.
     #[error(

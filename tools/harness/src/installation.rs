@@ -69,15 +69,13 @@ impl Installation {
         }
     }
 
-    /// What tests run on: Debian's, and beside it what `ZOOKEEPER_HOME` names, if it is set.
+    /// What tests run on: Debian's, if it is installed, and what `ZOOKEEPER_HOME` names, if it is set.
     ///
     /// # Errors
-    /// As [`Installation::below`] and [`Installation::debian`]: nothing is skipped because it is missing.
+    /// As [`Installation::find`]: the list is never empty.
     pub fn every() -> Result<Vec<Self>, Error> {
-        let mut all = vec![Self::debian()?];
-        if let Some(home) = named_by_environment() {
-            all.push(Self::below(&home)?);
-        }
+        let mut all = Vec::from_iter(Self::debian().into_iter().chain([Self::find(None)?]));
+        all.dedup();
         Ok(all)
     }
 

@@ -196,7 +196,8 @@ impl Process {
             program,
             args: Vec::new(),
             environment: Vec::new(),
-            not_inherited: Vec::new(),
+            // A child of `cargo test` must not conclude that `cargo run` started it.
+            not_inherited: vec!["CARGO".to_owned()],
             prefix: Vec::new(),
             dir: None,
             log: None,
@@ -295,8 +296,12 @@ impl Process {
     pub fn is_paused(&self) -> bool {
         // The lock keeps the process id from being given to another process meanwhile.
         let status = self.ending.lock();
-        let (None, Ok(threads)) = (*status, fs::read_dir(format!("/proc/{}/task", self.pid()))) else {
+        if status.is_some() {
             return false;
+        }
+        // Unlike `waitid`, `/proc` also shows the threads that a tracer holds.
+        let Ok(threads) = fs::read_dir(format!("/proc/{}/task", self.pid())) else {
+            return is_stopped(self.pid);
         };
         threads.flatten().all(|thread| {
             // The name in parentheses may hold anything; the state follows the last one. A thread that just ended is
@@ -382,11 +387,22 @@ impl Drop for Process {
     }
 }
 
+/// Whether a signal has stopped this child.
+fn is_stopped(pid: Pid) -> bool {
+    let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    matches!(waitid(WaitId::Pid(pid), options), Ok(Some(status)) if status.stopped())
+}
+
 /// Waits for the end without collecting it, and collects it under the lock: only then is the process id free.
 fn reap(mut child: Child, pid: Pid, ending: &Ending, exit: &watch::Sender<Option<ExitStatus>>) {
-    while waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
-        .is_err_and(|error| error == rustix::io::Errno::INTR)
-    {}
+    loop {
+        match waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT) {
+            Err(rustix::io::Errno::INTR) => {}
+            // macOS also reports a stopped child. Waiting for it under the lock would block its resumption.
+            Ok(Some(status)) if status.stopped() || status.continued() => std::thread::park_timeout(POLL),
+            _ => break,
+        }
+    }
     let mut status = ending.lock();
     // Waiting for one's own child fails only if somebody else collected it; that it ended is known all the same.
     *status = Some(child.wait().unwrap_or_default());
@@ -465,5 +481,21 @@ fn spawn_on_lasting_thread(command: Command) -> std::io::Result<Child> {
     match sent.map(|()| result.recv()) {
         Ok(Ok(child)) => child,
         Ok(Err(_)) | Err(_) => Err(std::io::Error::other("the thread that starts processes has ended")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_is_seen_without_proc() {
+        let process = Process::builder("sleep").arg("600").spawn().expect("it starts");
+        assert!(!is_stopped(process.pid));
+        process.signal(Signal::STOP).expect("it runs");
+        waitid(WaitId::Pid(process.pid), WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT).expect("it stops");
+        assert_eq!([is_stopped(process.pid), is_stopped(process.pid)], [true; 2]);
+        process.resume().expect("it runs");
+        assert!(!is_stopped(process.pid));
     }
 }

@@ -82,7 +82,11 @@ fn torture(dir: &Path, faults: &str) -> ProcessBuilder {
 #[tokio::test]
 async fn rolling_upgrade_is_skipped_with_the_cause_when_only_one_release_is_available() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let ran = torture(dir.path(), "member-upgrade").env("ZOOKEEPER_HOME", "").run(PATIENCE).await;
+    let mut command = torture(dir.path(), "member-upgrade");
+    if Installation::debian().is_ok() {
+        command = command.env("ZOOKEEPER_HOME", "");
+    }
+    let ran = command.run(PATIENCE).await;
     let (status, output) = ran.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(status.code(), Some(2), "{output}");
     assert!(output.contains("skipped: member-upgrade (only ZooKeeper 3."), "{output}");

@@ -218,8 +218,8 @@ async fn a_server_that_lacks_the_end_of_the_wal_is_found() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_server_of_an_ensemble_is_examined_on_its_own() {
     let server = ZooKeeperServer::builder().setting("4lw.commands.whitelist", "srvr,mntr,conf,envi");
-    let debian = Installation::debian().expect("Debian's ZooKeeper");
-    let mut ensemble = Ensemble::builder(3).server(server).installations([debian]).start().await.expect("an ensemble");
+    let first = Installation::every().expect("ZooKeeper").remove(0);
+    let mut ensemble = Ensemble::builder(3).server(server).installations([first]).start().await.expect("an ensemble");
     let zk = &format!("zk://user:secret@{}/three", ensemble.addresses());
     let names: Vec<_> = ensemble.servers().iter().map(|server| server.address().to_string()).collect();
     check(command(zk, "init --voters 1,2"), 0, "is created").await;

@@ -20,9 +20,7 @@ async fn a_started_server_serves_as_the_version_asked_for() {
         let info = server.info().await.expect("it serves");
         assert_eq!(info.mode, Mode::Standalone);
         assert_eq!(installation.version().await.expect("it prints its version"), info.version);
-        if installation == Installation::debian().expect("Debian's is installed") {
-            assert_eq!(info.version, "3.8.0");
-        }
+        assert_eq!(info.version.split('.').flat_map(str::parse::<u32>).count(), 3, "{}", info.version);
     }
 }
 
@@ -45,7 +43,7 @@ async fn data_survives_kill_and_restart_and_not_a_wipe() {
 
 #[tokio::test]
 async fn a_paused_server_is_silent_until_resumed() {
-    let installation = Installation::debian().expect("Java and ZooKeeper are installed");
+    let installation = Installation::find(None).expect("Java and ZooKeeper are installed");
     let server = started(installation).await;
     server.pause().await.expect("it can be paused");
     assert!(server.is_paused());
@@ -58,7 +56,7 @@ async fn a_paused_server_is_silent_until_resumed() {
 
 #[tokio::test]
 async fn a_server_that_cannot_start_is_reported_with_the_end_of_its_log() {
-    let installation = Installation::debian().expect("Java and ZooKeeper are installed");
+    let installation = Installation::find(None).expect("Java and ZooKeeper are installed");
     let error = ZooKeeperServer::builder()
         .installation(installation)
         .setting("tickTime", "never")
