@@ -1,13 +1,14 @@
-//! How `scripts/cargo` chooses RocksDB. Cargo and the conda clients are mocks: nothing is downloaded or compiled.
+//! How the scripts choose RocksDB, protoc and packages. Cargo, apt and the conda clients are mocks.
 
 use std::fs;
 use std::os::unix::fs::{symlink, PermissionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/cargo");
 const SYMBOL: &str = "rocksdb_options_set_track_and_verify_wals_in_manifest";
+const LOCATIONS: [(&str, &str); 2] = [("ZOOKEEPER_HOME", "zookeeper"), ("LIBCLANG_PATH", "clang")];
 const PRINT_ENVIRONMENT: &str =
     r#"echo "cargo lib=[${ROCKSDB_LIB_DIR-unset}] flags=[${CARGO_ENCODED_RUSTFLAGS-$RUSTFLAGS}]""#;
 
@@ -22,7 +23,7 @@ impl Host {
         let host = Self(tempfile::tempdir().expect("temporary directory"));
         host.mock("cargo", PRINT_ENVIRONMENT);
         let path = std::env::var_os("PATH").expect("PATH");
-        for name in ["bash", "dirname", "find", "grep", "mkdir", "mktemp", "rm", "sleep", "touch", "wc"] {
+        for name in ["bash", "dirname", "env", "find", "grep", "mkdir", "mktemp", "rm", "sed", "sleep", "touch", "wc"] {
             let real = std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.exists()).expect(name);
             symlink(real, host.path("bin").join(name)).expect("symlink");
         }
@@ -47,14 +48,21 @@ impl Host {
 
     fn mock_conda(&self, name: &str) {
         let record = format!("conda-meta/rocksdb-{}-0.json", locked_version());
-        let install = format!(r#"mkdir -p "$5"/{{lib,conda-meta}}; touch "$5"/{{lib/librocksdb.so,{record}}}"#);
+        let install =
+            format!(r#"mkdir -p "$5"/{{lib,conda-meta}}; touch "$5"/{{lib/librocksdb.{{so,dylib}},{record}}}"#);
         self.mock(name, &format!(r#"echo "client $*"; {install}"#));
     }
 
-    /// Runs the script, checks its exit status, and returns its output with the home directory written as `~`.
     fn run(&self, variables: &[(&str, &str)], status: i32) -> String {
+        self.script("cargo", variables, status)
+    }
+
+    /// Runs a script, checks its exit status, and returns its output with the home directory written as `~`.
+    fn script(&self, line: &str, variables: &[(&str, &str)], status: i32) -> String {
         let log = fs::File::create(self.path("log")).expect("log");
-        let mut command = Command::new(SCRIPT);
+        let mut words = line.split(' ');
+        let mut command = Command::new(Path::new(SCRIPT).with_file_name(words.next().expect("a name")));
+        command.args(words);
         command.env_clear().env("HOME", self.0.path()).env("PATH", self.path("bin")).envs(variables.iter().copied());
         command.env("CARGO_TARGET_DIR", self.path("target")).current_dir(self.0.path());
         let guard = WRITE_OR_SPAWN.lock();
@@ -143,4 +151,82 @@ fn a_source_build_reports_progress_and_keeps_the_exit_status() {
     host.mock("cargo", compile);
     let output = host.run(&[], 7);
     assert!(output.contains("compiling RocksDB: 5 of about"), "{output}");
+}
+
+#[test]
+fn the_systems_library_is_used_without_conda_if_its_version_suffices() {
+    for (version, suffices) in
+        [("7.8.3", false), ("9.9.3", false), ("9.10.0", true), (locked_version(), true), ("99.0.0", false)]
+    {
+        let host = Host::new();
+        host.write(&format!("system/librocksdb.so.{version}"), "");
+        symlink(format!("librocksdb.so.{version}"), host.path("system/librocksdb.so")).expect("symlink");
+        host.mock("c++", "echo ~/bin/../system/librocksdb.so");
+        assert_eq!(host.run(&[], 0).contains("~/system] flags"), suffices, "{version}");
+        assert!(host.script("cargo install", &[], 0).contains("lib=[unset]"), "{version}");
+        host.mock_conda("conda");
+        assert!(host.run(&[], 0).contains("lib=[~/.cache"), "{version}");
+    }
+}
+
+#[test]
+fn debians_rocksdb_is_installed_only_if_it_saves_a_build() {
+    for (version, compile, installs) in [("7.8.3-2", "", false), ("9.10.0-1", "", true), ("9.10.0-1", "1", false)] {
+        let host = Host::new();
+        host.mock("id", "echo 0");
+        host.mock("apt-get", r#"touch ~/updated; echo "apt-get $*" >&2"#);
+        host.mock("apt-cache", &format!("[[ ! -f ~/updated ]] || echo '  Candidate: {version}'"));
+        let output = host.script("install", &[("ROCKSDB_COMPILE", compile)], 0);
+        let command = output.lines().find(|line| line.starts_with("apt-get install")).expect("Java is missing");
+        assert_eq!(command.contains("librocksdb-dev"), installs, "{output}");
+    }
+}
+
+#[test]
+fn without_apt_the_scripts_name_what_is_missing_and_then_work() {
+    let host = Host::new();
+    let output = host.script("demo", &LOCATIONS, 1);
+    assert!(output.contains("set JAVA_HOME") && output.contains("c++ in PATH"), "{output}");
+    host.write("jdk/bin/java", "");
+    host.mock("c++", "");
+    host.mock("getconf", "echo 2");
+    host.write("target/release/rebirth", "#!/bin/sh\necho demonstrated");
+    let jdk = host.path("jdk");
+    let variables = [LOCATIONS[0], LOCATIONS[1], ("JAVA_HOME", jdk.to_str().expect("UTF-8"))];
+    let output = host.script("demo", &variables, 0);
+    assert!(output.ends_with("demonstrated\n") && !output.contains("missing"), "{output}");
+    let output = host.script("test", &variables, 0);
+    assert!(output.contains("missing: etcdctl in PATH") && output.contains("cargo lib="), "{output}");
+}
+
+#[test]
+fn apple_silicon_gets_a_protoc_that_raft_accepts() {
+    let host = Host::new();
+    host.mock("rustc", "echo aarch64-apple-darwin");
+    host.mock("cargo", r#"echo "protoc=[$PROTOC]""#);
+    host.mock("protoc", "echo libprotoc 33.1");
+    host.mock("protoc-21", "echo libprotoc 3.21.12");
+    for variables in [&[][..], &[("PROTOC", "protoc")]] {
+        assert!(host.run(variables, 1).contains("set PROTOC to the protoc of protobuf 21"));
+    }
+    assert!(host.run(&[("PROTOC", "protoc-21")], 0).ends_with("protoc=[protoc-21]\n"));
+    host.mock("micromamba", r#"mkdir -p "$5/bin"; command -p cp ~/bin/protoc-21 "$5/bin/protoc""#);
+    assert!(host.run(&[], 0).ends_with("protoc=[~/.cache/bequest/protoc/bin/protoc]\n"));
+}
+
+#[test]
+fn macos_links_a_dylib() {
+    let host = Host::new();
+    host.write("a b/librocksdb.dylib", SYMBOL);
+    let output = host.run(&[("OSTYPE", "darwin24"), ("ROCKSDB_LIB_DIR", "a b")], 0).replace("-Clink-arg=", "");
+    assert_eq!(output, "cargo lib=[~/a b] flags=[-Xlinker\x1f-rpath\x1f-Xlinker\x1f~/a b]\n");
+}
+
+#[test]
+fn the_readmes_install_needs_no_cached_library_and_another_says_so() {
+    assert!(include_str!("../../README.md").contains("ROCKSDB_COMPILE=1 scripts/cargo install"));
+    let host = Host::new();
+    host.mock_conda("conda");
+    assert!(host.script("cargo install", &[], 0).contains("at run time; set ROCKSDB_COMPILE=1"));
+    assert_eq!(host.script("cargo install", &[("ROCKSDB_COMPILE", "1")], 0), "cargo lib=[unset] flags=[]\n");
 }
