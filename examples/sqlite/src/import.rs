@@ -13,15 +13,18 @@ use bequest::Stamp;
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
 use rusqlite::types::ToSqlOutput;
-use rusqlite::Connection;
+use rusqlite::{Connection, ErrorCode};
 
 use crate::sql::{self, VALUE_BYTES_MAX};
 use crate::wal::beside;
-use crate::{verify, Database, Settings, Statement};
+use crate::{sandbox, verify, Database, Settings, Statement};
+
+const LOAD: &str = "load it with `sqlite3 new.db < dump.sql`, and import new.db";
 
 /// Copies the SQLite database at `source` to the new file `target`, which [`Database::open`] can open.
 ///
-/// `source` and its journal are only read. The directory of `target` needs room for two copies.
+/// `source` and its journal are only read. The directory of `target` needs room for two copies. A table or
+/// trigger that would make some writes fail is imported, with a warning on stderr.
 ///
 /// # Errors
 /// If `source` is missing, corrupt, not a database or being written, or has a definition or a row that a transaction
@@ -36,8 +39,11 @@ fn convert(source: &Path, target: &Path) -> Result<()> {
     let (old_path, new_path) = (scratch.path().join("old"), scratch.path().join("new"));
     copy_files(&source.canonicalize()?, &old_path)?;
     let old = Connection::open(old_path)?;
-    let pages: u32 = old.query_row("PRAGMA page_count", [], |row| row.get(0))?;
-    ensure!(pages > 0, "file is not a database");
+    let pages: u32 = match old.query_row("PRAGMA page_count", [], |row| row.get(0)) {
+        Err(error) if error.sqlite_error_code() == Some(ErrorCode::NotADatabase) => 0,
+        pages => pages?,
+    };
+    ensure!(pages > 0, "file is not a database; decompress or decrypt it, or if it is an SQL dump, {LOAD}");
     old.execute_batch("PRAGMA ignore_check_constraints = ON")?;
     verify::structure(&old).map_err(Error::from_boxed)?;
     copy_schema(&old, &new_path)?;
@@ -73,6 +79,19 @@ fn copy_schema(old: &Connection, path: &Path) -> Result<()> {
     for definition in definitions.query_map([], |row| row.try_into())? {
         let (kind, name, sql): (String, String, String) = definition?;
         ensure!(!sql.starts_with("CREATE VIRTUAL"), "{name} is a virtual table, which is not supported; drop it");
+        let lower = sql.to_ascii_lowercase();
+        ensure!(
+            !sql::is_deferred(&lower),
+            "{kind} {name}: deferred foreign keys are not supported; run `sqlite3 FILE .dump > dump.sql`, remove \
+             DEFERRABLE INITIALLY DEFERRED from the dump, {LOAD}"
+        );
+        // Queries may use all of it, so a view is useful as it is.
+        if let Some(refused) = sandbox::find_refused(&lower).filter(|_| kind != "view") {
+            eprintln!(
+                "warning: the {kind} {name} uses {refused}, which differs between nodes, so every write that \
+                 evaluates it will fail; create the {kind} again without it, as \"Rebuild a table\" in the README shows"
+            );
+        }
         let answer = database.execute(vec![Statement { sql, params: Vec::new() }], Stamp::new(UNIX_EPOCH, 0));
         answer.map_err(Error::from_boxed)?.map_err(|cause| anyhow!("change or drop the {kind} {name}: {cause}"))?;
     }

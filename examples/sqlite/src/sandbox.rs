@@ -224,6 +224,14 @@ impl Run {
     }
 }
 
+/// Finds what SQL in lower case seems to use, and a transaction would refuse. Only running it could tell for certain.
+pub(crate) fn find_refused(sql: &str) -> Option<&'static str> {
+    let sql = sql.replace(char::is_whitespace, "").replace('"', "'");
+    let calls = |name: &&str| sql.contains(&format!("{name}("));
+    let is_modifier = |text: &&str| DATE_FUNCTIONS.iter().any(calls) && sql.contains(&format!(",{text}"));
+    ["'localtime'", "'utc'"].into_iter().find(is_modifier).or(REFUSED_FUNCTIONS.into_iter().find(calls))
+}
+
 fn call_date(original: &Connection, function: &str, stamp: Stamp, given: Vec<ValueRef<'_>>) -> Result<Value, Error> {
     let seconds = stamp.time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as f64 / 1000.0;
     let mut format_time = original.prepare_cached("SELECT datetime(?, 'unixepoch', 'subsec')")?;

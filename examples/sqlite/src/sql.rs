@@ -124,6 +124,11 @@ pub(crate) fn authorize(context: AuthContext<'_>) -> Authorization {
     }
 }
 
+/// Returns whether SQL in lower case defines a deferred foreign key.
+pub(crate) fn is_deferred(sql: &str) -> bool {
+    ["deferrable", "initially", "deferred"].iter().all(|word| sql.contains(word))
+}
+
 impl Statement {
     /// Checks the rules that the authorizer cannot, and returns whether the statement changes the schema.
     pub(crate) fn check(&self) -> Result<bool, Error> {
@@ -134,8 +139,10 @@ impl Statement {
         )?;
         require(!sql.contains("_bequest"), format_args!("names that contain _bequest are reserved"))?;
         // SQLite would check such a key only when the whole batch commits, which is too late to answer the caller.
-        let is_deferred = ["deferrable", "initially", "deferred"].iter().all(|word| sql.contains(word));
-        require(!is_deferred, format_args!("deferred foreign keys are not supported; insert the parent row first"))?;
+        require(
+            !is_deferred(&sql),
+            format_args!("deferred foreign keys are not supported; insert the parent row first"),
+        )?;
         let keyword = first_keyword(&sql);
         let changes_schema = SCHEMA_KEYWORDS.contains(&keyword);
         require(

@@ -167,7 +167,7 @@ impl Deployment {
         tokio::time::timeout(TIMEOUT, self.process(node).wait()).await.expect("the node exits").success()
     }
 
-    fn command(&self, name: &str) -> ProcessBuilder {
+    pub(crate) fn command(&self, name: &str) -> ProcessBuilder {
         self.store.configure(Process::builder(env!("CARGO_BIN_EXE_bequest-sqlite")).args([name, "--zk", &self.zk()]))
     }
 }

@@ -137,14 +137,22 @@ fn an_import_refuses_a_file_that_the_service_could_not_run() {
     refuses(dir.path(), "not a regular file");
     let mut corrupt = fs::read(filled().snapshot().path().join(FILE)).unwrap();
     corrupt[8 * 4096..9 * 4096].fill(0);
-    for (bytes, expected) in [(&[][..], "not a database"), (&[b'x'; 5000], "not a database"), (&corrupt, "corrupt")] {
+    for (bytes, expected) in [
+        (&[][..], "not a database"),
+        (&[b'x'; 5000], "not a database"),
+        (b"CREATE TABLE t (v);", "< dump.sql"),
+        (&corrupt, "corrupt"),
+    ] {
         fs::write(&source, bytes).unwrap();
         refuses(&source, expected);
     }
     let redefine = "PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql =";
     for (sql, expected) in [
         ("CREATE VIRTUAL TABLE words USING fts5 (v)", "words is a virtual table"),
-        ("CREATE TABLE late (p REFERENCES t DEFERRABLE INITIALLY DEFERRED)", "deferred foreign keys"),
+        (
+            "CREATE TABLE late (p REFERENCES t DEFERRABLE INITIALLY DEFERRED)",
+            "deferred foreign keys are not supported; run `sqlite3",
+        ),
         ("CREATE INDEX by_day ON t (date(v))", "index by_day"),
         ("CREATE TABLE my_bequest (v)", "reserved"),
         ("INSERT INTO t (rowid) VALUES (9223372036854775807)", "table t: a rowid must be less"),

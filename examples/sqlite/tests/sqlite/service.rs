@@ -56,6 +56,25 @@ async fn an_existing_database_is_imported_by_init_and_refused_by_a_node() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_warns_of_each_definition_that_would_make_writes_fail() {
+    let old = tempfile::NamedTempFile::new().unwrap();
+    let schema = "
+        CREATE TABLE a (at DEFAULT (DATETIME('now', 'LocalTime')));
+        CREATE TABLE b (v DEFAULT (sqlite_version()));
+        CREATE TRIGGER c AFTER INSERT ON b BEGIN UPDATE a SET at = date(at,'utc'); END;
+        CREATE TABLE harmless (zone DEFAULT 'UTC', at DEFAULT (date('now')));
+        CREATE VIEW harmless_too AS SELECT date(at, 'localtime') FROM a;";
+    rusqlite::Connection::open(old.path()).unwrap().execute_batch(schema).unwrap();
+    let deployment = Deployment::without_group(StoreKind::File, 1).await;
+    let init = deployment.command("init").arg("--from").arg(old.path());
+    let (status, output) = init.run(Duration::from_secs(120)).await.unwrap();
+    assert!(status.success() && !output.contains("harmless"), "{output}");
+    for warning in ["table a uses 'localtime'", "table b uses sqlite_version", "trigger c uses 'utc'"] {
+        assert!(output.contains(warning), "{output}");
+    }
+}
+
 async fn each_node_reads_what_the_other_wrote(deployment: &Deployment) {
     for round in 0..20 {
         let write = format!("REPLACE INTO t VALUES (1, random()) RETURNING v -- {round}");
