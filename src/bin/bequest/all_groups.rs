@@ -57,14 +57,18 @@ pub(crate) async fn run(
 }
 
 fn is_no_answer(error: &Error) -> bool {
-    let cause = match error.downcast_ref() {
-        Some(BackupError::Bootstrap(BootstrapError::NoAnswer { .. })) => return true,
+    matches!(error.downcast_ref(), Some(BackupError::Bootstrap(BootstrapError::NoAnswer { .. })))
+        || matches!(admin_error(error), Some(AdminError::NoAnswer { .. }))
+}
+
+/// Returns the [`AdminError`] that `error` is or wraps.
+pub(crate) fn admin_error(error: &Error) -> Option<&AdminError> {
+    match error.downcast_ref() {
         Some(BackupError::Export(ExportError::Admin(cause)) | BackupError::Restore(RestoreError::Admin(cause))) => {
             Some(cause)
         }
         _ => error.downcast_ref(),
-    };
-    matches!(cause, Some(AdminError::NoAnswer { .. }))
+    }
 }
 
 #[cfg(test)]

@@ -8,13 +8,13 @@ use crate::limits::{self, Snapshots};
 use crate::logging::print;
 use crate::options::{Api, Cluster, Delete, Format, Group, LimitOptions, MemberChange, Place};
 use crate::output::{print_list, Row};
-use crate::store;
+use crate::{all_groups, store};
 
 pub(crate) async fn group(command: Group) -> Result<()> {
     match command {
         Group::List { cluster, format } => list(cluster, format).await,
         Group::Limits { place, limits } => set_limits(place, limits).await,
-        Group::Version { place, hold, release } => version(place, hold, release).await,
+        Group::Version { place, hold, release, all_groups } => version(place, hold, release, all_groups).await,
         Group::Accept(member) => accept(member).await,
         Group::Store(options) => store::store(options).await,
         Group::Delete(options) => delete(options).await,
@@ -73,12 +73,27 @@ async fn set_limits(Place { cluster, group }: Place, options: LimitOptions) -> R
     Ok(())
 }
 
-async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bool) -> Result<()> {
+async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bool, all_groups: bool) -> Result<()> {
     let admin = Admin::connect(&cluster.zk).await?;
-    if release || hold.is_some() {
-        admin.hold_version(&group, hold).await?;
+    let apply = async |name: &str| {
+        if release || hold.is_some() {
+            admin.hold_version(name, hold).await?;
+        }
+        inspect(&admin, name).await
+    };
+    if all_groups {
+        let outcome = hold.map_or(if release { "released" } else { "read" }, |_| "held");
+        let report = async |name: &str| {
+            let found = apply(name).await?;
+            Ok(Row(vec![
+                ("name", name.into()),
+                ("version", found.version().into()),
+                ("hold", found.version_hold.into()),
+            ]))
+        };
+        return all_groups::run(&all_groups::names(&admin).await?, outcome, false, report).await;
     }
-    let found = inspect(&admin, &group).await?;
+    let found = apply(&group).await?;
     let current =
         found.version().map_or("has no running node".to_owned(), |version| format!("is at version {version}"));
     print(&match found.version_hold {

@@ -15,6 +15,7 @@ mod leader;
 mod limits;
 mod logging;
 mod member;
+mod missing_group;
 mod options;
 mod output;
 mod rebuild;
@@ -71,13 +72,17 @@ fn run(options: Options, log: &Log) -> Result<ExitCode> {
         tracing::warn!("{warning}");
     }
     options.zookeeper.load()?.register_default();
+    execute(options.command, log).map_err(|error| missing_group::explain(error, options.zk_of_group.as_deref()))
+}
+
+fn execute(command: Command, log: &Log) -> Result<ExitCode> {
     // These need few threads, and their commands must inherit unchanged limits.
-    if let Command::Recipe(recipe) = options.command {
+    if let Command::Recipe(recipe) = command {
         return recipes::run(recipe);
     }
     host::take()?;
     let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
-    match options.command {
+    match command {
         Command::Init(options) => runtime.block_on(init::init(options)),
         Command::Serve(options) => runtime.block_on(serve::serve(options, log.dropped_lines())),
         Command::Dev(options) => runtime.block_on(dev::dev(options)),

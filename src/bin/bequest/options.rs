@@ -54,6 +54,9 @@ pub(crate) struct Options {
     /// Settings that have no effect, to be logged once logging has started.
     #[arg(skip)]
     pub(crate) warnings: Vec<String>,
+    /// The `--zk` of a command that has a `--group`.
+    #[arg(skip)]
+    pub(crate) zk_of_group: Option<String>,
 }
 
 #[derive(Subcommand)]
@@ -216,7 +219,10 @@ impl Options {
         let matches = environment::prepare(Self::command()).try_get_matches_from(&arguments);
         let matches = matches.map_err(|error| errors::explain(error, &arguments, &Self::command()))?;
         let mut options = Self::from_arg_matches(&matches)?;
-        options.warnings = environment::check(&Self::command(), &matches)?;
+        let command = Self::command();
+        options.warnings = environment::check(&command, &matches)?;
+        let text = |id| environment::innermost(&command, &matches).1.try_get_one::<String>(id).ok().flatten();
+        options.zk_of_group = text("group").and(text("zk")).cloned();
         let unknown_targets = options.log.unknown_targets.iter();
         options.warnings.extend(unknown_targets.map(|target| format!("log filter has an unknown target: {target}")));
         Ok(options)

@@ -123,6 +123,29 @@ async fn a_node_is_replaced_in_every_group_although_some_fail_at_first() -> Test
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_version_of_every_group_is_held_and_released() -> TestResult {
+    let cluster = sharded().await?;
+    for (flags, summary, holds) in [(" --hold 2", "held", 3), ("", "read", 3), (" --release", "released", 0)] {
+        let version = command(&cluster.url, &format!("group version --all-groups{flags}"));
+        let output = check(version, 0, &format!("{summary} 3 of 3 groups")).await;
+        assert_eq!(output.matches(" hold=2").count(), holds, "{output}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_does_not_find_its_group_lists_the_others() -> TestResult {
+    let cluster = sharded().await?;
+    let lines = "leader,drill,rebuild 1,upgrade,member list,member add 3,group version,group limits,group store,\
+        group accept 1,backup --output file,status --group d,role --role r,\
+        serve --node 1 --listen 127.0.0.1:0 --http 127.0.0.1:0 --data-dir data";
+    for line in lines.split(',') {
+        check(command(&cluster.url, line).dir(cluster.scratch.path()), 1, "--group can select: a, b, c").await;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn conflicting_flags_bad_directories_and_an_empty_cluster_are_refused() -> TestResult {
     let cluster = Cluster::start().await?;
     let dir = cluster.scratch.path();

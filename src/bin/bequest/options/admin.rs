@@ -148,6 +148,9 @@ pub(crate) enum Group {
         /// Let it rise as soon as every member supports a higher one.
         #[arg(long, conflicts_with = "hold")]
         release: bool,
+        /// Do so for every group of the cluster, one after another.
+        #[arg(long)]
+        all_groups: bool,
     },
     /// Move the group to a snapshot store, if one is given, then print where its snapshots are. Safe to repeat.
     #[command(

@@ -66,7 +66,7 @@ fn check_names(command: &Command, matches: &ArgMatches) -> Result<Vec<String>, c
     Ok(unknown.iter().map(Unknown::warning).collect())
 }
 
-fn innermost<'a>(command: &'a Command, matches: &'a ArgMatches) -> (&'a Command, &'a ArgMatches) {
+pub(super) fn innermost<'a>(command: &'a Command, matches: &'a ArgMatches) -> (&'a Command, &'a ArgMatches) {
     let inner = matches.subcommand().and_then(|(name, matches)| Some((command.find_subcommand(name)?, matches)));
     inner.map_or((command, matches), |(command, matches)| innermost(command, matches))
 }

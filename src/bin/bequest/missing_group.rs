@@ -1,0 +1,33 @@
+//! Lists the cluster's groups after a command has not found its own.
+
+use std::time::Duration;
+
+use anyhow::{anyhow, Error};
+use bequest::admin::{Admin, AdminError};
+use bequest::election::DetectError;
+use bequest::GroupError;
+
+use crate::all_groups::admin_error;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const NAMES_MAX: usize = 20;
+
+/// Returns other errors unchanged, and also this one if no group can be listed.
+pub(crate) fn explain(error: Error, zk: Option<&str>) -> Error {
+    let is_missing = matches!(admin_error(&error), Some(AdminError::NoSuchGroup { .. }))
+        || matches!(error.downcast_ref(), Some(DetectError::NoSuchGroup { .. }))
+        || matches!(error.downcast_ref(), Some(GroupError::NoSuchGroup { .. }));
+    let Some(mut names) = zk.filter(|_| is_missing).and_then(names) else { return error };
+    if names.len() > NAMES_MAX {
+        let others = names.split_off(NAMES_MAX).len();
+        names.push(format!("and {others} more (see `bequest group list`)"));
+    }
+    anyhow!("{error:#}. Groups that --group can select: {}", names.join(", "))
+}
+
+fn names(zk: &str) -> Option<Vec<String>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    let list = async { Admin::connect(zk).await?.group_names().await };
+    let names = runtime.block_on(async { tokio::time::timeout(TIMEOUT, list).await });
+    names.ok()?.ok().filter(|names| !names.is_empty())
+}
