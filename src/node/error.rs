@@ -49,6 +49,16 @@ pub enum OpenError {
         /// The operating system's error.
         source: std::io::Error,
     },
+    /// The service's HTTP routes are invalid, or overlap with the built-in ones.
+    #[error(
+        "cannot add the service's HTTP routes: {cause}; change the route, or replace a built-in one by returning \
+         `own.fallback_service(routes)` from the closure of `HttpPort::routes`"
+    )]
+    #[non_exhaustive]
+    HttpRoutes {
+        /// axum's description of the problem.
+        cause: String,
+    },
 }
 
 /// An error from [`Node::join`](crate::Node::join) or [`Node::leave`](crate::Node::leave).

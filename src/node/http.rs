@@ -1,6 +1,7 @@
 //! The HTTP port of an embedded node: its settings and its threads.
 
 use std::net::SocketAddr;
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
@@ -21,6 +22,7 @@ use crate::ops::http::operator_routes;
 use crate::ops::monitor::handle::Monitor;
 use crate::port::PortServer;
 use crate::security::ClientPort;
+use crate::state_machine::applier::panic_message;
 
 /// Time for open requests to complete in a graceful shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -70,6 +72,10 @@ impl HttpPort {
     ///
     /// Requests can arrive before any group is joined. Handlers run on the port's Tokio runtime, which then has one
     /// thread per CPU.
+    ///
+    /// Adding a route that the router already has fails with [`OpenError::HttpRoutes`]. To replace one, such as
+    /// `/health`, return `own.fallback_service(routes)`, where `own` is your router. A replaced health check needs no
+    /// credentials either. The `bequest` commands call `/health`, `/status`, `/leader/transfer` and `/rebuild`.
     pub fn routes(self, extend: impl Fn(Router) -> Router + Send + Sync + 'static) -> Self {
         Self { extend: Some(Arc::new(extend)), ..self }
     }
@@ -110,7 +116,7 @@ impl HttpServer {
         operator.is_candidate = settings.is_candidate;
         let operator = Arc::new(operator);
         operator.register_port(&port, settings.peer_tls.clone(), settings.credentials.for_zookeeper(&zookeeper));
-        let routes = operator_routes(&operator, extend.as_deref().unwrap_or(&|routes| routes));
+        let routes = routes(&operator, extend.as_deref().unwrap_or(&|routes| routes))?;
         workers.runtime().spawn(port.clone().serve(listener, routes));
         Ok(Self { address, operator, port, workers })
     }
@@ -142,6 +148,12 @@ impl HttpServer {
     pub(super) async fn drain(&self) {
         runtime::within(self.port.close(DRAIN_TIMEOUT)).await;
     }
+}
+
+/// axum reports an invalid route only by panicking.
+fn routes(operator: &Arc<Operator>, extend: &Extend) -> Result<Router, OpenError> {
+    catch_unwind(AssertUnwindSafe(|| operator_routes(operator, extend)))
+        .map_err(|panic| OpenError::HttpRoutes { cause: panic_message(&*panic) })
 }
 
 /// Returns `None` if the group cannot be read.

@@ -543,13 +543,14 @@ fn guard<T>(what: &str, run: impl FnOnce() -> T) -> Result<T, GroupError> {
 fn guard_with<T>(what: impl FnOnce() -> String, run: impl FnOnce() -> T) -> Result<T, GroupError> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|payload| {
         let what = what();
-        let message = payload
-            .downcast_ref::<&str>()
-            .map(ToString::to_string)
-            .or_else(|| payload.downcast_ref::<String>().cloned())
-            .unwrap_or_else(|| "no message".to_owned());
+        let message = panic_message(&*payload);
         GroupError::Failed { message: format!("state machine panicked in {what}: {message}") }
     })
+}
+
+pub(crate) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
+    let text = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref::<&str>().copied());
+    text.unwrap_or("no message").to_owned()
 }
 
 fn failure(error: &dyn std::error::Error) -> GroupError {

@@ -3,7 +3,8 @@
 use std::future::IntoFuture;
 use std::sync::Arc;
 
-use axum::routing::get;
+use axum::routing::{any, get};
+use axum::Router;
 use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
 use bequest::security::{ClientPort, ServerTls, Tokens};
@@ -212,7 +213,7 @@ async fn a_follower_that_could_not_take_over_is_ready_only_if_it_was_never_meant
 async fn the_commands_name_the_call_and_then_work_with_tls_and_tokens() -> TestResult {
     let (cluster, other) = (two_groups().await?, TcpListener::bind("127.0.0.1:0").await?);
     let first = cluster.builder(1).client_address(other.local_addr()?.to_string());
-    tokio::spawn(axum::serve(other, axum::Router::new()).into_future());
+    tokio::spawn(axum::serve(other, Router::new()).into_future());
     let nodes = [Box::pin(first.open()).await?, cluster.open(2).await?];
     join(&nodes, GROUP).await?;
     join(&nodes, "later").await?;
@@ -262,6 +263,25 @@ async fn a_shutdown_completes_the_requests_of_the_services_own_routes() -> TestR
     within(step.wait()).await;
     assert_eq!(request.await?.text(), "done");
     Ok(shutdown.await??)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_that_overlaps_with_a_built_in_one_is_an_error_whose_remedy_works() -> TestResult {
+    let (cluster, port) = (Cluster::start().await?, address());
+    let http = || HttpPort::new(port.to_string());
+    for path in ["/health", "/metrics", "/rebuild", "/readyz/{other}"] {
+        let own = move |routes: Router| routes.route(path, get("own").post("own"));
+        let error = open(&cluster, 1, http().routes(own)).await.expect_err(path);
+        assert!(matches!(&error, OpenError::HttpRoutes { cause, .. } if cause.contains(path)), "{error}");
+    }
+    let own = Router::new().route("/health", any("own"));
+    let http = http().routes(move |routes| own.clone().fallback_service(routes.fallback("other")));
+    let _node = open(&cluster, 1, http).await?;
+    for (path, part) in [("/health", "own"), ("/unknown", "other"), ("/metrics", "bequest_")] {
+        let text = send(port, "GET", path, &[], b"").await.text();
+        assert!(text.contains(part), "{path}: {text}");
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
