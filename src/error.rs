@@ -151,8 +151,15 @@ impl ReadError {
     }
 }
 
-/// Ends the `found` text of [`GroupError::WentBackwards`] if the znode is not the one that was created with the group.
-pub(crate) const RECREATED: &str = "(created again)";
+/// Ends the `found` text of [`GroupError::recreated`]. The released variant has no field for the cause.
+const RECREATED: &str = "(created again)";
+
+impl GroupError {
+    /// The znode is not the one that was created with the group.
+    pub(crate) fn recreated(what: &'static str, seen: String, found: &str) -> Self {
+        Self::WentBackwards { what, seen, found: format!("{found} {RECREATED}") }
+    }
+}
 
 fn rollback_remedy(found: &str) -> &'static str {
     if found.ends_with(RECREATED) {

@@ -8,6 +8,7 @@ use bequest_recovery::api::decode_genesis;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Reply, Request};
 use bequest_recovery::path::{GroupPaths, NODES};
 use bequest_recovery::record::{Genesis, Uuid};
+use bequest_recovery::zookeeper::Fault;
 use bytes::Bytes;
 
 use super::error::{JoinError, OpenError};
@@ -41,9 +42,8 @@ pub(super) async fn cluster_exists(requester: &Requester, address: &Address) -> 
                 }
                 (Outcome::Refused(refusal), _) => format!("{refusal:?}"),
                 (Outcome::Unknown(cause), is_large) => {
-                    // A server rejects a size by closing the connection, and only then does the client name the
-                    // setting. A timeout or a replaced session says nothing about it.
-                    let is_rejected = is_large && cause.contains("jute.maxbuffer");
+                    // A timeout or a replaced session says nothing about the size.
+                    let is_rejected = is_large && Fault::of(&cause) == Some(Fault::RequestSize);
                     large_attempts = if is_rejected { large_attempts + 1 } else { 0 };
                     if large_attempts >= LARGE_ATTEMPTS {
                         return Err(OpenError::RequestTooLarge { bytes: REQUEST_BYTES_MAX });

@@ -9,7 +9,7 @@ use bequest_recovery::admin::{AdminError, Transport};
 use bequest_recovery::export::Session;
 use bequest_recovery::keeper::{Keeper, KeeperEvent, Op, Outcome, Reason, Refusal, Request, SessionNumber};
 use bequest_recovery::path::GROUPS;
-use bequest_recovery::zookeeper::{Config, Options, ZooKeeper};
+use bequest_recovery::zookeeper::{Config, Fault, Options, ZooKeeper};
 use tokio::sync::Notify;
 
 use crate::driver::requester::{Requester, Waiting};
@@ -58,13 +58,17 @@ impl State {
             KeeperEvent::Connected { session, timeout_ms, .. } => {
                 self.session = session.0;
                 self.granted_timeout = Some(Duration::from_millis(timeout_ms));
-                (self.connection_failure, self.rejected_since) = (None, None);
+                self.rejected_since = None;
+                // A new connection does not disprove this cause.
+                let lasting =
+                    self.connection_failure.take().filter(|cause| Fault::of(cause) == Some(Fault::MalformedReply));
+                self.request_failure = lasting.or(self.request_failure.take());
             }
             KeeperEvent::Disconnected { .. } | KeeperEvent::Expired { .. } => self.disconnects += 1,
             KeeperEvent::Changed { .. } => {}
             KeeperEvent::Trouble(cause) => {
                 let since = self.rejected_since.unwrap_or_else(Instant::now);
-                self.rejected_since = cause.contains("authentication failed").then_some(since);
+                self.rejected_since = (Fault::of(&cause) == Some(Fault::Authentication)).then_some(since);
                 self.connection_failure = Some(cause);
                 return false;
             }

@@ -22,6 +22,7 @@ mod connect;
 mod connection;
 mod credentials;
 mod diagnostics;
+mod fault;
 mod kerberos;
 mod learned;
 mod log_limit;
@@ -54,6 +55,8 @@ pub use config::Config;
 pub use config::Options;
 #[doc(hidden)]
 pub use credentials::Identities;
+#[doc(hidden)]
+pub use fault::Fault;
 pub use kerberos::KerberosError;
 pub use request::{frame_bytes, FRAME_BYTES_MAX};
 pub use secure::{secure, secure_with, SecureError, Secured};

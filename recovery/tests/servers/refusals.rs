@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use bequest_harness::ZooKeeperServer;
-use bequest_recovery::keeper::{Op, Request};
+use bequest_harness::{Ensemble, ZooKeeperServer};
+use bequest_recovery::keeper::{KeeperEvent, Op, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use zookeeper_client::{Acl, Acls, AuthId, Permission};
@@ -72,6 +72,29 @@ async fn throttling_and_other_errors_of_a_whole_request_are_logged() {
         let address = listener.local_addr().expect("bound");
         tokio::spawn(answer_with(listener, code));
         assert_logged(address, write(create("/a", b"")), "operation=", advice).await;
+    }
+}
+
+#[tokio::test]
+async fn a_reply_that_cannot_be_parsed_is_named() {
+    for request in [get("/a"), children("/a"), write(create("/a", b""))] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        // A success without its body.
+        tokio::spawn(answer_with(listener, 0));
+        let rig = Rig::connected(address).await;
+        assert!(is_unknown(&rig.ask(request).await));
+        let is_named = |event: &KeeperEvent| matches!(event, KeeperEvent::Trouble(text) if text.contains("ClickHouse"));
+        rig.wait_count(1, "the cause", is_named).await;
+    }
+}
+
+#[tokio::test]
+async fn local_sessions_are_named_on_the_leader_and_on_a_follower() {
+    let server = ZooKeeperServer::builder().setting("localSessionsEnabled", true);
+    let ensemble = Ensemble::builder(2).server(server).start().await.expect("an ensemble");
+    for server in ensemble.servers() {
+        assert_logged(server.address(), write(ephemeral("/a")), "path=/a ", "localSessionsEnabled=false").await;
     }
 }
 

@@ -296,7 +296,10 @@ impl Connection {
                         }
                         again.into_iter().for_each(|(ticket, ops)| self.queue.push_again(ticket, ops));
                     }
-                    Happening::Broken => return End::Over("the client library failed".to_owned()),
+                    Happening::Broken(cause) => {
+                        self.desk.emit(KeeperEvent::Trouble(cause.clone()));
+                        return End::Over(cause);
+                    }
                     Happening::Fired(path) => self.desk.emit(KeeperEvent::Changed { path }),
                 },
                 state = states.changed() => news = Some(state),

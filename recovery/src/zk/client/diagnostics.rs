@@ -1,15 +1,19 @@
 //! Explains failed connections and requests to operators.
 //!
 //! The client library reports little more than "connection lost". The relay records here what it saw on the server's
-//! socket. The resulting text goes to logs and the status. Only the delay before a retry depends on it.
+//! socket. The resulting text goes to logs and the status. Callers act only on its [`Fault`].
 
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::fault::Fault;
+use super::transport::is_rejection;
+
 /// The library reports rejected credentials and missing ones as the same error.
-pub(super) const AUTH_FAILED: &str =
-    "ZooKeeper authentication failed (the credentials were rejected, or enforce.auth requires credentials)";
+pub(super) static AUTH_FAILED: LazyLock<String> = LazyLock::new(|| {
+    format!("ZooKeeper {} (the credentials were rejected, or enforce.auth requires credentials)", Fault::Authentication)
+});
 pub(super) const AUTH_REMEDY: &str = if cfg!(feature = "kerberos") {
     "check --zk-credentials or user:password in the address; if the ensemble requires Kerberos, check --zk-kerberos"
 } else {
@@ -68,8 +72,7 @@ impl Diagnostics {
             _ => self.record_attempt(&error.to_string()),
         }
         self.observed().has_failed = true;
-        // The operating system reports a firewall's denial with the same kind.
-        self.observed().is_rejected = error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none();
+        self.observed().is_rejected = is_rejection(error);
     }
 
     /// Whether TLS or SASL failed.
@@ -123,8 +126,8 @@ impl Diagnostics {
             // ZooKeeper rejects an oversized request by closing the connection, which looks the same as a crash.
             Some(error) if request_bytes >= LARGE_REQUEST_BYTES => {
                 let cause = format!(
-                    "ZooKeeper closed the connection ({error}): server={server} request_bytes={request_bytes}; \
-                     if this repeats, check its jute.maxbuffer and largeRequestMaxBytes"
+                    "ZooKeeper closed the connection ({error}): server={server} request_bytes={request_bytes}; {}",
+                    Fault::RequestSize
                 );
                 self.observed().size_failure.insert(cause).clone()
             }

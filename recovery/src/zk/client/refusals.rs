@@ -37,6 +37,7 @@ fn advice(cause: Cause, operation: &str) -> Option<&'static str> {
         Cause::Refused(Reason::NoNode | Reason::NodeExists | Reason::BadVersion) => return None,
         Cause::Throttled => "the server is throttling; reduce its load, or raise its throttled_op_wait_time",
         Cause::Unsupported => "the server cannot process it; check its log, and use ZooKeeper 3.6 or later",
+        Cause::Fault(fault) => fault.text(),
         Cause::ConnectionLost => {
             "the connection ends before the answer; check the servers' jute.maxbuffer, largeRequestMaxBytes and \
                  request throttling, then the network and the session timeout"

@@ -1,6 +1,7 @@
 //! One request as the client library takes it, and what its answer means.
 
 use super::diagnostics::AUTH_FAILED;
+use super::fault::Fault;
 use super::watches::Watched;
 use crate::format::segment::REQUEST_BYTES_MAX;
 use crate::zk::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, Stat, PADDING_TRANSACTIONS, UNPADDED_BYTES_MAX};
@@ -9,6 +10,9 @@ use zookeeper_client::{
     Acls, Client, CreateMode, Error, MultiReadResult, MultiWriteError, MultiWriteResult, MultiWriter, OneshotWatcher,
 };
 
+/// ZooKeeper's error code, which the library does not know.
+const EPHEMERAL_ON_LOCAL_SESSION: i32 = -120;
+
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
@@ -16,6 +20,7 @@ pub(super) enum Cause {
     Throttled,
     Unsupported,
     ConnectionLost,
+    Fault(Fault),
 }
 
 impl Cause {
@@ -63,14 +68,20 @@ impl Answer {
 
     fn unknown(error: &Error) -> Self {
         // A request the library lost, or a server it does not understand: it never recovers from some of these.
-        let broken = matches!(error, Error::UnexpectedError(_) | Error::UnmarshalError { .. });
+        if matches!(error, Error::UnexpectedError(_) | Error::UnmarshalError { .. }) {
+            return Self { broken: true, ..Self::fault(error, Fault::MalformedReply) };
+        }
         let connection_lost = matches!(error, Error::ConnectionLoss | Error::Custom(_));
         let failure = if connection_lost { Some(Cause::ConnectionLost) } else { Cause::of(error) };
         let cause = match error {
             Error::AuthFailed => AUTH_FAILED.to_owned(),
             error => error.to_string(),
         };
-        Self { broken, connection_lost, failure, ..Self::of(Outcome::Unknown(cause)) }
+        Self { connection_lost, failure, ..Self::of(Outcome::Unknown(cause)) }
+    }
+
+    fn fault(error: impl std::fmt::Display, fault: Fault) -> Self {
+        Self { failure: Some(Cause::Fault(fault)), ..Self::of(Outcome::Unknown(format!("{error}: {fault}"))) }
     }
 
     fn panicked() -> Self {
@@ -126,7 +137,7 @@ pub(super) async fn read_together(client: Arc<Client>, reads: Vec<Request>) -> A
     };
     let expected = asked.iter().filter(|asked| asked.is_ok()).count();
     if results.len() != expected {
-        return Answer::of(Outcome::Unknown(format!("the server answered {} of {expected} reads", results.len())));
+        return Answer { reads, ..miscounted(results.len(), expected) };
     }
     let mut results = results.into_iter();
     let each = asked.into_iter().zip(&reads).map(|(asked, request)| {
@@ -170,9 +181,10 @@ async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
     pad(client, ops);
     match commit.await {
         Ok(results) if results.len() == ops.len() => Answer::of(Outcome::Ok(Reply::Done)),
-        Ok(results) => Answer::of(Outcome::Unknown(short_results(&results, ops.len()))),
+        Ok(results) => miscounted(results.len(), ops.len()),
         Err(MultiWriteError::OperationFailed { index, source }) => match reason(&source) {
             Some(reason) if index < ops.len() => Answer::refused(index, reason),
+            _ if is_local_session(ops.get(index), &source) => Answer::fault(source, Fault::LocalSession),
             _ => Answer::unknown(&source),
         },
         Err(MultiWriteError::RequestFailed { source }) => Answer::unknown(&source),
@@ -199,8 +211,14 @@ pub(super) fn empty_transaction(
     writer.commit()
 }
 
-fn short_results(results: &[MultiWriteResult], ops: usize) -> String {
-    format!("the server answered {} of {ops} operations", results.len())
+fn miscounted(results: usize, ops: usize) -> Answer {
+    Answer::fault(format_args!("the server answered {results} of {ops} operations"), Fault::MalformedReply)
+}
+
+/// ZooKeeper's leader names the cause only for its own sessions. It takes a follower's local session for an expired one.
+fn is_local_session(op: Option<&Op>, error: &Error) -> bool {
+    matches!(op, Some(Op::Create { ephemeral: true, .. }))
+        && matches!(error, Error::UnexpectedErrorCode(EPHEMERAL_ON_LOCAL_SESSION) | Error::SessionExpired)
 }
 
 fn add(writer: &mut MultiWriter<'_>, acls: Acls<'static>, op: &Op) -> Result<(), Error> {

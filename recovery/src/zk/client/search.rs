@@ -264,7 +264,11 @@ impl Search {
         let (problem, details, is_rejection) = match (library, &self.unresolved) {
             (Some(Error::AuthFailed), _) => {
                 let rejected = failures.iter().filter(|failure| failure.diagnostics.is_rejected());
-                (AUTH_FAILED, rejected.fold(AUTH_REMEDY.to_owned(), |text, failure| format!("{text}; {failure}")), true)
+                (
+                    AUTH_FAILED.as_str(),
+                    rejected.fold(AUTH_REMEDY.to_owned(), |text, failure| format!("{text}; {failure}")),
+                    true,
+                )
             }
             _ if failures.iter().all(|failure| failure.diagnostics.is_rejected()) => {
                 ("the TLS or SASL handshake with ZooKeeper failed", each(), true)
@@ -281,6 +285,6 @@ impl Search {
 
 impl Outage {
     pub(super) fn auth_failed() -> Self {
-        Self { problem: AUTH_FAILED, details: AUTH_REMEDY.to_owned(), is_rejection: true }
+        Self { problem: &AUTH_FAILED, details: AUTH_REMEDY.to_owned(), is_rejection: true }
     }
 }

@@ -69,8 +69,8 @@ pub(super) enum Happening {
     /// A request was answered, and its outcome reported. Nothing was done of these, which were sent together with one
     /// that was refused.
     Answered(Vec<(Ticket, Vec<Op>)>),
-    /// The same, but the client library is at fault and of no further use.
-    Broken,
+    /// The same, but the client library is at fault and of no further use, for this reason.
+    Broken(String),
     /// The watch on this path fired.
     Fired(String),
 }
@@ -179,13 +179,12 @@ impl Outstanding {
                 }
             }
         }
-        let broken = answer.broken;
+        let broken = match &answer.outcome {
+            Outcome::Unknown(cause) if answer.broken => Some(cause.clone()),
+            _ => None,
+        };
         let again = self.settle(tickets, bundle, answer);
-        if broken {
-            Happening::Broken
-        } else {
-            Happening::Answered(again)
-        }
+        broken.map_or(Happening::Answered(again), Happening::Broken)
     }
 
     /// Removes the oldest request. If it was lost with its connection, replaces the library's error with the cause.

@@ -71,6 +71,11 @@ pub(super) fn rejected(cause: impl Into<String>) -> io::Error {
     io::Error::new(ErrorKind::PermissionDenied, cause.into())
 }
 
+/// Whether [`rejected`] made this error. The operating system reports a firewall's denial with the same kind.
+pub(super) fn is_rejection(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::PermissionDenied && error.raw_os_error().is_none()
+}
+
 /// Sends a four-letter word such as `srvr`, over TLS if that is [registered](Security), and returns the answer.
 ///
 /// The caller sets the time limit.

@@ -8,7 +8,7 @@ use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::path::WalName;
 
 use super::info::{bad_record, check_czxid, GroupInfo};
-use crate::error::{GroupError, Leader, RECREATED};
+use crate::error::{GroupError, Leader};
 use crate::replica::context::{BallotCall, Context};
 use crate::replica::event::{Incarnation, NodeId, Now};
 
@@ -190,8 +190,7 @@ impl BallotView {
         let version = stat.version;
         // A copy that batches its creates keeps the two together, but a ballot is created at term 0.
         if version == 0 && record.term > 0 {
-            let (seen, found) = (format!("term {}", record.term), format!("version 0 {RECREATED}"));
-            return Err(GroupError::WentBackwards { what: "ballot", seen, found });
+            return Err(GroupError::recreated("ballot", format!("term {}", record.term), "version 0"));
         }
         if record.has_tombstone(info.uuid()) {
             return Err(GroupError::Deleted { name: info.name().to_owned(), uuid: info.uuid() });

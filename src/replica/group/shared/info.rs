@@ -6,7 +6,7 @@ use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Genesis, Limits, RecordError, Uuid};
 use bytes::Bytes;
 
-use crate::error::{GroupError, RECREATED};
+use crate::error::GroupError;
 use crate::replica::context::anchor::Guard;
 use crate::replica::context::{
     BallotCall, Context, GroupCall, NotesCall, Owner, Purpose, RoleCall, StoreOwner, StorePurpose,
@@ -218,9 +218,5 @@ pub(super) fn check_czxid(what: &'static str, expected: i64, found: i64) -> Resu
     if expected == found {
         return Ok(());
     }
-    Err(GroupError::WentBackwards {
-        what,
-        seen: format!("czxid {expected:#x}"),
-        found: format!("czxid {found:#x} {RECREATED}"),
-    })
+    Err(GroupError::recreated(what, format!("czxid {expected:#x}"), &format!("czxid {found:#x}")))
 }
