@@ -53,16 +53,28 @@ pub async fn find_unprotected(address: &Address) -> Option<String> {
 
 /// Like [`find_unprotected`], with these settings instead of the registered ones.
 pub async fn find_unprotected_with(address: &Address, security: &Security) -> Option<String> {
+    inspect(address, security).await.ok().flatten()
+}
+
+/// Like [`find_unprotected_with`], but does not take an unreadable ACL for a safe one.
+///
+/// # Errors
+/// The path of a znode whose ACL cannot be read, unless another is unprotected.
+pub async fn inspect(address: &Address, security: &Security) -> Result<Option<String>, String> {
     let root = address.chroot.as_str();
     with_session(address, security, |client| async move {
         // Other children of the root are not part of the cluster.
         let prefix = root.trim_end_matches('/');
         let mut queue = VecDeque::from([root.to_owned(), format!("{prefix}{GROUPS}"), format!("{prefix}{NODES}")]);
-        let mut budget = INSPECTED_MAX - queue.len();
+        let (mut budget, mut result) = (INSPECTED_MAX - queue.len(), Ok(None));
         while let Some(path) = queue.pop_front() {
-            let Some((acl, stat)) = unless_refused(client.get_acl(&path).await)? else { continue };
+            let read = client.get_acl(&path).await;
+            if matches!(read, Err(Error::NoAuth)) {
+                result = Err(path.clone());
+            }
+            let Some((acl, stat)) = unless_refused(read)? else { continue };
             if acl.iter().any(lets_anyone_write) {
-                return Ok(Some(path));
+                return Ok(Ok(Some(path)));
             }
             if path != root && stat.num_children > 0 && budget > 0 {
                 let mut children = unless_refused(client.list_children(&path).await)?.unwrap_or_default();
@@ -71,7 +83,7 @@ pub async fn find_unprotected_with(address: &Address, security: &Security) -> Op
                 queue.extend(children.iter().map(|child| format!("{path}/{child}")));
             }
         }
-        Ok(None)
+        Ok(result)
     })
     .await
 }

@@ -47,15 +47,18 @@ pub(super) async fn group_names(servers: &[Reached], root: &str, findings: &mut 
 
 pub(super) async fn acls(address: &Address, security: &Security) -> Finding {
     let check = Check::new("acl");
-    match timeout(TIMEOUT, acl::find_unprotected_with(address, security)).await {
-        Ok(None) => check.ok("none of the znodes sampled (up to 256) is writable by anyone"),
-        Ok(Some(path)) if security.has_credentials(address) => {
+    match timeout(TIMEOUT, acl::inspect(address, security)).await {
+        Ok(Ok(None)) => check.ok("none of the znodes sampled (up to 256) is writable by anyone"),
+        Ok(Ok(Some(path))) if security.has_credentials(address) => {
             check.error(format!("anyone can modify {path} despite the credentials"), "run `bequest secure`")
         }
-        Ok(Some(path)) => check.warning(
+        Ok(Ok(Some(path))) => check.warning(
             format!("anyone who reaches ZooKeeper can modify {path}"),
             "give the nodes ZooKeeper credentials, and run `bequest secure`",
         ),
+        Ok(Err(path)) => {
+            check.unchecked(format!("cannot read the ACL of {path}"), "run this with credentials that may read it")
+        }
         Err(_) => check.unchecked("timed out reading the ACLs", RETRY),
     }
 }

@@ -3,8 +3,8 @@
 use bequest_recovery::path::{GroupPaths, NODES};
 
 use super::facts::Facts;
-use super::report::{not_allowed, Check, Finding};
-use super::server::Reached;
+use super::report::{Check, Finding};
+use super::server::{Answers, Reached};
 use crate::limits::usage::Usage;
 use crate::ops::admin::AdminError;
 use crate::ops::footprint::{Census, TreeSize};
@@ -27,7 +27,7 @@ pub(super) async fn check(servers: &[Reached], census: &Census, findings: &mut V
     let server = servers.iter().find(|server| server.answers.has_counters()).unwrap_or(&servers[0]);
     let measured = measure(server, census).await;
     match &measured {
-        Ok(shares) => findings.extend(judge(&check, shares)),
+        Ok(shares) => findings.extend(judge(&check, &server.answers, shares)),
         Err(error) => findings.push(check.unchecked(format!("cannot measure the cluster: {error}"), "run this again")),
     }
     measured.ok()?.foreign
@@ -51,18 +51,19 @@ fn total(mntr: &Facts) -> Option<Usage> {
     Some(Usage { bytes: mntr.number("zk_approximate_data_size")?, znodes: mntr.number("zk_znode_count")? })
 }
 
-fn judge(check: &Check, &Shares { without_store, with_store, foreign }: &Shares) -> Vec<Finding> {
+fn judge(check: &Check, answers: &Answers, &Shares { without_store, with_store, foreign }: &Shares) -> Vec<Finding> {
     let size = |Usage { bytes, znodes }| format!("{} MiB in {znodes} znodes", bytes >> 20);
     let (ours, theirs) = (without_store.plus(with_store), foreign.unwrap_or_default());
     let others = foreign.map(|usage| format!(", and others {}", size(usage))).unwrap_or_default();
     let (message, total) = (format!("this cluster stores {}{others}", size(ours)), ours.plus(theirs));
-    let mut findings = Vec::from_iter(foreign.is_none().then(|| not_allowed(check, "what others store", "mntr")));
+    let unseen = || answers.no_counter(check, &format!("what others store; {message}"));
+    let mut findings = Vec::from_iter(foreign.is_none().then(unseen));
     if total.fits(QUICK_ELECTION) {
         let advice = format!(
             "; use a snapshot store before the total reaches {} MiB, because elections grow with it",
             QUICK_ELECTION.bytes >> 20
         );
-        findings.push(check.ok(if without_store.znodes > 0 { message + &advice } else { message }));
+        findings.extend(foreign.map(|_| check.ok(if without_store.znodes > 0 { message + &advice } else { message })));
         return findings;
     }
     let remedies = [
@@ -89,7 +90,9 @@ mod tests {
         let (large, many) = (Usage { bytes: 200 << 20, znodes: 900 }, Usage { bytes: 1, znodes: 600_000 });
         let small = Usage { bytes: 1 << 20, znodes: 20 };
         let quiet = Shares { without_store: small, with_store: small, foreign: Some(small) };
-        let remedies = |shares| Vec::from_iter(judge(&Check::new("data"), &shares).into_iter().flat_map(|f| f.remedy));
+        let judge = |shares| judge(&Check::new("data"), &Answers::default(), &shares);
+        assert!(judge(Shares { foreign: None, ..quiet }).iter().all(|found| found.remedy.is_some()));
+        let remedies = |shares| Vec::from_iter(judge(shares).into_iter().flat_map(|f| f.remedy));
         assert_eq!(remedies(quiet), [""; 0]);
         for (shares, part) in [
             (Shares { without_store: large, ..quiet }, "bequest group store"),

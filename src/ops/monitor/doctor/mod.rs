@@ -120,6 +120,7 @@ async fn reach(address: &Address, credentials: &Credentials, findings: &mut Vec<
         match attempt {
             Ok(server) => {
                 findings.push(check.ok(format!("serves as {}", server.answers.mode().unwrap_or("a member"))));
+                findings.extend(server.check_session().await);
                 findings.extend([server.check_latency().await, server.check_request_size().await]);
                 reached.push(server);
             }
@@ -170,6 +171,7 @@ async fn check_cluster(
     }
     if !census.groups.is_empty() {
         findings.extend(Box::pin(cluster::quotas(&servers[0], &census, only)).await);
+        demands.has_unread_group = census.failure.is_some();
         let foreign = Box::pin(data::check(servers, &census, findings)).await;
         (demands.heap_bytes, demands.foreign_heap_bytes) = (Some(census.heap_bytes()), foreign.map(foreign_heap_bytes));
     }

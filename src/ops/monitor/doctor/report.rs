@@ -150,3 +150,8 @@ impl Check {
 pub(super) fn not_allowed(check: &Check, what: &str, command: &str) -> Finding {
     check.unchecked(format!("cannot see {what}"), format!("add {command} to 4lw.commands.whitelist"))
 }
+
+/// Reports a setting that the answer to `conf` omits.
+pub(super) fn no_setting(check: &Check, name: &str) -> Finding {
+    check.unchecked(format!("cannot see {name}"), "compare zoo.cfg with docs/reference/zookeeper.md#settings")
+}

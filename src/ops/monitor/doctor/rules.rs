@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::facts::Version;
-use super::report::{not_allowed, Check, Finding};
+use super::report::{no_setting, not_allowed, Check, Finding};
 use super::server::Answers;
 use super::timers::{elections, timers};
 
@@ -20,6 +20,8 @@ pub(super) struct Demands {
     pub(super) heap_bytes: Option<u64>,
     /// What the znodes of other applications occupy, if that is known.
     pub(super) foreign_heap_bytes: Option<u64>,
+    /// A group is missing from `heap_bytes`.
+    pub(super) has_unread_group: bool,
     /// A member was last started with bequest 0.1.0.
     pub(super) has_first_release: bool,
 }
@@ -64,7 +66,12 @@ fn heap(check: &Check, answers: &Answers, demands: Demands) -> Finding {
     let needed = needed + foreign.unwrap_or(0);
     // Some collectors report up to a ninth less than -Xmx.
     if heap + heap / 8 >= needed {
-        return check.ok(message);
+        return match foreign {
+            _ if demands.has_unread_group => check
+                .unchecked(format!("{message}, but not every group was read"), "see `bequest status` for the cause"),
+            Some(_) => check.ok(message),
+            None => check.unchecked(message, "apply the remedy of the check `data`"),
+        };
     }
     check.warning(
         message,
@@ -95,6 +102,8 @@ fn settings(check: &Check, Answers { conf, .. }: &Answers) -> Vec<Finding> {
             "stop one server at a time, move its log.* files to version-2 on a disk of their own, and set dataLogDir",
         ));
     }
+    let missing = ["minSessionTimeout", "dataDir", "dataLogDir"].into_iter().filter(|name| conf.text(name).is_none());
+    findings.extend(missing.map(|name| no_setting(check, name)));
     if findings.is_empty() {
         findings.push(check.ok(format!("sessions may last {timeout_max} ms, and the log has its own directory")));
     }
@@ -121,6 +130,10 @@ fn counters(check: &Check, answers @ Answers { mntr, .. }: &Answers) -> Vec<Find
         let message = format!("an fsync has taken {slowest} ms since the server started");
         findings.push(check.warning(message, "give dataLogDir its own fast disk"));
     }
+    for (name, what) in [("zk_digest_mismatches_count", "digest mismatches"), ("zk_max_fsynctime", "the slowest fsync")]
+    {
+        findings.extend(mntr.number(name).is_none().then(|| answers.no_counter(check, what)));
+    }
     if findings.is_empty() {
         findings.push(check.ok(format!("no digest mismatch, and no fsync over {FSYNC_MS_MAX} ms")));
     }
@@ -145,6 +158,8 @@ fn membership(servers: &[&Answers], listed: usize) -> Vec<Finding> {
     if has_mode("leader") > 1 || (has_mode("standalone") > 0 && servers.len() > 1) {
         let message = "the address lists independent servers, or one server twice";
         findings.push(check.error(message, "list each server of one ensemble once, and check their server.N lines"));
+    } else if servers.len() > 1 && servers.iter().any(|answers| answers.mode().is_none()) {
+        findings.push(not_allowed(&check, "whether the servers have one leader", "srvr"));
     }
     let Some((members, voters)) = servers.iter().filter_map(|answers| Some(answers.config.as_ref()?.members())).max()
     else {
@@ -159,6 +174,9 @@ fn membership(servers: &[&Answers], listed: usize) -> Vec<Finding> {
     if let Some(synced) = synced.filter(|synced| synced.saturating_add(1) < voters as u64) {
         let message = format!("only {synced} of {} followers are in sync with the leader", voters - 1);
         findings.push(check.warning(message, "start the missing servers, or check their logs"));
+    } else if synced.is_none() && voters > 1 {
+        let remedy = "list ZooKeeper's leader in the address, and add mntr to its 4lw.commands.whitelist";
+        findings.push(check.unchecked("cannot see how many followers are in sync", remedy));
     }
     if listed < members {
         let message = format!("the address lists {listed} of {members} servers, and the others were not contacted");
@@ -171,7 +189,10 @@ fn mixed_versions(servers: &[&Answers], demands: Demands) -> Option<Finding> {
     let check = Check::new("mixed_versions");
     let versions: BTreeSet<_> = servers.iter().filter_map(|answers| answers.srvr.version()).collect();
     if versions.len() < 2 {
-        return versions.first().map(|version| check.ok(format!("every server that shows its version runs {version}")));
+        if servers.iter().any(|answers| answers.srvr.version().is_none()) {
+            return Some(not_allowed(&check, "the version of every server", "srvr"));
+        }
+        return versions.first().map(|version| check.ok(format!("every server that answered runs {version}")));
     }
     let names: Vec<_> = versions.iter().map(Version::to_string).collect();
     let message = format!("the servers run different versions: {}", names.join(", "));
@@ -208,14 +229,39 @@ mod tests {
     }
 
     #[test]
+    fn each_missing_fact_about_the_ensemble_is_unchecked() {
+        let follower = Answers::of("Zookeeper version: 3.9.4\nMode: follower\nserver.1=a\nserver.2=b\nserver.3=c");
+        let leader = "Zookeeper version: 3.9.4\nMode: leader\nzk_synced_followers\t2";
+        let unchecked = |leader: &str| {
+            let findings = ensemble(&[&Answers::of(leader), &follower], 3, Demands::default());
+            findings.iter().filter(|found| found.severity == Severity::Unchecked).count()
+        };
+        for line in leader.lines() {
+            assert_eq!(unchecked(&leader.replace(line, "")), unchecked(leader) + 1, "without {line}");
+        }
+    }
+
+    #[test]
     fn each_bad_setting_is_reported_and_an_invisible_one_is_unchecked() {
-        let demands = Demands { heap_bytes: Some(1000 << 20), ..Demands::default() };
-        let severities =
-            |text| Vec::from_iter(server("s", &Answers::of(text), demands, 500).iter().map(|found| found.severity));
+        let demands = Demands { heap_bytes: Some(1000 << 20), foreign_heap_bytes: Some(0), ..Demands::default() };
+        let severities = |text: &str| {
+            Vec::from_iter(server("s", &Answers::of(text), demands, 500).iter().map(|found| found.severity))
+        };
         assert_eq!(severities(""), [Severity::Unchecked; 6]);
         let good = "Zookeeper version: 3.9.4\nos.memory.max=966MB\nmaxSessionTimeout=6000\nzk_server_state\tleader\n\
-            tickTime=500\nsyncLimit=4\ninitLimit=20\nminSessionTimeout=6000\nzk_looking_count\t1\nzk_uptime\t1";
+            tickTime=500\nsyncLimit=4\ninitLimit=20\nminSessionTimeout=6000\nzk_looking_count\t1\nzk_uptime\t1\n\
+            dataDir=/a\ndataLogDir=/b\nzk_digest_mismatches_count\t0\nzk_max_fsynctime\t0";
         assert_eq!(severities(good), [Severity::Ok; 6]);
+        for line in good.lines() {
+            let found = severities(&good.replace(line, ""));
+            assert_eq!(found.into_iter().max(), Some(Severity::Unchecked), "without {line}");
+        }
+        let without_maxima = severities(&good.replace("zk_max_", "zk_sum_"));
+        assert_eq!(without_maxima[3..], [Severity::Unchecked, Severity::Ok, Severity::Unchecked]);
+        for demands in [Demands { foreign_heap_bytes: None, ..demands }, Demands { has_unread_group: true, ..demands }]
+        {
+            assert_eq!(heap(&Check::new("heap"), &Answers::of(good), demands).severity, Severity::Unchecked);
+        }
         let bad = "Zookeeper version: 3.9.3\nos.memory.max=800MB\nmaxSessionTimeout=4000\ndataDir=/a\ndataLogDir=/a\n\
             zk_server_state\tleader\nzk_digest_mismatches_count\t1\nzk_max_fsynctime\t1001\n\
             tickTime=500\nsyncLimit=5\ninitLimit=19\nminSessionTimeout=6001\nzk_looking_count\t9\nzk_uptime\t1";

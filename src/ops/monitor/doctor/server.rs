@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use bequest_recovery::address::{Address, Server};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::segment::ENTRY_BYTES_MAX;
-use bequest_recovery::zookeeper::{four_letter_word_with, Security, FRAME_BYTES_MAX};
+use bequest_recovery::zookeeper::{four_letter_word_with, Fault, Security, FRAME_BYTES_MAX};
 use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::facts::Facts;
-use super::report::{Check, Finding};
+use super::report::{not_allowed, Check, Finding};
 use crate::ops::admin::AdminError;
 use crate::ops::connection::Connection;
 use crate::security::Credentials;
@@ -56,6 +56,15 @@ impl Answers {
     /// Whether `mntr` was answered.
     pub(super) fn has_counters(&self) -> bool {
         self.mntr.text("zk_server_state").is_some()
+    }
+
+    /// Reports a figure that `mntr` did not give.
+    pub(super) fn no_counter(&self, check: &Check, what: &str) -> Finding {
+        if !self.has_counters() {
+            return not_allowed(check, what, "mntr");
+        }
+        let remedy = "look it up in ZooKeeper's own metrics; with this metricsProvider or version, mntr omits it";
+        check.unchecked(format!("cannot see {what}"), remedy)
     }
 
     /// The same reply to every command.
@@ -138,6 +147,18 @@ impl Reached {
             return check.ok(message);
         }
         check.warning(message, "give dataLogDir its own fast disk, and check the network and garbage collection")
+    }
+
+    /// Tries an ephemeral znode in a transaction that cannot succeed. ZooKeeper checks the session before the ACL.
+    pub(super) async fn check_session(&self) -> Option<Finding> {
+        let (check, path) = (Check::new("settings").server(&self.server), "/zookeeper".to_owned());
+        let create = Op::Create { path: path.clone(), data: Bytes::new(), ephemeral: true };
+        let probe = Request::Multi(vec![create, Op::Check { path, version: i32::MIN }]);
+        let Outcome::Unknown(cause) = self.connection.send(probe).await else { return None };
+        Some(match Fault::of(&cause) {
+            Some(fault @ Fault::LocalSession) => check.failed(fault),
+            _ => check.unchecked(format!("cannot try an ephemeral znode: {cause}"), "run this again"),
+        })
     }
 
     pub(super) async fn check_request_size(&self) -> Finding {

@@ -2,7 +2,7 @@
 //!
 //! Shorter timeouts and other session limits affect every client, so they are advised only for a dedicated ensemble.
 
-use super::report::{not_allowed, Check, Finding};
+use super::report::{no_setting, not_allowed, Check, Finding};
 use super::server::Answers;
 
 /// The longest wait for a silent leader without a warning. `examples/zoo.cfg` has 4 s without its launcher.
@@ -29,8 +29,11 @@ pub(super) fn timers(check: &Check, answers: &Answers, tick_max: u64) -> Vec<Fin
     let Some(tick) = conf.number("tickTime").filter(|tick| *tick > 0) else {
         return vec![not_allowed(check, "tickTime, syncLimit and initLimit", "conf")];
     };
-    // A standalone server has neither limit.
-    let (Some(sync), Some(init)) = (conf.number("syncLimit"), conf.number("initLimit")) else { return Vec::new() };
+    let (Some(sync), Some(init)) = (conf.number("syncLimit"), conf.number("initLimit")) else {
+        // A standalone server has neither limit.
+        let is_member = answers.mode() != Some("standalone");
+        return Vec::from_iter(is_member.then(|| no_setting(check, "syncLimit and initLimit")));
+    };
     let (disk_ms, init_ms) = (tick.saturating_mul(sync), tick.saturating_mul(init));
     let silence_ms = mntr.number(LAUNCHER_SILENCE).unwrap_or(disk_ms);
     let fsync_ms = mntr.number("zk_max_fsynctime").unwrap_or(0);
@@ -59,6 +62,9 @@ pub(super) fn timers(check: &Check, answers: &Answers, tick_max: u64) -> Vec<Fin
         let cost = format!("a server that needs over {init_ms} ms to copy the data never joins");
         let remedy = format!("set initLimit={}", INIT_LIMIT_MS_ADVISED.div_ceil(tick));
         findings.push(check.warning(format!("with tickTime={tick} and initLimit={init}, {cost}"), remedy));
+    }
+    if mntr.number("zk_max_fsynctime").is_none() {
+        findings.push(answers.no_counter(check, &format!("the slowest fsync, while disks may stall for {disk_ms} ms")));
     }
     if findings.is_empty() {
         findings.push(check.ok(format!(
@@ -92,7 +98,7 @@ pub(super) fn elections(check: &Check, answers: &Answers) -> Option<Finding> {
     }
     // The uptime restarts with every election.
     let [Some(count), Some(uptime_ms)] = ["zk_looking_count", "zk_uptime"].map(|name| answers.mntr.number(name)) else {
-        return Some(not_allowed(check, "the elections", "mntr"));
+        return Some(answers.no_counter(check, "the elections"));
     };
     // The first one is the server's own start.
     let (count, seconds) = (count.saturating_sub(1), uptime_ms / 1000);
@@ -129,7 +135,7 @@ mod tests {
             (2000, 5, "zk_max_fsynctime\t60000", 2000, None),
             (2000, 5, "", 2000, Some("leave a shared one as it is")),
         ] {
-            let text = format!("tickTime={tick}\nsyncLimit={sync}\ninitLimit=200\n{mntr}");
+            let text = format!("tickTime={tick}\nsyncLimit={sync}\ninitLimit=200\nzk_max_fsynctime\t0\n{mntr}");
             let found = timers(&Check::new("timers"), &Answers::of(&text), tick_max);
             assert_eq!((found.len(), found[0].remedy.is_some()), (1, remedy.is_some()), "{text}: {found:?}");
             assert!(found[0].remedy.iter().zip(remedy).all(|(found, part)| found.contains(part)), "{found:?}");

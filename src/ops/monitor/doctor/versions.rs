@@ -34,6 +34,9 @@ pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberI
             check.error(format!("a rebirth would fail: the stored state {}", gap(newest)), REMEDY)
         }
         Ok([_, Some(older), ..]) if *older < lowest => check.warning(format!("the fallback {}", gap(older)), REMEDY),
+        Ok(_) if members.iter().any(|member| member.is_live && member.replica.is_none()) => {
+            check.unchecked("a running node does not report the versions that it supports", "read that node's status")
+        }
         Ok(found) if !found.contains(&None) => check.ok("every running build supports the stored versions"),
         Ok(_) => check.unchecked("a snapshot does not show its version", "run this again after the next snapshot"),
         Err(error) => check.unchecked(format!("cannot read the snapshots: {error}"), "run this again"),

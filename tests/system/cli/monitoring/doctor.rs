@@ -344,3 +344,21 @@ async fn each_node_reports_its_own_zookeeper_latency() {
         .has("ok", "node_latency", &["node 2 takes"])
         .has("ok", "node_latency", &["s per ZooKeeper transaction; it leads"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn local_sessions_and_an_unreadable_acl_are_named() {
+    let server = ZooKeeperServer::builder().setting("localSessionsEnabled", true);
+    let ensemble = Ensemble::builder(2).server(server).start().await.expect("an ensemble");
+    let zk = &format!("zk://user:secret@{}/two", ensemble.addresses());
+    check(command(zk, "init --voters 1,2"), 0, "is created").await;
+    let client = connect(&ensemble.servers()[0]).await;
+    client.auth("digest", b"user:secret").await.expect("valid credentials");
+    let write_only = [Acl::new(Permission::WRITE, AuthId::anyone())];
+    let mode = CreateMode::Persistent.with_acls(Acls::new(&write_only));
+    client.create("/two/groups/kv/hidden", b"", &mode).await.expect("a write");
+    let findings = Findings::of(zk, 1).await;
+    findings.has("unchecked", "acl", &["/two/groups/kv/hidden"]);
+    for server in ensemble.servers() {
+        findings.has("error", "settings", &[&server.address().to_string(), "localSessionsEnabled=false"]);
+    }
+}
