@@ -14,7 +14,7 @@ mod identity;
 mod large;
 mod legacy_path;
 mod missing;
-mod names;
+pub(crate) mod names;
 mod namespaces;
 mod network;
 mod object_store;

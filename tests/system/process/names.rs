@@ -8,9 +8,6 @@ use crate::support::skipped;
 use crate::support::zookeeper::ZooKeeper;
 
 const NAME: &str = "zoo.test";
-/// Never answers, so that the system asks the second one after five seconds, each time anew.
-const DEAD: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
-const ALIVE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 /// Runs a program where the system asks other name servers.
 const ELSEWHERE: &str = r#"mount --bind "$0/resolv.conf" /etc/resolv.conf &&
     { [ ! -e /etc/nsswitch.conf ] || mount --bind "$0/nsswitch.conf" /etc/nsswitch.conf; } && exec "$@""#;
@@ -31,7 +28,14 @@ fn answer(query: &[u8]) -> Option<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_name_server_keeps_nobody_from_zookeeper() {
-    let sockets = [DEAD, ALIVE].map(|address| UdpSocket::bind((address, 53)));
+    serves_with_a_dead_name_server(ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await, 0).await;
+}
+
+/// Starts the nodes, and makes them reconnect. Each test needs its own loopback `subnet` for the name servers.
+pub(crate) async fn serves_with_a_dead_name_server(mut cluster: ProcessCluster, subnet: u8) {
+    // The first never answers, so every lookup waits five seconds for it.
+    let [first, second] = [2, 3].map(|host| Ipv4Addr::new(127, 0, subnet, host));
+    let sockets = [first, second].map(|address| UdpSocket::bind((address, 53)));
     let [Ok(_dead), Ok(alive)] = sockets else {
         return skipped("there can be no name server, whose port only root may use");
     };
@@ -47,10 +51,9 @@ async fn a_dead_name_server_keeps_nobody_from_zookeeper() {
             }
         }
     });
-    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let files = [
-        ("resolv.conf", format!("nameserver {DEAD}\nnameserver {ALIVE}\n")),
+        ("resolv.conf", format!("nameserver {first}\nnameserver {second}\n")),
         // No service of this machine's own is asked instead.
         ("nsswitch.conf", "hosts: files dns\n".to_owned()),
     ];

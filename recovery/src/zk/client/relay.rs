@@ -18,6 +18,8 @@ mod frame;
 mod gssapi;
 mod link;
 mod listener;
+#[cfg(feature = "kerberos")]
+mod principal;
 mod rewrite;
 mod sasl;
 #[cfg(test)]

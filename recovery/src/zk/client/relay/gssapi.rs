@@ -3,16 +3,20 @@
 //! Each connection acquires its credentials anew, so it sees a renewed cache, or gets a new ticket from the keytab.
 //! ZooKeeper never checks a ticket again on an established connection.
 
+use std::future::Future;
 use std::io;
 
 use libgssapi::context::{ClientCtx, CtxFlags, SecurityContext};
 use libgssapi::credential::{Cred, CredUsage};
 use libgssapi::error::Error;
-use libgssapi::name::Name;
-use libgssapi::oid::{OidSet, GSS_MECH_KRB5, GSS_NT_HOSTBASED_SERVICE, GSS_NT_KRB5_PRINCIPAL};
+use libgssapi::oid::{OidSet, GSS_MECH_KRB5};
 use tokio::sync::Semaphore;
 
-use super::super::transport::{rejected, Reader, Writer};
+use super::super::diagnostics::Diagnostics;
+use super::super::fault::Fault;
+use super::super::transport::{is_rejection, rejected, Reader, Target, Writer};
+use super::link::Greeted;
+use super::principal::{on_host, Principal};
 use super::sasl::exchange;
 
 /// A call outlives a cancelled attempt. This bounds the threads that a silent KDC can occupy.
@@ -25,36 +29,61 @@ const CLIENT_REMEDY: &str = "run kinit or set KRB5_CLIENT_KTNAME to a keytab, an
 const SERVER_REMEDY: &str =
     "check the service (--zk-kerberos), the clocks, and the server's keytab and JAAS configuration";
 
+/// Returns an authenticated connection. A server closes one whose ticket it rejects, so `greet` opens one per ticket.
+pub(super) async fn connect<F: Future<Output = io::Result<Greeted>>>(
+    service: &str,
+    server: &Target,
+    diagnostics: &Diagnostics,
+    greet: impl Fn() -> F,
+) -> io::Result<Greeted> {
+    let (target, mut candidates) = (on_host(service, &server.host), Principal::candidates(service, server));
+    let mut rejection = None;
+    loop {
+        // The ticket comes first, so that a failing KDC costs the ensemble no sessions.
+        diagnostics.awaiting_ticket();
+        let tried = candidates.clone();
+        let started = call(move || Handshake::start(&tried)).await;
+        let (principal, handshake) =
+            started.map_err(|cause| rejection.unwrap_or_else(|| failed(&target, &cause, CLIENT_REMEDY)))?;
+        let mut greeted = greet().await?;
+        if greeted.is_expired() {
+            return Ok(greeted);
+        }
+        let error = match handshake.finish(&target, &mut greeted.reader, &mut greeted.writer).await {
+            Err(error) if is_rejection(&error) => error,
+            result => return result.map(|()| greeted),
+        };
+        principal.forget();
+        candidates.retain(|other| *other != principal);
+        if candidates.is_empty() {
+            return Err(error);
+        }
+        rejection = Some(error);
+    }
+}
+
 /// An exchange that has its service ticket.
-pub(super) struct Handshake {
-    target: String,
+struct Handshake {
     context: ClientCtx,
     token: Vec<u8>,
 }
 
 impl Handshake {
-    /// Obtains a ticket for `service` on `host`, from the cache or the KDC.
-    pub(super) async fn start(service: &str, host: &str) -> io::Result<Self> {
-        let is_principal = service.contains(['/', '@']);
-        let host = host.trim_end_matches('.').to_lowercase();
-        let target = if is_principal { service.replace("_HOST", &host) } else { format!("{service}@{host}") };
-        let name = target.clone();
-        let started = call(move || {
-            let mechanisms = OidSet::singleton(GSS_MECH_KRB5)?;
-            let credentials = Cred::acquire(None, None, CredUsage::Initiate, Some(&mechanisms))?;
-            let kind = if is_principal { GSS_NT_KRB5_PRINCIPAL } else { GSS_NT_HOSTBASED_SERVICE };
-            let name = Name::new(name.as_bytes(), Some(kind))?;
-            let flags = CtxFlags::GSS_C_MUTUAL_FLAG | CtxFlags::GSS_C_INTEG_FLAG;
-            step(ClientCtx::new(Some(credentials), name, flags, Some(GSS_MECH_KRB5)), None)
-        });
-        let (context, token) = started.await.map_err(|cause| failed(&target, &cause, CLIENT_REMEDY))?;
-        Ok(Self { target, context, token })
+    /// Obtains a ticket for the first of `candidates` that the cache or the KDC knows. Blocks.
+    fn start(candidates: &[Principal]) -> Result<(Principal, Self), Error> {
+        let credentials = Cred::acquire(None, None, CredUsage::Initiate, Some(&OidSet::singleton(GSS_MECH_KRB5)?))?;
+        let flags = CtxFlags::GSS_C_MUTUAL_FLAG | CtxFlags::GSS_C_INTEG_FLAG;
+        let get_ticket = |name| step(ClientCtx::new(Some(credentials.clone()), name, flags, Some(GSS_MECH_KRB5)), None);
+        let start = |principal: &Principal| {
+            principal.with_name(get_ticket).map(|(context, token)| (principal.clone(), Self { context, token }))
+        };
+        candidates[1..].iter().fold(start(&candidates[0]), |started, next| started.or_else(|_| start(next)))
     }
 
     /// Succeeds only once the server has proved that it has the service's key.
-    pub(super) async fn finish(self, reader: &mut Reader, writer: &mut Writer) -> io::Result<()> {
-        let Self { target, mut context, mut token } = self;
-        let failed = |cause: &str| failed(&target, cause, SERVER_REMEDY);
+    async fn finish(self, target: &str, reader: &mut Reader, writer: &mut Writer) -> io::Result<()> {
+        let Self { mut context, mut token } = self;
+        let failed = |cause: &str| failed(target, cause, SERVER_REMEDY);
         let refused = || failed("the server did not accept the ticket");
         let offer = loop {
             let reply = exchange(reader, writer, &token).await?;
@@ -91,6 +120,6 @@ async fn call<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send 
     .await
 }
 
-fn failed(target: &str, cause: &str, remedy: &str) -> io::Error {
-    rejected(format!("Kerberos authentication failed: service={target}: {cause}; {remedy}"))
+pub(super) fn failed(target: &str, cause: &str, remedy: &str) -> io::Error {
+    rejected(format!("Kerberos {}: service={target}: {cause}; {remedy}", Fault::Authentication))
 }

@@ -31,6 +31,52 @@ pub(in super::super) struct Upstream {
     pub(in super::super) kerberos: Option<std::sync::Arc<str>>,
 }
 
+impl Upstream {
+    /// Opens or resumes a session, and authenticates it.
+    async fn connect(&self, server: &Target, request: &[u8], diagnostics: &Diagnostics) -> io::Result<Greeted> {
+        let greet = || {
+            diagnostics.dialling();
+            Greeted::open(server, self.tls.as_ref(), request)
+        };
+        #[cfg(feature = "kerberos")]
+        if let Some(service) = &self.kerberos {
+            if self.sasl.is_some() {
+                let remedy = "remove the `sasl` line from the credentials file";
+                return Err(super::gssapi::failed(service, "a session has only one SASL identity", remedy));
+            }
+            return super::gssapi::connect(service, server, diagnostics, greet).await;
+        }
+        let mut greeted = greet().await?;
+        if let Some(credentials) = self.sasl.clone().filter(|_| !greeted.is_expired()) {
+            sasl::authenticate(&mut greeted.reader, &mut greeted.writer, credentials).await?;
+        }
+        Ok(greeted)
+    }
+}
+
+/// A connection on which the server has answered the connect request.
+pub(super) struct Greeted {
+    pub(super) reader: Reader,
+    pub(super) writer: Writer,
+    response: Vec<u8>,
+    session_timeout: Duration,
+}
+
+impl Greeted {
+    async fn open(server: &Target, tls: Option<&ClientTls>, request: &[u8]) -> io::Result<Self> {
+        let (mut reader, mut writer) = transport::dial(server, tls).await?;
+        send(&mut writer, request).await?;
+        let response = frame::read_handshake(&mut reader).await.map_err(explain)?;
+        let timeout_ms = u32::from_be_bytes(frame::field(&response, TIMEOUT_OFFSET)?);
+        Ok(Self { reader, writer, response, session_timeout: Duration::from_millis(timeout_ms.into()) })
+    }
+
+    /// The server closes the connection of an expired session, so it cannot be authenticated.
+    pub(super) fn is_expired(&self) -> bool {
+        self.session_timeout.is_zero()
+    }
+}
+
 /// Why a link ended.
 pub(super) enum Closed {
     ByClient,
@@ -57,40 +103,14 @@ impl Link {
         diagnostics: &Diagnostics,
     ) -> io::Result<Self> {
         let Verified { stream: mut client, connect_request, token_reply } = verified;
-        // The ticket comes first, so that a failing KDC costs the ensemble no sessions.
-        #[cfg(feature = "kerberos")]
-        let kerberos = match &upstream.kerberos {
-            Some(_) if upstream.sasl.is_some() => {
-                return Err(transport::rejected(
-                    "Kerberos authentication failed: a session has only one SASL identity; remove the `sasl` line \
-                     from the credentials file",
-                ));
-            }
-            Some(service) => {
-                diagnostics.awaiting_ticket();
-                Some(super::gssapi::Handshake::start(service, &server.host).await?)
-            }
-            None => None,
-        };
-        diagnostics.dialling();
-        let (mut reader, mut writer) = transport::dial(server, upstream.tls.as_ref()).await?;
         client.set_nodelay(true)?;
-        send(&mut writer, &connect_request).await?;
-        let response = frame::read_handshake(&mut reader).await.map_err(explain)?;
-        let timeout_ms = u32::from_be_bytes(frame::field(&response, TIMEOUT_OFFSET)?);
-        // The server closes the connection of an expired session.
-        if let Some(credentials) = upstream.sasl.filter(|_| timeout_ms > 0) {
-            sasl::authenticate(&mut reader, &mut writer, credentials).await?;
-        }
-        #[cfg(feature = "kerberos")]
-        if let Some(handshake) = kerberos.filter(|_| timeout_ms > 0) {
-            handshake.finish(&mut reader, &mut writer).await?;
-        }
+        let Greeted { reader, writer, response, session_timeout } =
+            upstream.connect(server, &connect_request, diagnostics).await?;
         client.write_all(&[response, token_reply].concat()).await?;
         Ok(Self {
             requests: forward_requests(client.clone(), writer).boxed(),
             replies: forward_replies(reader, client).boxed(),
-            session_timeout: Duration::from_millis(timeout_ms.into()),
+            session_timeout,
             opened: Instant::now(),
         })
     }

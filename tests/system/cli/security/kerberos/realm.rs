@@ -6,6 +6,7 @@ use bequest_harness::{free_address, Installation, Process, ProcessBuilder, ZooKe
 use tempfile::TempDir;
 
 use crate::cli::security::setup::{open_cluster, status};
+use crate::process::names::serves_with_a_dead_name_server;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command, run_until};
 use crate::support::zookeeper::ZooKeeper;
@@ -126,6 +127,31 @@ async fn nodes_and_commands_use_kerberos_across_expired_tickets_a_silent_kdc_and
         cluster.start_at_once().await;
         assert_eq!(cluster.keys().await, ["a", "b", "c"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs MIT's KDC, and waits for a dead name server"]
+async fn a_principal_is_found_by_the_servers_address_and_despite_a_dead_name_server() {
+    let realm = Realm::create().await;
+    let _kdc = realm.tool("krb5kdc -n").log(realm.path("kdc.log")).spawn().expect("the KDC starts");
+    realm.until("kinit -kt operator.keytab bequest", 0).await;
+    let mut cluster = open_cluster(ZooKeeper::configured(realm.protect(ZooKeeperServer::builder())).await);
+    for node in &mut cluster.nodes {
+        node.environment.extend(realm.environment("cached"));
+        node.set("ZK_KERBEROS", "zookeeper");
+    }
+    // The KDC does not know the configured host.
+    cluster.init(&[]).await;
+    // Now that host has the principal of another server.
+    check(realm.tool("kadmin.local addprinc -randkey zookeeper/127.0.0.1"), 0, "").await;
+    for service in ["zookeeper", "zookeeper/_HOST@BEQUEST.TEST"] {
+        let secure = command(&cluster.zk, "secure").args(["--zk-kerberos", service]);
+        check(realm.run_as("cached", secure), 0, "changed=0").await;
+    }
+
+    let config = std::fs::read_to_string(realm.path("krb5.conf")).expect("a file");
+    std::fs::write(realm.path("krb5.conf"), config.replace("hostname = false", "hostname = true")).expect("a file");
+    serves_with_a_dead_name_server(cluster, 1).await;
 }
 
 async fn commands(realm: &Realm, cluster: &ProcessCluster, zk: &str) {
