@@ -38,6 +38,7 @@
 mod chunk;
 mod command;
 pub(crate) mod database;
+mod gaps;
 pub(crate) mod generation;
 mod ingest;
 mod lengths;

@@ -256,7 +256,11 @@ impl Store {
         self.set_marks(group, &[])?;
         let forgotten = self.shared.log()?.forget(&group);
         forgotten.map_err(|error| self.shared.latch.stop(error))?;
-        self.sync()
+        self.sync()?;
+        let spare = self.shared.log()?.take_spare();
+        // The next open finds any file that stays.
+        spare.iter().for_each(|path| drop(std::fs::remove_file(path)));
+        Ok(())
     }
 
     /// Durably removes the key-value state of `group`. Keeps its log, its hard state and its [`Known`](crate::Known)

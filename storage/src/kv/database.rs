@@ -46,6 +46,8 @@ pub(crate) struct Database {
     staged: AtomicU64,
     /// Failures of flushes and merges that RocksDB counts, and got over.
     healed: AtomicU64,
+    /// Bytes of removed states in files, since [`Self::reclaim`] last flushed.
+    garbage_bytes: AtomicU64,
     pub(crate) store_latch: Arc<Latch>,
     /// How often a write was.
     #[cfg(test)]
@@ -69,6 +71,7 @@ impl Database {
             pace: Pace::default(),
             staged: AtomicU64::new(0),
             healed: AtomicU64::new(0),
+            garbage_bytes: AtomicU64::new(0),
             store_latch,
             #[cfg(test)]
             held_back: std::sync::atomic::AtomicUsize::new(0),
@@ -269,6 +272,16 @@ impl Database {
         self.write_back()?;
         self.wait_for_a_flush_to_begin()?;
         self.rocks()?.flush_cf(&self.family(STATE)?).map_err(|error| self.latch(error))
+    }
+
+    /// Counts `bytes` in files as deleted. RocksDB compacts them away only after a flush, which an idle node never needs.
+    pub(crate) fn reclaim(&self, bytes: u64) -> Result<(), StorageError> {
+        // It can take four flushes to start a compaction.
+        if self.garbage_bytes.fetch_add(bytes, Relaxed) + bytes <= self.tuning.write_buffer_bytes() as u64 / 4 {
+            return Ok(());
+        }
+        self.garbage_bytes.store(0, Relaxed);
+        self.flush_states()
     }
 
     /// A flush waits as a write does, and cannot be told not to. Behind a failure that has not healed it would wait for hours.

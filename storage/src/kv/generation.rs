@@ -1,11 +1,11 @@
 //! The generations of each group's key-value state: which is live, how far each is applied, and their removal.
 
-use rocksdb::{Range, WriteBatch};
+use rocksdb::{Range, ReadOptions, WriteBatch};
 
 use crate::error::StorageError;
 use crate::ids::GroupUuid;
 use crate::kv::database::{Database, META, STATE};
-use crate::kv::space::{Space, MARK};
+use crate::kv::space::{bounds, Space, MARK};
 use crate::record;
 
 const GROUP_PREFIX: u8 = b'g';
@@ -59,8 +59,8 @@ pub(crate) fn remove_state(database: &Database, group: GroupUuid) -> Result<(), 
     database.write(&batch, true)?;
     // Buffered commits must be in RocksDB for their spaces to be listed.
     database.write_back()?;
-    let mut own = spaces(database)?.into_iter().filter(|space| space.group == group);
-    own.try_for_each(|space| remove_space(database, space))?;
+    let [first, end] = [0, u64::MAX].map(|generation| Space { group, generation }.prefix());
+    spaces_in(database, bounds(&first, &end))?.into_iter().try_for_each(|space| remove_space(database, space))?;
     // The group's next state starts at generation 1 again.
     database.recent.forget_lengths();
     Ok(())
@@ -68,8 +68,11 @@ pub(crate) fn remove_state(database: &Database, group: GroupUuid) -> Result<(), 
 
 /// The spaces in which anything lies, in the order of their keys.
 pub(super) fn spaces(database: &Database) -> Result<Vec<Space>, StorageError> {
-    let family = database.family(STATE)?;
-    let mut iterator = database.rocks()?.raw_iterator_cf(&family);
+    spaces_in(database, ReadOptions::default())
+}
+
+fn spaces_in(database: &Database, range: ReadOptions) -> Result<Vec<Space>, StorageError> {
+    let mut iterator = database.rocks()?.raw_iterator_cf_opt(&database.family(STATE)?, range);
     let mut found = Vec::new();
     iterator.seek_to_first();
     while let Some(key) = iterator.key() {
@@ -101,13 +104,9 @@ pub(super) fn remove_space(database: &Database, space: Space) -> Result<(), Stor
     batch.delete_range_cf(&family, low, high);
     // Durable before anything else is put here: a loss of power may take the end of one of RocksDB's logs and leave the next one.
     database.write(&batch, true)?;
-    // Files in level 0 and files shared with other states remain. RocksDB compacts them away only once the deletion is
-    // flushed, which an idle node would never do.
+    // Files in level 0 and files shared with other states remain.
     let remaining = database.rocks()?.get_approximate_sizes_cf(&family, &[Range::new(&low, &high)]);
-    if remaining.iter().sum::<u64>() > database.tuning.write_buffer_bytes() as u64 {
-        database.flush_states()?;
-    }
-    Ok(())
+    database.reclaim(remaining.iter().sum())
 }
 
 /// How far the log is applied, and how large the state is.

@@ -1,7 +1,7 @@
 //! Applies commands to one group's state, commits them, and answers queries.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,8 +11,8 @@ use crate::ids::GroupUuid;
 use crate::kv::command::{check, check_key, kv_command, kv_query, Answers, KEY_BYTES_MAX};
 use crate::kv::command::{KvAnswer, KvCommand, KvPair, KvQuery, KvResponse};
 use crate::kv::database::{Database, STATE};
-use crate::kv::space::{bounds, kind, successor, Space, MARK, PAIR, ROW};
-use crate::kv::{generation::Mark, live::Live, restore::KvRestore, snapshot::KvSnapshot};
+use crate::kv::space::{kind, successor, Space, MARK, PAIR, ROW};
+use crate::kv::{gaps::Gaps, generation::Mark, live::Live, restore::KvRestore, snapshot::KvSnapshot};
 
 /// A restored backup continues at the index `epoch << EPOCH_SHIFT`.
 const EPOCH_SHIFT: u32 = 52;
@@ -71,12 +71,13 @@ pub struct KvMachine {
     /// Where keys are put together.
     place: Vec<u8>,
     answers: Answers,
+    gaps: Mutex<Gaps>,
 }
 
 impl KvMachine {
     pub(crate) fn new(database: Arc<Database>, group: GroupUuid, options: KvOptions) -> Result<Self, StorageError> {
-        let (pending, place, answers) = Default::default();
-        Ok(Self { live: Live::open(database, group)?, options, pending, commands: 0, place, answers })
+        let (pending, place, answers, gaps) = Default::default();
+        Ok(Self { live: Live::open(database, group)?, options, pending, commands: 0, place, answers, gaps })
     }
 
     /// How far the durable state reaches, and the rows kept with it.
@@ -284,32 +285,31 @@ impl KvMachine {
         let limit = if scan.limit == 0 { SCAN_PAIRS_MAX } else { scan.limit.min(SCAN_PAIRS_MAX) } as usize;
         let low = self.live.space.key(PAIR, &scan.prefix);
         let high = successor(&low);
-        let database = &self.live.database;
-        database.write_back()?;
-        let family = database.family(STATE)?;
-        let mut iterator = database.rocks()?.raw_iterator_cf_opt(&family, bounds(&low, &high));
-        match &scan.after {
-            // The least key that is greater; below the lower bound it seeks to the bound.
-            Some(after) => iterator.seek([&self.live.space.key(PAIR, after)[..], &[0]].concat()),
-            None => iterator.seek_to_first(),
-        }
+        let after = scan.after.as_ref().map(|after| [&self.live.space.key(PAIR, after)[..], &[0]].concat());
         let (mut pairs, mut bytes, mut more) = (Vec::new(), 0, false);
-        while let Some((key, value)) = iterator.item() {
+        self.gaps().scan(&self.live.database, low.max(after.unwrap_or_default()), &high, |key, value| {
             let key = Space::name(key);
             bytes += key.len() + value.len();
-            if pairs.len() == limit || (bytes > SCAN_BYTES_MAX && !pairs.is_empty()) {
-                more = true;
-                break;
+            more = pairs.len() == limit || (bytes > SCAN_BYTES_MAX && !pairs.is_empty());
+            if !more {
+                pairs.push(KvPair { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value) });
             }
-            let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-            pairs.push(KvPair { key, value });
-            iterator.next();
-        }
-        iterator.status().map_err(|error| database.latch(error))?;
+            !more
+        })?;
         Ok(KvAnswer::pairs(pairs, more))
     }
 
+    fn gaps(&self) -> MutexGuard<'_, Gaps> {
+        self.gaps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn put_in_force(&self, mark: Mark, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), StorageError> {
+        let mut gaps = self.gaps();
+        if !gaps.is_empty() {
+            for (key, _) in self.pending.iter().filter(|(_, value)| value.is_some()) {
+                gaps.split(&self.live.database, &self.live.space.key(PAIR, key))?;
+            }
+        }
         let (key, record) = mark.record(self.live.space);
         let pairs = self.pending.iter().map(|(key, value)| (PAIR, &key[..], value.as_deref()));
         let rows = rows.iter().map(|(key, value)| (ROW, &key[..], value.as_deref()));

@@ -15,6 +15,7 @@ use super::space::{successor, MARK, PAIR};
 use super::*;
 use crate::{Base, GroupMeta, GroupUuid, LogBatch, LogEntry, Options, StorageError, Store};
 
+mod ageing;
 mod large;
 mod power_loss;
 mod snapshots;

@@ -128,6 +128,11 @@ impl Files {
         Ok(())
     }
 
+    /// Gives up all spare files but one. The caller deletes them.
+    pub(super) fn take_spare(&mut self) -> Vec<PathBuf> {
+        self.spare.drain(self.spare.len().min(1)..).map(|number| spare_path(&self.folder, number)).collect()
+    }
+
     /// Whether no file was between these two, the later one first.
     pub(super) fn follow(later: u64, earlier: u64) -> bool {
         later >> DRAWN_BITS <= (earlier >> DRAWN_BITS) + 1

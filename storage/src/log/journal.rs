@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::error::StorageError;
@@ -202,6 +202,11 @@ impl Journal {
             few
         });
         left.into_keys().collect()
+    }
+
+    /// See [`Files::take_spare`].
+    pub(crate) fn take_spare(&mut self) -> Vec<PathBuf> {
+        self.files.take_spare()
     }
 
     /// What to sync for all that was written so far.

@@ -11,6 +11,10 @@ pub(crate) const LEVEL_0_FILES_MAX: i32 = 64;
 /// Write buffers of a column family, the one that is filled included, before writes wait for a flush.
 pub(crate) const WRITE_BUFFERS_MAX: i32 = 3;
 
+/// A file is compacted at once if half of so many consecutive entries are tombstones. This bounds the work of snapshots,
+/// and of the first scan of a range.
+const TOMBSTONE_WINDOW: usize = 1 << 16;
+
 /// What a column family holds, which decides how RocksDB treats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Family {
@@ -83,6 +87,7 @@ impl Tuning {
             Family::Meta => tuned.set_compression_type(DBCompressionType::None),
             Family::State => {
                 tuned.set_compression_type(DBCompressionType::Lz4);
+                tuned.add_compact_on_deletion_collector_factory(TOMBSTONE_WINDOW, TOMBSTONE_WINDOW / 2, 0.0);
                 // For puts of new keys, which are looked for too.
                 table.set_bloom_filter(10.0, false);
                 // In small parts, as the cache has 64 of its own. A whole index is as large as one of those: it would push out
