@@ -186,6 +186,7 @@ impl Store {
         self.published.advance(&keys.meta, keys.size_bytes(), keys.oldest_readable());
         let revision = keys.meta.revision;
         self.revisions.send_if_modified(|shown| std::mem::replace(shown, revision) != revision);
+        keys.state.bury_deleted();
         if self.last_flush.elapsed() >= FLUSH_INTERVAL {
             self.last_flush = Instant::now();
             self.database().begin_flush()?;

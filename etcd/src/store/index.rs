@@ -11,6 +11,9 @@ use bytes::Bytes;
 
 use super::rows::{Position, Version};
 
+/// The newest deletions are not buried, for reads that began just before them.
+const UNBURIED_MAX: usize = 256;
+
 /// A put or deletion in the index.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
@@ -37,6 +40,12 @@ struct Retired {
 pub(super) struct Index {
     /// Each key has at least one version, oldest first.
     keys: BTreeMap<Bytes, VecDeque<Version>>,
+    /// Deleted keys that have left `keys`, so that only ranges of older revisions step over them.
+    buried: BTreeMap<Bytes, VecDeque<Version>>,
+    /// No buried key exists from this revision on.
+    buried_at: i64,
+    /// The deletions that [`Self::bury`] has yet to handle, oldest first.
+    unburied: VecDeque<(Bytes, i64)>,
     /// Ordered by `obsolete_at`. A put precedes the deletion that supersedes it, so a sweep never revives a key.
     retired: VecDeque<Retired>,
     live_bytes: u64,
@@ -49,8 +58,12 @@ pub(super) struct Index {
 impl Index {
     /// Returns the key as of `revision`, if it existed.
     pub(super) fn get(&self, key: &[u8], revision: i64) -> Option<(&Bytes, Version)> {
-        let (key, versions) = self.keys.get_key_value(key)?;
+        let (key, versions) = self.find(key)?;
         Some((key, as_of(versions, revision)?))
+    }
+
+    fn find(&self, key: &[u8]) -> Option<(&Bytes, &VecDeque<Version>)> {
+        self.keys.get_key_value(key).or_else(|| self.buried.get_key_value(key))
     }
 
     /// Lists the keys in a range, each with its version as of `revision` if it existed. The range must not be reversed.
@@ -59,7 +72,30 @@ impl Index {
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
         revision: i64,
     ) -> impl Iterator<Item = (&'a Bytes, Option<Version>)> {
-        self.keys.range::<[u8], _>(bounds).map(move |(key, versions)| (key, as_of(versions, revision)))
+        let mut keys = self.keys.range::<[u8], _>(bounds).peekable();
+        let buried = (revision < self.buried_at).then(|| self.buried.range::<[u8], _>(bounds));
+        let mut buried = buried.unwrap_or_default().peekable();
+        std::iter::from_fn(move || {
+            let earlier = buried.next_if(|(key, _)| keys.peek().is_none_or(|(other, _)| key < other));
+            earlier.or_else(|| keys.next()).map(|(key, versions)| (key, as_of(versions, revision)))
+        })
+    }
+
+    /// How many deletions are due for [`Self::bury`].
+    pub(super) fn to_bury(&self) -> usize {
+        self.unburied.len().saturating_sub(UNBURIED_MAX)
+    }
+
+    /// Moves up to `count` deleted keys out of the way of ranges. It changes no result.
+    pub(super) fn bury(&mut self, count: usize) {
+        for (key, revision) in self.unburied.drain(..count.min(self.to_bury())) {
+            let newest = self.keys.get(&key).and_then(VecDeque::back);
+            if newest.is_some_and(|newest| newest.is_deletion() && newest.revision == revision) {
+                self.buried.extend(self.keys.remove_entry(&key));
+                self.buried_at = revision;
+            }
+        }
+        self.unburied.shrink_to(4 * self.unburied.len().next_power_of_two());
     }
 
     /// Adds the newest version of a key. It must then be passed to [`seal`](Self::seal) or [`undo`](Self::undo).
@@ -75,8 +111,10 @@ impl Index {
             return Change { key: key.clone(), version, previous, value };
         }
         // Copied, because a slice of a command would pin the whole log buffer.
-        let key = Bytes::copy_from_slice(key);
-        self.keys.insert(key.clone(), VecDeque::from([version]));
+        let new = || (Bytes::copy_from_slice(key), VecDeque::with_capacity(1));
+        let (key, mut versions) = self.buried.remove_entry(key).unwrap_or_else(new);
+        versions.push_back(version);
+        self.keys.insert(key.clone(), versions);
         Change { key, version, previous: None, value }
     }
 
@@ -102,6 +140,7 @@ impl Index {
         // A watch that starts at the compacted revision must still see that revision's deletions.
         for Change { key, version, .. } in changes.iter().filter(|change| change.version.is_deletion()) {
             self.retire(key, version, version.revision + 1);
+            self.unburied.push_back((key.clone(), version.revision));
         }
         self.retired_bytes - retired_before
     }
@@ -129,7 +168,7 @@ impl Index {
 
     /// Whether the version of `key` at `position` is obsolete at `compacted`, or has been swept.
     pub(super) fn is_obsolete(&self, key: &[u8], position: Position, compacted: i64) -> bool {
-        let Some(versions) = self.keys.get(key) else { return true };
+        let Some((_, versions)) = self.find(key) else { return true };
         match versions.binary_search_by_key(&position, Version::position) {
             Ok(at) if versions[at].is_deletion() => position.revision < compacted,
             Ok(at) => versions.get(at + 1).is_some_and(|next| next.revision <= compacted),
@@ -160,11 +199,12 @@ impl Index {
     }
 
     fn remove(&mut self, key: &[u8], position: Position) {
-        let versions = self.keys.get_mut(key).expect("a version is removed only once");
+        let keys = if self.buried.contains_key(key) { &mut self.buried } else { &mut self.keys };
+        let versions = keys.get_mut(key).expect("a version is removed only once");
         let at = versions.binary_search_by_key(&position, Version::position).expect("a version is removed only once");
         versions.remove(at);
         if versions.is_empty() {
-            self.keys.remove(key);
+            keys.remove(key);
         } else if versions.len() * 4 < versions.capacity() {
             versions.shrink_to(versions.len() * 2);
         }
@@ -177,4 +217,55 @@ fn as_of(versions: &VecDeque<Version>, revision: i64) -> Option<Version> {
         _ => &versions[versions.partition_point(|version| version.revision <= revision).checked_sub(1)?],
     };
     (!version.is_deletion()).then_some(*version)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Bound::Unbounded;
+
+    use rand::{rngs::StdRng, Rng, SeedableRng};
+
+    use super::*;
+
+    /// Puts the key, or deletes it if it exists.
+    fn toggle(index: &mut Index, key: i64, revision: i64) -> [Change; 1] {
+        let key = key.to_be_bytes();
+        let number = index.get(&key, revision).is_none().into();
+        [index.push(&key, Version { revision, number, ..Version::default() }, Bytes::new())]
+    }
+
+    #[test]
+    fn a_current_range_steps_over_a_bounded_number_of_deleted_keys() {
+        let mut index = Index::default();
+        for revision in 0..10_000 {
+            let changes = toggle(&mut index, revision / 2, revision);
+            index.seal(&changes);
+            index.bury(1);
+        }
+        assert_eq!(index.range((Unbounded, Unbounded), 9_900).count(), UNBURIED_MAX);
+    }
+
+    #[test]
+    fn burying_changes_no_result() {
+        let (mut indexes, mut random) = (<[Index; 2]>::default(), StdRng::seed_from_u64(1));
+        for revision in 0..4_000 {
+            let (key, is_undone, compacted) = (random.random_range(0..400), random.random_bool(0.1), revision - 1_500);
+            let past = random.random_range(compacted..=revision);
+            let [plain, buried] = indexes.each_mut().map(|index| {
+                let changes = toggle(index, key, revision);
+                match is_undone {
+                    true => index.undo(&changes),
+                    false => drop(index.seal(&changes)),
+                }
+                let swept = index.sweep(compacted, 2);
+                let keys = index.range((Unbounded, Unbounded), past);
+                let found = keys.filter_map(|(key, version)| Some((key, version?.position())));
+                let checked = found.map(|(key, at)| (at, revision % 16 == 0 && index.is_obsolete(key, at, compacted)));
+                (swept, Vec::from_iter(checked))
+            });
+            assert_eq!(plain, buried, "revision={revision}");
+            indexes[1].bury(1);
+        }
+        assert!(!indexes[1].buried.is_empty());
+    }
 }

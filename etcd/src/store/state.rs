@@ -83,6 +83,13 @@ impl State {
         })
     }
 
+    /// Call this after a commit has been published, so that new reads need none of the buried keys.
+    pub(super) fn bury_deleted(&self) {
+        while self.index().to_bury() > 0 {
+            self.index_mut().bury(LOCKED_STEP);
+        }
+    }
+
     /// Deletes about `count` versions that are obsolete at `compacted`, unless another thread is deleting.
     pub(super) fn sweep_some(&self, compacted: i64, count: usize) -> Result<(), Fault> {
         self.sweeping.try_lock().map_or(Ok(()), |_turn| self.sweep(compacted, count))
@@ -151,6 +158,7 @@ impl Loader {
             return Err(Fault::corrupt("the history is ahead of the revision"));
         }
         self.index.seal(&self.unsealed);
+        self.index.bury(usize::MAX);
         for (key, version) in self.index.range((Unbounded, Unbounded), meta.revision) {
             let Some(Version { lease, .. }) = version.filter(|version| version.lease != 0) else { continue };
             self.leases.get(lease).ok_or_else(|| Fault::corrupt("a key's lease is missing"))?;
