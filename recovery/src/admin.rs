@@ -29,3 +29,5 @@ pub use rules::{check_limits, check_limits_with_store, BadLimit, Change};
 pub use transport::Transport;
 pub use usage::{catalog, last_listed_index, snapshots, wal_usage, SnapshotInfo, StoredObjects, WalUsage};
 pub use view::{group_names, members, read, GroupView, MemberInfo};
+#[doc(hidden)]
+pub use view::{list_groups, GroupNames};

@@ -124,7 +124,7 @@ impl HttpServer {
     /// Starts to report on the node. Its groups come from ZooKeeper, so it is not ready between two joins, even with an
     /// empty disk.
     pub(super) async fn opened(&self, node: u64, monitor: Monitor, zk: Requester) {
-        let names = stream::iter(admin::group_names(&zk).await.unwrap_or_default());
+        let names = stream::iter(admin::list_groups(&zk).await.unwrap_or_default().existing);
         let mut found = names.map(|name| async { (is_member(&zk, &name, node).await, name) }).buffered(READS_IN_FLIGHT);
         while let Some((is_member, name)) = found.next().await {
             if is_member == Some(true) {

@@ -138,7 +138,7 @@ impl Admin {
     /// If the cluster does not exist, or a group cannot be read.
     pub async fn groups(&self) -> Result<Vec<GroupInfo>, AdminError> {
         let mut groups = Vec::new();
-        for name in admin::group_names(&self.connection.operation()).await? {
+        for name in admin::list_groups(&self.connection.operation()).await?.existing {
             groups.push(self.group(&name).await?);
         }
         groups.retain(|group| !group.is_deleted);
@@ -152,15 +152,7 @@ impl Admin {
     /// # Errors
     /// If the cluster does not exist, or its groups cannot be listed.
     pub async fn group_names(&self) -> Result<Vec<String>, AdminError> {
-        let mut names = Vec::new();
-        for name in admin::group_names(&self.connection.operation()).await? {
-            match self.group(&name).await {
-                Ok(group) if group.is_deleted => {}
-                Err(error @ AdminError::NoAnswer { .. }) => return Err(error),
-                _ => names.push(name),
-            }
-        }
-        Ok(names)
+        Ok(admin::list_groups(&self.connection.operation()).await?.existing)
     }
 
     /// Returns the Java heap that every ZooKeeper server needs for all groups of the cluster, in bytes.
@@ -293,8 +285,8 @@ impl Admin {
     /// Deletes a group and its data, irreversibly. Repeat the call to finish an interrupted deletion.
     ///
     /// Take `uuid` from [`group`](Self::group); it keeps a retry from deleting a new group of the same name. Replicas
-    /// stop with [`GroupError::Deleted`](crate::GroupError::Deleted), and each node erases its copy when it is next shut
-    /// down or opened. Data that your own state machine stores outside its
+    /// stop with [`GroupError::Deleted`](crate::GroupError::Deleted), and each node erases its copy within seconds, or
+    /// when it is next opened. Data that your own state machine stores outside its
     /// [directory](crate::JoinContext::dir) is yours to delete.
     ///
     /// The group's objects in its snapshot store are deleted last. Its name cannot be reused before that has succeeded.

@@ -69,12 +69,13 @@ impl Census {
     }
 
     async fn add_groups(&mut self, zk: &Connection) -> Result<(), AdminError> {
-        let (names, mut result) = (admin::group_names(&zk.operation()).await?, Ok(()));
+        let (names, mut result) = (admin::list_groups(&zk.operation()).await?, Ok(()));
+        self.deleted = names.deleted;
         let read = |name: String| async move {
             let view = admin::read(&zk.operation(), &name).await?;
             Ok((Footprint::read(zk, &view).await, view.ballot.is_deleted()))
         };
-        let mut groups = stream::iter(names).map(read).buffered(REQUESTS_IN_FLIGHT);
+        let mut groups = stream::iter(names.existing).map(read).buffered(REQUESTS_IN_FLIGHT);
         while let Some(group) = groups.next().await {
             match group {
                 Ok((group, false)) => self.groups.push(group),

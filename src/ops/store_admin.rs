@@ -47,9 +47,9 @@ pub(super) fn is_root_only(directory: &Metadata) -> bool {
 }
 
 async fn group_using(zk: &Connection, location: &Location) -> Result<Option<String>, AdminError> {
-    let names = match admin::group_names(&zk.operation()).await {
+    let names = match admin::list_groups(&zk.operation()).await {
         Err(AdminError::NoSuchCluster) => return Ok(None),
-        names => names?,
+        names => names?.existing,
     };
     let url = location.to_string();
     for name in names {

@@ -1,6 +1,7 @@
 //! Reads groups and their members.
 
 use bytes::Bytes;
+use futures::future::join_all;
 
 use super::error::AdminError;
 use super::transport::{children, exists, get, transact, Transport};
@@ -14,6 +15,8 @@ use crate::zk::keeper::{Op, Refusal};
 
 /// A contradiction that survives this many transactions is corruption, rather than a stale read or a race.
 pub(super) const ATTEMPTS_MAX: usize = 16;
+/// Ballots that are requested at once. The client combines them into a few requests.
+const BALLOTS_IN_FLIGHT: usize = 1024;
 
 /// A group's metadata and ballot, as a transaction has confirmed them.
 #[derive(Clone, Debug)]
@@ -185,6 +188,39 @@ async fn read_unconfirmed(
 pub async fn group_names(zk: &impl Transport) -> Result<Vec<String>, AdminError> {
     require_cluster(zk).await?;
     Ok(children(zk, GROUPS).await?.into_iter().filter(|name| valid_group_name(name)).collect())
+}
+
+/// The names of a cluster's groups, ascending.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct GroupNames {
+    /// The groups that are not known to be deleted. This includes those that cannot be read.
+    pub existing: Vec<String>,
+    /// The names that only have a tombstone.
+    pub deleted: Vec<String>,
+}
+
+/// Like [`group_names`], and sets the deleted groups apart without a transaction for each.
+///
+/// # Errors
+/// If the cluster does not exist or cannot be read.
+pub async fn list_groups(zk: &impl Transport) -> Result<GroupNames, AdminError> {
+    let mut listed = GroupNames::default();
+    // The listing begins with a transaction, so the ballots are as recent as the names.
+    for names in group_names(zk).await?.chunks(BALLOTS_IN_FLIGHT) {
+        let paths = Vec::from_iter(names.iter().map(|name| GroupPaths::new(name).ballot()));
+        let reads = join_all(paths.iter().map(|path| get(zk, path)));
+        for (name, ballot) in names.iter().zip(reads.await) {
+            match ballot {
+                Ok(Some((bytes, _))) if StoredBallot::decode(&bytes, None).is_ok_and(|it| it.is_deleted()) => {
+                    listed.deleted.push(name.clone());
+                }
+                Err(error @ AdminError::NoAnswer { .. }) => return Err(error),
+                _ => listed.existing.push(name.clone()),
+            }
+        }
+    }
+    Ok(listed)
 }
 
 /// Returns a group's members in ascending order.

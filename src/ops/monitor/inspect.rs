@@ -99,7 +99,7 @@ pub async fn inspect(admin: &Admin, name: &str) -> Result<Inspection, AdminError
 /// If the cluster does not exist, or ZooKeeper refuses or does not answer.
 pub async fn inspect_all(admin: &Admin) -> Result<Vec<(String, Result<Inspection, AdminError>)>, AdminError> {
     let mut groups = Vec::new();
-    for name in admin::group_names(&admin.connection.operation()).await? {
+    for name in admin::list_groups(&admin.connection.operation()).await?.existing {
         match inspect(admin, &name).await {
             Err(AdminError::Deleted { .. }) => {}
             Err(error @ AdminError::NoAnswer { .. }) => return Err(error),

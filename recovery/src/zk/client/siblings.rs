@@ -1,12 +1,14 @@
 //! How many znodes are read by one request.
 
-use crate::format::path::number;
+use crate::format::path::{number, GROUPS};
 
 // Half of a session's usual window: the server works on one request while the answer to the other is taken apart.
 const TOGETHER_MAX: usize = 64;
 // Bytes of an answer, as far as they are foreseen: what waits behind a larger one would wait longer than it does for the reads
 // one by one.
 const TOGETHER_BYTES: usize = 64 * 1024;
+/// Stands for the parent of the ballots, which are always small.
+const BALLOTS: &str = "/ballot";
 
 /// What the znodes that were read last are like: who reads one of them reads others, and they are of a kind.
 #[derive(Debug)]
@@ -22,11 +24,12 @@ impl Default for Siblings {
     }
 }
 
-/// The path of the znode above. Buckets do not count: all segments of a WAL are siblings.
+/// The path of the znode above. Buckets do not count: all segments of a WAL are siblings. So are all ballots.
 pub(super) fn parent(path: &str) -> &str {
     let above = path.rsplit_once('/').map_or("", |(parent, _)| parent);
     match above.rsplit_once('/') {
         Some((wal, bucket)) if number(bucket, 10).is_some() => wal,
+        Some((groups, _)) if groups.ends_with(GROUPS) && path.ends_with(BALLOTS) => BALLOTS,
         _ => above,
     }
 }
@@ -34,7 +37,9 @@ pub(super) fn parent(path: &str) -> &str {
 impl Siblings {
     /// How many children of `parent` are read by one request: one, until several of them were small.
     pub(super) fn together(&self, parent: &str) -> usize {
-        if parent == self.parent {
+        if parent == BALLOTS {
+            TOGETHER_MAX
+        } else if parent == self.parent {
             (TOGETHER_BYTES / self.bytes.max(1)).clamp(1, TOGETHER_MAX)
         } else {
             1

@@ -151,6 +151,9 @@ async fn check_cluster(
     }
     names.extend(only.map(str::to_owned));
     let (mut demands, mut census) = (Demands::default(), Census::default());
+    // After a failure, the loop reads every group and reports the cause.
+    let listed = admin::list_groups(&servers[0].connection.operation()).await.unwrap_or_default();
+    census.deleted.extend(listed.deleted.into_iter().filter(|name| only != Some(name) && names.remove(name)));
     for name in &names {
         let is_wanted = only.is_none_or(|only| only == name);
         match read_group(servers, name).await {
