@@ -300,7 +300,7 @@ impl NodeBuilder {
 
     /// Sets the bytes of recent commands and answers that each group retains for [`Client::changes`](crate::Client::changes).
     ///
-    /// The default is 4 MiB for the first 16 groups that the node joins, and nothing for the others. While a stream is
+    /// The default is 4 MiB, or nothing if 16 running groups already have a history at the join. While a stream is
     /// open, the limit is at least 32 MiB. The history is in memory, and starts after the state that the state machine
     /// last recovered or restored.
     #[must_use]

@@ -1,8 +1,8 @@
 //! A node: [`builder`] collects its [`settings`], [`open`] starts its parts, and [`running`] joins groups.
 
 pub(crate) mod builder;
+mod cleaner;
 pub(crate) mod cluster;
-mod erase;
 pub(crate) mod error;
 mod history;
 #[cfg(feature = "http")]

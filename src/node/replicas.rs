@@ -4,10 +4,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bequest_recovery::record::Uuid;
 use crossbeam_channel::{RecvTimeoutError, Sender};
 use tokio::sync::{oneshot, watch, Notify};
 
+use super::settings::HISTORY_GROUPS;
 use crate::driver::apply::Ended;
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
@@ -23,6 +23,8 @@ use crate::replica::input::GroupInput;
 const LEAVE_LIMIT: Duration = Duration::from_secs(5);
 /// How long one blocking task waits for a state machine. One that hangs must not block the runtime's shutdown.
 const MACHINE_WAIT: Duration = Duration::from_millis(100);
+/// A node that has joined so many names takes any other for one that it has joined too.
+const NAMES_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct Replicas {
@@ -32,17 +34,26 @@ pub(super) struct Replicas {
 
 #[derive(Default)]
 struct State {
-    reserved: HashSet<String>,
+    reserved: HashMap<String, Holder>,
     latest: HashMap<String, Replica>,
     last_number: u32,
+    ever_joined: HashSet<String>,
+    /// The node is ending.
+    is_closed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Holder {
+    Call,
+    Cleanup,
 }
 
 /// The latest replica of a name, as far as its join has come.
 #[derive(Clone)]
 struct Replica {
     number: GroupNumber,
-    /// The position of the name among those that were joined, from 1.
-    ordinal: u32,
+    /// It has one of the default change histories.
+    has_history: bool,
     machine: Option<Ended>,
     /// Set once the event loop has been given the replica.
     status: Option<watch::Receiver<Observations>>,
@@ -64,16 +75,34 @@ impl Replicas {
         chosen.filter_map(|(name, replica)| Some((name.clone(), replica.status.clone()?))).collect()
     }
 
-    /// Returns `None` if another call has the name.
-    pub(super) fn try_reserve(self: &Arc<Self>, name: &str) -> Option<Reserved> {
-        let is_free = lock(&self.state).reserved.insert(name.to_owned());
-        is_free.then(|| Reserved { replicas: self.clone(), name: name.to_owned() })
+    fn try_reserve(self: &Arc<Self>, name: &str, holder: Holder) -> Result<Reserved, Holder> {
+        let mut state = lock(&self.state);
+        if let Some(other) = state.reserved.get(name) {
+            return Err(*other);
+        }
+        state.reserved.insert(name.to_owned(), holder);
+        Ok(Reserved { replicas: self.clone(), name: name.to_owned() })
+    }
+
+    pub(super) fn try_reserve_for_cleanup(self: &Arc<Self>, name: &str) -> Option<Reserved> {
+        self.try_reserve(name, Holder::Cleanup).ok()
+    }
+
+    /// Waits for a cleanup, but returns `None` if another call has the name.
+    pub(super) async fn reserve_for_join(self: &Arc<Self>, name: &str) -> Option<Reserved> {
+        loop {
+            let unreserved = self.unreserved.notified();
+            match self.try_reserve(name, Holder::Call) {
+                Err(Holder::Cleanup) => unreserved.await,
+                reserved => return reserved.ok(),
+            }
+        }
     }
 
     pub(super) async fn reserve(self: &Arc<Self>, name: &str) -> Reserved {
         loop {
             let unreserved = self.unreserved.notified();
-            if let Some(reserved) = self.try_reserve(name) {
+            if let Ok(reserved) = self.try_reserve(name, Holder::Call) {
                 return reserved;
             }
             unreserved.await;
@@ -81,31 +110,61 @@ impl Replicas {
     }
 
     /// Takes the channels that close when the state machines have been dropped.
-    pub(super) fn take_machines(&self) -> Vec<Ended> {
-        lock(&self.state).latest.values_mut().filter_map(|replica| replica.machine.take()).collect()
+    pub(super) fn close(&self) -> Vec<Ended> {
+        let mut state = lock(&self.state);
+        state.is_closed = true;
+        state.latest.values_mut().filter_map(|replica| replica.machine.take()).collect()
     }
 
-    /// The groups that were deleted while they had a replica here.
-    pub(super) fn deleted(&self) -> Vec<(String, Uuid)> {
-        let deleted = |replica: &Replica| match replica.cause()? {
-            GroupError::Deleted { name, uuid } => Some((name, uuid)),
-            _ => None,
-        };
-        lock(&self.state).latest.values().filter_map(deleted).collect()
+    pub(super) fn is_closed(&self) -> bool {
+        lock(&self.state).is_closed
+    }
+
+    pub(super) fn runs(&self, name: &str) -> bool {
+        lock(&self.state).latest.get(name).is_some_and(Replica::runs)
+    }
+
+    pub(super) fn has_never_joined(&self, name: &str) -> bool {
+        let names = &lock(&self.state).ever_joined;
+        names.len() < NAMES_MAX && !names.contains(name)
+    }
+
+    /// The replicas that have stopped because their group was deleted, or the node was removed from it.
+    pub(super) fn dismissed(&self) -> Vec<(String, GroupError)> {
+        let state = lock(&self.state);
+        state.latest.iter().filter_map(|(name, replica)| replica.dismissal().map(|why| (name.clone(), why))).collect()
     }
 }
 
 impl Replica {
+    fn runs(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.borrow().role() != ReplicaRole::Stopped)
+    }
+
     fn cause(&self) -> Option<GroupError> {
-        self.status.as_ref()?.borrow().status().stopped
+        self.status.as_ref().filter(|_| !self.runs())?.borrow().status().stopped
+    }
+
+    fn dismissal(&self) -> Option<GroupError> {
+        use GroupError::{Deleted, NotAVoter, Removed};
+        self.cause().filter(|cause| matches!(cause, Deleted { .. } | Removed { .. } | NotAVoter { .. }))
     }
 }
 
 impl Reserved {
     /// Whether the name has a replica that runs, and that a caller has a handle to.
     pub(super) fn is_in_use(&self) -> bool {
-        let runs = |status: &watch::Receiver<Observations>| status.borrow().role() != ReplicaRole::Stopped;
-        self.update(|replica| replica.is_joined && replica.status.as_ref().is_some_and(runs)).unwrap_or(false)
+        self.update(|replica| replica.is_joined && replica.runs()).unwrap_or(false)
+    }
+
+    /// See [`Replicas::dismissed`].
+    pub(super) fn is_dismissed(&self) -> bool {
+        self.update(|replica| replica.dismissal()).flatten().is_some()
+    }
+
+    /// Forgets the name's [stopped](Self::stop) replica.
+    pub(super) fn forget(&self) {
+        lock(&self.replicas.state).latest.remove(&self.name);
     }
 
     /// Why the replica has stopped, if it has.
@@ -113,17 +172,25 @@ impl Reserved {
         self.update(|replica| replica.cause())?
     }
 
-    /// Replaces the name's [stopped](Self::stop) replica, if any. Returns the new one's number and its ordinal.
+    /// Replaces the name's [stopped](Self::stop) replica, if any. Returns the new one's number, and whether it gets
+    /// a default change history.
     ///
     /// Numbers are never reused, so nothing that is still on its way to the old replica can reach the new one.
-    pub(super) fn begin(&self) -> (GroupNumber, u32) {
+    pub(super) fn begin(&self) -> (GroupNumber, bool) {
         let mut state = lock(&self.replicas.state);
         state.last_number += 1;
         let number = GroupNumber(state.last_number);
-        let ordinal = state.latest.get(&self.name).map_or(state.latest.len() as u32 + 1, |old| old.ordinal);
-        let replica = Replica { number, ordinal, machine: None, status: None, is_joined: false };
+        state.latest.remove(&self.name);
+        let holders = state.latest.iter().filter(|(name, other)| {
+            other.has_history && (other.runs() || (other.status.is_none() && state.reserved.contains_key(*name)))
+        });
+        let has_history = holders.count() < HISTORY_GROUPS;
+        let replica = Replica { number, has_history, machine: None, status: None, is_joined: false };
         state.latest.insert(self.name.clone(), replica);
-        (number, ordinal)
+        if state.ever_joined.len() < NAMES_MAX {
+            state.ever_joined.insert(self.name.clone());
+        }
+        (number, has_history)
     }
 
     /// Makes the next [`Self::stop`] wait until the result is dropped. A state machine that is being opened holds it,
@@ -147,16 +214,16 @@ impl Reserved {
         self.update(|replica| replica.is_joined = true);
     }
 
-    /// Stops the name's replica, and returns whether there is one. If this is cancelled, the next call completes it.
+    /// Stops the name's replica, if any. If this is cancelled, the next call completes it.
     ///
     /// On return, the state machine has been dropped and the local log has every write of the replica. The leader
     /// relies on that: the node's incarnation is unchanged, so what the old replica acknowledged still counts (I4).
-    pub(super) async fn stop(&self, calls: &Calls) -> bool {
+    pub(super) async fn stop(&self, calls: &Calls) {
         let leaving = self.update(|replica| {
             replica.is_joined = false;
             replica.clone()
         });
-        let Some(Replica { number: group, machine, status, .. }) = leaving else { return false };
+        let Some(Replica { number: group, machine, status, .. }) = leaving else { return };
         // If the event loop has ended, the sends fail and the channels are closed.
         if let Some(mut status) = status {
             let is_stopped = |seen: &Observations| seen.role() == ReplicaRole::Stopped;
@@ -176,7 +243,6 @@ impl Reserved {
                 break;
             }
         }
-        true
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Replica) -> T) -> Option<T> {

@@ -1,15 +1,14 @@
 //! [`Node`]: joins and leaves groups, and shuts down.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use bequest_recovery::backup;
 use bequest_recovery::path::valid_group_name;
 use bequest_recovery::record::{Genesis, Uuid};
-use bequest_storage::GroupUuid;
 use tokio::sync::watch;
 
+use super::cleaner::{find_deleted, Cleaner};
 use super::cluster::Metadata;
 use super::error::{JoinError, OpenError};
 #[cfg(feature = "http")]
@@ -19,7 +18,7 @@ use super::open::{open, Components};
 use super::replicas::{Replicas, Reserved};
 use super::settings::Settings;
 use super::threads::Threads;
-use super::{cluster, erase, history, local_store, standby};
+use super::{cluster, history, local_store, standby};
 use crate::client::admission::{Admission, Load};
 use crate::client::gate::Gate;
 use crate::client::group::{Group, ReplicaCalls, Shared};
@@ -68,17 +67,12 @@ pub struct Node {
     pub(crate) requester: Requester,
     state: watch::Receiver<NodeState>,
     replicas: Arc<Replicas>,
-    groups: Mutex<Groups>,
+    cleaner: Arc<Cleaner>,
+    threads: Mutex<Threads>,
     store: bequest_storage::Store,
     stopping_since: OnceLock<Instant>,
     #[cfg(feature = "http")]
     pub(super) http: Option<std::panic::AssertUnwindSafe<Box<HttpServer>>>,
-}
-
-struct Groups {
-    // Groups that have a local log, or have had a replica that may have created one.
-    local: HashMap<String, GroupUuid>,
-    threads: Threads,
 }
 
 /// A replica that is ready for the event loop.
@@ -101,6 +95,13 @@ impl Node {
         let Components { inbox, calls, monitor, requester, mut state, store, local, threads, peer_address } =
             open(&settings).await?;
         let running = threads.raft.is_some();
+        let cleaner = Arc::new(Cleaner {
+            replicas: Arc::default(),
+            calls: calls.clone(),
+            monitor: monitor.clone(),
+            stored: Mutex::new(local),
+            store: Arc::new(Mutex::new(Some(store.clone()))),
+        });
         // Built before the wait below, so that dropping this future stops the threads.
         let node = Self {
             gate: Arc::new(Gate::new(
@@ -115,8 +116,9 @@ impl Node {
             monitor,
             requester,
             state: state.clone(),
-            replicas: Arc::default(),
-            groups: Mutex::new(Groups { local, threads }),
+            replicas: cleaner.replicas.clone(),
+            cleaner,
+            threads: Mutex::new(threads),
             store,
             stopping_since: OnceLock::new(),
             #[cfg(feature = "http")]
@@ -127,11 +129,11 @@ impl Node {
             if let Ok(NodeState::Failed(error)) = registered {
                 return Err(OpenError::Node(error));
             }
-            let stored = node.groups().local.clone();
-            for (name, uuid) in erase::find_deleted(&node.requester, stored).await {
-                node.erase(&name, uuid).await?;
+            for (name, uuid) in find_deleted(&node.requester, node.cleaner.dormant()).await {
+                node.cleaner.erase(&name, uuid).await?;
             }
         }
+        runtime::spawn(node.cleaner.clone().run(node.requester.clone()));
         Ok(node)
     }
 
@@ -246,25 +248,19 @@ impl Node {
         let Some(view) = cluster::read_group(&self.requester, name).await else {
             return cluster::read_genesis(&self.requester, name).await;
         };
-        let mut stored = self.groups().local.get(name).copied().map(Uuid);
+        let mut stored = self.cleaner.stored(name);
         if let Some(deleted) = stored.take_if(|uuid| view.ballot.has_tombstone(*uuid)) {
-            self.erase(name, deleted).await?;
+            self.cleaner.erase(name, deleted).await?;
         }
         cluster::check_membership(&view, self.id(), stored)?;
         Ok(Metadata { uuid: view.uuid, genesis: view.genesis, api: view.api })
     }
 
-    async fn erase(&self, name: &str, uuid: Uuid) -> Result<(), NodeError> {
-        erase::erase(&self.store, name, uuid).await?;
-        self.groups().local.remove(name);
-        Ok(())
-    }
-
     /// Erases the groups that were deleted while they were hosted. The node's threads must have exited.
     async fn erase_hosted(&self) {
-        for (name, uuid) in self.replicas.deleted() {
-            if let Err(error) = self.erase(&name, uuid).await {
-                tracing::warn!(group = name, %error, "cannot erase a deleted group; the next start tries again");
+        for (name, cause) in self.replicas.dismissed() {
+            if let GroupError::Deleted { uuid, .. } = cause {
+                self.cleaner.erase_or_warn(&name, uuid).await;
             }
         }
     }
@@ -296,7 +292,7 @@ impl Node {
         };
         let status = publisher.subscribe();
         reserved.replica_started(status.clone());
-        self.groups().local.insert(name.clone(), uuid.0);
+        lock(&self.cleaner.stored).insert(name.clone(), uuid.0);
         if let Some(loaded) = loaded {
             loaded.release_when_applied(status.clone());
         }
@@ -362,22 +358,22 @@ impl Node {
         bind_to: Option<Uuid>,
     ) -> Result<Prepared, JoinError> {
         let name = &reserved.name;
-        let (pool, stored) = (self.start_threads()?, self.groups().local.get(name).copied());
+        let (pool, stored) = (self.start_threads()?, self.cleaner.stored(name));
         // Report a foreign data directory before a foreign state, because it is the more general mistake.
-        if let Some(local) = stored.map(Uuid).filter(|local| *local != uuid) {
+        if let Some(local) = stored.filter(|local| *local != uuid) {
             return Err(GroupError::OtherGroup { name: name.clone(), local, found: uuid }.into());
         }
-        let (number, ordinal) = reserved.begin();
+        let (number, has_history) = reserved.begin();
         let started = Machine::start(&pool, number, name, machine, bind_to, self.inbox.clone());
         drop(pool);
         let Started { machine, ended, recovered } =
             started.map_err(|error| JoinError::Thread { message: error.to_string() })?;
         reserved.machine_started(ended);
-        machine.retain_changes(self.settings.change_history_of(GroupNumber(ordinal)));
+        machine.retain_changes(self.settings.change_history(has_history));
         let message = "the thread that recovers the state machine ended";
         let recovery = recovered.await.map_err(|_| JoinError::Thread { message: message.to_owned() })??;
         let (local, loaded) = match stored {
-            Some(uuid) => self.join_budget.load(local_store::load_group(&self.store, uuid, recovery.applied)).await?,
+            Some(uuid) => self.join_budget.load(local_store::load_group(&self.store, uuid.0, recovery.applied)).await?,
             None => (None, None),
         };
         // An audit can wait for the snapshot store, and must not hold up other joins.
@@ -437,24 +433,28 @@ impl Node {
         if !valid_group_name(name) {
             return Err(JoinError::Name { name: name.to_owned() });
         }
-        let reserved = self.replicas.try_reserve(name).filter(|reserved| !reserved.is_in_use());
+        let reserved = self.replicas.reserve_for_join(name).await.filter(|reserved| !reserved.is_in_use());
         let reserved = reserved.ok_or_else(|| JoinError::AlreadyJoined { name: name.to_owned() })?;
         reserved.stop(&self.calls).await;
+        if reserved.is_dismissed() {
+            self.cleaner.retire(&reserved, None).await;
+        }
         Ok(reserved)
     }
 
     /// Starts the event loop if it has been waiting for the cluster. Returns the state machines' pool.
     fn start_threads(&self) -> Result<Arc<Machines>, JoinError> {
-        let mut groups = self.groups();
-        let Some(pool) = groups.threads.pool.clone() else { return Err(JoinError::ShutDown) };
-        if let Some((raft_thread, driver)) = groups.threads.waiting.take() {
+        let mut threads = lock(&self.threads);
+        let Some(pool) = threads.pool.clone() else { return Err(JoinError::ShutDown) };
+        if let Some((raft_thread, driver)) = threads.waiting.take() {
             let begun = raft_thread.begin(driver).map_err(|error| JoinError::Thread { message: error.to_string() })?;
-            groups.threads.raft = Some(begun);
+            threads.raft = Some(begun);
         }
         Ok(pool)
     }
 
     /// Stops this node's replica of a group. The node stays a member, keeps its data, and may join the group again.
+    /// The data is erased once the group has been deleted.
     ///
     /// A leader first waits for a lagging standby, as in [`shutdown`](Self::shutdown).
     /// The replica then rejects new writes, completes those in flight and transfers its leadership. After five seconds it
@@ -466,17 +466,17 @@ impl Node {
     /// The node's readiness no longer depends on the group, even if it was never joined.
     ///
     /// # Errors
-    /// `NotJoined` if this node has never joined the group. Leaving twice is no error.
+    /// `NotJoined` if this node has never joined the group, which it knows until it has joined 1,024 names. Leaving
+    /// twice is no error.
     pub async fn leave(&self, name: &str) -> Result<(), JoinError> {
         let reserved = self.replicas.reserve(name).await;
         self.monitor.release(name);
         standby::wait_for_all(self.replicas.statuses(Some(name)), Instant::now()).await;
-        if !reserved.stop(&self.calls).await {
+        if self.replicas.has_never_joined(name) {
             return Err(JoinError::NotJoined { name: name.to_owned() });
         }
-        if let Some(cause) = reserved.cause() {
-            self.monitor.remove_group(name, cause.to_string());
-        }
+        self.cleaner.retire(&reserved, None).await;
+        self.monitor.forget_retired();
         Ok(())
     }
 
@@ -527,7 +527,7 @@ impl Node {
         }
         let began = Instant::now();
         // A node that is waiting for its cluster has no event loop yet.
-        if self.groups().threads.waiting.is_none() {
+        if lock(&self.threads).waiting.is_none() {
             // Fails if the node is already stopping. The cause is returned below.
             self.calls.send(Call::ShutDown);
             let mut state = self.state.clone();
@@ -551,11 +551,7 @@ impl Node {
     }
 
     fn take_threads(&self) -> Threads {
-        Threads { machines: self.replicas.take_machines(), ..std::mem::take(&mut self.groups().threads) }
-    }
-
-    fn groups(&self) -> MutexGuard<'_, Groups> {
-        lock(&self.groups)
+        Threads { machines: self.replicas.close(), ..std::mem::take(&mut *lock(&self.threads)) }
     }
 }
 
@@ -563,7 +559,6 @@ impl Drop for Node {
     fn drop(&mut self) {
         // Fails if the raft thread has ended, which is what is wanted.
         self.calls.send(Call::Abort);
-        let threads = self.take_threads();
-        threads.join(DROP_LIMIT);
+        Threads { store: self.cleaner.store.clone(), ..self.take_threads() }.join(DROP_LIMIT);
     }
 }

@@ -16,7 +16,7 @@ use bequest_storage::Options;
 pub use self::error::ConfigError;
 use crate::driver::disk::DiskSync;
 use crate::driver::sandbox::Sandbox;
-use crate::replica::event::{GroupNumber, NodeId, ENTRY_MEMORY};
+use crate::replica::event::{NodeId, ENTRY_MEMORY};
 use crate::replica::RateCap;
 use crate::security::Credentials;
 
@@ -32,7 +32,7 @@ const LOG_MEMORY: u64 = crate::replica::Options::LOG_MEMORY;
 const LOG_MEMORY_RANGE: RangeInclusive<u64> = 16 << 20..=1 << 40;
 const HISTORY_BYTES: usize = 4 << 20;
 /// Only this many groups have a history by default, so that a node with thousands does not pay for it unasked.
-const HISTORY_GROUPS: u32 = 16;
+pub(super) const HISTORY_GROUPS: usize = 16;
 
 /// A ZooKeeper address as it was given. Its exact text decides how an earlier release read it.
 #[derive(Clone, Default)]
@@ -198,8 +198,8 @@ impl Settings {
         endpoint::clean(&self.listen)
     }
 
-    pub(super) fn change_history_of(&self, group: GroupNumber) -> usize {
-        self.change_history_bytes.unwrap_or(if group.0 <= HISTORY_GROUPS { HISTORY_BYTES } else { 0 })
+    pub(super) fn change_history(&self, has_default: bool) -> usize {
+        self.change_history_bytes.unwrap_or(if has_default { HISTORY_BYTES } else { 0 })
     }
 
     /// The default is large enough for one group to reach its own limits.

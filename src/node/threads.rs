@@ -1,14 +1,17 @@
 //! The threads of a node, and waiting for them to exit.
 
 use std::sync::mpsc::RecvTimeoutError;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use bequest_storage::Store;
 
 use crate::driver::apply::{Ended, Machines};
 use crate::driver::event_loop::raft::Driver;
 use crate::driver::event_loop::thread::RaftThread;
 use crate::driver::monitor::log_relay;
+use crate::driver::sync::lock;
 
 /// Threads that must exit before the process does: RocksDB's static destructors crash threads that outlive them.
 #[derive(Default)]
@@ -18,6 +21,8 @@ pub(super) struct Threads {
     pub(super) raft: Option<JoinHandle<()>>,
     pub(super) machines: Vec<Ended>,
     pub(super) pool: Option<Arc<Machines>>,
+    /// The cleaner's handle. Taking it waits for an erasure in progress.
+    pub(super) store: Arc<Mutex<Option<Store>>>,
 }
 
 impl Threads {
@@ -26,6 +31,7 @@ impl Threads {
         let (ended, wait) = std::sync::mpsc::channel::<()>();
         let waiter = std::thread::Builder::new().name("bequest-end".into()).spawn(move || {
             drop(self.waiting);
+            drop(lock(&self.store).take());
             self.raft.into_iter().for_each(|thread| drop(thread.join()));
             self.machines.into_iter().for_each(|machine| assert!(machine.recv().is_err(), "nothing is sent"));
             // State machines need the pool to shut down, so it is dropped after them.

@@ -34,6 +34,10 @@ pub enum Input {
     Inspect(GroupNumber),
     /// The ZooKeeper client has sent this many transactions of its own, which count towards the [cap](super::RateCap).
     ClientTransactions(u64),
+    /// Frees a stopped replica, once its requests have ended. It then counts towards no timeout or budget.
+    Release(GroupNumber),
+    /// Forgets the peers that have no link and are members of no hosted group. It visits every group.
+    ForgetPeers,
 }
 
 /// What the core needs to know of a state machine in order to raise versions and compare replicas.

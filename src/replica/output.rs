@@ -33,6 +33,10 @@ pub struct Output {
     pub cap_delays: [Duration; 2],
     #[cfg_attr(not(feature = "node-lite"), allow(dead_code, reason = "only the driver reads notices"))]
     pub(crate) notices: Vec<(GroupNumber, Notice)>,
+    /// The subtrees in which no watch is needed any more.
+    pub unwatched: Vec<String>,
+    /// The peers that need not be dialled any more. This overrides the effects of the same step.
+    pub forgotten_peers: Vec<NodeId>,
 }
 
 /// The rest of a group's status, as of the end of the step.

@@ -124,6 +124,10 @@ impl ZooKeeper {
 }
 
 impl Keeper for ZooKeeper {
+    fn unwatch(&self, path: String) {
+        self.desk.unwatched().push(path);
+    }
+
     fn submit(&self, id: RequestId, urgency: Urgency, request: Request) {
         let submission = self.desk.accept(id, urgency, request);
         if let Err(error) = self.submissions.send(submission) {

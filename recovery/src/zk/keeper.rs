@@ -251,4 +251,8 @@ pub enum KeeperEvent {
 pub trait Keeper: Send + Sync {
     /// Takes a request; its outcome comes as a [`KeeperEvent::Outcome`].
     fn submit(&self, id: RequestId, urgency: Urgency, request: Request);
+
+    /// Allows the watches on a path and below it to be removed. Each removed one is reported as [`KeeperEvent::Changed`].
+    #[doc(hidden)]
+    fn unwatch(&self, _path: String) {}
 }

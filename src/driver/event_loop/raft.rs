@@ -317,6 +317,7 @@ impl EventLoop<'_> {
         if now >= self.sample_at {
             self.sample_at = now + SAMPLE_INTERVAL;
             self.inputs.extend(self.groups.keys().copied().map(CoreInput::Inspect));
+            self.inputs.push(CoreInput::ForgetPeers);
             self.inputs.push(CoreInput::ClientTransactions(self.meter.take_client_transactions()));
             #[cfg(feature = "object-store")]
             self.stores.sample();
@@ -342,6 +343,8 @@ impl EventLoop<'_> {
             }
         }
         let end = self.execute(output.effects, &output.groups);
+        output.unwatched.into_iter().for_each(|path| self.keeper.unwatch(path));
+        output.forgotten_peers.into_iter().for_each(|peer| self.peers.forget(peer));
         #[cfg(feature = "object-store")]
         output.store_calls.into_iter().for_each(|call| self.stores.submit(call));
         for (token, result) in output.rebuilds {
@@ -449,6 +452,7 @@ impl EventLoop<'_> {
             Call::Join(join) => self.join(*join),
             Call::Release { group, answer } => {
                 self.groups.remove(&group);
+                self.inputs.push(CoreInput::Release(group));
                 self.writes.push(DiskJob::Detach(group, answer));
             }
             Call::HandOver { group } => self.push(Event::HandOver { group }),
@@ -536,7 +540,7 @@ impl EventLoop<'_> {
                 Effect::FetchLog { group, low, high } => self.writes.push(DiskJob::Fetch { group, low, high }),
                 Effect::RefuseProposal(token, error) => self.refuse_proposal(token, error),
                 Effect::RefuseRead(token, error) => self.refuse_read(token, error),
-                Effect::Status(group, status) => self.status(group, *status, &details[&group]),
+                Effect::Status(group, status) => self.status(group, *status, details.get(&group)),
                 Effect::StopGroup(group, error) => self.stop_group(group, error),
                 Effect::StopNode(error) => return Some(NodeState::Failed(error)),
                 Effect::Registered { cluster, incarnation } => {
@@ -653,8 +657,8 @@ impl EventLoop<'_> {
         }
     }
 
-    fn status(&mut self, number: GroupNumber, mut status: GroupStatus, details: &GroupDetails) {
-        let Some(group) = self.groups.get_mut(&number) else { return };
+    fn status(&mut self, number: GroupNumber, mut status: GroupStatus, details: Option<&GroupDetails>) {
+        let (Some(group), Some(details)) = (self.groups.get_mut(&number), details) else { return };
         match (&status.stopped, &group.failure) {
             (Some(_), Some(failure)) => status.stopped = Some(failure.clone()),
             // The core has not learned of the failure yet. This status must not complete a join.

@@ -131,7 +131,15 @@ impl Peers {
         if self.shared.me != peer && !entry.dialer {
             entry.dialer = true;
             let orders = entry.order.subscribe();
-            self.shared.runtime.spawn(self.clone().dial_for_ever(peer, orders));
+            self.shared.runtime.spawn(self.clone().keep_dialling(peer, orders));
+        }
+    }
+
+    /// Stops dialling a peer, unless a link has come up. The core then forgets it again after that link's end.
+    pub(crate) fn forget(&self, peer: NodeId) {
+        let mut table = self.table();
+        if table.get(&peer).is_some_and(|entry| entry.link.is_none()) {
+            table.remove(&peer).and_then(|entry| entry.suspicion).inspect(AbortHandle::abort);
         }
     }
 
@@ -171,13 +179,13 @@ impl Peers {
         Ok(welcome.nonce())
     }
 
-    async fn dial_for_ever(self, peer: NodeId, mut orders: watch::Receiver<Option<Order>>) {
+    async fn keep_dialling(self, peer: NodeId, mut orders: watch::Receiver<Option<Order>>) {
         let mut identities = self.shared.identity.subscribe();
         let mut back_off = BACK_OFF.min;
         let (mut failures, is_lower) = (FailureLog::default(), self.shared.me < peer);
         // Attempts that may still be made without a pause.
         let mut fast_retries = 0;
-        loop {
+        while orders.has_changed().is_ok() {
             if is_lower {
                 tokio::time::sleep(DIAL_BACK_DELAY).await;
             }

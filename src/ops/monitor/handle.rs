@@ -34,13 +34,25 @@ struct Groups {
     absent: VecDeque<(String, String)>,
     /// The groups that the node must run to be ready, each with the error of its latest join if that has failed.
     required: BTreeMap<String, Option<String>>,
+    /// The arguments of [`Monitor::retire`] for the replica that is still shown.
+    retired: Option<(String, Option<String>)>,
 }
 
 impl Groups {
-    fn forget(&mut self, name: &str) {
+    /// With a cause, the group is reported as absent.
+    fn forget(&mut self, name: &str, cause: Option<String>) {
+        self.retired.take_if(|(other, _)| other == name);
         self.joined.retain(|(other, _)| other != name);
         self.handles.remove(name);
         self.absent.retain(|(other, _)| other != name);
+        self.absent.extend(cause.map(|cause| (name.to_owned(), cause)));
+        self.absent.drain(..self.absent.len().saturating_sub(ABSENT_MAX));
+    }
+
+    fn forget_retired(&mut self) {
+        if let Some((name, cause)) = self.retired.take() {
+            self.forget(&name, cause);
+        }
     }
 }
 
@@ -72,7 +84,8 @@ impl Monitor {
     /// Replaces an earlier replica of the group.
     pub(crate) fn add_group(&self, name: &str, status: watch::Receiver<Observations>) {
         let mut groups = lock(&self.groups);
-        groups.forget(name);
+        groups.forget_retired();
+        groups.forget(name, None);
         groups.joined.push((name.to_owned(), status));
     }
 
@@ -97,12 +110,24 @@ impl Monitor {
     /// Records why the node has no replica of a group. Its reports show that replica as stopped.
     pub(crate) fn remove_group(&self, name: &str, cause: String) {
         let mut groups = lock(&self.groups);
-        groups.forget(name);
-        if groups.absent.len() == ABSENT_MAX {
-            groups.absent.pop_front();
-        }
         groups.required.entry(name.to_owned()).and_modify(|failure| *failure = Some(cause.clone()));
-        groups.absent.push_back((name.to_owned(), cause));
+        groups.forget(name, Some(cause));
+    }
+
+    /// Forgets a group that the node need not run any more. Only a deleted one has no `cause` to report.
+    ///
+    /// The last replica is shown until the next join or leave, because a node without any seems to be starting.
+    pub(crate) fn retire(&self, name: &str, cause: Option<String>) {
+        let mut groups = lock(&self.groups);
+        groups.required.remove(name);
+        match &groups.joined[..] {
+            [(last, _)] if last == name => groups.retired = Some((name.to_owned(), cause)),
+            _ => groups.forget(name, cause),
+        }
+    }
+
+    pub(crate) fn forget_retired(&self) {
+        lock(&self.groups).forget_retired();
     }
 
     /// Makes the node unready while it does not run this group.

@@ -65,6 +65,8 @@ pub(crate) enum ChallengeCall {
     LastLook { peer: NodeId, nonce: u64 },
     /// A transaction without effect, which waits for ZooKeeper's disk as the answer does.
     Probe,
+    /// Deletes a former peer's challenge and its answer.
+    Cleanup,
     /// Lists the challenges to this node.
     List,
     /// Reads one of them.
@@ -161,6 +163,10 @@ pub(crate) struct Calls {
 impl Calls {
     pub(crate) fn outstanding(&self) -> usize {
         self.waiting.len()
+    }
+
+    pub(crate) fn has_outstanding(&self, group: GroupNumber) -> bool {
+        self.waiting.values().any(|(owner, _)| matches!(owner, Owner::Group(number, _) if *number == group))
     }
 
     /// Returns the group whose turn it is to take an early snapshot.

@@ -91,7 +91,7 @@ pub(crate) struct Facts {
     outdated: bool,
     /// The node is going away.
     pub(crate) shutting_down: bool,
-    /// How many groups there are.
+    /// The replicas that have not been released.
     pub(crate) groups: u32,
     /// Whether replicas report their condition to their peers.
     pub(crate) sends_reports: bool,

@@ -107,6 +107,7 @@ impl PackBudget {
 
     pub(crate) fn release(&mut self, group: GroupNumber) {
         self.total -= self.stores.values_mut().find_map(|holders| holders.remove(&group)).unwrap_or(0);
+        self.stores.retain(|_, holders| !holders.is_empty());
     }
 
     /// Takes one more pack for the group, if there is room.

@@ -627,6 +627,21 @@ impl Replica {
         self.role.error().is_some()
     }
 
+    fn is_deleted(&self) -> bool {
+        matches!(self.role.error(), Some(GroupError::Deleted { .. }))
+    }
+
+    /// Whether a stopped replica has yet to end its challenges, or to store its notes.
+    pub(crate) fn has_unfinished_work(&self) -> bool {
+        self.has_suspicion_changes() || !(self.shared.notes.are_stored() || self.is_deleted())
+    }
+
+    /// What peers need to know of a stopped replica.
+    pub(crate) fn last_report(&self) -> Option<ReplicaReport> {
+        let Shared { info, notes, reports, .. } = &self.shared;
+        (info.is_identified() && !self.is_deleted()).then(|| reports.common(info, notes, self.role.error()))
+    }
+
     /// Whether [`Self::finish_step`] would only update counters, whose publication is already scheduled.
     pub(crate) fn is_settled(&self) -> bool {
         let Shared { log, status, forwarder, .. } = &self.shared;

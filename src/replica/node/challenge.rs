@@ -108,6 +108,16 @@ impl Challenges {
         }
     }
 
+    /// Deletes a former peer's challenge and its answer, which every poll would read. They are only hints.
+    pub(super) fn forget_peer(&mut self, cx: &mut Context<'_>, peer: NodeId) {
+        self.doubted.remove(&peer);
+        self.answered.remove(&peer);
+        if self.answers.remove(&peer).is_some() {
+            let paths = [path::challenge, path::answer].map(|path| path(cx.config.node.0, peer.0));
+            Self::call(cx, Call::Cleanup, Request::Multi(paths.map(|path| Op::Delete { path, version: None }).into()));
+        }
+    }
+
     fn ask(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         let Some(doubted) = self.doubted.get_mut(&peer) else { return };
         let nonce = cx.random.next();

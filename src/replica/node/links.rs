@@ -145,9 +145,7 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
         Some(Body::Fetch(ballot)) => {
             replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_catch_up(cx, peer, ballot.version));
         }
-        Some(Body::Report(report)) => {
-            replicas.with_uuid(env, &report.group.clone(), |replica, _| replica.peer_report(peer, report));
-        }
+        Some(Body::Report(report)) => replicas.peer_report(env, peer, report),
         Some(Body::Digests(digests)) => {
             replicas.with_uuid(env, &digests.group, |replica, cx| replica.peer_digests(cx, peer, &digests));
         }

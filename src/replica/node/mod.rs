@@ -11,15 +11,15 @@ mod replicas;
 mod roster;
 mod shutdown;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, RequestId, SessionNumber};
-use bequest_recovery::planted;
 use bequest_recovery::record::Doubt;
+use bequest_recovery::{path, planted};
 
 use super::context::{ChallengeCall, Environment, Lane, Owner, Registered};
-use super::event::{Config, Effect, Event, GroupNumber, MachineEvent, Now};
+use super::event::{Config, Effect, Event, GroupNumber, MachineEvent, NodeId, Now};
 use super::group::Replica;
 use super::input::Input;
 use super::liveness::{testimony, SuspicionChange, Verdict};
@@ -77,7 +77,7 @@ impl Core {
         if planted!(TimeBeforeEvents) {
             self.run_timers();
         }
-        let mut checked = 0;
+        let (mut checked, mut forgets_peers) = (0, false);
         for input in inputs {
             match input {
                 Input::Event(event) => self.event(event),
@@ -90,6 +90,8 @@ impl Core {
                     let cap = &mut self.env.calls.cap;
                     cap.charge(Lane::Urgent, cap.rates().cost_of(0, count));
                 }
+                Input::Release(group) => self.replicas.release(group),
+                Input::ForgetPeers => forgets_peers = true,
                 Input::Store { id, reply } => {
                     if let Some(owner) = self.env.calls.store.answered(id) {
                         self.replicas
@@ -109,13 +111,31 @@ impl Core {
         if let Some(last) = self.halt_if_stopped(checked) {
             return last;
         }
+        let mut unwatched = self.replicas.free_released(&mut self.env);
+        let forgotten_peers = if forgets_peers { self.forget_peers() } else { Vec::new() };
+        unwatched.extend(forgotten_peers.iter().map(|peer| path::node(peer.0)));
         self.replicas.plan(&self.env.context());
         // Callers wait for ZooKeeper, so its requests go first. Effects of different kinds have no order to keep.
         self.env.effects.sort_by_key(|effect| !matches!(effect, Effect::Keeper { .. }));
         // An overdue timer is blocked on something else. Waking at once would spin.
         let interval = self.env.facts.heartbeat_interval(&self.env.config);
         let wake_at = self.wake_at().map(|at| if at > now { at } else { now + interval });
-        self.take_output(wake_at.into_iter().chain(self.env.calls.cap.wake_at()).min())
+        let wake_at = wake_at.into_iter().chain(self.env.calls.cap.wake_at()).min();
+        Output { unwatched, forgotten_peers, ..self.take_output(wake_at) }
+    }
+
+    /// No replica has Raft progress for such a peer, so it is new to this node if it becomes a member again (I4).
+    fn forget_peers(&mut self) -> Vec<NodeId> {
+        let facts = &self.env.facts;
+        let known = self.registry.peers().chain(facts.peers.keys().copied());
+        let mut unused = BTreeSet::from_iter(known.filter(|peer| !facts.is_linked(*peer)));
+        unused.retain(|peer| !self.replicas.iter().any(|replica| replica.voters().contains(peer)));
+        for peer in &unused {
+            self.env.facts.peers.remove(peer);
+            self.registry.forget_peer(*peer);
+            self.challenges.forget_peer(&mut self.env.context(), *peer);
+        }
+        Vec::from_iter(unused)
     }
 
     fn take_output(&mut self, wake_at: Option<Now>) -> Output {
@@ -127,7 +147,17 @@ impl Core {
         let (store_calls, log_memory_used) = (calls.store.take_unsent(), calls.memory.total());
         let (effects, rebuilds, notices) = (std::mem::take(effects), std::mem::take(rebuilds), std::mem::take(notices));
         let cap_delays = calls.cap.delays();
-        Output { effects, store_calls, groups, rebuilds, wake_at, log_memory_used, cap_delays, notices }
+        Output {
+            effects,
+            store_calls,
+            groups,
+            rebuilds,
+            wake_at,
+            log_memory_used,
+            cap_delays,
+            notices,
+            ..Output::default()
+        }
     }
 
     fn details(&self, group: GroupNumber, has_members: bool) -> Option<GroupDetails> {
@@ -335,5 +365,27 @@ impl Core {
             self.replicas.wake_at(),
         ];
         timers.into_iter().flatten().min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replica::event::test_config;
+    use crate::replica::input::GroupInput;
+
+    #[test]
+    fn released_replicas_do_not_slow_the_fast_timers() {
+        let options = Options { fast_timeout: Some(Duration::from_millis(30)), ..Options::standard() };
+        let mut core = Core::with_options(test_config(), &options);
+        let mut step = |input: fn(GroupNumber) -> Input| {
+            let output = core.handle(Now::default(), (0..200).map(GroupNumber).map(input));
+            (core.env.facts.fast.timeout(&core.env.config, core.env.facts.groups), output.unwatched.len())
+        };
+        let crowded = step(|group| Event::Join { group, name: group.0.to_string(), local: None, applied: 0 }.into());
+        assert_ne!(crowded.0, options.fast_timeout);
+        assert_eq!(step(Input::Release), crowded, "they still run");
+        step(|group| Input::Group(group, GroupInput::Abort));
+        assert_eq!(step(Input::Release), (options.fast_timeout, 200));
     }
 }

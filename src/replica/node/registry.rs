@@ -136,6 +136,14 @@ impl Registry {
         }
     }
 
+    pub(super) fn peers(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.keys().copied()
+    }
+
+    pub(super) fn forget_peer(&mut self, peer: NodeId) {
+        self.peers.remove(&peer);
+    }
+
     fn look_at(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         Self::call(cx, Call::Peer(peer), Request::Get { path: path::node(peer.0), watch: true });
     }

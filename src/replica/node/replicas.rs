@@ -1,8 +1,9 @@
 //! A node's replicas. Tracks which of them a step affects, so that idle groups cost nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use bequest_recovery::path::GroupPaths;
 use bytes::Bytes;
 
 use super::agenda::Agenda;
@@ -14,7 +15,10 @@ use crate::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
 use crate::replica::group::Replica;
 use crate::replica::input::GroupInput;
 use crate::replica::liveness::SuspicionChange;
-use crate::replica::message::Beat;
+use crate::replica::message::{Beat, Body, ReplicaReport};
+
+/// Without its last report, a peer finds after a few polls on a new link that this node has not joined the group.
+const LAST_REPORTS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
@@ -27,16 +31,21 @@ pub(super) struct Replicas {
     touched: BTreeSet<GroupNumber>,
     /// Replicas that only need a new plan.
     notified: BTreeSet<GroupNumber>,
+    /// Stopped replicas that are to be freed.
+    released: BTreeSet<GroupNumber>,
+    /// Why the most recently freed replicas have stopped, by name.
+    last_reports: VecDeque<(String, ReplicaReport)>,
 }
 
 impl Replicas {
     /// Adds a replica, in the place of a stopped one of the same name if there is one.
     pub(super) fn insert(&mut self, env: &mut Environment, replica: Replica) {
         let group = replica.number();
-        match self.roster.named(replica.name()).filter(|old| self.all[old].is_stopped()) {
-            Some(old) => self.remove(env, old),
-            None => env.facts.groups += 1,
+        if let Some(old) = self.roster.named(replica.name()).filter(|old| self.all[old].is_stopped()) {
+            self.remove(env, old);
         }
+        env.facts.groups += 1;
+        self.last_reports.retain(|(name, _)| name != replica.name());
         self.roster.insert(&replica);
         self.agenda.set(group, Plan::Tick { at: Now::default(), idle: None });
         let before = self.all.insert(group, replica);
@@ -51,7 +60,44 @@ impl Replicas {
         self.agenda.remove(group);
         self.touched.remove(&group);
         self.notified.remove(&group);
+        self.released.remove(&group);
+        env.facts.groups -= 1;
         env.calls.memory.forget(group, env.now);
+    }
+
+    pub(super) fn release(&mut self, group: GroupNumber) {
+        if self.get(group).is_some_and(Replica::is_stopped) {
+            self.released.insert(group);
+            self.touched.insert(group);
+        }
+    }
+
+    /// Removes the released replicas that have nothing left to do, and returns the paths of their groups.
+    pub(super) fn free_released(&mut self, env: &mut Environment) -> Vec<String> {
+        let mut paths = Vec::new();
+        for group in Vec::from_iter(self.released.intersection(&self.touched).copied()) {
+            let replica = &self.all[&group];
+            // A read in flight may still leave a watch.
+            if replica.has_unfinished_work() || env.calls.has_outstanding(group) {
+                continue;
+            }
+            paths.push(GroupPaths::new(replica.name()).genesis().to_owned());
+            self.last_reports.extend(replica.last_report().map(|report| (replica.name().to_owned(), report)));
+            self.last_reports.drain(..self.last_reports.len().saturating_sub(LAST_REPORTS_MAX));
+            self.remove(env, group);
+        }
+        paths
+    }
+
+    /// I12: a running peer repeats its report, and so learns of a freed replica's stop even if a message was lost.
+    pub(super) fn peer_report(&mut self, env: &mut Environment, peer: NodeId, report: ReplicaReport) {
+        if let Some(group) = self.roster.group(&report.group) {
+            self.with(env, group, |replica, _| replica.peer_report(peer, report));
+        } else if report.stopped.is_none() {
+            if let Some((_, last)) = self.last_reports.iter().find(|(_, last)| last.group == report.group) {
+                env.context().send(peer, Body::Report(last.clone()));
+            }
+        }
     }
 
     pub(super) fn get(&self, group: GroupNumber) -> Option<&Replica> {

@@ -23,8 +23,9 @@ impl Roster {
         self.names.insert(replica.name().to_owned(), replica.number());
     }
 
-    /// Removes a stopped replica, whose name the next one takes.
+    /// Removes a stopped replica.
     pub(super) fn remove(&mut self, group: GroupNumber) {
+        self.names.retain(|_, number| *number != group);
         self.uuids.retain(|_, number| *number != group);
     }
 

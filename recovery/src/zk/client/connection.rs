@@ -327,6 +327,7 @@ impl Connection {
 
     /// Sends queued requests while the window has room.
     async fn launch(&mut self, client: &Client, outstanding: &mut Outstanding) {
+        self.desk.unwatched().drain(..).for_each(|path| outstanding.unwatch(&path));
         let window = self.config.window.max(1);
         while outstanding.len() < window {
             if outstanding.ends_with_transaction() {

@@ -103,6 +103,10 @@ impl Outstanding {
         Self { client, acls, diagnostics, refusals, flights: VecDeque::new(), shared: 0, weight: 0, siblings, watches }
     }
 
+    pub(super) fn unwatch(&mut self, root: &str) {
+        self.watches.remove_below(root);
+    }
+
     /// How much of the window is taken.
     pub(super) fn len(&self) -> usize {
         self.weight

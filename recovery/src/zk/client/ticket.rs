@@ -4,7 +4,7 @@ use super::config::Config;
 use crate::zk::keeper::{KeeperEvent, Op, Outcome, Request, RequestId, SessionNumber, Urgency};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,6 +18,7 @@ pub(super) struct Desk {
     bytes: AtomicUsize,
     // The session there is, or the one that is being built.
     session: AtomicU64,
+    unwatched: Mutex<Vec<String>>,
 }
 
 impl Desk {
@@ -30,6 +31,7 @@ impl Desk {
             requests: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             session: AtomicU64::new(1),
+            unwatched: Mutex::default(),
         }
     }
 
@@ -42,6 +44,11 @@ impl Desk {
         let now = Instant::now();
         let ticket = Ticket { id, submitted: now, deadline: now + self.deadline, bytes, desk: Some(Arc::clone(self)) };
         Submission { ticket, urgency, request: fits.then_some(request) }
+    }
+
+    /// The subtrees whose watches are to be removed before the next request is sent.
+    pub(super) fn unwatched(&self) -> MutexGuard<'_, Vec<String>> {
+        self.unwatched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn emit(&self, event: KeeperEvent) {

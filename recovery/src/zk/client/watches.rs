@@ -29,7 +29,7 @@ impl Watched {
 /// All watches of one session.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
-    // Says whether the watch fired (or its session ended), rather than was replaced.
+    // Says whether the watch fired (or was removed, or its session ended), rather than was replaced.
     waiting: JoinSet<bool>,
     watched: HashMap<Id, Watched>,
     newest: HashMap<Watched, (Id, oneshot::Sender<()>)>,
@@ -45,12 +45,21 @@ impl Watches {
                 // If it fired before it was replaced, say so.
                 biased;
                 _ = watcher.changed() => true,
-                _ = cancelled => false,
+                removed = cancelled => removed.is_ok(),
             }
         });
         self.watched.insert(task.id(), watched.clone());
         // Dropping the older one's sender cancels it.
         self.newest.insert(watched, (task.id(), cancel));
+    }
+
+    /// Removes the watches on `root` and below it, also from the server. They fire, so whoever needs one sets it again.
+    pub(super) fn remove_below(&mut self, root: &str) {
+        let is_below =
+            |path: &str| path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        for watched in self.watched.values().filter(|watched| is_below(&watched.path)) {
+            self.newest.remove(watched).map(|(_, cancel)| cancel.send(()));
+        }
     }
 
     /// The path of the next watch that fires. Waits for ever while there is none.

@@ -151,6 +151,20 @@ impl PeerReports {
         })
     }
 
+    /// The part of a report that is the same for all peers.
+    pub(crate) fn common(&self, info: &GroupInfo, notes: &NotesView, error: Option<&GroupError>) -> ReplicaReport {
+        ReplicaReport {
+            group: info.uuid().to_bytes(),
+            stopped: error.map(|error| error.to_string().chars().take(CAUSE_CHARS_MAX).collect()),
+            // The leader may have read the notes earlier than this node, or run a release that ignores them.
+            version_max: self.standing.version_max.min(notes.get().version_hold.unwrap_or(u32::MAX)),
+            restored: self.restored,
+            taken: self.taken.clone().into(),
+            standing: Some(self.standing),
+            ..ReplicaReport::default()
+        }
+    }
+
     /// Sends the reports that have changed or are due, and then the digests that the peers lack.
     pub(super) fn send(
         &mut self,
@@ -169,6 +183,7 @@ impl PeerReports {
         let interval = poll / 2;
         self.repeat_at = cx.now + interval;
         for node in Vec::from_iter(info.linked_peers(cx)) {
+            let common = self.common(info, notes, error);
             let peer = self.peers.entry(node).or_default();
             let features = cx.facts.peers.get(&node).and_then(|peer| peer.features).unwrap_or(0);
             let waited = cx.now.since(*peer.asked_at.get_or_insert(cx.now));
@@ -176,18 +191,11 @@ impl PeerReports {
             let divergence = notes.divergences(cx.config.node).find(|found| found.peer == node);
             let wants_progress = peer.standing().is_some_and(|theirs| theirs.wants_progress);
             let report = ReplicaReport {
-                group: info.uuid().to_bytes(),
                 wants_report: peer.report.is_none(),
-                stopped: error.map(|error| error.to_string().chars().take(CAUSE_CHARS_MAX).collect()),
-                // The leader may have read the notes earlier than this node, or run a release that ignores them.
-                version_max: standing.version_max.min(notes.get().version_hold.unwrap_or(u32::MAX)),
                 diverged_at: divergence.map(|divergence| divergence.index),
                 diverged_in_state: divergence.is_some_and(|divergence| divergence.of_state),
-                restored: self.restored,
-                taken: self.taken.clone().into(),
-                standing: Some(standing),
-                commit: 0,
                 applied: if wants_progress { applied } else { 0 },
+                ..common
             };
             let is_repeated = |at: Now| cx.now >= at + interval && !planted!(ReportsSentOnce);
             if peer.sent.as_ref().is_none_or(|(sent, at)| *sent != report || is_repeated(*at)) {

@@ -1,0 +1,129 @@
+//! Frees what a node holds for groups that it no longer runs, and erases the local data of deleted ones.
+//!
+//! Only a tombstone with the group's UUID allows an erasure, never a missing znode.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bequest_recovery::ballot::StoredBallot;
+use bequest_recovery::keeper::{Outcome, Reply, Request};
+use bequest_recovery::path::GroupPaths;
+use bequest_recovery::record::Uuid;
+use bequest_storage::{GroupUuid, Store};
+
+use super::replicas::{Replicas, Reserved};
+use crate::driver::event_loop::inputs::Calls;
+use crate::driver::requester::Requester;
+use crate::driver::runtime;
+use crate::driver::sync::lock;
+use crate::error::{GroupError, NodeError};
+use crate::ops::monitor::handle::Monitor;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The stored groups without a running replica whose ballots are read per interval.
+const READS_MAX: usize = 32;
+
+pub(super) struct Cleaner {
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) calls: Calls,
+    pub(super) monitor: Monitor,
+    /// Groups that have a local log, or have had a replica that may have created one.
+    pub(super) stored: Mutex<HashMap<String, GroupUuid>>,
+    /// Locked during an erasure. The node takes it when it ends, so that no task keeps the data directory open.
+    pub(super) store: Arc<Mutex<Option<Store>>>,
+}
+
+impl Cleaner {
+    pub(super) fn stored(&self, name: &str) -> Option<Uuid> {
+        lock(&self.stored).get(name).copied().map(Uuid)
+    }
+
+    /// The stored groups that have no replica to notice their deletion.
+    pub(super) fn dormant(&self) -> Vec<(String, Uuid)> {
+        let stored = lock(&self.stored);
+        let dormant = stored.iter().filter(|(name, _)| !self.replicas.runs(name));
+        dormant.map(|(name, uuid)| (name.clone(), Uuid(*uuid))).collect()
+    }
+
+    /// Retires the groups that are deleted, or that the node is removed from, until the node ends.
+    pub(super) async fn run(self: Arc<Self>, requester: Requester) {
+        let mut unread = Vec::new();
+        while !self.replicas.is_closed() {
+            runtime::sleep(INTERVAL).await;
+            self.replicas.dismissed().into_iter().for_each(|(name, _)| self.retire_in_background(&name, None));
+            if unread.is_empty() {
+                unread = self.dormant();
+            }
+            let batch = unread.split_off(unread.len().saturating_sub(READS_MAX));
+            for (name, uuid) in find_deleted(&requester, batch).await {
+                self.retire_in_background(&name, Some(uuid));
+            }
+        }
+    }
+
+    /// Each group has its own task, because its state machine may hang.
+    fn retire_in_background(self: &Arc<Self>, name: &str, deleted: Option<Uuid>) {
+        let Some(reserved) = self.replicas.try_reserve_for_cleanup(name) else { return };
+        // A join may have come first.
+        let deleted = deleted.filter(|uuid| self.stored(name) == Some(*uuid) && !self.replicas.runs(name));
+        if deleted.is_some() || reserved.is_dismissed() {
+            let cleaner = self.clone();
+            runtime::spawn(async move { cleaner.retire(&reserved, deleted).await });
+        }
+    }
+
+    /// Stops and forgets a name's replica, if any. Erases the group that the caller or the replica has found `deleted`.
+    pub(super) async fn retire(&self, reserved: &Reserved, deleted: Option<Uuid>) {
+        reserved.stop(&self.calls).await;
+        // The node now waits for the state machine instead, which may still be using its files.
+        if self.replicas.is_closed() {
+            return;
+        }
+        match (deleted, reserved.cause()) {
+            (Some(uuid), _) | (None, Some(GroupError::Deleted { uuid, .. })) => {
+                self.erase_or_warn(&reserved.name, uuid).await;
+                self.monitor.retire(&reserved.name, None);
+            }
+            (None, Some(cause)) => self.monitor.retire(&reserved.name, Some(cause.to_string())),
+            (None, None) => {}
+        }
+        reserved.forget();
+    }
+
+    /// Erases a group's log and state. No replica of it may be running.
+    pub(super) async fn erase(&self, name: &str, uuid: Uuid) -> Result<(), NodeError> {
+        let store = self.store.clone();
+        let erased = runtime::spawn_blocking(move || lock(&store).as_ref().map(|store| store.forget(uuid.0))).await;
+        if let Some(erased) = erased.map_err(|error| NodeError::Internal { message: error.to_string() })? {
+            erased.map_err(|error| NodeError::Disk { message: error.to_string() })?;
+            lock(&self.stored).remove(name);
+            tracing::info!(group = name, %uuid, "erased the local data of a deleted group");
+        }
+        Ok(())
+    }
+
+    /// A group that is not erased stays [dormant](Self::dormant).
+    pub(super) async fn erase_or_warn(&self, name: &str, uuid: Uuid) {
+        if let Err(error) = self.erase(name, uuid).await {
+            tracing::warn!(group = name, %error, "cannot erase a deleted group, retrying later");
+        }
+    }
+}
+
+/// Returns those of the groups that have a tombstone. Gives up if ZooKeeper does not answer.
+pub(super) async fn find_deleted(requester: &Requester, groups: Vec<(String, Uuid)>) -> Vec<(String, Uuid)> {
+    let mut deleted = Vec::new();
+    for (name, uuid) in groups {
+        let ballot = match requester.request(Request::Get { path: GroupPaths::new(&name).ballot(), watch: false }).await
+        {
+            Outcome::Ok(Reply::Data(Some((bytes, _)))) => StoredBallot::decode(&bytes, None),
+            Outcome::Ok(_) | Outcome::Refused(_) => continue,
+            Outcome::Unknown(_) => break,
+        };
+        if ballot.is_ok_and(|ballot| ballot.has_tombstone(uuid)) {
+            deleted.push((name, uuid));
+        }
+    }
+    deleted
+}
