@@ -1,5 +1,6 @@
 //! Real nodes in one process, on a real ZooKeeper. Tests with many groups use bare [`cores`] instead.
 
+mod ageing;
 mod changes;
 mod client;
 mod compat;
