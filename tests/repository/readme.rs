@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+#[cfg(feature = "programs")]
 const README: &str = include_str!("../../README.md");
 
 fn files_in(folder: &str, extension: &str) -> Vec<PathBuf> {
@@ -49,9 +50,13 @@ fn rust_code_is_an_excerpt_of_compiled_code() {
 
 #[test]
 fn every_page_is_in_a_table_of_contents() {
-    for page in manual() {
+    for page in manual().iter().filter(|page| !page.ends_with("docs/README.md")) {
         let path = page.strip_prefix(ROOT).expect("a path in the repository");
-        let contents = if path.starts_with("docs/internals") { include_str!("../../design.md") } else { README };
+        let (contents, path) = if path.starts_with("docs/internals") {
+            (include_str!("../../design.md"), path)
+        } else {
+            (include_str!("../../docs/README.md"), path.strip_prefix("docs").expect("a page of the manual"))
+        };
         assert!(contents.contains(&format!("]({}) |", path.display())), "not listed: {}", path.display());
     }
 }
