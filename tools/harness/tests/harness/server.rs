@@ -63,7 +63,7 @@ async fn a_server_that_cannot_start_is_reported_with_the_end_of_its_log() {
         .start()
         .await
         .expect_err("the configuration is wrong");
-    assert!(matches!(&error, Error::Ended { log_tail, .. } if log_tail.contains("never")), "{error}");
+    assert!(matches!(&error, Error::Ended { log_tail, .. } if log_tail.contains("Invalid config")), "{error}");
 }
 
 #[tokio::test]
