@@ -138,11 +138,14 @@ async fn stopped_replicas_of_an_embedded_service_are_reported_until_they_join_ag
     let session = zookeeper_client::Client::connect(&server.address().to_string()).await.expect("a session");
     session.auth("digest", b"ann:secret").await.expect("credentials");
     session.delete(&format!("/embedded{}", bequest_recovery::path::live(2)), None).await.expect("a live znode");
-    output_until(zk, "status", |output| output.contains(SHOWN)).await;
+    // Until a node has reported its stop, the same cause is shown as a problem, from the group's notes.
+    let stopped =
+        |output: &str| output.lines().filter(|line| line.contains("stopped=") && line.contains(SHOWN)).count();
+    output_until(zk, "status", |output| stopped(output) == 1).await;
 
     machines[0].is_broken.store(true, Ordering::Relaxed);
     client.propose("x").await.expect_err("the leader fails");
-    output_until(zk, "status", |output| output.matches(SHOWN).count() == 2).await;
+    output_until(zk, "status", |output| stopped(output) == 2).await;
     check(command(zk, "status"), 1, "(no leader)").await;
     let output = check(command(zk, "doctor"), 1, "no replica is running").await;
     assert_eq!(output.matches(SHOWN).count(), 2, "{output}");
