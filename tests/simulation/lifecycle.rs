@@ -72,6 +72,8 @@ impl World {
         let replica = self.replica_mut(pid, group);
         assert!(replica.lifecycle.is_leaving, "{pid:?} leaves unasked");
         replica.joined = false;
+        let number = replica.number;
+        self.enqueue(pid, Input::Release(number));
         self.counts.one("replica left");
         if let Some(mut roll) = self.roll_of(pid, Organ::Join(group)).filter(|_| !self.by_hand) {
             let delay = self.lasts(&mut roll, self.mix.downtime);

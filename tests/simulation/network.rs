@@ -74,12 +74,19 @@ impl World {
         self.network.dark.iter().any(|(place, until)| place.address() == address && *until > self.now)
     }
 
-    /// A core orders a link, for ever.
+    /// A core orders a link, until it forgets the peer.
     pub fn order_link(&mut self, pid: Pid, peer: NodeId, incarnation: Incarnation, address: String) {
         let serial = self.fresh();
         let Some(process) = self.processes.get_mut(&pid) else { return };
         process.ends.orders.insert(peer, Order { incarnation, address, serial });
         self.after(1, Happening::Dial(pid, peer, serial));
+    }
+
+    pub fn cancel_link_order(&mut self, pid: Pid, peer: NodeId) {
+        if let Some(process) = self.processes.get_mut(&pid).filter(|process| !process.ends.up.contains_key(&peer)) {
+            process.ends.orders.remove(&peer);
+            self.counts.one("peer forgotten");
+        }
     }
 
     fn dial_later(&mut self, pid: Pid, peer: NodeId, serial: u64) {

@@ -295,13 +295,16 @@ impl World {
         }
         let process = self.processes.get_mut(&pid).expect("still there");
         process.calls.before_step(now, &inputs);
-        let Output { effects, store_calls, groups, rebuilds, wake_at, .. } = if self.mix.uses_released_calls {
-            compat::handle(&mut process.core, now, inputs, self.groups.len())
-        } else {
-            // A store's state and the version change without a status.
-            let inspected = process.replicas.iter().filter(|_| self.mix.store.is_some() || self.mix.has_releases);
-            process.core.handle(now, inputs.into_iter().chain(inspected.map(|replica| Input::Inspect(replica.number))))
-        };
+        let Output { effects, store_calls, groups, rebuilds, wake_at, forgotten_peers, .. } =
+            if self.mix.uses_released_calls {
+                compat::handle(&mut process.core, now, inputs, self.groups.len())
+            } else {
+                // A store's state and the version change without a status.
+                let inspected = process.replicas.iter().filter(|_| self.mix.store.is_some() || self.mix.has_releases);
+                let inputs = inputs.into_iter().chain(inspected.map(|replica| Input::Inspect(replica.number)));
+                // The driver's timer may ask for this in any step.
+                process.core.handle(now, inputs.chain((!self.mix.is_legacy).then_some(Input::ForgetPeers)))
+            };
         for (group, details) in groups {
             process.replicas[group_of(group)].details = details;
         }
@@ -338,6 +341,7 @@ impl World {
             }
             self.carry_out(pid, effect);
         }
+        forgotten_peers.into_iter().for_each(|peer| self.cancel_link_order(pid, peer));
         rebuilds.into_iter().for_each(|(token, result)| self.rebuild_ended(pid, token, result));
         self.send_store_calls(pid, store_calls, killed.then_some(&mut roll));
         if killed_at.is_some() {
