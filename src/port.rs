@@ -117,6 +117,9 @@ impl PortServer {
     ///
     /// Dropping the future closes all connections.
     pub async fn serve(self, listener: TcpListener, router: Router) {
+        // A burst of connections overflows the usual backlog of 128, and every new client then waits for seconds.
+        // The kernel reduces this to its own limit. After a failure, the former backlog still applies.
+        let _ = socket2::SockRef::from(&listener).listen(i32::MAX);
         let (shared, mut connections) = (&self.0, JoinSet::new());
         let router = guard(router, &shared.security);
         let mut closing = std::pin::pin!(shared.reached(Phase::Closing));

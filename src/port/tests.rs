@@ -350,3 +350,13 @@ async fn only_gateway_calls_and_rebuilds_outlast_the_idle_timeout() {
         assert_eq!(response.contains("event"), has_event, "{response}");
     }
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_burst_of_connections_fits_the_backlog() {
+    let port = Port::ready(ClientPort::default()).await;
+    port.get("/health", "").await;
+    // These calls block the only thread, so nothing is accepted meanwhile.
+    let connect = |_: &usize| std::net::TcpStream::connect_timeout(&port.address, PATIENCE).is_ok();
+    assert_eq!((0..500).take_while(connect).count(), 500);
+}

@@ -39,7 +39,7 @@ impl Flow {
     /// The most that may wait ahead of a call. The node pays for the memory of connections, and other callers for theirs.
     pub(super) fn queue_bytes_max(self) -> usize {
         match self {
-            Self::Http(_) => 384 << 20,
+            Self::Http(_) => 256 << 20,
             // Below the request memory of etcd's server, which would refuse quiet and busy connections alike.
             Self::Connection(_) => 112 << 20,
             _ => usize::MAX,
