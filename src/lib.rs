@@ -1,7 +1,7 @@
 //! A replicated state machine for two nodes: Raft with its write-ahead log (WAL) in ZooKeeper.
 //!
 //! Either node can serve alone, and both can be rebuilt from ZooKeeper after losing their disks. An acknowledged write is
-//! never lost as long as ZooKeeper keeps its data.
+//! never lost as long as ZooKeeper and the group's object store, if it has one, keep their data.
 //!
 //! There are three types to learn. An [`Admin`] creates a group. A [`Node`] joins it with your [`StateMachine`] or
 //! [`TypedStateMachine`]. A [`Client`] writes and reads, on either node and through failovers.

@@ -63,7 +63,7 @@ pub struct SuccessionReport {
     pub read: Duration,
     /// From there until it was in the local log (and, where needed, the snapshot in the machine).
     pub replay: Duration,
-    /// From there until the first entry of the term was committed.
+    /// The commit phase: from the end of the replay until the term's first entry was committed.
     pub stand: Duration,
 }
 
