@@ -1,6 +1,6 @@
 //! A fair queue: flows take turns by cost, so a light one waits for at most one call of each other flow.
 //!
-//! This is self-clocked fair queueing. Each call gets the virtual time at which it would end if all flows were served
+//! This approximates fair queueing. Each call gets the virtual time at which it would end if all flows were served
 //! at once, and the earliest goes first.
 
 use std::collections::{BTreeMap, HashMap};
@@ -68,8 +68,10 @@ impl<T> FairQueue<T> {
     }
 
     pub(super) fn pop(&mut self) -> Option<T> {
-        let place = *self.calls.first_key_value()?.0;
-        self.time = place.0;
+        let (&place, (_, bytes, _)) = self.calls.first_key_value()?;
+        // A jump to this call's end would put a new small call behind all large ones that arrived with this one.
+        let cost = cost(*bytes) as u64;
+        self.time = (self.time + cost.div_ceil(self.lanes.len() as u64)).clamp(place.0 - cost, place.0);
         self.remove(place)
     }
 

@@ -130,3 +130,14 @@ fn a_flood_starves_neither_the_largest_command_nor_another_flood() {
     assert_eq!(served(QUIET), 1);
     assert!(served(BUSY).min(served(Flow::Renewals(1))) >= link.calls_in(8));
 }
+
+#[test]
+fn a_small_call_passes_the_large_ones_of_many_connections() {
+    let outcomes = BULK.run(0..0, |millis| {
+        let busy = if millis == 0 { 500 } else { BULK.offer(millis, if millis < 20_000 { 100 } else { 0 }).len() };
+        let busy = (0..busy as u64).map(|number| (Flow::Http(u64::from(millis) * 500 + number), BULK.bytes));
+        busy.chain((millis % 500 == 0 && millis < 20_000).then_some((QUIET, 100))).collect()
+    });
+    let failed = outcomes.iter().find(|it| !it.is_served || (it.flow == QUIET && it.took > 700));
+    assert!(failed.is_none(), "{failed:?}");
+}
