@@ -22,6 +22,8 @@ pub mod multis;
 pub mod reading;
 pub mod records;
 #[cfg(feature = "node")]
+pub mod rocksdb_versions;
+#[cfg(feature = "node")]
 pub mod secrets;
 #[cfg(feature = "node")]
 pub mod settings;

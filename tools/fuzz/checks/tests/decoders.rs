@@ -115,3 +115,8 @@ fn settings_are_parsed_without_a_panic() {
 fn files_of_secrets_are_parsed_without_a_panic_and_never_quoted() {
     replay("secrets", secrets::secrets, &secrets::secret_seeds());
 }
+
+#[test]
+fn only_a_higher_rocksdb_version_counts_as_newer() {
+    replay("rocksdb_versions", rocksdb_versions::rocksdb_versions, &rocksdb_versions::rocksdb_version_seeds());
+}
