@@ -12,6 +12,7 @@ pub fn rocksdb_versions(data: &[u8]) -> bool {
     true
 }
 
+/// An older and a newer version.
 pub fn rocksdb_version_seeds() -> Vec<Vec<u8>> {
     ["7.8.3", "100.2.0"].map(|version| format!("[Version]\n  rocksdb_version={version}\n").into_bytes()).into()
 }
