@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, TryFutureExt};
 
 use crate::proto::Member;
 
@@ -18,9 +18,9 @@ pub trait Backend: Send + Sync + 'static {
     fn propose(&self, command: Bytes) -> BoxFuture<'_, Result<Bytes, BackendError>>;
 
     /// What the server calls to propose. A backend that shares its capacity fairly or refuses late commands overrides it.
-    fn propose_for(&self, proposer: Proposer, command: Bytes) -> BoxFuture<'_, Result<Bytes, BackendError>> {
+    fn propose_for(&self, proposer: Proposer, command: Bytes) -> BoxFuture<'_, Result<Bytes, ProposalError>> {
         let _ = proposer;
-        self.propose(command)
+        Box::pin(self.propose(command).err_into())
     }
 
     /// Called for each unary call that the server refuses at a limit of its own. It must be cheap and never block.
@@ -101,7 +101,28 @@ pub enum BackendError {
     /// The replica has stopped or is shutting down.
     #[error("server stopped")]
     Stopped,
-    /// Like [`Busy`](Self::Busy), with a cause that clients receive as the metadata `bequest-busy-cause`.
-    #[error("too many requests: cause={0}")]
-    BusyBecause(&'static str),
+}
+
+/// Why [`Backend::propose_for`] failed: a [`BackendError`], and for `Busy` optionally its cause.
+// Callers may cast `BackendError` to an integer, so its variants cannot carry data.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{kind}")]
+#[non_exhaustive]
+pub struct ProposalError {
+    /// The kind of failure.
+    pub kind: BackendError,
+    pub(crate) busy_cause: Option<&'static str>,
+}
+
+impl ProposalError {
+    /// [`BackendError::Busy`], with a cause that clients receive as the metadata `bequest-busy-cause`.
+    pub fn busy(cause: &'static str) -> Self {
+        Self { kind: BackendError::Busy, busy_cause: Some(cause) }
+    }
+}
+
+impl From<BackendError> for ProposalError {
+    fn from(kind: BackendError) -> Self {
+        Self { kind, busy_cause: None }
+    }
 }

@@ -10,5 +10,5 @@ pub mod recipes;
 mod server;
 pub mod store;
 
-pub use backend::{Backend, BackendError, BackendStatus, Proposer};
+pub use backend::{Backend, BackendError, BackendStatus, ProposalError, Proposer};
 pub use server::{is_call, is_login, unauthenticated, Access, Connection, Server, ServerConfig, ServerStats};

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use bequest_etcd::{proto, Backend, BackendError, BackendStatus, Proposer};
+use bequest_etcd::{proto, Backend, BackendError, BackendStatus, ProposalError, Proposer};
 use bequest_recovery::backup::Metadata;
 use bytes::Bytes;
 use prost::Message;
@@ -14,7 +14,7 @@ use crate::client::admission::Flow;
 use crate::election::{ElectionError, Member};
 use crate::{Client, Group, ProposeError, ReadError, Uuid};
 
-type Call<'a, T> = Pin<Box<dyn Future<Output = Result<T, BackendError>> + Send + 'a>>;
+type Call<'a, T, E = BackendError> = Pin<Box<dyn Future<Output = Result<T, E>> + Send + 'a>>;
 
 pub(super) struct GroupBackend {
     client: Client,
@@ -33,14 +33,16 @@ impl GroupBackend {
 
 impl Backend for GroupBackend {
     fn propose(&self, command: Bytes) -> Call<'_, Bytes> {
-        Box::pin(async move { self.client.propose(command).await.map(|done| done.answer).map_err(of_proposal) })
+        Box::pin(async move {
+            self.client.propose(command).await.map(|done| done.answer).map_err(|error| of_proposal(error).kind)
+        })
     }
 
     fn propose_for(
         &self,
         Proposer { connection, is_renewal, timeout, .. }: Proposer,
         command: Bytes,
-    ) -> Call<'_, Bytes> {
+    ) -> Call<'_, Bytes, ProposalError> {
         let flow = if is_renewal { Flow::Renewals(connection) } else { Flow::Connection(connection) };
         let client = self.client.clone().with_flow(flow).with_timeout(timeout - timeout / 20);
         Box::pin(async move { client.propose(command).await.map(|done| done.answer).map_err(of_proposal) })
@@ -115,15 +117,16 @@ fn urls(address: String) -> Vec<String> {
     }
 }
 
-fn of_proposal(error: ProposeError) -> BackendError {
-    match error {
+fn of_proposal(error: ProposeError) -> ProposalError {
+    let kind = match error {
         ProposeError::NotLeader { .. } => BackendError::NoLeader,
-        ProposeError::Busy { reason } => BackendError::BusyBecause(BusyCause::of(reason).as_str()),
+        ProposeError::Busy { reason } => return ProposalError::busy(BusyCause::of(reason).as_str()),
         ProposeError::ProposalTooLarge { .. } => BackendError::TooLarge,
         ProposeError::Stopped(_) | ProposeError::ShuttingDown => BackendError::Stopped,
         // The rest are errors of sessions, which are not used.
         _ => BackendError::Unknown,
-    }
+    };
+    kind.into()
 }
 
 fn of_read(error: ReadError) -> BackendError {

@@ -3,7 +3,7 @@
 use tonic::{Code, Status};
 
 use crate::store::StoreError;
-use crate::BackendError;
+use crate::{BackendError, ProposalError};
 
 const TOO_LARGE: &str = "etcdserver: request is too large";
 
@@ -63,11 +63,18 @@ pub(super) fn of_store(error: StoreError) -> Status {
     Status::new(error.code(), error.to_string())
 }
 
+pub(super) fn of_proposal(error: ProposalError) -> Status {
+    match (error.kind, error.busy_cause) {
+        (BackendError::Stopped, _) => try_another_node(),
+        (BackendError::Busy, Some(cause)) => busy_because(cause),
+        (kind, _) => of_backend(kind),
+    }
+}
+
 pub(super) fn of_backend(error: BackendError) -> Status {
     match error {
         BackendError::NoLeader => no_leader(),
         BackendError::Busy => busy(),
-        BackendError::BusyBecause(cause) => busy_because(cause),
         BackendError::TooLarge => too_large(),
         BackendError::Full => of_store(StoreError::NoSpace),
         BackendError::Unknown => timed_out(),

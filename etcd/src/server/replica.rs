@@ -116,8 +116,7 @@ impl Replica {
         let left = deadline.map_or(Duration::MAX, |deadline| deadline.duration_since(Instant::now()));
         let proposer = Proposer { connection, is_renewal, timeout: left.min(self.config.request_timeout) };
         let answer = match timeout(self.config.request_timeout, self.backend.propose_for(proposer, encoded)).await {
-            Ok(Err(BackendError::Stopped)) => Err(errors::try_another_node()),
-            Ok(result) => result.map_err(errors::of_backend),
+            Ok(result) => result.map_err(errors::of_proposal),
             Err(_) => Err(errors::timed_out()),
         };
         Answer::decode(answer?).map_err(errors::of_store)

@@ -133,11 +133,17 @@ async fn only_a_write_without_effect_is_sent_to_another_node() {
     }
 }
 
+#[test]
+fn backend_errors_keep_their_released_discriminants() {
+    assert_eq!((BackendError::NoLeader as u8, BackendError::Stopped as u8), (0, 6));
+}
+
 #[tokio::test]
 async fn the_cause_of_a_refusal_is_in_the_metadata() {
     let node = Node::new();
-    for (failure, cause) in [(BackendError::Busy, "overloaded"), (BackendError::BusyBecause("wal_full"), "wal_full")] {
-        *node.log.failure.lock().unwrap() = Some(failure);
+    *node.log.failure.lock().unwrap() = Some(BackendError::Busy);
+    for (given, cause) in [(None, "overloaded"), (Some("wal_full"), "wal_full")] {
+        *node.log.busy_cause.lock().unwrap() = given;
         let status = node.call::<()>(path::PUT, put("a", "1")).await.unwrap_err();
         assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, "etcdserver: too many requests"));
         assert_eq!(status.metadata().get("bequest-busy-cause").unwrap(), cause);

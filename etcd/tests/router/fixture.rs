@@ -11,7 +11,9 @@ use axum::Router;
 use bequest_etcd::proto::watch_request::RequestUnion;
 use bequest_etcd::proto::*;
 use bequest_etcd::store::{Command, Fault, Store};
-use bequest_etcd::{Access, Backend, BackendError, BackendStatus, Connection, Server, ServerConfig};
+use bequest_etcd::{
+    Access, Backend, BackendError, BackendStatus, Connection, ProposalError, Proposer, Server, ServerConfig,
+};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{stream, Stream, StreamExt};
@@ -35,6 +37,8 @@ pub(crate) struct Log {
     pub(crate) holds_barriers: watch::Sender<bool>,
     /// Proposals fail with this, if it is set.
     pub(crate) failure: Mutex<Option<BackendError>>,
+    /// The cause that accompanies a `failure` of `Busy`.
+    pub(crate) busy_cause: Mutex<Option<&'static str>>,
     pub(crate) overloads: AtomicUsize,
     _directory: tempfile::TempDir,
 }
@@ -50,6 +54,7 @@ impl Log {
             barriers: AtomicUsize::new(0),
             holds_barriers: watch::Sender::new(false),
             failure: Mutex::default(),
+            busy_cause: Mutex::default(),
             overloads: AtomicUsize::new(0),
             _directory: directory,
         })
@@ -82,6 +87,11 @@ impl Backend for Log {
             self.barrier().await?;
             self.failure.lock().unwrap().clone().map_or_else(|| Ok(self.apply(&command)), Err)
         })
+    }
+
+    fn propose_for(&self, _: Proposer, command: Bytes) -> BoxFuture<'_, Result<Bytes, ProposalError>> {
+        let explain = |kind: BackendError| self.busy_cause.lock().unwrap().map_or(kind.into(), ProposalError::busy);
+        Box::pin(async move { self.propose(command).await.map_err(explain) })
     }
 
     fn count_overload(&self) {
