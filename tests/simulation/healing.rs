@@ -1,6 +1,7 @@
 //! The end of a run: every fault ends, and then the group must serve, without anybody's help (I8).
 
 use bequest::replica::input::Input;
+use bequest::replica::status::Unready;
 use bequest::ReasonCode;
 use rand::Rng;
 
@@ -87,7 +88,8 @@ impl World {
         let mut peers = details.members.iter().flatten().filter(|member| member.node.0 != process.place.node);
         let has_standby = peers.any(|peer| {
             let is_ready = peer.silent_for.is_some() && peer.stopped.is_none() && peer.unready.is_none();
-            is_ready || details.reason_code == Some(ReasonCode::Ok)
+            // `ok` vouches for every peer except one that was opened as no candidate.
+            is_ready || (details.reason_code == Some(ReasonCode::Ok) && peer.unready != Some(Unready::NoCandidate))
         });
         if !has_standby {
             return;
