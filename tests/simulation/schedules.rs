@@ -182,6 +182,7 @@ schedules! {
     repair::a_report_outlives_its_leader,
     repair::a_candidate_that_cannot_recover_makes_way,
     repair::a_follower_that_falls_back_reports_the_object,
+    repair::a_waiting_node_pauses_between_long_attempts,
     repair::a_waiting_node_recovers_when_the_object_is_put_back,
     repair::an_old_report_stops_nobody,
     repair::the_leader_finds_any_damaged_object_by_itself,

@@ -66,7 +66,7 @@ impl RoleState for AwaitingRepair {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        shared.repair_wait.get_or_insert(RepairWait::new(cx.now));
+        shared.repair_wait.get_or_insert(RepairWait::new(cx.now)).attempt_failed(cx.now);
         shared.status.set_condition(Condition::AwaitingRepair(match &self.error {
             GroupError::ObjectUnreadable { object, what } => format!("object={object} {what}"),
             error => error.to_string(),

@@ -139,6 +139,24 @@ pub fn a_waiting_node_recovers_when_the_object_is_put_back() {
     });
 }
 
+/// The second attempt outlasts its delay of 10 s, as the download of a large snapshot would.
+pub fn a_waiting_node_pauses_between_long_attempts() {
+    stage(&STORED, |stage| {
+        stage.start_with_store();
+        stage.play("kill n1 n2; wipe n1 n2");
+        stage.damage_snapshots(Damage::Inaccessible);
+        stage.play("start n2");
+        let is_waiting = |stage: &Stage| stage.reason_code(2) == Some(ReasonCode::AwaitingRepair);
+        stage.until_reason(2, ReasonCode::AwaitingRepair);
+        stage.play("pass 3s");
+        stage.until("it tries again", |stage| !is_waiting(stage));
+        stage.play("pause n2; pass 11s; continue n2");
+        stage.until_reason(2, ReasonCode::AwaitingRepair);
+        stage.play("pass 3s");
+        assert!(is_waiting(stage), "the next attempt began at once");
+    });
+}
+
 /// n2 could not recover from an empty disk, and is now starting from its old one.
 pub fn an_old_report_stops_nobody() {
     stage(&STORED, |stage| {

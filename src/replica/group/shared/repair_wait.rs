@@ -32,6 +32,13 @@ impl RepairWait {
         self.retry_at
     }
 
+    /// An attempt may outlast the delay. Without a pause after it, the replica would never hear from its peers or stop.
+    pub(crate) fn attempt_failed(&mut self, now: Now) {
+        if self.retry_at <= now {
+            self.retry_at = now + self.delay;
+        }
+    }
+
     /// Returns whether a retry is due, and schedules the next one if so.
     pub(crate) fn take_retry(&mut self, now: Now) -> bool {
         let is_due = now >= self.retry_at;
