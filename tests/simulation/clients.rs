@@ -334,6 +334,9 @@ impl World {
         if let Some(tale) = &mut self.tale {
             tale.machine_did(self.now, pid, (before, after), &output);
         }
+        if output.iter().any(failed) {
+            self.counts.one("snapshot failed in the machine");
+        }
         if no_view {
             self.struck_at(Blow::NoView, Step::Snapshotting);
         }

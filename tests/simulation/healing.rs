@@ -109,12 +109,22 @@ impl World {
         self.counts.one("ready standby took over");
     }
 
+    /// Damage that no node can repair outlasts the other faults, so a repair by the operator renews the timeout.
     pub fn must_serve(&mut self) {
+        let repairs = |world: &Self| world.counts.get("stopped: damaged object");
+        let mut before = repairs(self);
+        while !self.serves_in_time() {
+            assert!(repairs(self) > before, "I8: nobody serves after the last fault: {}", self.situation());
+            before = repairs(self);
+        }
+    }
+
+    fn serves_in_time(&mut self) -> bool {
         let until = self.now + SERVES_WITHIN;
         let so_far = |group: &Group| (group.clients.acknowledged, group.clients.answered);
         let before: Vec<(u64, u64)> = self.groups.iter().map(so_far).collect();
         let mut next = self.now;
-        let served = self.run(u64::MAX, until, |world| {
+        self.run(u64::MAX, until, |world| {
             let open: Vec<usize> = (0..world.groups.len())
                 .filter(|group| {
                     let (acknowledged, answered) = so_far(&world.groups[*group]);
@@ -132,8 +142,7 @@ impl World {
                 }
             }
             open.is_empty()
-        });
-        assert!(served, "I8: nobody serves after the last fault: {}", self.situation());
+        })
     }
 
     pub fn must_converge(&mut self) {

@@ -15,6 +15,8 @@ use crate::world::{Happening, Pid, World};
 
 /// Longer than the back-off that the transfers of one run can build up.
 const SETTLES_WITHIN: Micros = 120 * SECOND;
+/// A leader that yields because its snapshots keep failing does not ask for the leadership for this long.
+const GRACE: Micros = 300 * SECOND;
 /// Longer than placement needs to decide, and than a late request and its session last.
 const STAYS_FOR: Micros = 5 * SECOND;
 
@@ -108,7 +110,9 @@ impl World {
         };
         // The faults' late requests and silent connections may still depose a leader.
         self.run(u64::MAX, self.now + 3 * SECOND, |_| false);
-        let is_placed = !self.mix.lead_near_zookeeper || self.run(u64::MAX, self.now + SETTLES_WITHIN, is_placed);
+        let grace = if self.counts.get("snapshot failed in the machine") > 1 { GRACE } else { 0 };
+        let until = self.now + grace + SETTLES_WITHIN;
+        let is_placed = !self.mix.lead_near_zookeeper || self.run(u64::MAX, until, is_placed);
         assert!(is_placed, "leadership stays far from zookeeper: {}", self.situation());
         let settled = self.terms();
         self.run(u64::MAX, self.now + STAYS_FOR, |_| false);
