@@ -5,9 +5,13 @@ use std::time::Duration;
 
 use bequest_harness::{Etcd, Process, StoreKind};
 use serde_json::Value;
+use tokio::sync::RwLock;
 
 /// It takes half a minute; what else may take long is a busy machine.
 const PATIENCE: Duration = Duration::from_secs(400);
+
+/// `sites` runs alone: the scheduling delays of a saturated machine hide the 10 ms by which placement decides.
+static MACHINE: RwLock<()> = RwLock::const_new(());
 
 /// Who can take part here, of all that may.
 fn contenders(all: &[&'static str]) -> Vec<&'static str> {
@@ -27,6 +31,12 @@ async fn load(name: &str, contenders: &[&str], more: &[&str]) -> (String, Value)
 
 /// Runs it and gives back what it printed, and its JSON.
 async fn bench(arguments: &[&str]) -> (String, Value) {
+    let (_alone, _shared);
+    if arguments[0] == "sites" {
+        _alone = MACHINE.write().await;
+    } else {
+        _shared = MACHINE.read().await;
+    }
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let (json, report) = (dir.path().join("json"), dir.path().join("report.html"));
     let process = Process::builder(env!("CARGO_BIN_EXE_bench"))

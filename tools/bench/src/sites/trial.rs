@@ -102,7 +102,8 @@ impl Clients {
             }
             tokio::time::sleep(POLL).await;
         }
-        bail!("no leader{} after {TIMEOUT:?}", if wanted.is_some() { " beside ZooKeeper's" } else { "" })
+        anyhow::ensure!(wanted.is_some(), "no leader after {TIMEOUT:?}");
+        bail!("no leader beside ZooKeeper's after {TIMEOUT:?}; load hides the distances, so use an idle machine")
     }
 
     /// Stops the writers and times single calls to the server in `site`.
