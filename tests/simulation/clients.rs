@@ -312,7 +312,7 @@ impl World {
             process.frozen.push(Happening::MachineJob(pid, group));
             return;
         }
-        if self.durable && (self.disk_broken(pid) || self.read_fails(pid)) {
+        if self.exit_if_outdated(pid, group) || (self.durable && (self.disk_broken(pid) || self.read_fails(pid))) {
             return;
         }
         let struck = self.job_struck(pid);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bequest::replica::input::{Input, MachineReport};
 
+use crate::death::Death;
 use crate::mix::{Micros, MILLI};
 use crate::process::number;
 use crate::world::{Pid, World};
@@ -17,6 +18,8 @@ const RELEASE_INTERVAL: Micros = 400 * MILLI;
 pub struct Service {
     /// The highest version of the releases that a schedule has installed, by node.
     pub installed: BTreeMap<u64, u32>,
+    /// The highest version that any process has supported, by node.
+    reported: BTreeMap<u64, u32>,
     /// The index at which each group reached each version.
     rises: BTreeMap<(usize, u32), u64>,
 }
@@ -31,9 +34,26 @@ impl World {
 
     pub fn report_versions(&mut self, pid: Pid, group: usize) {
         let Some(process) = self.processes.get(&pid).filter(|_| !self.mix.is_legacy) else { return };
+        let reported = self.service.reported.entry(process.place.node).or_default();
+        *reported = process.replicas[group].host.version_max().max(*reported);
         for report in process.replicas[group].host.versions() {
             self.report_machine(pid, group, report);
         }
+    }
+
+    /// Ends a process whose group has risen past it with the consent of a newer process of the same node.
+    ///
+    /// A real one stops at the unsupported version. In any other process, that version fails the run.
+    pub fn exit_if_outdated(&mut self, pid: Pid, group: usize) -> bool {
+        let process = &self.processes[&pid];
+        let own = process.replicas[group].host.version_max();
+        let reported = self.service.reported.get(&process.place.node).copied().unwrap_or(own);
+        let is_outdated = (own + 1..=reported).any(|version| self.service.rises.contains_key(&(group, version)));
+        if is_outdated {
+            self.counts.one("stopped: outdated release");
+            self.kill(pid, Death::Exit);
+        }
+        is_outdated
     }
 
     pub fn report_machine(&mut self, pid: Pid, group: usize, report: MachineReport) {
