@@ -20,6 +20,7 @@ use crate::security::Credentials;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const DOWN: [ErrorKind; 3] = [ErrorKind::ConnectionRefused, ErrorKind::HostUnreachable, ErrorKind::NetworkUnreachable];
+const SIZE_ATTEMPTS: usize = 4;
 const LATENCY_SAMPLES: usize = 11;
 /// The election timeout is at least four write latencies, so from here on it exceeds its default.
 const LATENCY_MAX: Duration = Duration::from_millis(40);
@@ -171,7 +172,10 @@ impl Reached {
                     break;
                 }
                 Some(false) => rejected = Some(bytes),
-                None => return check.unchecked("the server stopped answering", "check its log, and run this again"),
+                None => {
+                    let message = format!("the server does not answer a request of {bytes} bytes in time");
+                    return check.unchecked(message, "check its log, its load and the network, and run this again");
+                }
             }
         }
         let Some(rejected) = rejected else { return check.ok(format!("accepts requests of {accepted} bytes")) };
@@ -188,17 +192,19 @@ impl Reached {
     /// Sends a read of this size. An oversized transaction could instead break the link between two servers.
     async fn accepts(&self, bytes: usize) -> Option<bool> {
         let path = format!("/{}", "x".repeat(bytes - EXISTS_OVERHEAD - 1));
-        // A single lost connection may have another cause.
-        for _ in 0..2 {
-            let began = Instant::now();
-            match self.connection.send(Request::Exists { path: path.clone(), watch: false }).await {
-                // A limit closes the connection at once, so this is a timeout.
-                Outcome::Unknown(_) if began.elapsed() >= Duration::from_secs(2) => return None,
-                Outcome::Unknown(_) => self.transact().await?,
-                Outcome::Ok(_) | Outcome::Refused(_) => return Some(true),
-            };
+        let mut rejections = 0;
+        for _ in 0..SIZE_ATTEMPTS {
+            let (began, request) = (Instant::now(), Request::Exists { path: path.clone(), watch: false });
+            let Outcome::Unknown(_) = self.connection.send(request).await else { return Some(true) };
+            // A limit closes the connection at once, so a later failure is a timeout.
+            rejections += usize::from(began.elapsed() < Duration::from_secs(2));
+            self.transact().await?;
+            // A single lost connection may have another cause.
+            if rejections == 2 {
+                return Some(false);
+            }
         }
-        Some(false)
+        None
     }
 }
 

@@ -1,11 +1,14 @@
 //! `bequest doctor`, with real faults in ZooKeeper.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bequest::monitor::Severity;
 use bequest_harness::{Ensemble, Installation, ProcessBuilder, ZooKeeperServer};
 use bequest_recovery::record::{self, Manifest};
 use serde_json::Value;
+use tokio::io::{copy, sink, AsyncReadExt};
+use tokio::net::{TcpListener, TcpStream};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 use super::{write_until_two_snapshots, SMALL_LIMITS};
@@ -95,6 +98,34 @@ async fn stopped_group() -> ProcessCluster {
 
 fn segments(znodes: &BTreeMap<String, (Vec<u8>, i64, i64)>) -> Vec<&String> {
     znodes.keys().filter(|path| path.strip_prefix(GROUP).is_some_and(|path| path.matches('/').count() == 4)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_size_is_checked_despite_a_timeout() {
+    static STALLED: AtomicBool = AtomicBool::new(false);
+    const STALL_AT: u64 = 512 << 10;
+    let zookeeper = ZooKeeper::own().await;
+    let (target, proxy) = (zookeeper.address(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
+    let zk = format!("zk://{}/test", proxy.local_addr().expect("an address"));
+    // Discards the rest of the first large request.
+    let forward = move |client: TcpStream| async move {
+        let (mut requests, mut to_client) = client.into_split();
+        let (mut replies, mut to_server) = TcpStream::connect(target).await?.into_split();
+        tokio::spawn(async move { copy(&mut replies, &mut to_client).await });
+        let sent = copy(&mut (&mut requests).take(STALL_AT), &mut to_server).await?;
+        if sent == STALL_AT && !STALLED.swap(true, Ordering::Relaxed) {
+            return copy(&mut requests, &mut sink()).await;
+        }
+        copy(&mut requests, &mut to_server).await
+    };
+    tokio::spawn(async move {
+        while let Ok((client, _)) = proxy.accept().await {
+            tokio::spawn(forward(client));
+        }
+    });
+    check(command(&zk, "init --voters 1,2"), 0, "is created").await;
+    Findings::of(&zk, 0).await.has("ok", "request_size", &["1048575"]);
+    assert!(STALLED.load(Ordering::Relaxed));
 }
 
 #[tokio::test(flavor = "multi_thread")]
