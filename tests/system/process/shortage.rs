@@ -121,6 +121,7 @@ fn processor_time(stat: &str) -> Duration {
 async fn a_zookeeper_whose_name_nobody_knows_is_named_and_asked_for_again_at_leisure() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     let mut node = Member::new(1, &format!("zk://{NOWHERE}:2181/test"), dir.path());
+    let began = Instant::now();
     node.start();
     let idleness = Idleness::of(&node);
     let status = node.wait_for("mode", "no-keeper").await;
@@ -129,7 +130,11 @@ async fn a_zookeeper_whose_name_nobody_knows_is_named_and_asked_for_again_at_lei
     // It goes on waiting, and says so now and then.
     node.wait_for_log("waiting for zookeeper", 2).await;
     idleness.holds();
-    assert_eq!(node.log().matches("no ZooKeeper server answers").count(), 1, "{}", node.log());
+    // A lost DNS query changes the cause. A changed cause is logged after five seconds, and the same one is not repeated.
+    let log = node.log();
+    let causes: Vec<_> = log.lines().filter_map(|line| line.split("no ZooKeeper server answers").nth(1)).collect();
+    assert!((1..=1 + began.elapsed().as_secs() / 5).contains(&(causes.len() as u64)), "{log}");
+    assert!(causes.windows(2).all(|pair| pair[0] != pair[1]), "{log}");
     let process = node.process();
     process.terminate().expect("it runs");
     let ended = tokio::time::timeout(TIMEOUT, process.wait()).await.expect("it can be told to end");
