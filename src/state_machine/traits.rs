@@ -352,6 +352,12 @@ pub trait Snapshot: Send {
     fn progress(&self) -> Option<ProgressProbe> {
         None
     }
+
+    /// Returns a collision-resistant hash of the state, for a snapshot whose bytes differ between equal states.
+    #[doc(hidden)]
+    fn content_hash(&self) -> Option<[u8; 32]> {
+        None
+    }
 }
 
 /// Returns a number that changes while a snapshot makes progress, and `None` once it has ended.

@@ -77,8 +77,9 @@ pub enum RestoreError {
     },
     /// A group of this name exists. Nothing was changed.
     #[error(
-        "group exists and is never overwritten: name={name}; restore to another name or ZooKeeper path, or delete it \
-         with `bequest group delete`"
+        "group exists and is never overwritten: name={name}; it was created from other data or settings, or a match \
+         cannot be verified. If it has the right data, use it as it is. Otherwise choose another name or ZooKeeper \
+         path, or delete it with `bequest group delete`"
     )]
     Exists {
         /// The name.
@@ -218,7 +219,7 @@ impl Plan {
     }
 
     /// Marks the file as one that cannot be written again with the same bytes. The run deletes an unfinished restore
-    /// of this kind, and accepts a finished one with this fingerprint of the state as its own.
+    /// of this kind, and accepts a finished one with this hash of the state as its own. The hash must resist collisions.
     #[doc(hidden)]
     #[must_use]
     pub fn of_state(self, state: Bytes) -> Self {

@@ -19,6 +19,9 @@ use crate::ops::group_builder::GroupBuilder;
 use crate::state_machine::preamble::{write_preamble, Header};
 use crate::state_machine::traits::{MachineError, StateMachine};
 
+/// Versions the hash that a group stores of its first state. No hash of another version matches it.
+const STATE_HASH_CONTEXT: &str = "bequest create_from 2";
+
 /// Creates a group whose first state is that of `machine`, and returns once ZooKeeper or the store has all of it.
 ///
 /// The state must be at the highest version that `machine` supports, and must not belong to a group. It is only read.
@@ -28,7 +31,9 @@ use crate::state_machine::traits::{MachineError, StateMachine};
 /// [restored](RestoreJob) one, or above the epoch of a deleted group of its name.
 ///
 /// If the call is interrupted, repeat it: it replaces what an unfinished call has left. If the earlier call had
-/// finished, it returns [`Bootstrapped::AlreadyThere`], provided that the snapshot has the same bytes in any order.
+/// finished, it returns [`Bootstrapped::AlreadyThere`], provided that the settings and the state are the same. The
+/// state is the same if its snapshot has the same bytes. A [`Typed`](crate::Typed) state may also differ in the order of
+/// a `HashMap` or `HashSet`. In any other case the call fails with [`RestoreError::Exists`].
 ///
 /// # Errors
 /// [`BackupError::State`], or as for [`Admin::create`] and [`RestoreJob::run`]. An existing group is never overwritten.
@@ -63,7 +68,7 @@ pub async fn create_from(
     }
 }
 
-/// Returns the file, and a fingerprint that does not depend on the order in which a hash map is written.
+/// Returns the file, and a hash of the state, its version and the group's settings.
 fn write(
     machine: &mut dyn StateMachine,
     group: &Metadata,
@@ -86,17 +91,29 @@ fn write(
     };
     let version = *machine.supported_versions().end();
     write_preamble(Header { applied: 1, state_limit: None, time_nanos: None, version }, &[], &mut add)?;
-    let (mut counts, mut checksum_bytes, mut last) = ([0u64; 256], None, Bytes::new());
-    machine.snapshot()?.write_to(&mut |chunk| {
-        chunk.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
-        // A snapshot of files ends with a checksum, which depends on the order.
-        checksum_bytes.get_or_insert(if chunk.starts_with(b"bqfiles") { 8 } else { 0 });
-        last = chunk.clone();
+    let (snapshot, mut written) = (machine.snapshot()?, blake3::Hasher::new());
+    let content_hash = snapshot.content_hash();
+    snapshot.write_to(&mut |chunk| {
+        written.update(&chunk);
         add(chunk)
     })?;
-    last.iter().rev().take(checksum_bytes.unwrap_or(0)).for_each(|byte| counts[usize::from(*byte)] -= 1);
     writer.finish(group).map_err(unwritable)?;
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(counts.map(u64::to_le_bytes).as_flattened()).update(&version.to_le_bytes());
-    Ok((file, Bytes::copy_from_slice(&hasher.update(&group.encode_to_vec()).finalize().as_bytes()[..16])))
+    Ok((file, state_hash(content_hash.unwrap_or_else(|| written.finalize().into()), version, group)))
+}
+
+fn state_hash(content: [u8; 32], version: u32, group: &Metadata) -> Bytes {
+    let mut hasher = blake3::Hasher::new_derive_key(STATE_HASH_CONTEXT);
+    hasher.update(&content).update(&version.to_le_bytes()).update(&group.encode_to_vec());
+    Bytes::copy_from_slice(&hasher.finalize().as_bytes()[..16])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_state_hash_still_matches() {
+        let group = Metadata { name: "kv".to_owned(), ..Metadata::default() };
+        assert_eq!(state_hash([7; 32], 3, &group), include_bytes!("fixtures/state-hash-2.bin")[..]);
+    }
 }

@@ -18,7 +18,7 @@ const MARKER: &[u8] = b"\xc1bq";
 const FORMAT: u8 = 1;
 const MESSAGE_DEPTH_MAX: usize = 64;
 /// The state needs room to nest the values of any accepted command.
-const STATE_DEPTH_MAX: usize = 2 * MESSAGE_DEPTH_MAX;
+pub(super) const STATE_DEPTH_MAX: usize = 2 * MESSAGE_DEPTH_MAX;
 /// An enum variant with fields is two levels in MessagePack.
 const DECODE_DEPTH_MAX: usize = 2 * STATE_DEPTH_MAX + 2;
 const EXCERPT_BYTES: usize = 48;

@@ -1,5 +1,6 @@
 //! State machines over serde types. [`Typed`] supplies the encoding and the snapshots.
 
+mod canonical;
 pub(crate) mod codec;
 pub(crate) mod fingerprint;
 mod shape;
@@ -231,6 +232,11 @@ impl<M: TypedStateMachine> Snapshot for TypedSnapshot<M> {
         // The WAL is trimmed behind a snapshot, so an unreadable one would lose the state.
         codec::decode::<M>(&bytes).map_err(machine_error)?;
         bytes.chunks(CHUNK_BYTES_MAX).try_for_each(|part| chunk(bytes.slice_ref(part)))
+    }
+
+    fn content_hash(&self) -> Option<[u8; 32]> {
+        // `write_to` reports why a state cannot be encoded.
+        shape::check(&self.0, codec::STATE_DEPTH_MAX).and_then(|()| canonical::hash(&self.0)).ok()
     }
 }
 

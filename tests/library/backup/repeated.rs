@@ -1,6 +1,6 @@
 //! `create_from` is repeated with a state whose snapshot has other bytes each time.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{destroy, Outcome};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Names(HashMap<u8, String>);
+struct Names(HashMap<u8, String>, HashSet<u8>);
 
 impl TypedStateMachine for Names {
     type Command = ();
@@ -28,8 +28,8 @@ impl TypedStateMachine for Names {
     }
 }
 
-fn names(letter: &str) -> Typed<Names> {
-    Typed::new(Names((0..16).map(|key| (key, letter.repeat(256 << 10))).collect()))
+fn names(letters: &str) -> Typed<Names> {
+    Typed::new(Names((0..16).map(|key| (key, letters.repeat(128 << 10))).collect(), (0..16).collect()))
 }
 
 /// Cancels `work` once it has claimed the name. It may finish first, which a repetition must also handle.
@@ -48,11 +48,13 @@ async fn create_from_finishes_its_own_attempts_and_replaces_nothing_else() -> Ou
     for group in [&group].into_iter().chain(cfg!(feature = "object-store").then_some(&with_store)) {
         let create = |letter| Box::pin(create_from(&admin, group.clone(), names(letter)));
         destroy(&mut cluster).await?;
-        interrupt(&admin, create("x")).await;
-        create("x").await?;
-        assert_eq!(create("x").await?, Bootstrapped::AlreadyThere);
-        let error = create("y").await.expect_err("another state").to_string();
-        assert!(error.contains("never overwritten"), "{error}");
+        interrupt(&admin, create("xy")).await;
+        create("xy").await?;
+        assert_eq!(create("xy").await?, Bootstrapped::AlreadyThere);
+        for other in ["yy", "yx"] {
+            let error = create(other).await.expect_err("another state").to_string();
+            assert!(error.contains("never overwritten"), "{error}");
+        }
         cluster.restart(1).await?;
         assert_eq!(cluster.typed_client(1)?.read(()).await?, 16);
     }
@@ -60,7 +62,7 @@ async fn create_from_finishes_its_own_attempts_and_replaces_nothing_else() -> Ou
     BackupJob::new("test", &file).run(&admin).await?;
     destroy(&mut cluster).await?;
     interrupt(&admin, RestoreJob::new(&file, 9).zk_bytes_per_second(64 << 10).run(&admin)).await;
-    let error = create_from(&admin, group, names("x")).await.expect_err("a restore").to_string();
+    let error = create_from(&admin, group, names("xy")).await.expect_err("a restore").to_string();
     assert!(error.contains("another restore is unfinished"), "{error}");
     Ok(())
 }

@@ -75,6 +75,23 @@ async fn an_import_warns_of_each_definition_that_would_make_writes_fail() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_import_succeeds_only_with_the_same_rows() {
+    let (old, deployment) =
+        (tempfile::NamedTempFile::new().unwrap(), Deployment::without_group(StoreKind::File, 1).await);
+    let swap = "UPDATE accounts SET balance = 100 - balance";
+    for (sql, expected) in [
+        ("CREATE TABLE accounts (name, balance); INSERT INTO accounts VALUES ('ann', 70), ('bob', 30)", "is ready"),
+        (swap, "never overwritten"),
+        (swap, "is ready"),
+    ] {
+        rusqlite::Connection::open(old.path()).unwrap().execute_batch(sql).unwrap();
+        let init = deployment.command("init").arg("--from").arg(old.path());
+        let (status, output) = init.run(Duration::from_secs(120)).await.unwrap();
+        assert!(output.contains(expected) && status.success() == (expected == "is ready"), "{output}");
+    }
+}
+
 async fn each_node_reads_what_the_other_wrote(deployment: &Deployment) {
     for round in 0..20 {
         let write = format!("REPLACE INTO t VALUES (1, random()) RETURNING v -- {round}");
