@@ -58,6 +58,8 @@ pub use credentials::Identities;
 #[doc(hidden)]
 pub use fault::Fault;
 pub use kerberos::KerberosError;
+#[doc(hidden)]
+pub use relay::accepts_request;
 pub use request::{frame_bytes, FRAME_BYTES_MAX};
 pub use secure::{secure, secure_with, SecureError, Secured};
 pub use security::Security;

@@ -106,13 +106,7 @@ async fn new_client(
     diagnostics: Diagnostics,
 ) -> Result<Client, ConnectError> {
     let identities = security.identities(&config.address);
-    let upstream = Upstream {
-        tls: security.tls().cloned(),
-        sasl: identities.sasl,
-        #[cfg(feature = "kerberos")]
-        kerberos: security.kerberos_service(),
-    };
-    let mut relay = Relay::bind(server, upstream, diagnostics)?;
+    let mut relay = Relay::bind(server, Upstream::new(security, identities.sasl), diagnostics)?;
     // Failing eagerly leaves the backoff to the caller. The library's own grows without bound.
     let mut connector = Client::connector()
         .with_session_timeout(config.session_timeout)

@@ -20,6 +20,7 @@ mod link;
 mod listener;
 #[cfg(feature = "kerberos")]
 mod principal;
+mod probe;
 mod rewrite;
 mod sasl;
 #[cfg(test)]
@@ -39,6 +40,7 @@ use super::transport::Target;
 pub(super) use link::Upstream;
 use link::{Closed, Link};
 use listener::{Listener, Verified};
+pub use probe::accepts_request;
 
 /// A connection that ends sooner counts as unstable.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(1);

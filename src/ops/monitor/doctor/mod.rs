@@ -121,7 +121,7 @@ async fn reach(address: &Address, credentials: &Credentials, findings: &mut Vec<
             Ok(server) => {
                 findings.push(check.ok(format!("serves as {}", server.answers.mode().unwrap_or("a member"))));
                 findings.extend(server.check_session().await);
-                findings.extend([server.check_latency().await, server.check_request_size().await]);
+                findings.extend([server.check_latency().await, server.check_request_size(address).await]);
                 reached.push(server);
             }
             Err(cause) => {

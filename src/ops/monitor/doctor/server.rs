@@ -1,14 +1,14 @@
 //! Connects to one ZooKeeper server, asks it about itself, and measures its latency and request size limit.
 
 use std::future::Future;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use bequest_recovery::address::{Address, Server};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::segment::ENTRY_BYTES_MAX;
-use bequest_recovery::zookeeper::{four_letter_word_with, Fault, Security, FRAME_BYTES_MAX};
+use bequest_recovery::zookeeper::{accepts_request, four_letter_word_with, Fault, Security, FRAME_BYTES_MAX};
 use bytes::Bytes;
 use tokio::time::timeout;
 
@@ -20,14 +20,11 @@ use crate::security::Credentials;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const DOWN: [ErrorKind; 3] = [ErrorKind::ConnectionRefused, ErrorKind::HostUnreachable, ErrorKind::NetworkUnreachable];
-const SIZE_ATTEMPTS: usize = 4;
 const LATENCY_SAMPLES: usize = 11;
 /// The election timeout is at least four write latencies, so from here on it exceeds its default.
 const LATENCY_MAX: Duration = Duration::from_millis(40);
 /// The largest segment, with room for its header, paths and checks.
 const SEGMENT_REQUEST_BYTES: usize = ENTRY_BYTES_MAX + (16 << 10);
-/// The bytes of an `exists` request besides its path: number, type, length of the path and watch flag.
-const EXISTS_OVERHEAD: usize = 4 + 4 + 4 + 1;
 
 /// A server that has answered a transaction.
 pub(super) struct Reached {
@@ -162,18 +159,18 @@ impl Reached {
         })
     }
 
-    pub(super) async fn check_request_size(&self) -> Finding {
+    pub(super) async fn check_request_size(&self, address: &Address) -> Finding {
         let (check, mut rejected) = (Check::new("request_size").server(&self.server), None);
         let mut accepted = 0;
         for bytes in [FRAME_BYTES_MAX, SEGMENT_REQUEST_BYTES, 256 << 10, 64 << 10, 4 << 10] {
-            match self.accepts(bytes).await {
-                Some(true) => {
+            match self.accepts(address, bytes).await {
+                Ok(true) => {
                     accepted = bytes;
                     break;
                 }
-                Some(false) => rejected = Some(bytes),
-                None => {
-                    let message = format!("the server does not answer a request of {bytes} bytes in time");
+                Ok(false) => rejected = Some(bytes),
+                Err(cause) => {
+                    let message = format!("cannot test a request of {bytes} bytes: {cause}");
                     return check.unchecked(message, "check its log, its load and the network, and run this again");
                 }
             }
@@ -190,21 +187,16 @@ impl Reached {
     }
 
     /// Sends a read of this size. An oversized transaction could instead break the link between two servers.
-    async fn accepts(&self, bytes: usize) -> Option<bool> {
-        let path = format!("/{}", "x".repeat(bytes - EXISTS_OVERHEAD - 1));
-        let mut rejections = 0;
-        for _ in 0..SIZE_ATTEMPTS {
-            let (began, request) = (Instant::now(), Request::Exists { path: path.clone(), watch: false });
-            let Outcome::Unknown(_) = self.connection.send(request).await else { return Some(true) };
-            // A limit closes the connection at once, so a later failure is a timeout.
-            rejections += usize::from(began.elapsed() < Duration::from_secs(2));
-            self.transact().await?;
-            // A single lost connection may have another cause.
-            if rejections == 2 {
-                return Some(false);
+    async fn accepts(&self, address: &Address, bytes: usize) -> io::Result<bool> {
+        let (mut was_closed, mut has_failed) = (false, false);
+        loop {
+            // A single lost connection or timeout may have another cause.
+            match accepts_request(address, &self.server, &self.security, bytes).await {
+                Ok(false) if !was_closed => was_closed = true,
+                Err(_) if !has_failed => has_failed = true,
+                result => return result,
             }
         }
-        None
     }
 }
 

@@ -1,7 +1,9 @@
 //! `bequest doctor`, with real faults in ZooKeeper.
 
 use std::collections::BTreeMap;
+use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bequest::monitor::Severity;
 use bequest_harness::{Ensemble, Installation, ProcessBuilder, ZooKeeperServer};
@@ -100,23 +102,29 @@ fn segments(znodes: &BTreeMap<String, (Vec<u8>, i64, i64)>) -> Vec<&String> {
     znodes.keys().filter(|path| path.strip_prefix(GROUP).is_some_and(|path| path.matches('/').count() == 4)).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_request_size_is_checked_despite_a_timeout() {
-    static STALLED: AtomicBool = AtomicBool::new(false);
+/// What a proxy does with the rest of a connection's requests.
+enum Rest {
+    Forward,
+    Discard,
+    Close,
+}
+
+/// Runs the doctor through a proxy that calls `stall` once a connection has carried 512 KiB of requests.
+async fn through_proxy<F: Future<Output = Rest> + Send + 'static>(stall: fn() -> F, code: i32) -> Findings {
     const STALL_AT: u64 = 512 << 10;
     let zookeeper = ZooKeeper::own().await;
     let (target, proxy) = (zookeeper.address(), TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
     let zk = format!("zk://{}/test", proxy.local_addr().expect("an address"));
-    // Discards the rest of the first large request.
     let forward = move |client: TcpStream| async move {
         let (mut requests, mut to_client) = client.into_split();
         let (mut replies, mut to_server) = TcpStream::connect(target).await?.into_split();
         tokio::spawn(async move { copy(&mut replies, &mut to_client).await });
         let sent = copy(&mut (&mut requests).take(STALL_AT), &mut to_server).await?;
-        if sent == STALL_AT && !STALLED.swap(true, Ordering::Relaxed) {
-            return copy(&mut requests, &mut sink()).await;
+        match if sent == STALL_AT { stall().await } else { Rest::Close } {
+            Rest::Forward => copy(&mut requests, &mut to_server).await,
+            Rest::Discard => copy(&mut requests, &mut sink()).await,
+            Rest::Close => Ok(0),
         }
-        copy(&mut requests, &mut to_server).await
     };
     tokio::spawn(async move {
         while let Ok((client, _)) = proxy.accept().await {
@@ -124,8 +132,42 @@ async fn the_request_size_is_checked_despite_a_timeout() {
         }
     });
     check(command(&zk, "init --voters 1,2"), 0, "is created").await;
-    Findings::of(&zk, 0).await.has("ok", "request_size", &["1048575"]);
+    Findings::of(&zk, code).await
+}
+
+/// Takes longer than the client library waits for a reply.
+async fn slowly(rest: Rest) -> Rest {
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    rest
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_size_is_checked_despite_a_timeout() {
+    static STALLED: AtomicBool = AtomicBool::new(false);
+    let once = || async {
+        if STALLED.swap(true, Ordering::Relaxed) {
+            Rest::Forward
+        } else {
+            Rest::Discard
+        }
+    };
+    through_proxy(once, 0).await.has("ok", "request_size", &["1048575"]);
     assert!(STALLED.load(Ordering::Relaxed));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_size_is_checked_if_every_large_request_is_slow() {
+    through_proxy(|| slowly(Rest::Forward), 0).await.has("ok", "request_size", &["1048575"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_size_limit_is_found_if_every_rejection_is_slow() {
+    through_proxy(|| slowly(Rest::Close), 1).await.has("error", "request_size", &["262144", "jute.maxbuffer"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_session_is_not_taken_for_a_request_size_limit() {
+    through_proxy(|| async { Rest::Discard }, 0).await.has("unchecked", "request_size", &["1048575", "within 10s"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

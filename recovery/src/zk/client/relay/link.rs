@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt};
 
 use super::super::diagnostics::Diagnostics;
+use super::super::security::Security;
 use super::super::transport::{self, explain, send, Reader, Target, Writer};
 use super::frame::{self, PREFIX};
 use super::listener::Verified;
@@ -32,8 +33,22 @@ pub(in super::super) struct Upstream {
 }
 
 impl Upstream {
+    pub(in super::super) fn new(security: &Security, sasl: Option<Credentials>) -> Self {
+        Self {
+            tls: security.tls().cloned(),
+            sasl,
+            #[cfg(feature = "kerberos")]
+            kerberos: security.kerberos_service(),
+        }
+    }
+
     /// Opens or resumes a session, and authenticates it.
-    async fn connect(&self, server: &Target, request: &[u8], diagnostics: &Diagnostics) -> io::Result<Greeted> {
+    pub(super) async fn connect(
+        &self,
+        server: &Target,
+        request: &[u8],
+        diagnostics: &Diagnostics,
+    ) -> io::Result<Greeted> {
         let greet = || {
             diagnostics.dialling();
             Greeted::open(server, self.tls.as_ref(), request)
@@ -59,7 +74,7 @@ pub(super) struct Greeted {
     pub(super) reader: Reader,
     pub(super) writer: Writer,
     response: Vec<u8>,
-    session_timeout: Duration,
+    pub(super) session_timeout: Duration,
 }
 
 impl Greeted {
