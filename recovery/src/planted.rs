@@ -165,6 +165,7 @@ mod chosen {
         RebuildSurvivesItsSeal: "a rebuild goes on although its node takes over",
         BacklogOutOfOrder: "proposals overtake each other while they wait for the rate cap",
         RefusalSpansAGap: "the refusal of two overdue attempts includes those between them",
+        ShutdownAbandonsForwardedWrites: "a follower shuts down before it knows the outcome of its forwarded writes",
     }
 
     thread_local! {

@@ -513,6 +513,9 @@ impl Node {
 
     /// Shuts down gracefully: rejects new proposals, drains those in flight and transfers every leadership.
     ///
+    /// A follower waits up to 3 s for the writes that it has forwarded, unless the leader is unreachable or has been silent
+    /// for a second. Those that are still open then return `Unknown`.
+    ///
     /// It first keeps serving for up to 10 s while a group that it leads has only standbys that lag. The rest takes at
     /// most about seven seconds, after which the node stops as in a crash. On return the data directory is
     /// released, unless a state machine is still busy or a join was in progress.

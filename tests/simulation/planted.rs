@@ -137,6 +137,7 @@ fn by(bug: Bug) -> By {
         OddGroupIsSpread => By::Schedule("an_odd_group_stays_where_it_is"),
         LoadCountsAsDistance => By::Schedule("load_on_the_leader_moves_no_leadership"),
         RejoinKeepsItsTags => By::Schedule("a_rejoined_replica_is_not_answered_for_its_predecessor"),
+        ShutdownAbandonsForwardedWrites => By::Schedule("a_shutdown_completes_forwarded_writes"),
         AnySnapshotIsFresh => By::Schedule("an_old_answer_completes_no_rebuild"),
         ReplayKeepsItsSide => By::Schedule("a_replayed_state_is_not_taken_for_a_copy"),
         RebuildKeepsTheState => By::Schedule("a_rebuild_ends_a_divergence"),

@@ -91,6 +91,8 @@ schedules! {
     forwarding::a_follower_read_waits_for_its_index,
     forwarding::a_leader_without_forwarding_is_named_to_the_caller,
     forwarding::an_unreachable_leader_is_named_to_the_caller,
+    forwarding::a_shutdown_completes_forwarded_writes,
+    forwarding::a_shutdown_waits_only_for_a_leader_that_can_answer,
     lifecycle::a_leaving_replica_completes_its_writes_and_hands_over,
     lifecycle::a_rejoined_replica_is_not_answered_for_its_predecessor,
     lifecycle::a_rejoined_replica_vacates_its_predecessors_ballot,

@@ -7,6 +7,7 @@ use tokio::sync::mpsc::{unbounded_channel, UnboundedReceiver, UnboundedSender};
 
 use super::call::Call;
 use crate::driver::inbox::{inbox, Inbox, Input};
+use crate::error::ProposeError;
 
 /// Maximum inputs per turn, so that the effects of the first do not wait long for the last.
 const TURN_MAX: usize = 4096;
@@ -72,14 +73,19 @@ impl Inputs {
         self.inbox.is_empty() && self.calls.is_empty()
     }
 
-    /// Closes both queues and drops their content, which wakes every waiting caller.
+    /// Closes both queues and drops their content, which wakes every waiting caller. The core has not seen these
+    /// proposals, so they are rejected instead of being left unknown.
     ///
     /// Dropping the receivers is not enough. An item sent concurrently would stay queued until the last sender is
     /// dropped, and the caller that waits for it holds a sender.
     pub(super) async fn end(&mut self) {
         self.inbox.close();
         self.calls.close();
-        while self.recv().await.is_some() {}
+        while let Some(received) = self.recv().await {
+            if let Received::Call(Call::Propose { answer, .. } | Call::Submit { answer, .. }) = received {
+                drop(answer.send(Err(ProposeError::ShuttingDown)));
+            }
+        }
     }
 }
 
@@ -91,6 +97,7 @@ mod tests {
     use tokio::sync::{oneshot, Semaphore};
 
     use super::*;
+    use crate::driver::apply::ProposeAnswer;
     use crate::replica::event::{Event, GroupNumber, NodeId};
 
     #[test]
@@ -109,6 +116,14 @@ mod tests {
         assert!(is_call(inputs.next(0), 2) && inputs.is_empty());
         drop((inbox, calls));
         assert!(async_io::block_on(inputs.recv()).is_none());
+    }
+
+    #[test]
+    fn a_proposal_that_is_still_queued_at_the_end_is_rejected() {
+        let ((_inbox, calls, mut inputs), (answer, mut answered)) = (channels(), ProposeAnswer::channel());
+        assert!(calls.send(Call::Propose { group: GroupNumber(1), data: Bytes::new(), answer }));
+        async_io::block_on(inputs.end());
+        assert!(matches!(answered.try_recv(), Ok(Err(ProposeError::ShuttingDown))));
     }
 
     #[test]

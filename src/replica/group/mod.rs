@@ -653,4 +653,14 @@ impl Replica {
     pub(crate) fn awaits_new_leader(&self, cx: &Context<'_>) -> bool {
         self.role.kind() == Role::Follower && self.shared.awaits_new_leader(cx)
     }
+
+    /// Whether a forwarded write has an open outcome, and a leader that can decide it is linked and sends heartbeats.
+    pub(crate) fn awaits_forwarded_writes(&self, cx: &Context<'_>) -> bool {
+        let Shared { ballot, detector, forwarder, .. } = &self.shared;
+        let is_linked = |node| cx.facts.link(node).is_some_and(|incarnation| ballot.names_process(node, incarnation));
+        forwarder.writes.has_open_attempts()
+            && ballot.other_leader(cx).is_some_and(|leader| is_linked(leader.node))
+            && detector.holder_is_heard(cx)
+            && !planted!(ShutdownAbandonsForwardedWrites)
+    }
 }

@@ -5,9 +5,12 @@ use std::time::Duration;
 use super::replicas::Replicas;
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, Now};
+use crate::replica::group::Replica;
 
 /// How long to wait for the new leaders to serve. Exiting uses disk and CPU, which they may share with this node.
 const LINGER: Duration = Duration::from_millis(300);
+/// How long to wait for the outcome of forwarded writes. The driver's limit for the whole shutdown is longer.
+const DRAIN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Shutdown {
@@ -15,6 +18,7 @@ pub(super) enum Shutdown {
     #[default]
     Running,
     Lingering {
+        since: Now,
         until: Now,
     },
     Done,
@@ -25,13 +29,17 @@ impl Shutdown {
         if !cx.facts.shutting_down || !replicas.roster().active().is_empty() {
             return;
         }
-        let until = match *self {
-            Self::Running => cx.now + LINGER,
-            Self::Lingering { until } => until,
+        let since = match *self {
+            Self::Running => cx.now,
+            Self::Lingering { since, .. } => since,
             Self::Done => return,
         };
-        if cx.now < until && replicas.iter().any(|replica| replica.awaits_new_leader(cx)) {
-            *self = Self::Lingering { until };
+        let wait = |limit: Duration, awaits: fn(&Replica, &Context<'_>) -> bool| {
+            Some(since + limit).filter(|until| cx.now < *until && replicas.iter().any(|replica| awaits(replica, cx)))
+        };
+        let until = wait(LINGER, Replica::awaits_new_leader).or_else(|| wait(DRAIN, Replica::awaits_forwarded_writes));
+        if let Some(until) = until {
+            *self = Self::Lingering { since, until };
         } else {
             *self = Self::Done;
             cx.push(Effect::ShutDown);
@@ -40,7 +48,7 @@ impl Shutdown {
 
     pub(super) fn wake_at(self) -> Option<Now> {
         match self {
-            Self::Lingering { until } => Some(until),
+            Self::Lingering { until, .. } => Some(until),
             Self::Running | Self::Done => None,
         }
     }

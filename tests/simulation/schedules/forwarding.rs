@@ -140,3 +140,37 @@ pub fn an_unreachable_leader_is_named_to_the_caller() {
         stage.must_recover();
     });
 }
+
+/// The attempt is on the link, in ZooKeeper, or lost. The write that follows the request to shut down is rejected.
+pub fn a_shutdown_completes_forwarded_writes() {
+    for (micros, is_lost) in [(250, false), (800, false), (250, true)] {
+        stage(&CALM, |stage| {
+            stage.play(START);
+            if is_lost {
+                stage.intercept(1, "submit n2");
+            } else {
+                stage.play("submit n2");
+            }
+            stage.play(&format!("pass {micros}us; shut down n2; submit n2; until n2 ends"));
+            let count = |what| stage.0.counts.get(what);
+            let committed = count("forwarded write committed") - 1;
+            assert_eq!(
+                (committed, count("forwarded write rejected")),
+                (1 - u64::from(is_lost), 1 + u64::from(is_lost))
+            );
+            stage.must_recover();
+        });
+    }
+}
+
+/// The times are simulated. Each fault leaves the outcome of the write open.
+pub fn a_shutdown_waits_only_for_a_leader_that_can_answer() {
+    for (fault, millis) in [("kill n1", 10), ("cut n1 n2", 1_100), ("pause n1", 1_100), ("hold n2 disk", 3_010)] {
+        stage(&CALM, |stage| {
+            stage.play(&format!("{START}; hold n2 disk; submit n2; pass 250us; shut down n2; pass 1ms"));
+            assert_eq!(stage.0.counts.get("shut down cleanly"), 0, "{fault}");
+            stage.play(&format!("{fault}; pass {millis}ms"));
+            assert_eq!(stage.0.counts.get("shut down cleanly"), 1, "{fault}");
+        });
+    }
+}

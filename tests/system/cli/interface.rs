@@ -1,7 +1,9 @@
 //! What `bequest serve` answers over HTTP.
 
+use futures::future::join_all;
 use serde_json::{json, Value};
 
+use crate::support::http::ask;
 use crate::support::processes::ProcessCluster;
 use crate::support::wait::{eventually, require, TIMEOUT};
 
@@ -112,6 +114,32 @@ async fn requests_that_make_no_sense_are_refused_by_name() {
     assert!(long.json()["reason"].as_str().is_some_and(|reason| reason.contains("4 KiB")), "{}", long.text());
     assert_eq!(pair.ask(leader, "PUT", "/kv/fits", &vec![b'x'; 400 * 1024]).await.status, 200);
     assert_eq!(pair.ask(leader, "GET", "/kv/large", b"").await.json(), json!({ "error": "not_found" }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_answers_its_forwarded_writes_on_sigterm() {
+    // Keeps a busy host from causing a failover.
+    let mut pair = ProcessCluster::pair(&[], &["--forward", "--election-timeout=10s"]).await;
+    let (leader, follower) = pair.settled().await;
+    let http = pair.nodes[follower].http;
+    let writers = join_all((0..20).map(|writer| async move {
+        let mut acknowledged = 0usize;
+        loop {
+            match ask(http, "PUT", &format!("/kv/{writer}-{acknowledged}"), b"1").await {
+                Some(answer) if answer.status == 200 => acknowledged += 1,
+                last => return (acknowledged, last.map(|answer| answer.status)),
+            }
+        }
+    }));
+    let (results, ()) = tokio::join!(writers, async {
+        eventually("some writes", async || require(pair.nodes[leader].keys().await.len(), |keys| *keys >= 40)).await;
+        pair.nodes[follower].shut_down().await.expect("a graceful shutdown");
+    });
+    assert!(results.iter().all(|(_, last)| matches!(last, None | Some(503))), "{results:?}");
+    for (writer, (acknowledged, _)) in results.iter().enumerate() {
+        let read = pair.ask(leader, "GET", &format!("/kv/{writer}-{acknowledged}"), b"").await;
+        assert_eq!(read.status, 404, "a write without an acknowledgement took effect: {results:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

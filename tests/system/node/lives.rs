@@ -1,12 +1,13 @@
 //! Lives and deaths of two nodes.
 
 use bequest::admin::{BootstrapError, Bootstrapped, GroupBuilder};
-use bequest::JoinError;
+use bequest::{JoinError, ProposeError};
 use bequest_storage::{KvCommand, KvQuery, Options, Store};
+use futures::future::join_all;
 use prost::Message;
 
 use crate::support::counter::Counter;
-use crate::support::embedded::{caught_up, group_of, leads, Cluster};
+use crate::support::embedded::{caught_up, group_of, leads, Cluster, Replica};
 use crate::support::leader::{decode_value, get, put};
 use crate::support::TestResult;
 
@@ -44,6 +45,30 @@ async fn a_node_that_shuts_down_closes_its_session() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_shuts_down_leaves_no_write_unknown() -> TestResult {
+    let cluster = Cluster::start().await?;
+    let (one, Replica { node, client, .. }) = cluster.counters().await?;
+    let writers = join_all((0..20).map(|_| async {
+        let mut acknowledged = 0u64;
+        loop {
+            match client.propose("x").await {
+                Ok(_) => acknowledged += 1,
+                Err(error) => return (acknowledged, error),
+            }
+        }
+    }));
+    let (results, stopped) = tokio::join!(writers, async {
+        client.propose("").await.expect("a write");
+        node.shutdown().await
+    });
+    stopped?;
+    assert!(results.iter().all(|(_, error)| *error == ProposeError::ShuttingDown), "{results:?}");
+    let acknowledged: u64 = results.iter().map(|(count, _)| count).sum();
+    assert_eq!(one.client.read("").await?, acknowledged.to_string());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_takes_over_when_the_leader_dies_and_catches_the_dead_one_up_later() -> TestResult {
     let cluster = Cluster::start().await?;
     let (one, first) = cluster.lead(1).await?;
@@ -53,7 +78,7 @@ async fn a_follower_takes_over_when_the_leader_dies_and_catches_the_dead_one_up_
     }
     let refused = put(&second, "k", "v").await.expect_err("a follower does not accept proposals");
     match refused {
-        bequest::ProposeError::NotLeader { leader: Some(leader) } => assert_eq!(leader.node.0, 1),
+        ProposeError::NotLeader { leader: Some(leader) } => assert_eq!(leader.node.0, 1),
         other => panic!("{other}"),
     }
     let began = std::time::Instant::now();
@@ -91,7 +116,7 @@ async fn a_session_s_request_takes_effect_once_also_when_retried_on_another_node
     let elsewhere = second.resume_session(session.id(), session.next_sequence());
     elsewhere.propose(KvCommand::put("k", "next").encode_to_vec()).await?;
     let gone = second.resume_session(1 << 40, 1).propose("").await.expect_err("never opened");
-    assert_eq!(gone, bequest::ProposeError::SessionGone { session: 1 << 40 });
+    assert_eq!(gone, ProposeError::SessionGone { session: 1 << 40 });
     two.shutdown().await?;
     Ok(())
 }

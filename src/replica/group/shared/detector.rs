@@ -244,8 +244,12 @@ impl FailureDetector {
     }
 
     pub(super) fn holder_serves(&self, cx: &Context<'_>) -> bool {
-        self.holder.verdict == Some(Verdict::Leading)
-            || self.silent_for(cx) < UNSERVED_AFTER.max(cx.config.beat * UNSERVED_HEARTBEATS)
+        self.holder.verdict == Some(Verdict::Leading) || self.holder_is_heard(cx)
+    }
+
+    /// Whether the holder has recently shown that it works.
+    pub(crate) fn holder_is_heard(&self, cx: &Context<'_>) -> bool {
+        self.silent_for(cx) < UNSERVED_AFTER.max(cx.config.beat * UNSERVED_HEARTBEATS)
     }
 
     /// Whether the holder answers through ZooKeeper but not over the link.
