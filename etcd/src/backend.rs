@@ -52,6 +52,10 @@ pub struct Proposer {
     pub connection: u64,
     /// The command renews leases, and should not wait behind the connection's other writes.
     pub is_renewal: bool,
+    /// The server must finish the command, for example to release a lock. It should not wait behind ordinary writes.
+    pub is_essential: bool,
+    /// The server needs the outcome, however late it comes. The timeout applies only until the command has started.
+    pub awaits_outcome: bool,
     /// The time until the client's deadline or the server's timeout, whichever is first.
     pub timeout: Duration,
 }
@@ -101,6 +105,9 @@ pub enum BackendError {
     /// The replica has stopped or is shutting down.
     #[error("server stopped")]
     Stopped,
+    /// The timeout passed before the command could start, and the load was not the cause.
+    #[error("timed out")]
+    TimedOut,
 }
 
 /// Why [`Backend::propose_for`] failed: a [`BackendError`], and for `Busy` optionally its cause.

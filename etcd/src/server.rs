@@ -20,7 +20,6 @@ mod lease;
 mod lock;
 mod maintenance;
 mod memory;
-mod open_calls;
 mod queue;
 mod read;
 mod replica;

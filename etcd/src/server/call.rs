@@ -11,6 +11,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures::future::BoxFuture;
 use futures::{stream, FutureExt, StreamExt};
+use tokio::time::{timeout_at, Instant};
 use tonic::Status;
 
 use super::budget::Charge;
@@ -54,7 +55,7 @@ fn dispatch(path: &str, call: Call) -> Outcome {
         path::COMPACT => call.unary(kv::compact),
         path::WATCH => call.bidirectional(Class::Stream, watch::watch),
         path::LEASE_GRANT => call.unary(lease::grant),
-        path::LEASE_REVOKE => call.unary(lease::revoke),
+        path::LEASE_REVOKE => call.essential(lease::revoke),
         path::LEASE_KEEP_ALIVE => call.bidirectional(Class::Liveness, lease::keep_alive),
         path::LEASE_TIME_TO_LIVE => call.unary(lease::time_to_live),
         path::LEASE_LEASES => call.unary(lease::leases),
@@ -68,13 +69,13 @@ fn dispatch(path: &str, call: Call) -> Outcome {
         path::SNAPSHOT => call.server_streaming(maintenance::snapshot),
         path::AUTHENTICATE => call.unary(auth::authenticate),
         path::AUTH_STATUS => call.unary(auth::status),
-        path::LOCK => call.waiting(lock::lock),
-        path::UNLOCK => call.unary(lock::unlock),
-        path::CAMPAIGN => call.waiting(election::campaign),
+        path::LOCK => call.essential(lock::lock),
+        path::UNLOCK => call.essential(lock::unlock),
+        path::CAMPAIGN => call.essential(election::campaign),
         path::PROCLAIM => call.unary(election::proclaim),
         path::LEADER => call.unary(election::leader),
         path::OBSERVE => call.server_streaming(election::observe),
-        path::RESIGN => call.unary(election::resign),
+        path::RESIGN => call.essential(election::resign),
         path::HEALTH_CHECK => {
             call.unary(|caller: Caller, request| async move { health::check(&caller.replica.health, &request) })
         }
@@ -153,29 +154,31 @@ impl Call {
     where
         F: Future<Output = Result<R, Status>> + Send + 'static,
     {
-        self.answer(SMALL_BYTES_MAX, handler)
+        self.answer(false, handler)
     }
 
-    /// A unary call that may wait for ever. It counts as a stream, and holds no response memory meanwhile.
-    fn waiting<Q: Message, R: IntoReply, F>(self, handler: fn(Caller, Q) -> F) -> Outcome
+    /// A unary call with a small response, whose handler [detaches](Caller::detach) its work and counts it itself. It may
+    /// wait for ever, so it holds no response memory meanwhile.
+    fn essential<Q: Message, R: IntoReply, F>(self, handler: fn(Caller, Q) -> F) -> Outcome
     where
         F: Future<Output = Result<R, Status>> + Send + 'static,
     {
-        self.answer(0, handler)
+        self.answer(true, handler)
     }
 
-    fn answer<Q: Message, R: IntoReply, F>(self, reserved_bytes: usize, handler: fn(Caller, Q) -> F) -> Outcome
+    fn answer<Q: Message, R: IntoReply, F>(self, is_essential: bool, handler: fn(Caller, Q) -> F) -> Outcome
     where
         F: Future<Output = Result<R, Status>> + Send + 'static,
     {
         Box::pin(async move {
             let Self { caller, wire, body } = self;
-            let open = caller.replica.calls.admit(&caller.account.calls).ok_or_else(|| caller.replica.overloaded())?;
+            let calls = if is_essential { &caller.replica.essential_calls } else { &caller.replica.calls };
+            let open = caller.account.calls.charge(1).or_else(|| calls.charge(1));
+            let open = open.ok_or_else(|| caller.replica.overloaded())?;
             let (request, _request_memory) = receive(&caller, wire, body).await?;
-            // A call that may wait for ever counts as a stream instead.
-            let _open = (reserved_bytes > 0).then_some(open);
-            let small = admit(&caller, &request, reserved_bytes).await?;
-            let Reply { message, memory } = handler(caller, request).await?.into_reply();
+            let _open = (!is_essential).then_some(open);
+            let (small, deadline) = (admit(&caller, &request, is_essential).await?, caller.deadline);
+            let Reply { message, memory } = before(deadline, handler(caller, request)).await?.into_reply();
             let (memory, size) = (memory.unwrap_or(small), prost::Message::encoded_len(&message));
             let encode = move || memory.fill(wire.encode(&message, size));
             Ok(wire.success(match size {
@@ -222,14 +225,26 @@ impl Call {
     }
 }
 
+/// Runs a handler until the client's deadline.
+async fn before<T>(deadline: Option<Instant>, handler: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, handler).await.unwrap_or_else(|_| Err(errors::deadline_exceeded())),
+        None => handler.await,
+    }
+}
+
 /// Reserves the memory for a small response. A call that must wait for it counts as request memory.
-async fn admit(caller: &Caller, request: &impl Message, bytes: usize) -> Result<Reservation, Status> {
+async fn admit(caller: &Caller, request: &impl Message, is_essential: bool) -> Result<Reservation, Status> {
+    // An essential call waits only if its client does not read the responses.
+    if is_essential && caller.account.stalled_bytes(Class::Small) == 0 {
+        return Ok(caller.account.overdraw(Class::Small));
+    }
     let mut _waiting = None;
     if !caller.account.has_room(Class::Small) && !caller.account.is_quiet(Class::Small) {
         let charge = caller.replica.request_memory.charge(CALL_BYTES + request.encoded_len());
         _waiting = Some(charge.ok_or_else(|| caller.replica.overloaded())?);
     }
-    caller.reserve(Class::Small, bytes).await
+    caller.reserve(Class::Small, if is_essential { 0 } else { SMALL_BYTES_MAX }).await
 }
 
 async fn receive<Q: Message>(caller: &Caller, wire: Wire, body: Body) -> Result<(Q, Option<Charge>), Status> {

@@ -1,11 +1,12 @@
 //! Who makes a call, and what they may do.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::FutureExt;
 use http::request::Parts;
-use tokio::time::Instant;
+use tokio::time::{sleep, timeout, Instant};
 use tonic::Status;
 
 use super::budget::Charge;
@@ -13,6 +14,24 @@ use super::memory::{Account, Class, Reply, Reservation, SMALL_BYTES_MAX};
 use super::replica::Replica;
 use super::{answer, errors};
 use crate::store::{Answer, Command};
+use crate::BackendError::{Busy, NoLeader, TimedOut, Unknown};
+use crate::Proposer;
+
+/// The pause before an essential command is proposed again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What the server does to get a command committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effort {
+    /// One attempt, which may be refused.
+    Ordinary,
+    /// It passes the connection's ordinary writes, and is repeated after a refusal until the server's timeout.
+    Essential,
+    /// As `Essential`, and once it has started, its outcome is awaited without a timeout.
+    Settle,
+    /// As `Essential`, and it is repeated until it commits or the server stops. Repeating it must be harmless.
+    Persist,
+}
 
 /// What a caller may do. A layer around the router sets it as a request extension; without one, all is allowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,8 +50,10 @@ pub(super) struct Caller {
     pub(super) account: Arc<Account>,
     access: Access,
     needs_leader: bool,
-    /// Cleared for work that must be done even if the client has left.
     pub(super) deadline: Option<Instant>,
+    effort: Effort,
+    /// In [detached](Self::detach) work: alive while the client waits for it.
+    client: Weak<()>,
 }
 
 impl Caller {
@@ -42,7 +63,31 @@ impl Caller {
         let account = replica.response_memory.account(request.extensions.get());
         let timeout = request.headers.get("grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        Self { replica, account, deadline, access: request.extensions.get().copied().unwrap_or_default(), needs_leader }
+        let access = request.extensions.get().copied().unwrap_or_default();
+        Self { replica, account, deadline, access, needs_leader, effort: Effort::Ordinary, client: Weak::new() }
+    }
+
+    /// The caller for work that the server must finish, to which the client's deadline does not apply.
+    pub(super) fn with_effort(&self, effort: Effort) -> Self {
+        Self { effort, deadline: None, ..self.clone() }
+    }
+
+    /// Runs essential work in its own task, so that it goes on if the client leaves or the server's timeout passes.
+    pub(super) async fn detach<T: Send + 'static, F>(&self, work: impl FnOnce(Self) -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>> + Send + 'static,
+    {
+        let open = self.replica.essential_calls.charge(1).ok_or_else(|| self.replica.overloaded())?;
+        let client = Arc::new(());
+        let work = work(Self { client: Arc::downgrade(&client), ..self.with_effort(Effort::Essential) });
+        let task = tokio::spawn(work.inspect(|_| drop(open)));
+        let ended = timeout(self.replica.config.request_timeout, task).await.map_err(|_| errors::timed_out())?;
+        ended.map_err(|_| errors::stopped())?
+    }
+
+    /// Whether the client still waits for the [detached](Self::detach) work that has this caller.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.client.strong_count() > 0
     }
 
     pub(super) fn check_write(&self) -> Result<(), Status> {
@@ -61,7 +106,42 @@ impl Caller {
 
     pub(super) async fn propose(&self, command: Command) -> Result<Answer, Status> {
         self.check_write()?;
-        self.replica.commit(command, Arc::as_ptr(&self.account).addr() as u64, self.deadline).await
+        let (replica, is_renewal) = (&self.replica, matches!(command, Command::LeaseRenew(_)));
+        let encoded = replica.prepare(command).await?;
+        let (began, limit) = (Instant::now(), replica.config.request_timeout);
+        let allowed = self.time_left();
+        loop {
+            let left = if self.effort == Effort::Persist { limit } else { allowed.saturating_sub(began.elapsed()) };
+            let attempt = replica.backend.propose_for(self.proposer(is_renewal, left), encoded.clone());
+            let wait_max = if self.effort == Effort::Settle { Duration::MAX } else { limit };
+            let error = match timeout(wait_max, attempt).await.unwrap_or(Err(Unknown.into())) {
+                Ok(answer) => return Answer::decode(answer).map_err(errors::of_store),
+                Err(error) => error,
+            };
+            // A backend gives up shortly before the timeout, so that its error arrives in time.
+            let is_late = began.elapsed() >= allowed.mul_f64(0.9);
+            match (self.effort, &error.kind) {
+                (Effort::Persist, Busy | NoLeader | TimedOut | Unknown) if !replica.health.is_stopped() => {}
+                (Effort::Ordinary, TimedOut) if allowed < limit => return Err(errors::deadline_exceeded()),
+                (Effort::Ordinary, Unknown) if allowed < limit && is_late => return Err(errors::deadline_exceeded()),
+                (Effort::Essential | Effort::Settle, Busy) if is_late => return Err(errors::timed_out()),
+                (Effort::Essential | Effort::Settle, Busy) => {}
+                _ => return Err(errors::of_proposal(error)),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    fn proposer(&self, is_renewal: bool, timeout: Duration) -> Proposer {
+        let (is_essential, awaits_outcome) = (self.effort != Effort::Ordinary, self.effort == Effort::Settle);
+        let connection = Arc::as_ptr(&self.account).addr() as u64;
+        Proposer { connection, is_renewal, is_essential, awaits_outcome, timeout }
+    }
+
+    /// The time until the client's deadline or the server's timeout, whichever is first.
+    fn time_left(&self) -> Duration {
+        let left = self.deadline.map_or(Duration::MAX, |deadline| deadline.duration_since(Instant::now()));
+        left.min(self.replica.config.request_timeout)
     }
 
     /// Like [`propose`](Self::propose), for a command whose answer may contain keys.
@@ -76,9 +156,7 @@ impl Caller {
 
     /// Waits for memory for a response. A write must have it before it is proposed.
     pub(super) async fn reserve(&self, class: Class, bytes: usize) -> Result<Reservation, Status> {
-        let left = self.deadline.map_or(Duration::MAX, |deadline| deadline.duration_since(Instant::now()));
-        let reservation = self.account.reserve(class, bytes, left.min(self.replica.config.request_timeout)).await;
-        reservation.ok_or_else(|| self.replica.overloaded())
+        self.account.reserve(class, bytes, self.time_left()).await.ok_or_else(|| self.replica.overloaded())
     }
 
     /// Counts the call as a stream until the charge is dropped.

@@ -31,6 +31,10 @@ pub(super) fn timed_out() -> Status {
     Status::unavailable("etcdserver: request timed out")
 }
 
+pub(super) fn deadline_exceeded() -> Status {
+    Status::deadline_exceeded("context deadline exceeded")
+}
+
 pub(super) fn stopped() -> Status {
     Status::unavailable("etcdserver: server stopped")
 }
@@ -77,7 +81,7 @@ pub(super) fn of_backend(error: BackendError) -> Status {
         BackendError::Busy => busy(),
         BackendError::TooLarge => too_large(),
         BackendError::Full => of_store(StoreError::NoSpace),
-        BackendError::Unknown => timed_out(),
+        BackendError::Unknown | BackendError::TimedOut => timed_out(),
         BackendError::BadTransferee => Status::failed_precondition("etcdserver: bad leader transferee"),
         BackendError::Stopped => stopped(),
     }

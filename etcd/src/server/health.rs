@@ -70,6 +70,10 @@ impl Health {
         self.state.send_modify(|state| state.is_stopping = true);
     }
 
+    pub(super) fn is_stopped(&self) -> bool {
+        self.state.borrow().is_stopping
+    }
+
     pub(super) fn is_started(&self) -> bool {
         self.state.borrow().condition != Condition::Starting
     }

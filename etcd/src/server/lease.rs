@@ -3,7 +3,7 @@
 use futures::{stream, StreamExt, TryStreamExt};
 use tonic::Status;
 
-use super::caller::Caller;
+use super::caller::{Caller, Effort};
 use super::errors;
 use super::memory::{Class, Reply};
 use super::replica::Lane;
@@ -30,7 +30,7 @@ pub(super) async fn grant(caller: Caller, request: LeaseGrantRequest) -> Result<
 }
 
 pub(super) async fn revoke(caller: Caller, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
-    match caller.propose(Command::LeaseRevoke(request)).await? {
+    match caller.detach(|caller| async move { caller.propose(Command::LeaseRevoke(request)).await }).await? {
         Answer::LeaseRevoke(response) => Ok(LeaseRevokeResponse { header: caller.replica.complete(response.header) }),
         _ => Err(errors::mismatched_answer()),
     }
@@ -41,7 +41,7 @@ pub(super) fn keep_alive(
     requests: Messages<LeaseKeepAliveRequest>,
 ) -> Messages<LeaseKeepAliveResponse> {
     let batches = requests.try_ready_chunks(RENEWAL_BATCH_MAX).map_err(|error| error.1);
-    let renewed = batches.and_then(move |batch| renew(caller.clone(), batch));
+    let renewed = batches.and_then(move |batch| renew(caller.with_effort(Effort::Essential), batch));
     renewed.map_ok(|responses| stream::iter(responses).map(Ok)).try_flatten().boxed()
 }
 

@@ -4,9 +4,8 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::caller::Caller;
-use super::kv;
-use super::queue::Queue;
-use crate::proto::{DeleteRangeRequest, LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use super::queue::{self, Queue};
+use crate::proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 pub(super) async fn lock(caller: Caller, request: LockRequest) -> Result<LockResponse, Status> {
     let (owner, revision) = Queue::named(&request.name).acquire(&caller, request.lease, Bytes::new()).await?;
@@ -14,6 +13,5 @@ pub(super) async fn lock(caller: Caller, request: LockRequest) -> Result<LockRes
 }
 
 pub(super) async fn unlock(caller: Caller, request: UnlockRequest) -> Result<UnlockResponse, Status> {
-    let deleted = kv::delete_range(caller, DeleteRangeRequest { key: request.key, ..Default::default() }).await?;
-    Ok(UnlockResponse { header: deleted.message.header })
+    Ok(UnlockResponse { header: queue::leave(&caller, request.key, None).await? })
 }

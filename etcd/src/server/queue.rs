@@ -6,20 +6,21 @@ use bytes::Bytes;
 use futures::{stream, StreamExt, TryStreamExt};
 use tonic::Status;
 
-use super::caller::Caller;
+use super::caller::{Caller, Effort};
 use super::replica::revision_of;
 use super::wire::Messages;
 use super::{errors, kv, lease};
-use crate::proto::compare::{CompareTarget, TargetUnion};
+use crate::proto::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::range_request::{SortOrder, SortTarget};
 use crate::proto::request_op::Request;
 use crate::proto::response_op::Response;
 use crate::proto::watch_create_request::FilterType;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{
-    Compare, DeleteRangeRequest, KeyValue, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    Compare, DeleteRangeRequest, KeyValue, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader,
+    TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use crate::store::{Answer, Command};
 
 /// The TTL of the lease that a contender gets if it brings none.
 const DEFAULT_TTL_SECONDS: i64 = 60;
@@ -50,9 +51,8 @@ impl Queue {
     /// Joins the queue and waits to become its owner. Returns the key and a revision at which it is the owner.
     pub(super) async fn acquire(&self, caller: &Caller, lease: i64, value: Bytes) -> Result<(KeyValue, i64), Status> {
         let _slot = caller.admit_stream()?;
-        // In its own task, so that a client that leaves during the write still has its key removed.
-        let joining = tokio::spawn(self.clone().join(caller.clone(), lease, value));
-        let mut place = joining.await.map_err(|_| errors::stopped())??;
+        // If the client leaves first, the task drops its result, which removes the key.
+        let mut place = caller.detach(|caller| self.clone().join(caller, lease, value)).await?;
         let mut revision = place.kv.mod_revision;
         if !place.is_owner {
             revision = tokio::select! {
@@ -71,8 +71,9 @@ impl Queue {
         let key = Bytes::from([&self.prefix[..], format!("{lease:x}").as_bytes()].concat());
         // A repeated call keeps its position, but writes the key again to void the cleanup of the earlier call.
         let put = Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..PutRequest::default() });
-        let success = operations([put, read(key), Request::RequestRange(self.owner())]);
-        let response = kv::txn(caller.clone(), TxnRequest { success, ..TxnRequest::default() }).await?.message;
+        let owner = Request::RequestRange(RangeRequest { keys_only: true, ..self.owner() });
+        let success = operations([put, read(key.clone()), owner]);
+        let response = write_unless_outdated(&caller.with_effort(Effort::Settle), key, success).await?;
         let (Some(kv), Some(owner)) = (found(&response, 1), found(&response, 2)) else {
             return Err(errors::mismatched_answer());
         };
@@ -120,14 +121,45 @@ struct Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let (Some(mut caller), Ok(runtime)) = (self.cleaner.take(), tokio::runtime::Handle::try_current()) else {
-            return;
-        };
-        caller.deadline = None;
+        let (Some(caller), Ok(runtime)) = (self.cleaner.take(), tokio::runtime::Handle::try_current()) else { return };
         // The client may already have called again, on any node, and must then keep the key.
         let unchanged = equals(self.kv.key.clone(), CompareTarget::Mod, TargetUnion::ModRevision(self.kv.mod_revision));
-        // If this fails, the key ends with its lease.
-        runtime.spawn(kv::txn(caller, only_if(unchanged, delete(self.kv.key.clone()))));
+        // If the server stops first, the key ends with its lease.
+        runtime.spawn(kv::txn(caller.with_effort(Effort::Persist), only_if(unchanged, delete(self.kv.key.clone()))));
+    }
+}
+
+/// Deletes a contender's key if the `condition` holds, even if the client leaves meanwhile.
+pub(super) async fn leave(
+    caller: &Caller,
+    key: Bytes,
+    condition: Option<Compare>,
+) -> Result<Option<ResponseHeader>, Status> {
+    let deletion = operations([match condition {
+        Some(condition) => Request::RequestTxn(only_if(condition, delete(key.clone()))),
+        None => delete(key.clone()),
+    }]);
+    let response = caller.detach(|caller| async move { write_unless_outdated(&caller, key, deletion).await }).await?;
+    Ok(caller.replica.complete(response.header))
+}
+
+/// Runs operations on a contender's key, as detached work. They may commit long after the client has given up, and must
+/// then not disturb its later calls. They therefore take effect only if nobody has written the key since this call began.
+async fn write_unless_outdated(caller: &Caller, key: Bytes, success: Vec<RequestOp>) -> Result<TxnResponse, Status> {
+    let mut revision = caller.replica.reader.revision();
+    loop {
+        let bound = equals(key.clone(), CompareTarget::Mod, TargetUnion::ModRevision(revision + 1));
+        let compare = vec![Compare { result: CompareResult::Less.into(), ..bound }];
+        let request = TxnRequest { compare, success: success.clone(), failure: Vec::new() };
+        let Answer::Txn(response) = caller.propose(Command::Txn(request)).await? else {
+            return Err(errors::mismatched_answer());
+        };
+        // For a client that still waits, the other write was an earlier one that this node had not applied.
+        match (response.succeeded, caller.is_waiting()) {
+            (true, _) => return Ok(response),
+            (false, true) => revision = revision_of(&response.header),
+            (false, false) => return Err(errors::timed_out()),
+        }
     }
 }
 
@@ -162,12 +194,12 @@ pub(super) fn only_if(condition: Compare, operation: Request) -> TxnRequest {
     TxnRequest { compare: vec![condition], success: operations([operation]), failure: Vec::new() }
 }
 
-pub(super) fn delete(key: Bytes) -> Request {
+fn delete(key: Bytes) -> Request {
     Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() })
 }
 
 fn read(key: Bytes) -> Request {
-    Request::RequestRange(RangeRequest { key, ..RangeRequest::default() })
+    Request::RequestRange(RangeRequest { key, keys_only: true, ..RangeRequest::default() })
 }
 
 fn operations<const N: usize>(requests: [Request; N]) -> Vec<RequestOp> {

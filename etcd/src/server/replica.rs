@@ -4,8 +4,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::Semaphore;
-use tokio::time::{timeout, Instant};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::barrier::Barriers;
@@ -15,15 +16,18 @@ use super::errors;
 use super::health::Health;
 use super::hub::Watches;
 use super::memory::ResponseMemory;
-use super::open_calls::OpenCalls;
 use super::stats::Counters;
 use crate::proto::ResponseHeader;
 use crate::store::admission::{self, DELETIONS_MAX};
-use crate::store::{Answer, Command, Reader};
-use crate::{Backend, BackendError, Proposer};
+use crate::store::{Command, Reader};
+use crate::{Backend, BackendError};
 
 /// How long a call that also works without a leader waits for a barrier.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Open unary calls, each of which takes about 7 KiB from its headers on. No queue can bound them: a client that falls
+/// behind sends the headers of all its calls before their bodies.
+const CALLS_MAX: usize = 56_000;
 
 /// Snapshot calls at one time. Each holds a few pages, and keeps its history from being swept.
 const SNAPSHOTS_MAX: usize = 8;
@@ -46,7 +50,9 @@ pub(super) struct Replica {
     pub(super) counters: Arc<Counters>,
     pub(super) health: Health,
     pub(super) watches: Watches,
-    pub(super) calls: OpenCalls,
+    pub(super) calls: Arc<Budget>,
+    /// The calls that the server must finish have their own limit, which a flood of other calls cannot reach.
+    pub(super) essential_calls: Arc<Budget>,
     pub(super) streams: Arc<Budget>,
     pub(super) snapshots: Arc<Budget>,
     pub(super) request_memory: Arc<Budget>,
@@ -62,7 +68,8 @@ impl Replica {
         Self {
             health: Health::start(backend.clone(), reader.clone()),
             watches: Watches::start(reader.clone(), &config, response_memory.events.clone(), counters.clone()),
-            calls: OpenCalls::new(),
+            calls: Budget::new(CALLS_MAX),
+            essential_calls: Budget::new(CALLS_MAX),
             streams: Budget::new(config.streams_max),
             snapshots: Budget::new(SNAPSHOTS_MAX),
             request_memory: Budget::new(config.request_memory_bytes_max),
@@ -101,25 +108,13 @@ impl Replica {
         timeout(self.config.request_timeout, call).await.map_err(|_| errors::timed_out())?.map_err(errors::of_backend)
     }
 
-    /// Commits a command. Handlers use [`Caller::propose`](super::caller::Caller::propose), which checks access.
-    pub(super) async fn commit(
-        &self,
-        command: Command,
-        connection: u64,
-        deadline: Option<Instant>,
-    ) -> Result<Answer, Status> {
-        let is_renewal = matches!(command, Command::LeaseRenew(_));
+    /// Checks and encodes a command, once this node can propose it.
+    pub(super) async fn prepare(&self, command: Command) -> Result<Bytes, Status> {
         let encoded = command.encode().map_err(errors::of_store)?;
         // A starting replica may restore a snapshot, which would leave the outcome of a proposal unknown.
         self.recover().await.map_err(|_| errors::try_another_node())?;
         self.admit(command).await?;
-        let left = deadline.map_or(Duration::MAX, |deadline| deadline.duration_since(Instant::now()));
-        let proposer = Proposer { connection, is_renewal, timeout: left.min(self.config.request_timeout) };
-        let answer = match timeout(self.config.request_timeout, self.backend.propose_for(proposer, encoded)).await {
-            Ok(result) => result.map_err(errors::of_proposal),
-            Err(_) => Err(errors::timed_out()),
-        };
-        Answer::decode(answer?).map_err(errors::of_store)
+        Ok(encoded)
     }
 
     /// Refuses a command that would delete too many keys at once.

@@ -1,9 +1,16 @@
 //! The Lock and Election services.
 
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use axum::body::Body;
 use bequest_etcd::proto::*;
+use bequest_etcd::store::Command;
+use bequest_etcd::{BackendError, ServerConfig};
 use futures::stream;
 use tokio::task::JoinHandle;
 use tonic::Status;
+use tower::ServiceExt;
 
 use super::fixture::*;
 
@@ -53,6 +60,104 @@ async fn an_abandoned_call_does_not_remove_the_key_of_its_retry() {
     unlock(&node, "l/1").await;
     assert_eq!(soon(retry).await.unwrap().unwrap().key, "l/2");
     assert_eq!(node.count("l/").await, 1);
+}
+
+/// Calls through the gateway with a short deadline, and expects `DeadlineExceeded`.
+async fn exceed_deadline(node: &Node, route: &str, body: &str) {
+    let request = http::Request::post(format!("/v3/{route}")).header("grpc-timeout", "50m");
+    let response = soon(node.router.clone().oneshot(request.body(Body::from(body.to_owned())).unwrap())).await;
+    assert_eq!(response.unwrap().status(), 504, "{route}");
+}
+
+#[tokio::test]
+async fn a_key_that_commits_after_every_timeout_is_removed() {
+    for route in ["lock/lock", "election/campaign"] {
+        let node = Node::with(ServerConfig::default().request_timeout(Duration::from_secs(2)));
+        node.grant(1).await;
+        let before = node.server.stats().revision;
+        node.log.has_leader.send_replace(false);
+        // The second call must not void the cleanup of the first.
+        exceed_deadline(&node, route, r#"{"name":"bA==","lease":1}"#).await;
+        let repeated = node.refusal(path::LOCK, LockRequest { name: bytes("l"), lease: 1 }).await;
+        assert_eq!(repeated.1, "etcdserver: request timed out");
+        node.log.has_leader.send_replace(true);
+        until(async || node.server.stats().revision >= before + 2 && node.count("l/").await == 0).await;
+    }
+}
+
+#[tokio::test]
+async fn releases_are_finished_after_their_deadline() {
+    for (route, body) in [
+        ("lock/unlock", r#"{"key":"bC8x"}"#),
+        ("election/resign", r#"{"leader":{"key":"bC8x","rev":2}}"#),
+        ("lease/revoke", r#"{"ID":1}"#),
+    ] {
+        let node = Node::new();
+        soon(contend(&node, node.grant(1).await).await).await.unwrap().unwrap();
+        node.log.has_leader.send_replace(false);
+        exceed_deadline(&node, route, body).await;
+        node.log.has_leader.send_replace(true);
+        until(async || node.count("l/").await == 0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_late_unlock_leaves_the_key_of_a_later_lock() {
+    let node = Node::new();
+    soon(contend(&node, node.grant(1).await).await).await.unwrap().unwrap();
+    node.log.has_leader.send_replace(false);
+    exceed_deadline(&node, "lock/unlock", r#"{"key":"bC8x"}"#).await;
+    node.log.run(Command::Put(PutRequest { lease: 1, ..put("l/1", "") }));
+    let before = node.log.barriers.load(Relaxed);
+    node.log.has_leader.send_replace(true);
+    until(async || node.log.barriers.load(Relaxed) > before).await;
+    assert_eq!(node.count("l/").await, 1);
+}
+
+#[tokio::test]
+async fn an_unlock_on_a_lagging_node_removes_the_key() {
+    let node = Node::new();
+    node.grant(1).await;
+    node.log.unapplied.lock().unwrap().push(Command::Put(PutRequest { lease: 1, ..put("l/1", "") }));
+    unlock(&node, "l/1").await;
+    assert_eq!(node.count("l/").await, 0);
+}
+
+#[tokio::test]
+async fn cleanups_renewals_and_revocations_outlast_refusals() {
+    for failure in [BackendError::Busy, BackendError::NoLeader, BackendError::Unknown] {
+        let node = Node::new();
+        soon(contend(&node, node.grant(1).await).await).await.unwrap().unwrap();
+        let leaving = contend(&node, node.grant(2).await).await;
+        until(async || node.server.stats().watches == 2).await;
+        let refuse_twice = async |failure| {
+            let before = node.log.barriers.load(Relaxed);
+            *node.log.failure.lock().unwrap() = Some(failure);
+            until(async || node.log.barriers.load(Relaxed) >= before + 2).await;
+            *node.log.failure.lock().unwrap() = None;
+        };
+        leaving.abort();
+        refuse_twice(failure).await;
+        until(async || node.count("l/").await == 1).await;
+        let renewal = node.call::<LeaseKeepAliveResponse>(path::LEASE_KEEP_ALIVE, LeaseKeepAliveRequest { id: 1 });
+        assert_eq!(tokio::join!(biased; refuse_twice(BackendError::Busy), renewal).1.unwrap().ttl, 60);
+        let revocation = node.call::<LeaseRevokeResponse>(path::LEASE_REVOKE, LeaseRevokeRequest { id: 1 });
+        tokio::join!(biased; refuse_twice(BackendError::Busy), revocation).1.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_passed_deadline_is_no_overload() {
+    let node = Node::new();
+    node.put("a", "1").await;
+    node.log.has_leader.send_replace(false);
+    for route in ["kv/put", "kv/range"] {
+        exceed_deadline(&node, route, r#"{"key":"YQ=="}"#).await;
+    }
+    node.log.has_leader.send_replace(true);
+    *node.log.failure.lock().unwrap() = Some(BackendError::TimedOut);
+    exceed_deadline(&node, "kv/put", r#"{"key":"YQ=="}"#).await;
+    assert_eq!(node.log.overloads.load(Relaxed), 0);
 }
 
 #[tokio::test]

@@ -11,7 +11,6 @@ use tokio::time::{sleep, Instant};
 use super::pool::Pool;
 use super::{Class, Pools, CHECK_INTERVAL, ORDINARY_BYTES_MAX};
 use crate::server::budget::Budget;
-use crate::server::open_calls::QUIET_CALLS;
 
 /// A connection has stalled if it has unread responses, and has taken this long for [`PROGRESS_BYTES`] of them.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,6 +18,9 @@ const PROGRESS_BYTES: usize = 1 << 20;
 
 /// Responses are passed to the connection in pieces of this size, whose release shows its progress.
 const PIECE_BYTES: usize = 256 << 10;
+
+/// A connection with fewer open calls than this is never refused.
+const QUIET_CALLS: usize = 16;
 
 /// By default, this part of a connection's limit is 16 calls.
 const QUIET_SHARE: usize = 512;
@@ -125,7 +127,7 @@ impl Account {
     }
 
     /// The unread bytes if the connection has stalled, and otherwise 0.
-    pub(super) fn stalled_bytes(&self, class: Class) -> usize {
+    pub(in crate::server) fn stalled_bytes(&self, class: Class) -> usize {
         let backlog = self.backlog();
         if backlog.since.elapsed() < STALL_TIMEOUT {
             return 0;

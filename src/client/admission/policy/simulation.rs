@@ -1,0 +1,291 @@
+//! Runs callers, an admission and a model of the group in simulated time.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+use std::ops::Range;
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::*;
+
+pub(super) const MAX: Load = Load { calls: 8192, bytes: 16 << 20 };
+
+/// The group: a server that works on one batch at a time, and then a delay. All times are in seconds.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Group {
+    pub(super) per_byte: f64,
+    pub(super) per_call: f64,
+    pub(super) per_batch: f64,
+    /// The part of `per_batch` that the state machine reports as its commit. The rest is ZooKeeper's.
+    pub(super) commit_share: f64,
+    /// A batch takes no further call once its calls and bytes cost this much.
+    pub(super) batch_max: f64,
+    pub(super) delay: f64,
+    /// Points in time, with a factor for `per_batch` and `delay`. It is interpolated between them, and 1 without any.
+    pub(super) slowness: Vec<(f64, f64)>,
+    pub(super) outages: Vec<Range<f64>>,
+}
+
+impl Group {
+    fn slowness(&self, now: f64) -> f64 {
+        let next = self.slowness.partition_point(|(at, _)| *at <= now);
+        match (next.checked_sub(1).map(|last| self.slowness[last]), self.slowness.get(next).copied()) {
+            (Some((from, before)), Some((to, after))) => before + (after - before) * (now - from) / (to - from),
+            (last, next) => last.or(next).map_or(1.0, |(_, factor)| factor),
+        }
+    }
+
+    pub(super) fn time_for(&self, bytes: usize) -> f64 {
+        self.per_call + self.per_byte * bytes as f64
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Pace {
+    /// This many calls are open, and each is repeated when it ends.
+    Closed(usize),
+    /// This many calls arrive together at each interval, whatever became of the earlier ones.
+    Open(usize, f64),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Caller {
+    pub(super) pace: Pace,
+    pub(super) active: Range<f64>,
+    /// Each call takes one of these sizes at random.
+    pub(super) sizes: Vec<usize>,
+    pub(super) timeout: f64,
+    /// Its calls are spread over this many handles.
+    pub(super) handles: u64,
+    /// It hangs up on each call after this time.
+    pub(super) patience: Option<f64>,
+    /// Each node has its own admission.
+    pub(super) node: usize,
+}
+
+impl Caller {
+    pub(super) fn new(pace: Pace, bytes: usize, active: Range<f64>) -> Self {
+        Self { pace, active, sizes: vec![bytes], timeout: 5.0, handles: 1, patience: None, node: 0 }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Outcome {
+    Open,
+    Served,
+    Refused,
+    /// It had started when its time ran out.
+    Unknown,
+    Cancelled,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    pub(super) caller: usize,
+    pub(super) flow: Flow,
+    pub(super) bytes: usize,
+    pub(super) arrived: f64,
+    /// Its position in the order of starts.
+    pub(super) start: Option<usize>,
+    /// When it started, when the group answered it, and when its caller stopped waiting.
+    pub(super) started: f64,
+    pub(super) answered: f64,
+    pub(super) ended: f64,
+    pub(super) outcome: Outcome,
+    place: Option<Place>,
+    admitted: Option<Admitted>,
+}
+
+impl Call {
+    pub(super) fn took(&self) -> f64 {
+        self.ended - self.arrived
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Event {
+    Answer(usize, Duration),
+    Arrive(usize),
+    Leave(usize),
+    Serve,
+}
+
+struct World<'a> {
+    group: &'a Group,
+    callers: &'a [Caller],
+    /// Without any, calls pass a plain queue.
+    policies: Vec<Policy<usize>>,
+    origin: Instant,
+    now: f64,
+    events: BinaryHeap<Reverse<(Duration, usize, Event)>>,
+    scheduled: usize,
+    random: Vec<StdRng>,
+    calls: Vec<Call>,
+    started: usize,
+    unserved: VecDeque<usize>,
+    is_serving: bool,
+    answered_at: f64,
+}
+
+/// Returns all calls, in the order of their arrival.
+pub(super) fn run(group: &Group, callers: &[Caller]) -> Vec<Call> {
+    World::new(group, callers, 2).run()
+}
+
+pub(super) fn run_plain_queue(group: &Group, callers: &[Caller]) -> Vec<Call> {
+    World::new(group, callers, 0).run()
+}
+
+impl<'a> World<'a> {
+    fn new(group: &'a Group, callers: &'a [Caller], nodes: usize) -> Self {
+        let (origin, (events, calls, unserved)) = (Instant::now(), Default::default());
+        Self {
+            group,
+            callers,
+            policies: (0..nodes).map(|_| Policy::new(origin, MAX)).collect(),
+            origin,
+            now: 0.0,
+            events,
+            scheduled: 0,
+            random: (0..callers.len() as u64).map(StdRng::seed_from_u64).collect(),
+            calls,
+            started: 0,
+            unserved,
+            is_serving: false,
+            answered_at: 0.0,
+        }
+    }
+
+    fn run(mut self) -> Vec<Call> {
+        for (number, caller) in self.callers.iter().enumerate() {
+            self.schedule(caller.active.start, Event::Arrive(number));
+            if let Pace::Closed(calls) = caller.pace {
+                (1..calls).for_each(|_| self.schedule(caller.active.start, Event::Arrive(number)));
+            }
+        }
+        while let Some(Reverse((at, _, event))) = self.events.pop() {
+            self.now = at.as_secs_f64();
+            let now = self.origin + at;
+            match event {
+                Event::Arrive(caller) => self.arrive(now, caller),
+                Event::Leave(call) => self.leave(call),
+                Event::Serve => self.serve(),
+                Event::Answer(call, commit_time) => {
+                    let node = self.callers[self.calls[call].caller].node;
+                    if let Some(admitted) = self.calls[call].admitted {
+                        self.policies[node].finish(now, admitted, Some(Served { commit_time }));
+                    }
+                    self.calls[call].answered = self.now;
+                    self.end(call, Outcome::Served);
+                }
+            }
+            while let Some(turn) = self.policies.iter_mut().find_map(|policy| policy.next(now)) {
+                match turn {
+                    Turn::Start(call, admitted) => self.start(call, Some(admitted)),
+                    Turn::Late(call, _) => self.end(call, Outcome::Refused),
+                }
+            }
+        }
+        assert!(self.calls.iter().all(|call| call.outcome != Outcome::Open));
+        self.calls
+    }
+
+    fn schedule(&mut self, at: f64, event: Event) {
+        self.scheduled += 1;
+        self.events.push(Reverse((Duration::from_secs_f64(at), self.scheduled, event)));
+    }
+
+    fn arrive(&mut self, now: Instant, number: usize) {
+        let caller = &self.callers[number];
+        if self.now >= caller.active.end {
+            return;
+        }
+        let count = match caller.pace {
+            Pace::Closed(_) => 1,
+            Pace::Open(count, interval) => {
+                self.schedule(self.now + interval, Event::Arrive(number));
+                count
+            }
+        };
+        for _ in 0..count {
+            let (random, call) = (&mut self.random[number], self.calls.len());
+            let bytes = caller.sizes[random.random_range(0..caller.sizes.len())];
+            let flow = Flow::Handle((number as u64) << 32 | random.random_range(0..caller.handles));
+            let (arrived, outcome, (start, started, answered, ended, place, admitted)) =
+                (self.now, Outcome::Open, Default::default());
+            self.calls.push(Call {
+                caller: number,
+                flow,
+                bytes,
+                arrived,
+                start,
+                started,
+                answered,
+                ended,
+                outcome,
+                place,
+                admitted,
+            });
+            self.schedule(self.now + caller.patience.unwrap_or(caller.timeout), Event::Leave(call));
+            let timeout = Some(Duration::from_secs_f64(caller.timeout));
+            let request = Request { flow, bytes, arrived: now, timeout, fails_fast: false };
+            match self.policies.get_mut(caller.node).map(|policy| policy.arrive(request, call, false)) {
+                None => self.start(call, None),
+                Some(Arrival::Start(_, admitted)) => self.start(call, Some(admitted)),
+                Some(Arrival::Wait(place)) => self.calls[call].place = Some(place),
+                Some(Arrival::Full(_)) => self.end(call, Outcome::Refused),
+            }
+        }
+    }
+
+    fn start(&mut self, call: usize, admitted: Option<Admitted>) {
+        self.started += 1;
+        (self.calls[call].start, self.calls[call].admitted) = (Some(self.started), admitted);
+        self.calls[call].started = self.now;
+        self.unserved.push_back(call);
+        if !std::mem::replace(&mut self.is_serving, true) {
+            self.serve();
+        }
+    }
+
+    fn serve(&mut self) {
+        let (group, mut batch, mut work) = (self.group, Vec::new(), 0.0);
+        while let Some(call) = self.unserved.pop_front() {
+            batch.push(call);
+            work += group.time_for(self.calls[call].bytes);
+            if work >= group.batch_max {
+                break;
+            }
+        }
+        self.is_serving = !batch.is_empty();
+        if self.is_serving {
+            let begin = group.outages.iter().find(|outage| outage.contains(&self.now)).map_or(self.now, |it| it.end);
+            let per_batch = group.per_batch * group.slowness(begin);
+            let (end, commit_time) =
+                (begin + work + per_batch, Duration::from_secs_f64(per_batch * group.commit_share));
+            self.answered_at = self.answered_at.max(end + group.delay * group.slowness(end));
+            batch.into_iter().for_each(|call| self.schedule(self.answered_at, Event::Answer(call, commit_time)));
+            self.schedule(end, Event::Serve);
+        }
+    }
+
+    fn leave(&mut self, call: usize) {
+        let Call { caller, place, .. } = self.calls[call];
+        let caller = &self.callers[caller];
+        let was_waiting = place.and_then(|place| self.policies[caller.node].withdraw(place)).is_some();
+        let outcome = if was_waiting { Outcome::Refused } else { Outcome::Unknown };
+        self.end(call, caller.patience.map_or(outcome, |_| Outcome::Cancelled));
+    }
+
+    fn end(&mut self, call: usize, outcome: Outcome) {
+        let call = &mut self.calls[call];
+        if call.outcome == Outcome::Open {
+            (call.outcome, call.ended) = (outcome, self.now);
+            let caller = call.caller;
+            if let Pace::Closed(_) = self.callers[caller].pace {
+                self.schedule(self.now + if outcome == Outcome::Refused { 0.05 } else { 0.0 }, Event::Arrive(caller));
+            }
+        }
+    }
+}
