@@ -1,6 +1,6 @@
 //! Why a call is refused as busy.
 //!
-//! The released `Busy` errors can hold only a text. The core uses [`Busy`], and one table converts in both directions.
+//! Every refusal is a [`Busy`]. The released errors can hold only a text, so one table converts in both directions.
 
 use crate::error::{ProposeError, ReadError};
 
@@ -22,6 +22,9 @@ pub enum BusyCause {
     Transferring,
     /// This replica is behind, or is restoring a snapshot. Read from another node.
     ReplicaLagging,
+    /// The call's timeout passed before it could start, although the group was not busy with other calls. The timeout
+    /// was very short, or the group was pausing. Retry, or allow more time.
+    DeadlineExceeded,
 }
 
 impl BusyCause {
@@ -33,6 +36,7 @@ impl BusyCause {
         "appends_failing",
         "transferring",
         "replica_lagging",
+        "deadline_exceeded",
     ];
 
     /// Returns the stable name of the cause, in snake case.
@@ -40,7 +44,7 @@ impl BusyCause {
         Self::LABELS[self as usize]
     }
 
-    /// Any text that is not in the table names a full queue.
+    /// For the public errors. A text that is not in the table can only come from outside this crate.
     pub(crate) fn of(reason: &str) -> Self {
         TABLE.iter().find(|(text, _)| *text == reason).map_or(Self::Overloaded, |(_, cause)| *cause)
     }
@@ -52,7 +56,7 @@ impl std::fmt::Display for BusyCause {
     }
 }
 
-/// The limit that a call has met. The numbers are part of the peer protocol.
+/// The limit that a call has met. The numbers up to 13 are part of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub(crate) enum Busy {
     /// A queue of the leader is full, or its release names no cause.
@@ -71,10 +75,21 @@ pub(crate) enum Busy {
     NotApplied = 11,
     Restoring = 12,
     NoAnswer = 13,
+    Deadline = 14,
+    Admission = 15,
+    ForwardingQueue = 16,
+    Raft = 17,
+    Reads = 18,
+    Queries = 19,
+    StaleReads = 20,
+    CallSize = 21,
+    WaitingCalls = 22,
+    WaitingBytes = 23,
+    OpenRequests = 24,
 }
 
 /// The released text and the cause of each [`Busy`], by its number.
-const TABLE: [(&str, BusyCause); 14] = [
+const TABLE: [(&str, BusyCause); 25] = [
     ("no room at the leader before the deadline", BusyCause::Overloaded),
     ("proposals in flight", BusyCause::Overloaded),
     ("proposal bytes in flight", BusyCause::Overloaded),
@@ -89,6 +104,17 @@ const TABLE: [(&str, BusyCause); 14] = [
     ("index not applied before the deadline", BusyCause::ReplicaLagging),
     ("a snapshot is being restored", BusyCause::ReplicaLagging),
     ("no answer from the state machine before the deadline", BusyCause::ReplicaLagging),
+    ("the deadline passed before the call was started", BusyCause::DeadlineExceeded),
+    ("no room in the forwarding queue before the deadline", BusyCause::Overloaded),
+    ("forwarding queue", BusyCause::Overloaded),
+    ("raft", BusyCause::Overloaded),
+    ("reads in flight", BusyCause::Overloaded),
+    ("reads that wait for the state machine", BusyCause::Overloaded),
+    ("stale reads waiting", BusyCause::Overloaded),
+    ("the call's own size", BusyCause::Overloaded),
+    ("calls waiting for the raft thread", BusyCause::Overloaded),
+    ("bytes waiting for the raft thread", BusyCause::Overloaded),
+    ("open requests of the client session", BusyCause::Overloaded),
 ];
 
 impl Busy {

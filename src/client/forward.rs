@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
 
-use super::admission::{Flow, Request, OVERLOADED_READ};
+use super::admission::{Flow, Refusal, Request, Waiting};
 use super::group::Group;
 use crate::busy::Busy;
 use crate::command::{Command, Control};
@@ -20,6 +20,8 @@ use crate::error::{ProposeError, ReadError};
 use crate::state_machine::applier::Answer;
 
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer timeouts are cut to this, so that a deadline cannot overflow.
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Time after the deadline for the core's error to arrive. Only the core can tell that a write had no effect.
 const GRACE: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -39,11 +41,17 @@ pub struct Committed<T = Bytes> {
 pub(crate) struct Caller {
     pub(crate) flow: Flow,
     pub(crate) timeout: Duration,
+    /// The timeout limits only the wait for admission, so that a write which has started does not end as unknown.
+    pub(crate) awaits_outcome: bool,
 }
 
 impl Caller {
     pub(crate) fn new() -> Self {
-        Self { flow: Flow::Handle(Flow::unique_number()), timeout: DEFAULT_TIMEOUT }
+        Self::of(Flow::Handle(Flow::unique_number()), DEFAULT_TIMEOUT)
+    }
+
+    pub(super) fn of(flow: Flow, timeout: Duration) -> Self {
+        Self { flow, timeout, awaits_outcome: false }
     }
 
     fn request(self, bytes: usize) -> Request {
@@ -53,11 +61,13 @@ impl Caller {
 
 pub(super) async fn close_session(group: &Group, caller: Caller, session: u64) -> Result<(), ProposeError> {
     group.require_level(Control::LEVEL)?;
+    let caller = Caller { flow: Flow::Session(session), ..caller };
     write_encoded(group, caller, Control::CloseSession(session).encode()).await.map(drop)
 }
 
 pub(super) async fn write(group: &Group, caller: Caller, command: Command) -> Result<Committed, ProposeError> {
     let count = |error: &ProposeError| group.write_failed(error);
+    let caller = Caller { flow: caller.flow.of_command(&command), ..caller };
     let data = group.encode(command).inspect_err(count)?;
     let Committed { index, answer } = write_encoded(group, caller, data).await.inspect_err(count)?;
     Ok(Committed { index, answer: answer.into_result().inspect_err(count)? })
@@ -70,9 +80,12 @@ pub(crate) async fn write_encoded(
     data: Bytes,
 ) -> Result<Committed<Answer>, ProposeError> {
     let (shared, request, (answer, answered)) = (&group.shared, caller.request(data.len()), ProposeAnswer::channel());
-    let deadline = request.arrived + caller.timeout;
+    let start_by = request.arrived + caller.timeout;
+    let deadline = if caller.awaits_outcome { request.arrived + TIMEOUT_MAX } else { start_by };
     let call = Call::Submit { group: shared.number, data, deadline, answer };
-    match answer_of(shared.writes.submit(request, call), deadline, answered).await {
+    let refused = |refusal| group.write_refusal(refusal, Busy::Admission);
+    let waiting = shared.writes.submit(request, call).map_err(refused)?;
+    match answer_of(Some(waiting), start_by, deadline, answered).await.map_err(refused)? {
         Some(Ok(result)) => result.map(|(index, answer)| Committed { index, answer }),
         Some(Err(_)) | None => Err(ProposeError::Unknown),
     }
@@ -87,21 +100,21 @@ pub(super) async fn read(
     let (shared, request) = (&group.shared, caller.request(query.len()));
     let deadline = request.arrived + caller.timeout;
     if min_index.is_some() {
-        query = until(deadline, shared.reads_at.admit_bytes(query)).await.ok_or(OVERLOADED_READ)?;
+        query = until(deadline, shared.reads_at.admit_bytes(query)).await.ok_or(Busy::NotApplied)?;
     }
+    let refused = |refusal| group.read_refusal(refusal);
     loop {
         let (answer, answered) = oneshot::channel();
         let call = Call::Query { group: shared.number, query: query.clone(), min_index, deadline, answer };
         let waiting = match min_index {
-            None => Some(shared.reads.submit(request, call)),
+            None => Some(shared.reads.submit(request, call).map_err(refused)?),
             Some(_) => {
                 // A failed send drops `answer`.
                 shared.calls.send(call);
                 None
             }
         };
-        match answer_of(waiting, deadline, answered).await {
-            Some(Ok(Err(error))) if error == OVERLOADED_READ => return Err(error),
+        match answer_of(waiting, deadline, deadline, answered).await.map_err(refused)? {
             // The state machine is restoring a snapshot, or its queue is full.
             Some(Ok(Err(ReadError::Busy { .. }))) if Instant::now() + RETRY_INTERVAL < deadline => {}
             Some(Ok(result)) => return result,
@@ -112,18 +125,21 @@ pub(super) async fn read(
     }
 }
 
-/// A call that is still `waiting` at its deadline is refused.
+/// Returns the answer, or `None` if a call that has started got none by the `deadline`.
 async fn answer_of<T>(
-    waiting: impl Sized,
+    waiting: Option<Waiting<'_>>,
+    start_by: Instant,
     deadline: Instant,
     mut answered: oneshot::Receiver<T>,
-) -> Option<Result<T, RecvError>> {
-    let in_time = until(deadline, &mut answered).await;
-    drop(waiting);
-    match in_time {
+) -> Result<Option<Result<T, RecvError>>, Refusal> {
+    let in_time = until(start_by, &mut answered).await;
+    if let Some(refusal) = waiting.and_then(|mut waiting| waiting.give_up()) {
+        return Err(refusal);
+    }
+    Ok(match in_time {
         None => until(deadline + GRACE, answered).await,
         answer => answer,
-    }
+    })
 }
 
 async fn until<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
+use crate::busy::Busy;
 use crate::driver::event_loop::call::Permits;
 
 // Bytes per semaphore permit.
@@ -25,11 +26,11 @@ impl Gate {
     }
 
     /// Admits a call of this size, or names the limit that it exceeds.
-    pub(crate) fn enter(&self, bytes: usize) -> Result<Permits, &'static str> {
+    pub(crate) fn enter(&self, bytes: usize) -> Result<Permits, Busy> {
         // A call larger than the whole bound can never pass.
-        let units = u32::try_from(bytes / UNIT_BYTES + 1).map_err(|_| "the call's own size")?;
-        let call = self.calls.clone().try_acquire_owned().map_err(|_| "calls waiting for the raft thread")?;
-        let data = self.units.clone().try_acquire_many_owned(units).map_err(|_| "bytes waiting for the raft thread")?;
+        let units = u32::try_from(bytes / UNIT_BYTES + 1).map_err(|_| Busy::CallSize)?;
+        let call = self.calls.clone().try_acquire_owned().map_err(|_| Busy::WaitingCalls)?;
+        let data = self.units.clone().try_acquire_many_owned(units).map_err(|_| Busy::WaitingBytes)?;
         Ok([call, data])
     }
 }
@@ -43,12 +44,12 @@ mod tests {
         let (calls, mebibytes) = (16_384, 16);
         let (gate, full) = (Gate::new(calls, mebibytes << 20), 2 * mebibytes);
         let mut inside: Vec<Permits> = (0..full).map(|_| gate.enter((1 << 20) - 1).expect("room")).collect();
-        assert_eq!(gate.enter(0).expect_err("full"), "bytes waiting for the raft thread");
+        assert_eq!(gate.enter(0).expect_err("full"), Busy::WaitingBytes);
         inside.pop();
         drop(gate.enter(1000).expect("room again"));
         inside.clear();
         let inside: Vec<Permits> = (0..calls).map(|_| gate.enter(0).expect("room")).collect();
-        assert_eq!(gate.enter(0).expect_err("full"), "calls waiting for the raft thread");
+        assert_eq!(gate.enter(0).expect_err("full"), Busy::WaitingCalls);
         drop(inside);
     }
 

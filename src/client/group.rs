@@ -1,5 +1,6 @@
 //! [`Group`]: a replica's channels to the event loop, the checks of every command, and the leader-only path.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -8,15 +9,17 @@ use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
 use tokio::sync::{watch, Semaphore};
 
-use super::admission::{Admission, Flow, Request, Waiting};
+use super::admission::{Admission, Flow, Refusal, Request, Waiting};
 use super::gate::Gate;
 use super::quota::Quota;
+use crate::busy::{Busy, BusyCause};
 use crate::command::{Command, Control, SessionRequest, COMMAND_OVERHEAD_BYTES_MAX};
 use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::ReplicaRole;
+use crate::driver::runtime;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::event::GroupNumber;
@@ -28,6 +31,8 @@ use crate::state_machine::version::FIRST_VERSION;
 const STALE_READS_MAX: usize = 4096;
 /// A leader-only write has no timeout, and a full queue could take minutes at a low rate cap.
 const CAPPED_WAIT: Duration = Duration::from_millis(2_500);
+/// How often a leader-only write that waits for admission checks that this node still leads.
+const ROLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This node's replica of a group, as a join returns it. Most callers need only its [`client`](Self::client).
 ///
@@ -152,14 +157,77 @@ impl Group {
     /// Each [`ProposeError`] says whether the command may have taken effect. A retry after `Unknown` may apply the
     /// command twice; a [`Session`](crate::session::Session) prevents that.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Bytes, ProposeError> {
-        let (_waiting, answered) = self.submit(Command::Plain(command.into()))?;
-        outcome(answered.await).and_then(Answer::into_result).inspect_err(|error| self.write_failed(error))
+        let answer = self.propose_as_leader(Command::Plain(command.into())).await?;
+        answer.into_result().inspect_err(|error| self.write_failed(error))
     }
 
     /// Replicates any kind of command without forwarding it.
     pub(crate) async fn propose_as_leader(&self, command: Command) -> Result<Answer, ProposeError> {
-        let (_waiting, answered) = self.submit(command)?;
-        outcome(answered.await).inspect_err(|error| self.write_failed(error))
+        let count = |error: &ProposeError| self.write_failed(error);
+        let (waiting, answered) = self.submit(command).inspect_err(count)?;
+        if waiting.was_queued() {
+            return Box::pin(self.wait_while_leading(waiting, answered)).await.inspect_err(count);
+        }
+        outcome(answered.await).inspect_err(count)
+    }
+
+    /// The window of a follower may stay full of forwarded writes, and this write has no timeout.
+    async fn wait_while_leading(
+        &self,
+        mut waiting: Waiting<'_>,
+        mut answered: oneshot::Receiver<ProposeResult>,
+    ) -> Result<Answer, ProposeError> {
+        let mut result = None;
+        while result.is_none() && self.not_leading().is_none() {
+            result = runtime::timeout(ROLE_CHECK_INTERVAL, &mut answered).await.ok();
+        }
+        match (waiting.give_up(), result) {
+            (Some(refusal), _) => Err(self.leader_only_refusal(refusal)),
+            (None, Some(result)) => outcome(result),
+            (None, None) => outcome(answered.await),
+        }
+    }
+
+    /// The error for a leader-only write, unless this node leads or is about to.
+    fn not_leading(&self) -> Option<ProposeError> {
+        let seen = self.shared.status.borrow();
+        match seen.role() {
+            ReplicaRole::Leader | ReplicaRole::Candidate => None,
+            ReplicaRole::Stopped => {
+                Some(seen.status().stopped.map_or(ProposeError::ShuttingDown, ProposeError::Stopped))
+            }
+            ReplicaRole::Follower => Some(ProposeError::NotLeader { leader: seen.status().leader }),
+            ReplicaRole::Starting | ReplicaRole::Resigning => Some(ProposeError::NotLeader { leader: None }),
+        }
+    }
+
+    fn leader_only_refusal(&self, refusal: Refusal) -> ProposeError {
+        self.not_leading().unwrap_or_else(|| self.write_refusal(refusal, Busy::Proposals))
+    }
+
+    /// Names what has kept a write from starting. `full` is the limit to name if that was the load.
+    pub(super) fn write_refusal(&self, refusal: Refusal, full: Busy) -> ProposeError {
+        let seen = self.shared.status.borrow();
+        if !seen.is_served() {
+            return ProposeError::NotLeader { leader: None };
+        }
+        seen.statistics.unadmitted.fetch_add(1, Relaxed);
+        seen.bottleneck.clone().unwrap_or_else(|| self.cause_of(refusal, full).into())
+    }
+
+    pub(super) fn read_refusal(&self, refusal: Refusal) -> ReadError {
+        if !self.shared.status.borrow().is_served() {
+            return ReadError::NotLeader { leader: None };
+        }
+        self.cause_of(refusal, Busy::Admission).into()
+    }
+
+    fn cause_of(&self, refusal: Refusal, full: Busy) -> Busy {
+        match refusal {
+            Refusal::FullWhileStalled | Refusal::LateWhileStalled if self.shared.machine.is_working() => Busy::NoAnswer,
+            Refusal::LateWhileStalled => Busy::Deadline,
+            Refusal::Load | Refusal::FullWhileStalled => full,
+        }
     }
 
     pub(crate) async fn propose_in_session_as_leader(
@@ -173,17 +241,17 @@ impl Group {
 
     /// Queues a command. Not async, so that the thousands of futures that may be waiting stay small.
     fn submit(&self, command: Command) -> Result<(Waiting<'_>, oneshot::Receiver<ProposeResult>), ProposeError> {
-        let data = self.encode(command).inspect_err(|error| self.write_failed(error))?;
+        let (flow, data) = (Flow::LeaderOnly.of_command(&command), self.encode(command)?);
         let (timeout, (answer, answered)) = (self.shared.has_rate_cap.then_some(CAPPED_WAIT), ProposeAnswer::channel());
-        let request =
-            Request { flow: Flow::LeaderOnly, bytes: data.len(), arrived: Instant::now(), timeout, fails_fast: true };
-        Ok((self.shared.writes.submit(request, Call::Propose { group: self.shared.number, data, answer }), answered))
+        let request = Request { flow, bytes: data.len(), arrived: Instant::now(), timeout, fails_fast: true };
+        let waiting = self.shared.writes.submit(request, Call::Propose { group: self.shared.number, data, answer });
+        Ok((waiting.map_err(|refusal| self.leader_only_refusal(refusal))?, answered))
     }
 
     /// Counts a call that one of this crate's servers refused at its own limit, so that the status shows the overload.
     #[doc(hidden)]
     pub fn count_overload(&self) {
-        self.shared.status.borrow().statistics.count_busy(Some(crate::busy::BusyCause::Overloaded));
+        self.shared.status.borrow().statistics.count_busy(Some(BusyCause::Overloaded));
     }
 
     pub(super) fn write_failed(&self, error: &ProposeError) {
@@ -234,7 +302,7 @@ impl Group {
     }
 
     async fn read_as_leader(&self, query: Bytes) -> Result<Bytes, ReadError> {
-        let permits = self.shared.gate.enter(query.len()).map_err(|reason| ReadError::Busy { reason })?;
+        let permits = self.shared.gate.enter(query.len())?;
         let (answer, answered) = oneshot::channel();
         let call = Call::Read { group: self.shared.number, query, answer, permits };
         if !self.shared.calls.send(call) {

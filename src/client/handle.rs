@@ -7,16 +7,14 @@ use tokio::sync::oneshot;
 
 use super::changes::Changes;
 use super::election::Election;
-use super::forward::{self, Caller, Committed};
+use super::forward::{self, Caller, Committed, TIMEOUT_MAX};
 use super::group::Group;
 use super::session::Session;
+use crate::busy::Busy;
 use crate::command::{Command, SessionRequest};
 use crate::driver::apply::{Machine, MachineJob};
 use crate::driver::monitor::status::Status;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
-
-/// Longer timeouts are cut to this, so that a deadline cannot overflow.
-const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// A handle to a group for writes, reads and status, on the leader or on a follower. Created by [`Group::client`].
 ///
@@ -25,6 +23,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 ///
 /// Under overload, a client and its clones get one fair share of the group. Call [`Group::client`] again for work that
 /// must not wait behind this client's, such as heartbeats beside an import.
+///
+/// The writes of a client and its clones start in the order in which their futures are first polled. A retry inside the
+/// library can still change the order in which they take effect, so await a write before one that depends on it.
 ///
 /// ```no_run
 /// # async fn example(group: bequest::Group) -> Result<(), Box<dyn std::error::Error>> {
@@ -57,8 +58,8 @@ impl Client {
     }
 
     #[cfg(feature = "etcd")]
-    pub(crate) fn with_flow(self, flow: super::admission::Flow) -> Self {
-        Self { caller: Caller { flow, ..self.caller }, ..self }
+    pub(crate) fn with_flow(self, flow: super::admission::Flow, awaits_outcome: bool) -> Self {
+        Self { caller: Caller { flow, awaits_outcome, ..self.caller }, ..self }
     }
 
     /// The replica that this client uses, for its name and the leader-only path.
@@ -74,7 +75,7 @@ impl Client {
     /// # Errors
     /// Only after `Unknown` may the command take effect.
     /// - `Unknown`: while it was in flight, the timeout passed, or this replica stopped or had to restore a snapshot.
-    /// - `Busy`: it could not have finished before the timeout, or the group is overloaded.
+    /// - `Busy`: it could not start in time. [`busy_cause`](ProposeError::busy_cause) says why.
     /// - `NotLeader`: no leader served before the timeout, or the named one is unreachable or runs an older release.
     /// - `ProposalTooLarge`, `LevelTooLow`, `Stopped` and `ShuttingDown`: see [`ProposeError`].
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Committed, ProposeError> {
@@ -178,7 +179,7 @@ impl Client {
 
     async fn read_locally(&self, query: Bytes) -> Result<(u64, Bytes), ReadError> {
         let reads = self.group.shared.stale_reads.clone();
-        let permit = reads.try_acquire_owned().map_err(|_| ReadError::Busy { reason: "stale reads waiting" })?;
+        let permit = reads.try_acquire_owned().map_err(|_| Busy::StaleReads)?;
         let (answer, answered) = oneshot::channel();
         self.group.shared.machine.submit(MachineJob::QueryStale { query, answer, permit });
         answered.await.unwrap_or_else(|_| Err(self.group.unread()))

@@ -11,6 +11,7 @@ use super::forward::{self, Caller, Committed};
 use super::group::Group;
 use super::messages::{decode_answer, Messages, TypedError};
 use super::sequence::Sequences;
+use crate::busy::Busy;
 use crate::command::Command;
 #[doc(inline)]
 pub use crate::command::SessionRequest;
@@ -58,7 +59,7 @@ impl Session {
     /// `Busy` if too many requests were made since the oldest one that is still open.
     pub fn request(&self, command: impl Into<Bytes>) -> Result<Request, ProposeError> {
         let taken = self.numbers().take();
-        let sequence = taken.ok_or(ProposeError::Busy { reason: "open requests of the client session" })?;
+        let sequence = taken.ok_or(Busy::OpenRequests)?;
         Ok(Request { session: self.clone(), sequence, command: command.into() })
     }
 
@@ -71,7 +72,7 @@ impl Session {
     }
 
     fn caller(&self) -> Caller {
-        Caller { flow: Flow::Session(self.id), timeout: self.forward_timeout.unwrap_or(forward::DEFAULT_TIMEOUT) }
+        Caller::of(Flow::Session(self.id), self.forward_timeout.unwrap_or(forward::DEFAULT_TIMEOUT))
     }
 
     fn numbers(&self) -> MutexGuard<'_, Sequences> {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::busy::BusyCause;
-use crate::client::admission::Flow;
+use crate::client::admission::{Flow, Lane};
 use crate::election::{ElectionError, Member};
 use crate::{Client, Group, ProposeError, ReadError, Uuid};
 
@@ -40,11 +40,16 @@ impl Backend for GroupBackend {
 
     fn propose_for(
         &self,
-        Proposer { connection, is_renewal, timeout, .. }: Proposer,
+        Proposer { connection, is_renewal, is_essential, awaits_outcome, timeout, .. }: Proposer,
         command: Bytes,
     ) -> Call<'_, Bytes, ProposalError> {
-        let flow = if is_renewal { Flow::Renewals(connection) } else { Flow::Connection(connection) };
-        let client = self.client.clone().with_flow(flow).with_timeout(timeout - timeout / 20);
+        let lane = match Lane::of_size(command.len()) {
+            _ if is_renewal => Lane::Renewals,
+            Lane::Small if is_essential => Lane::Essential,
+            lane => lane,
+        };
+        let client = self.client.clone().with_flow(Flow::Connection(connection, lane), awaits_outcome);
+        let client = client.with_timeout(timeout - timeout / 20);
         Box::pin(async move { client.propose(command).await.map(|done| done.answer).map_err(of_proposal) })
     }
 
@@ -118,11 +123,12 @@ fn urls(address: String) -> Vec<String> {
 }
 
 fn of_proposal(error: ProposeError) -> ProposalError {
-    let kind = match error {
-        ProposeError::NotLeader { .. } => BackendError::NoLeader,
-        ProposeError::Busy { reason } => return ProposalError::busy(BusyCause::of(reason).as_str()),
-        ProposeError::ProposalTooLarge { .. } => BackendError::TooLarge,
-        ProposeError::Stopped(_) | ProposeError::ShuttingDown => BackendError::Stopped,
+    let kind = match (error.busy_cause(), error) {
+        (Some(BusyCause::DeadlineExceeded), _) => BackendError::TimedOut,
+        (Some(cause), _) => return ProposalError::busy(cause.as_str()),
+        (_, ProposeError::NotLeader { .. }) => BackendError::NoLeader,
+        (_, ProposeError::ProposalTooLarge { .. }) => BackendError::TooLarge,
+        (_, ProposeError::Stopped(_) | ProposeError::ShuttingDown) => BackendError::Stopped,
         // The rest are errors of sessions, which are not used.
         _ => BackendError::Unknown,
     };

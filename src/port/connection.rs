@@ -26,7 +26,7 @@ use super::request_body::RequestBody;
 use super::socket::{IdleExemption, Socket};
 use super::unread::{Limit, Unread, STREAM_BYTES};
 use super::{etcd, Phase, Shared};
-use crate::client::admission::{Flow, CONNECTION};
+use crate::client::admission::Flow;
 use crate::security::{is_health_check, Caller};
 
 /// Pings keep a quiet HTTP/2 connection from reaching the idle timeout, and detect a dead client.
@@ -98,7 +98,7 @@ async fn run(
     let state =
         Arc::new(Connection { port: port.clone(), router, caller: accepted.caller, place, etcd, unread, exemption });
     let number = Flow::unique_number();
-    let service = service_fn(move |request| CONNECTION.scope(number, state.clone().respond(request)));
+    let service = service_fn(move |request| Flow::serve_request(number, state.clone().respond(request)));
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     let outcome = tokio::select! {
         // A request that has already arrived is still served.

@@ -3,34 +3,42 @@
 //! A waiting call has not reached the core, so it can be reordered, and its refusal has no effect (I7).
 
 mod flow;
+mod load;
 mod policy;
 mod queue;
 mod window;
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
 
 use super::quota::holding;
-use crate::busy::Busy;
 use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
 use crate::driver::sync::lock;
-use crate::driver::ticket::{Admitted, Issuer, Ticket};
-use crate::error::{ProposeError, ReadError};
+use crate::driver::ticket::{Admitted, Issuer, Served, Ticket};
+use crate::error::ProposeError;
 pub(crate) use flow::Flow;
-#[cfg(feature = "http")]
-pub(crate) use flow::CONNECTION;
+#[cfg(feature = "etcd")]
+pub(crate) use flow::Lane;
+pub(crate) use load::Load;
 pub(super) use policy::Request;
-use policy::{Policy, Verdict};
+use policy::{Arrival, Policy, Turn};
 use queue::Place;
-pub(crate) use window::Load;
 
-const QUEUE_FULL: &str = "no room in the forwarding queue before the deadline";
-pub(super) const OVERLOADED_READ: ReadError = ReadError::Busy { reason: QUEUE_FULL };
+/// Why a call has not started, as far as admission can tell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// The group is serving other calls.
+    Load,
+    /// The group answers nothing, and the queue has no room.
+    FullWhileStalled,
+    /// The group answers nothing, and the call's time has run out.
+    LateWhileStalled,
+}
 
 pub(crate) struct Admission {
     calls: Calls,
@@ -40,101 +48,125 @@ pub(crate) struct Admission {
 
 struct State {
     policy: Policy<Call>,
+    /// The calls that were dropped at their turn, until their callers have seen the closed channel.
+    late: HashSet<Place>,
     /// A thread is starting waiting calls. One that ends at once returns its ticket, which must not start another.
     is_draining: bool,
 }
 
-/// Removes a call from the queue if its caller leaves.
-pub(super) struct Waiting<'a>(&'a Admission, Option<Place>);
+/// A call that may still be in the queue. Dropping this removes it, which is no refusal.
+pub(super) struct Waiting<'a> {
+    admission: &'a Admission,
+    place: Option<Place>,
+    since: Instant,
+}
+
+/// The ticket of a read, and its deadline. A read that ends shortly before that may have timed out, and measures nothing.
+struct Reading(Ticket, Instant);
+
+impl Drop for Reading {
+    fn drop(&mut self) {
+        self.0.served = (Instant::now() + Duration::from_millis(10) < self.1).then(Served::default);
+    }
+}
+
+/// A time on which all nodes with synchronized clocks agree, modulo any interval of probes.
+#[expect(clippy::disallowed_methods, reason = "a wrong clock only raises the latency under overload")]
+fn common_origin() -> Instant {
+    let (now, wall) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+    now.checked_sub(Duration::new(wall.as_secs() % 256 + 256, wall.subsec_nanos())).unwrap_or(now)
+}
 
 impl Admission {
     pub(crate) fn new(calls: Calls, status: watch::Receiver<Observations>, max: Load) -> Arc<Self> {
-        Arc::new(Self { calls, status, state: Mutex::new(State { policy: Policy::new(max), is_draining: false }) })
+        let state = State { policy: Policy::new(common_origin(), max), late: HashSet::new(), is_draining: false };
+        Arc::new(Self { calls, status, state: Mutex::new(state) })
     }
 
-    /// Starts, queues or refuses a proposal or a query. Its own channel gets the result in each case.
-    pub(super) fn submit<'a>(self: &'a Arc<Self>, request: Request, call: Call) -> Waiting<'a> {
-        let request = Request { flow: request.flow.of_task(), ..request };
+    /// Starts or queues a proposal or a query. If it is refused later, its channel closes.
+    pub(super) fn submit<'a>(self: &'a Arc<Self>, request: Request, call: Call) -> Result<Waiting<'a>, Refusal> {
+        let request = Request { flow: request.flow.of_task(request.bytes), ..request };
         let mut state = lock(&self.state);
-        match state.policy.arrive(request, call) {
-            Ok(verdict) => {
+        let is_draining = state.is_draining;
+        let place = match state.policy.arrive(request, call, is_draining) {
+            Arrival::Start(call, admitted) => {
                 drop(state);
-                self.execute(verdict);
-                Waiting(self, None)
+                self.start(call, admitted);
+                None
             }
-            Err(place) => {
+            Arrival::Wait(place) => {
                 self.drain(state);
-                Waiting(self, Some(place))
+                Some(place)
             }
-        }
+            Arrival::Full(_) if state.policy.is_stalled(request.arrived, None) => {
+                return Err(Refusal::FullWhileStalled)
+            }
+            Arrival::Full(_) => return Err(Refusal::Load),
+        };
+        Ok(Waiting { admission: self, place, since: request.arrived })
     }
 
     fn drain<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) {
         if !state.policy.has_waiting() || std::mem::replace(&mut state.is_draining, true) {
             return;
         }
-        while let Some(verdict) = state.policy.next(Instant::now()) {
+        while let Some(turn) = state.policy.next(Instant::now()) {
+            if let Turn::Late(_, place) = &turn {
+                state.late.insert(*place);
+            }
             drop(state);
-            self.execute(verdict);
+            match turn {
+                Turn::Start(call, admitted) => self.start(call, admitted),
+                Turn::Late(call, _) => drop(call),
+            }
             state = lock(&self.state);
         }
         state.is_draining = false;
     }
 
-    fn execute(self: &Arc<Self>, verdict: Verdict<Call>) {
-        let (mut call, mut ticket) = match verdict {
-            Verdict::Start(call, admitted) => (call, Ticket::new(self.clone(), admitted)),
-            Verdict::Refuse(call) => return self.refuse(call),
-        };
+    fn start(self: &Arc<Self>, mut call: Call, admitted: Admitted) {
+        let ticket = Ticket::new(self.clone(), admitted);
         match &mut call {
             Call::Propose { answer, .. } | Call::Submit { answer, .. } => answer.ticket = Some(ticket),
-            Call::Query { query, .. } => {
-                ticket.is_served = true;
-                *query = holding(ticket, std::mem::take(query));
-            }
+            Call::Query { query, deadline, .. } => *query = holding(Reading(ticket, *deadline), std::mem::take(query)),
             _ => unreachable!("no other call needs admission"),
         }
         // The event loop may have exited, or have forgotten the replica. A reader learns that from its closed channel.
         let unsent = if self.status.has_changed().is_ok() { self.calls.try_send(call) } else { Some(call) };
         if let Some(Call::Propose { answer, .. } | Call::Submit { answer, .. }) = unsent {
             let stopped = self.status.borrow().status().stopped;
-            drop(answer.send(Err(stopped.map_or(ProposeError::ShuttingDown, ProposeError::Stopped))));
-        }
-    }
-
-    /// Without a leader, the queue stands still for that reason, and not for its load.
-    fn refuse(&self, call: Call) {
-        let is_served = self.status.borrow().is_served();
-        let is_leader_only = matches!(call, Call::Propose { .. });
-        let full = if is_leader_only { Busy::Proposals.into() } else { ProposeError::Busy { reason: QUEUE_FULL } };
-        match call {
-            Call::Submit { answer, .. } if !is_served => {
-                drop(answer.send(Err(ProposeError::NotLeader { leader: None })));
-            }
-            Call::Propose { answer, .. } | Call::Submit { answer, .. } => {
-                self.status.borrow().statistics.unadmitted.fetch_add(1, Relaxed);
-                let bottleneck = self.status.borrow().bottleneck.clone();
-                drop(answer.send(Err(bottleneck.unwrap_or(full))));
-            }
-            Call::Query { answer, .. } if !is_served => drop(answer.send(Err(ReadError::NotLeader { leader: None }))),
-            Call::Query { answer, .. } => drop(answer.send(Err(OVERLOADED_READ))),
-            _ => unreachable!("no other call needs admission"),
+            answer.fail(stopped.map_or(ProposeError::ShuttingDown, ProposeError::Stopped));
         }
     }
 }
 
 impl Issuer for Admission {
-    fn returned(self: Arc<Self>, admitted: Admitted, is_served: bool) {
-        let (now, mut state) = (Instant::now(), lock(&self.state));
-        state.policy.finish(now, admitted, is_served);
+    fn returned(self: Arc<Self>, admitted: Admitted, served: Option<Served>) {
+        let mut state = lock(&self.state);
+        state.policy.finish(Instant::now(), admitted, served);
         self.drain(state);
+    }
+}
+
+impl Waiting<'_> {
+    /// Whether the call had to wait. It may have started since.
+    pub(super) fn was_queued(&self) -> bool {
+        self.place.is_some()
+    }
+
+    /// Stops waiting. Returns `None` if the call has started, and otherwise it never will.
+    pub(super) fn give_up(&mut self) -> Option<Refusal> {
+        let (place, mut state) = (self.place.take()?, lock(&self.admission.state));
+        let call = state.policy.withdraw(place);
+        let is_unstarted = call.is_some() || state.late.remove(&place);
+        let is_stalled = is_unstarted && state.policy.is_stalled(Instant::now(), Some(self.since));
+        drop(state);
+        is_unstarted.then_some(if is_stalled { Refusal::LateWhileStalled } else { Refusal::Load })
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if let Some(call) = self.1.and_then(|place| lock(&self.0.state).policy.withdraw(Instant::now(), place)) {
-            self.0.refuse(call);
-        }
+        self.give_up();
     }
 }

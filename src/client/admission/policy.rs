@@ -1,23 +1,19 @@
 //! Decides whether a call starts, waits or is refused. It is given the time, so tests can simulate hours of load.
 //!
-//! A burst may wait for as long as its deadlines allow. Once a call has failed for lack of capacity, the load is an
-//! overload, and the queue is kept short: refusals are then quick, and the queue drains soon after the load ends.
+//! A call is refused only at a bound on memory, or when its turn comes too late for it to finish in time. A refusal has
+//! no effect on later calls.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::flow::Flow;
+use super::load::{is_small, Load};
 use super::queue::{FairQueue, Place};
-use super::window::{cost, Load, Window};
+use super::window::{Window, QUEUEING};
 use crate::client::forward::DEFAULT_TIMEOUT;
-use crate::driver::ticket::Admitted;
+use crate::driver::ticket::{Admitted, Served};
 
-/// The longest expected wait during an overload.
-const OVERLOAD_WAIT: Duration = Duration::from_millis(500);
-/// An overload ends this long after the last refusal.
-const OVERLOAD_MEMORY: Duration = Duration::from_secs(1);
-const SAMPLE_TIME: Duration = Duration::from_millis(250);
-const SAMPLES: std::ops::RangeInclusive<usize> = 4..=8;
+/// This many calls fit the window whatever their size. Fewer could not show whether the load adds to their latency.
+const CALLS_MIN: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {
@@ -29,125 +25,122 @@ pub(crate) struct Request {
     pub(crate) fails_fast: bool,
 }
 
-pub(super) enum Verdict<T> {
+/// What becomes of a new call.
+pub(super) enum Arrival<T> {
     Start(T, Admitted),
-    Refuse(T),
+    Wait(Place),
+    Full(T),
 }
 
-/// The rate at which the queue drains.
-#[derive(Default)]
-struct Rate {
-    /// The start of the current sample, and the cost that has been served in it.
-    current: Option<(Instant, usize)>,
-    samples: VecDeque<f64>,
-}
-
-impl Rate {
-    fn served(&mut self, now: Instant, cost: usize) {
-        let (since, served) = self.current.get_or_insert((now, 0));
-        if now.duration_since(*since) >= SAMPLE_TIME {
-            self.samples.truncate(SAMPLES.end() - 1);
-            self.samples.push_front(*served as f64 / now.duration_since(*since).as_secs_f64());
-            (*since, *served) = (now, 0);
-        }
-        *served += cost;
-    }
-
-    /// Takes the best recent sample, so that a pause is no overload.
-    fn time_for(&self, cost: usize) -> Option<Duration> {
-        let rate = self.samples.iter().copied().fold(1.0, f64::max);
-        SAMPLES.contains(&self.samples.len()).then(|| Duration::from_secs_f64(cost as f64 / rate))
-    }
+/// What becomes of a waiting call.
+pub(super) enum Turn<T> {
+    Start(T, Admitted),
+    Late(T, Place),
 }
 
 pub(super) struct Policy<T> {
+    /// The configured bound.
+    max: Load,
+    in_flight: Load,
+    small_in_flight: Load,
     window: Window,
     queue: FairQueue<(Request, T)>,
-    rate: Rate,
-    /// When a call last failed for lack of capacity, and its timeout. Much more patient calls may still wait.
-    overload: Option<(Instant, Duration)>,
+    /// How long a call takes once it has started. Only two slow round trips in a row raise it, so a pause does not.
+    latency: Duration,
 }
 
 impl<T> Policy<T> {
-    pub(super) fn new(max: Load) -> Self {
-        Self { window: Window::new(max), queue: FairQueue::new(), rate: Rate::default(), overload: None }
+    /// Policies that share a bottleneck should have the same `origin`, so that they probe together.
+    pub(super) fn new(origin: Instant, max: Load) -> Self {
+        let (in_flight, small_in_flight, latency) = Default::default();
+        Self { max, in_flight, small_in_flight, window: Window::new(origin, origin), queue: FairQueue::new(), latency }
     }
 
-    /// Decides on a new call, or queues it and returns its place.
-    pub(super) fn arrive(&mut self, request: Request, call: T) -> Result<Verdict<T>, Place> {
-        let Request { flow, bytes, arrived: now, timeout, fails_fast } = request;
-        if self.queue.is_empty() && self.window.has_room(bytes) {
-            return Ok(Verdict::Start(call, self.window.admit(now, bytes)));
-        }
-        if self.queue.is_empty() && self.failed_timeout(now).is_none() {
-            self.rate = Rate::default();
+    /// `must_wait` is set while earlier calls have left the queue but have not started yet.
+    pub(super) fn arrive(&mut self, request: Request, call: T, must_wait: bool) -> Arrival<T> {
+        let Request { flow, bytes, arrived: now, fails_fast, .. } = request;
+        if self.queue.is_empty() && !must_wait {
+            if self.in_flight.calls == 0 && self.window.is_silent(now) {
+                self.window.reset(now);
+                self.latency = Duration::ZERO;
+            }
+            if self.has_room(bytes) {
+                return Arrival::Start(call, self.admit(now, &request));
+            }
         }
         let ahead = self.queue.ahead_of(flow, bytes);
-        let is_overloaded = self.failed_timeout(now).is_some_and(|failed| timeout_of(&request) <= failed * 2);
-        let is_late = self.rate.time_for(ahead.cost() - cost(bytes)).is_some_and(|wait| {
-            // Otherwise a quiet flow's large or slow call would starve.
-            let is_excess = is_overloaded && wait > OVERLOAD_WAIT && !self.queue.is_light(flow, bytes);
-            is_excess || timeout.is_some_and(|timeout| wait + self.window.expected_latency() > timeout)
-        });
-        let is_full = (fails_fast && !self.window.is_within_max(ahead)) || ahead.bytes > flow.queue_bytes_max();
-        if is_late || is_full {
-            self.failed(now, &request);
-            return Ok(Verdict::Refuse(call));
+        if (fails_fast && !self.is_within_max(ahead)) || ahead.bytes > flow.queue_bytes_max() {
+            return Arrival::Full(call);
         }
-        Err(self.queue.push(flow, bytes, (request, call)))
+        Arrival::Wait(self.queue.push(flow, bytes, (request, call)))
     }
 
     pub(super) fn has_waiting(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// Decides on the next waiting call, if there is room for it. None starts that would probably finish too late.
-    pub(super) fn next(&mut self, now: Instant) -> Option<Verdict<T>> {
-        self.queue.next_bytes().filter(|bytes| self.window.has_room(*bytes))?;
-        let (request, call) = self.queue.pop()?;
-        // During an overload, another call can use the room, so the margin is wider.
-        let margin = if self.failed_timeout(now).is_some() { 3.0 } else { 1.25 };
-        let end = now + self.window.expected_latency().mul_f64(margin);
-        if request.timeout.is_some_and(|timeout| end > request.arrived + timeout) {
-            self.failed(now, &request);
-            return Some(Verdict::Refuse(call));
+    /// Decides on the next waiting call, if there is room for it.
+    pub(super) fn next(&mut self, now: Instant) -> Option<Turn<T>> {
+        let (place, &(request, _)) = self.queue.next(|bytes| self.has_room(bytes))?;
+        if request.timeout.is_some_and(|timeout| now + self.margin(timeout) >= request.arrived + timeout) {
+            return self.withdraw(place).map(|call| Turn::Late(call, place));
         }
-        Some(Verdict::Start(call, self.window.admit(now, request.bytes)))
+        let (_, call) = self.queue.start(place, self.window.size().unwrap_or(0))?;
+        Some(Turn::Start(call, self.admit(now, &request)))
     }
 
-    /// Removes the call of a caller that has given up, unless it has left the queue.
-    pub(super) fn withdraw(&mut self, now: Instant, place: Place) -> Option<T> {
-        let (request, call) = self.queue.remove(place)?;
-        if now.duration_since(request.arrived) > OVERLOAD_WAIT {
-            self.failed(now, &request);
-        }
-        Some(call)
+    /// Removes a call, unless it has left the queue.
+    pub(super) fn withdraw(&mut self, place: Place) -> Option<T> {
+        self.queue.remove(place).map(|(_, call)| call)
     }
 
-    pub(super) fn finish(&mut self, now: Instant, admitted: Admitted, is_served: bool) {
-        self.window.release(admitted.bytes);
-        if is_served {
-            self.window.measure(now, admitted);
-            if self.has_waiting() {
-                self.rate.served(now, cost(admitted.bytes));
-            }
+    pub(super) fn finish(&mut self, now: Instant, admitted: Admitted, served: Option<Served>) {
+        if let Some(served) = served {
+            self.window.measure(now, admitted, served, self.in_flight, self.has_waiting());
+            self.latency = self.window.latency().min(admitted.previous_latency);
+        }
+        self.in_flight.remove(admitted.bytes);
+        if is_small(admitted.bytes) {
+            self.small_in_flight.remove(admitted.bytes);
         }
     }
 
-    fn failed_timeout(&self, now: Instant) -> Option<Duration> {
-        self.overload.filter(|(at, _)| now.duration_since(*at) < OVERLOAD_MEMORY).map(|(_, timeout)| timeout)
+    /// Whether the group has stopped answering: for several round trips, or ever since a call has been `waiting`.
+    pub(super) fn is_stalled(&self, now: Instant, waiting: Option<Instant>) -> bool {
+        self.window.is_silent(now) || waiting.is_some_and(|since| self.window.served_at() <= since)
     }
 
-    fn failed(&mut self, now: Instant, request: &Request) {
-        if self.failed_timeout(now).is_none_or(|failed| failed <= timeout_of(request) * 2) {
-            self.overload = Some((now, timeout_of(request)));
+    /// The time that a call needs. One that ran out of time in flight would waste its turn, and end as unknown.
+    fn margin(&self, timeout: Duration) -> Duration {
+        (3 * (self.latency + QUEUEING)).min(timeout / 4).max(self.latency.mul_f64(1.2))
+    }
+
+    /// Small calls have a share that large ones cannot fill, since a full WAL holds up only the large ones.
+    fn has_room(&self, bytes: usize) -> bool {
+        let (all, small) = (self.in_flight, self.small_in_flight);
+        let has_room = match self.window.size() {
+            Some(size) => all.calls < CALLS_MIN || all.cost() <= size || (is_small(bytes) && small.cost() <= size / 8),
+            None => all.calls == 0 || (is_small(bytes) && small.calls == 0),
+        };
+        has_room && self.is_within_max(Load { calls: 1, bytes })
+    }
+
+    fn is_within_max(&self, more: Load) -> bool {
+        let (calls, bytes) = (self.in_flight.calls + more.calls, self.in_flight.bytes + more.bytes);
+        calls == 1 || (calls <= self.max.calls && bytes <= self.max.bytes)
+    }
+
+    fn admit(&mut self, now: Instant, &Request { bytes, timeout, .. }: &Request) -> Admitted {
+        self.in_flight.add(bytes);
+        if is_small(bytes) {
+            self.small_in_flight.add(bytes);
         }
+        let (calls, load, timeout) = (self.in_flight.calls, self.in_flight.cost(), timeout.unwrap_or(DEFAULT_TIMEOUT));
+        Admitted { at: now, bytes, timeout, calls, load, previous_latency: self.window.latency() }
     }
 }
 
-fn timeout_of(request: &Request) -> Duration {
-    request.timeout.unwrap_or(DEFAULT_TIMEOUT)
-}
-
+#[cfg(test)]
+mod simulation;
 #[cfg(test)]
 mod tests;

@@ -1,87 +1,165 @@
-//! A fair queue: flows take turns by cost, so a light one waits for at most one call of each other flow.
+//! The waiting calls, and the order in which they start.
 //!
-//! This approximates fair queueing. Each call gets the virtual time at which it would end if all flows were served
-//! at once, and the earliest goes first.
+//! Each flow is a first-in, first-out queue. Half of the service goes to the oldest call, and half to the flow whose
+//! turn it is under fair queueing. A call therefore waits about twice as long, at most, as under the better of these two
+//! orders. Fair queueing alone would starve a large call beside small calls that take long.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::flow::Flow;
-use super::window::{cost, is_small, Load};
+use super::load::{cost, is_small, Load};
 
-/// The virtual time, and the order of arrival.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place(u64, u64);
+/// A waiting call's flow and arrival number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Place(Flow, u64);
 
-#[derive(Clone, Copy, Default)]
-struct Lane {
-    waiting: Load,
-    end: u64,
+struct Waiting<T> {
+    /// The size and the call, by arrival number. It is never empty.
+    calls: BTreeMap<u64, (usize, T)>,
+    load: Load,
+    /// The virtual time at which the first call would begin if all flows were served at once.
+    begin: u64,
+}
+
+/// The first call of each flow.
+#[derive(Default)]
+struct Heads {
+    by_arrival: BTreeMap<u64, Flow>,
+    /// The virtual time of its end and its arrival number, for large and for small calls.
+    by_turn: [BTreeSet<(u64, u64)>; 2],
 }
 
 pub(super) struct FairQueue<T> {
-    calls: BTreeMap<Place, (Flow, usize, T)>,
-    /// A flow's small calls do not wait for its large ones. No lane is empty.
-    lanes: HashMap<(Flow, bool), Lane, ahash::RandomState>,
-    waiting: Load,
+    flows: HashMap<Flow, Waiting<T>, ahash::RandomState>,
+    heads: Heads,
+    load: Load,
     time: u64,
     arrivals: u64,
+    lead: Lead,
+}
+
+/// How much more service the oldest calls have had than the fair ones. The time of a call may depend on its size or
+/// not, so the oldest call is due if either figure is negative.
+#[derive(Default)]
+struct Lead {
+    calls: isize,
+    cost: isize,
+}
+
+impl Lead {
+    fn is_behind(&self) -> bool {
+        self.calls < 0 || self.cost < 0
+    }
+
+    /// Neither order can save up more than a `window`.
+    fn add(&mut self, calls: isize, cost: isize, window: usize) {
+        let (calls_max, cost_max) = ((window / super::load::cost(0)) as isize + 1, window as isize + 1);
+        self.calls = (self.calls + calls).clamp(-calls_max, calls_max);
+        self.cost = (self.cost + cost).clamp(-cost_max, cost_max);
+    }
+}
+
+impl<T> Waiting<T> {
+    fn head(&self) -> Option<(usize, (u64, u64))> {
+        let (arrival, (bytes, _)) = self.calls.first_key_value()?;
+        Some((usize::from(is_small(*bytes)), (self.begin + cost(*bytes) as u64, *arrival)))
+    }
+}
+
+impl Heads {
+    fn insert<T>(&mut self, flow: Flow, waiting: &Waiting<T>) {
+        if let Some((class, turn @ (_, arrival))) = waiting.head() {
+            self.by_turn[class].insert(turn);
+            self.by_arrival.insert(arrival, flow);
+        }
+    }
+
+    fn remove<T>(&mut self, waiting: &Waiting<T>) {
+        if let Some((class, turn @ (_, arrival))) = waiting.head() {
+            self.by_turn[class].remove(&turn);
+            self.by_arrival.remove(&arrival);
+        }
+    }
 }
 
 impl<T> FairQueue<T> {
     pub(super) fn new() -> Self {
-        Self { calls: BTreeMap::new(), lanes: HashMap::default(), waiting: Load::default(), time: 0, arrivals: 0 }
+        let (flows, heads, load, lead) = Default::default();
+        Self { flows, heads, load, time: 0, arrivals: 0, lead }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.calls.is_empty()
+        self.flows.is_empty()
     }
 
-    /// At most what would be served up to and including a new call, of the calls that wait now.
+    /// At most what fair queueing would serve up to and including a new call, of the calls that wait now.
     pub(super) fn ahead_of(&self, flow: Flow, bytes: usize) -> Load {
-        let lane = self.lanes.get(&(flow, is_small(bytes)));
-        let (mut own, mut all) = (lane.map(|lane| lane.waiting).unwrap_or_default(), self.waiting);
+        let waiting = self.flows.get(&flow);
+        let (mut own, mut all) = (waiting.map(|waiting| waiting.load).unwrap_or_default(), self.load);
         own.add(bytes);
         all.add(bytes);
-        let lanes = self.lanes.len() + usize::from(lane.is_none());
-        Load { calls: all.calls.min(own.calls * lanes), bytes: all.bytes.min(own.cost() * lanes) }
-    }
-
-    /// Whether the flow has no such call waiting, and the queue is not itself made of single calls.
-    pub(super) fn is_light(&self, flow: Flow, bytes: usize) -> bool {
-        const FEW: usize = 16;
-        self.lanes.len() < FEW.max(self.waiting.calls / 2) && !self.lanes.contains_key(&(flow, is_small(bytes)))
+        let flows = self.flows.len() + usize::from(waiting.is_none());
+        Load { calls: all.calls.min(own.calls * flows), bytes: all.bytes.min(own.cost().saturating_mul(flows)) }
     }
 
     pub(super) fn push(&mut self, flow: Flow, bytes: usize, call: T) -> Place {
-        let lane = self.lanes.entry((flow, is_small(bytes))).or_default();
-        lane.end = lane.end.max(self.time) + cost(bytes) as u64;
-        lane.waiting.add(bytes);
-        self.waiting.add(bytes);
+        let new = || Waiting { calls: BTreeMap::new(), load: Load::default(), begin: self.time };
+        let waiting = self.flows.entry(flow).or_insert_with(new);
         self.arrivals += 1;
-        let place = Place(lane.end, self.arrivals);
-        self.calls.insert(place, (flow, bytes, call));
-        place
+        waiting.calls.insert(self.arrivals, (bytes, call));
+        waiting.load.add(bytes);
+        self.load.add(bytes);
+        if waiting.load.calls == 1 {
+            self.heads.insert(flow, waiting);
+        }
+        Place(flow, self.arrivals)
     }
 
-    pub(super) fn next_bytes(&self) -> Option<usize> {
-        self.calls.first_key_value().map(|(_, (_, bytes, _))| *bytes)
+    /// Selects the call that starts next. If it has no room, a small call of another flow may pass it.
+    pub(super) fn next(&self, has_room: impl Fn(usize) -> bool) -> Option<(Place, &T)> {
+        let [large, small] = self.heads.by_turn.each_ref().map(BTreeSet::first);
+        let fair = large.into_iter().chain(small).min().map(|(_, arrival)| arrival);
+        let due = if self.lead.is_behind() { self.heads.by_arrival.keys().next() } else { fair };
+        due.into_iter().chain(small.map(|(_, arrival)| arrival)).find_map(|arrival| {
+            let flow = self.heads.by_arrival[arrival];
+            let (bytes, call) = &self.flows[&flow].calls[arrival];
+            has_room(*bytes).then_some((Place(flow, *arrival), call))
+        })
     }
 
-    pub(super) fn pop(&mut self) -> Option<T> {
-        let (&place, (_, bytes, _)) = self.calls.first_key_value()?;
-        // A jump to this call's end would put a new small call behind all large ones that arrived with this one.
-        let cost = cost(*bytes) as u64;
-        self.time = (self.time + cost.div_ceil(self.lanes.len() as u64)).clamp(place.0 - cost, place.0);
-        self.remove(place)
+    /// Removes the call that [`next`](Self::next) has selected, and counts it as served.
+    pub(super) fn start(&mut self, place @ Place(flow, arrival): Place, window: usize) -> Option<T> {
+        let waiting = self.flows.get(&flow)?;
+        let (begin, cost) = (waiting.begin, cost(waiting.calls.get(&arrival)?.0));
+        let end = begin + cost as u64;
+        if self.lead.is_behind() && self.heads.by_arrival.keys().next() == Some(&arrival) {
+            self.lead.add(1, cost as isize, window);
+        } else {
+            self.lead.add(-1, -(cost as isize), window);
+            // A jump to this call's end would put a new small call behind all large ones that arrived with this one.
+            self.time = (self.time + cost.div_ceil(self.flows.len()) as u64).clamp(begin, end).max(self.time);
+        }
+        self.take(place, end.max(self.time))
     }
 
+    /// Removes a call that is not served, unless it has left the queue.
     pub(super) fn remove(&mut self, place: Place) -> Option<T> {
-        let (flow, bytes, call) = self.calls.remove(&place)?;
-        let lane = self.lanes.get_mut(&(flow, is_small(bytes)))?;
-        lane.waiting.remove(bytes);
-        self.waiting.remove(bytes);
-        if lane.waiting.calls == 0 {
-            self.lanes.remove(&(flow, is_small(bytes)));
+        self.take(place, 0)
+    }
+
+    fn take(&mut self, Place(flow, arrival): Place, next_begin: u64) -> Option<T> {
+        let waiting = self.flows.get_mut(&flow).filter(|waiting| waiting.calls.contains_key(&arrival))?;
+        self.heads.remove(waiting);
+        let (bytes, call) = waiting.calls.remove(&arrival)?;
+        waiting.begin = waiting.begin.max(next_begin);
+        waiting.load.remove(bytes);
+        self.load.remove(bytes);
+        self.heads.insert(flow, waiting);
+        if waiting.calls.is_empty() {
+            self.flows.remove(&flow);
+        }
+        if self.flows.is_empty() {
+            self.lead = Lead::default();
         }
         Some(call)
     }

@@ -1,115 +1,233 @@
-//! Decides how much may be in flight: as much as the group completes within a target latency.
+//! Decides how much may be in flight: enough to keep the group busy, and little more.
 //!
-//! Nothing can overtake a call in flight, so this latency is what a busy caller costs a quiet one. Only durations are
-//! measured, so it works for any bottleneck: a link, a disk, a rate cap or the state machine.
+//! Nothing can overtake a call in flight, so the latency of a full window is what a busy caller costs a quiet one. A
+//! smaller window lowers only the part of that latency which the load causes. The rest is the *base*, the latency of a
+//! call that is alone. Under a steady load no call is alone, so a *probe* lets the window run empty from time to time.
+//!
+//! Only durations are measured, so this works for any bottleneck: a link, a disk, a rate cap or the state machine.
 
 use std::time::{Duration, Instant};
 
-use crate::command::SMALL_BYTES_MAX;
-use crate::driver::ticket::Admitted;
+use super::load::Load;
+use crate::driver::ticket::{Admitted, Served};
 
-/// What a call costs beside its bytes.
-const CALL_COST: usize = 256;
 const INITIAL: usize = 64 << 10;
-/// One fast call can open the window this far, as after a pause. Beyond it, the window doubles per round trip.
+/// One fast call can open the window this far, as after a pause.
 const QUICK_MAX: usize = 256 << 10;
-const TARGET: Duration = Duration::from_millis(100);
-/// A window up to `LIGHT` tolerates this much more latency, and a larger one proportionally less. The nodes and groups
-/// behind one bottleneck therefore converge on equal windows.
-const TOLERANCE: Duration = Duration::from_millis(300);
-const LIGHT: usize = 32 << 10;
-/// A batch waits for the one before it, so fewer round trips would leave a distant or slow ZooKeeper idle.
-const ROUND_TRIPS: u32 = 3;
+/// The latency that the load may always add.
+pub(super) const QUEUEING: Duration = Duration::from_millis(100);
+/// A batch waits for the one before it, so a call needs two round trips even if the load costs nothing.
+const ROUND_TRIPS: u32 = 2;
+/// The state machine lets a batch last this many of its commits, and the window must be able to fill such a batch.
+const COMMITS: u32 = 10;
+/// The part of its timeout that a call may spend in a full window.
+const TIMEOUT_SHARE: f64 = 0.4;
+/// The interval of probes while calls wait: its minimum, and its length in latencies.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL_LATENCIES: u32 = 8;
 
-pub(super) fn cost(bytes: usize) -> usize {
-    bytes + CALL_COST
+/// A call that was served.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    admitted: Admitted,
+    latency: Duration,
+    commit_time: Duration,
+    /// The cost in flight at its start or at its end, whichever is higher. Later calls may have shared its batch.
+    load: usize,
 }
 
-pub(super) fn is_small(bytes: usize) -> bool {
-    bytes <= SMALL_BYTES_MAX
-}
-
-/// An amount of calls.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Load {
-    pub(crate) calls: usize,
-    pub(crate) bytes: usize,
-}
-
-impl Load {
-    pub(super) fn cost(self) -> usize {
-        self.bytes + self.calls * CALL_COST
-    }
-
-    pub(super) fn add(&mut self, bytes: usize) {
-        (self.calls, self.bytes) = (self.calls + 1, self.bytes + bytes);
-    }
-
-    pub(super) fn remove(&mut self, bytes: usize) {
-        (self.calls, self.bytes) = (self.calls - 1, self.bytes - bytes);
-    }
+#[derive(Clone, Copy, Debug)]
+struct Probe {
+    /// The call with the highest load since the window began to shrink.
+    peak: Sample,
+    /// The fastest call that was alone.
+    fastest: Option<Sample>,
+    /// The first such call from this time on ends the probe.
+    until: Instant,
 }
 
 #[derive(Debug)]
 pub(super) struct Window {
-    /// The configured bound.
-    max: Load,
+    /// Regular probes begin at multiples of their interval after this time.
+    origin: Instant,
     size: usize,
-    in_flight: Load,
-    small_in_flight: Load,
-    /// The latency without load.
+    sized_at: Instant,
     base: Duration,
-    expected: Duration,
+    /// The part of the base that the state machine's commit takes.
+    commit_time: Duration,
+    /// The time of the last answer, its latency, and the pause before its batch.
+    served_at: Instant,
+    latency: Duration,
+    batch_time: Duration,
+    /// While the window shrinks: the call with the highest load since it began to.
+    peak: Option<Sample>,
+    probe: Option<Probe>,
+    /// There has been no probe since the start or since a jump of the base.
+    is_opening: bool,
 }
 
 impl Window {
-    pub(super) fn new(max: Load) -> Self {
-        let (in_flight, small_in_flight, expected) = Default::default();
-        Self { max, size: INITIAL, in_flight, small_in_flight, base: Duration::MAX, expected }
-    }
-
-    /// One call of any size always has room. Small calls have a share that large ones cannot fill.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
-        let has_share = is_small(bytes) && self.small_in_flight.cost() <= self.size / 8;
-        (self.in_flight.cost() <= self.size || has_share) && self.is_within_max(Load { calls: 1, bytes })
-    }
-
-    pub(super) fn is_within_max(&self, more: Load) -> bool {
-        let (calls, bytes) = (self.in_flight.calls + more.calls, self.in_flight.bytes + more.bytes);
-        calls == 1 || (calls <= self.max.calls && bytes <= self.max.bytes)
-    }
-
-    /// How long a call takes once it is admitted. A pause does not raise it beyond the target.
-    pub(super) fn expected_latency(&self) -> Duration {
-        self.expected
-    }
-
-    pub(super) fn admit(&mut self, now: Instant, bytes: usize) -> Admitted {
-        self.in_flight.add(bytes);
-        if is_small(bytes) {
-            self.small_in_flight.add(bytes);
-        }
-        Admitted { at: now, bytes, load: self.in_flight.cost() }
-    }
-
-    pub(super) fn release(&mut self, bytes: usize) {
-        self.in_flight.remove(bytes);
-        if is_small(bytes) {
-            self.small_in_flight.remove(bytes);
+    pub(super) fn new(origin: Instant, now: Instant) -> Self {
+        Self {
+            origin,
+            size: INITIAL,
+            sized_at: now,
+            base: Duration::MAX,
+            commit_time: Duration::ZERO,
+            served_at: now,
+            latency: Duration::ZERO,
+            batch_time: Duration::ZERO,
+            peak: None,
+            probe: None,
+            is_opening: true,
         }
     }
 
-    /// Resizes the window by the latency of a call that was served.
-    pub(super) fn measure(&mut self, now: Instant, Admitted { at, bytes, load }: Admitted) {
-        let latency = now.duration_since(at).max(Duration::from_micros(1));
-        // Only a call that was alone can show that the base has risen. One pause must not raise it far.
-        let was_alone = load == cost(bytes);
-        self.base =
-            latency.min(if was_alone { self.base.saturating_mul(2).max(TARGET / ROUND_TRIPS) } else { self.base });
-        let target = (TARGET + TOLERANCE / load.div_ceil(LIGHT) as u32).max(self.base * ROUND_TRIPS);
-        let supported = ((load as f64 * target.div_duration_f64(latency)) as usize).min(QUICK_MAX.max(2 * load));
-        // A fast call beside little load is no evidence against a large window.
-        self.size = if latency <= target && self.size > QUICK_MAX { self.size.max(supported) } else { supported };
-        self.expected = latency.min(target);
+    /// The cost that may be in flight, or `None` during a probe.
+    pub(super) fn size(&self) -> Option<usize> {
+        self.probe.is_none().then_some(self.size)
+    }
+
+    pub(super) fn latency(&self) -> Duration {
+        self.latency
+    }
+
+    pub(super) fn served_at(&self) -> Instant {
+        self.served_at
+    }
+
+    /// Whether nothing has been served for several round trips.
+    pub(super) fn is_silent(&self, now: Instant) -> bool {
+        now > self.served_at + self.memory()
+    }
+
+    pub(super) fn reset(&mut self, now: Instant) {
+        *self = Self::new(self.origin, now);
+    }
+
+    /// Takes in a call that was served. `in_flight` still includes it.
+    pub(super) fn measure(
+        &mut self,
+        now: Instant,
+        admitted: Admitted,
+        served: Served,
+        in_flight: Load,
+        has_waiting: bool,
+    ) {
+        let latency = now.duration_since(admitted.at).max(Duration::from_micros(1));
+        let load = admitted.load.max(in_flight.cost());
+        let sample = Sample { admitted, latency, commit_time: served.commit_time, load };
+        // During a probe, a small call may run beside a large one.
+        let is_alone = admitted.calls.max(in_flight.calls) <= 1 + usize::from(self.probe.is_some());
+        let previous = std::mem::replace(&mut self.served_at, now);
+        self.latency = latency;
+        self.track_base(&sample, now.duration_since(previous.max(admitted.at)), is_alone);
+        if let Some(probe) = self.probe {
+            self.continue_probe(now, probe, sample, is_alone);
+        } else {
+            self.resize(now, sample, has_waiting);
+            if has_waiting {
+                self.probe = self.probe_if_due(previous, now, sample);
+            }
+        }
+    }
+
+    /// `silence` is the last part of the call's latency, in which no other call was served.
+    fn track_base(&mut self, sample: &Sample, silence: Duration, is_alone: bool) {
+        let Sample { admitted, latency, commit_time, .. } = *sample;
+        if silence > latency / 100 {
+            self.batch_time = silence;
+        }
+        // If the group has suddenly become this slow, the waiting calls have no time for a probe.
+        let is_jump = silence > (admitted.timeout / 8).max(latency / 2).max(2 * admitted.previous_latency);
+        if latency < self.base || (is_alone && self.probe.is_none()) {
+            (self.base, self.commit_time) = (latency, commit_time);
+        } else if is_jump && silence > self.base {
+            (self.base, self.commit_time, self.is_opening) = (silence, commit_time, true);
+        }
+    }
+
+    fn resize(&mut self, now: Instant, sample: Sample, has_waiting: bool) {
+        let supported = self.supported(&sample);
+        if sample.latency <= self.target(&sample) {
+            self.peak = None;
+            // A fast call beside little load is no evidence against a large window, but that must not last.
+            if supported > self.size || now > self.sized_at + self.memory() {
+                (self.size, self.sized_at) = (supported, now);
+            }
+        } else if has_waiting || sample.latency > sample.latency_max() {
+            (self.size, self.sized_at) = (self.size.min(supported), now);
+            self.peak = Some(self.peak.map_or(sample, |peak| peak.or_higher(sample)));
+        }
+    }
+
+    /// The nodes and groups behind one bottleneck see the same latency, so they choose the same interval and probe
+    /// together. One that probed alone would take the others' load for its base, and all windows would grow.
+    fn probe_if_due(&mut self, previous: Instant, now: Instant, sample: Sample) -> Option<Probe> {
+        let latencies = if sample.latency > sample.latency_max() { 1 } else { PROBE_INTERVAL_LATENCIES };
+        let multiple = (sample.latency * latencies).div_duration_f64(PROBE_INTERVAL_MIN).ceil() as u32;
+        let interval = PROBE_INTERVAL_MIN * multiple.next_power_of_two();
+        let due = self.origin + interval * now.duration_since(self.origin).div_duration_f64(interval) as u32;
+        let until = if due > previous && !(self.is_opening && self.is_unloaded(&sample)) {
+            // By then, the others' calls have ended too.
+            due + sample.latency.mul_f64(1.75)
+        } else {
+            // The window has shrunk far, or is about to, which helps only if the base is still right.
+            self.peak.filter(|peak| self.size < peak.load / 4).map(|_| now)?
+        };
+        Some(Probe { peak: self.peak.take().unwrap_or(sample), fastest: None, until })
+    }
+
+    fn continue_probe(&mut self, now: Instant, mut probe: Probe, sample: Sample, is_alone: bool) {
+        probe.peak = probe.peak.or_higher(sample);
+        (self.probe, self.is_opening) = (Some(probe), false);
+        if is_alone {
+            let fastest = probe.fastest.filter(|fastest| fastest.latency < sample.latency).unwrap_or(sample);
+            self.probe = (now < probe.until).then_some(Probe { fastest: Some(fastest), ..probe });
+            (self.base, self.commit_time) = (fastest.latency, fastest.commit_time);
+            (self.size, self.sized_at) = (self.supported(&probe.peak).min(probe.peak.load), now);
+        }
+    }
+
+    /// The latency that a full window should have.
+    fn target(&self, sample: &Sample) -> Duration {
+        let efficient = QUEUEING + self.base * ROUND_TRIPS + self.commit_time.min(sample.commit_time) * COMMITS;
+        efficient.min(sample.latency_max()).max(self.base + QUEUEING)
+    }
+
+    /// Whether the other calls in flight have added next to nothing to this call's latency.
+    fn is_unloaded(&self, sample: &Sample) -> bool {
+        sample.latency < self.base.mul_f64(1.2) + self.batch_time.min(self.base)
+    }
+
+    /// The load at which this call would have met the target, if latency grows in proportion to load.
+    fn supported(&self, sample: &Sample) -> usize {
+        let factor = self.target(sample).div_duration_f64(sample.latency);
+        if factor < 1.0 {
+            return (sample.load as f64 * factor) as usize;
+        }
+        // Caps and links let a burst pass at once, so the window only doubles. It opens faster only if a timeout holds
+        // too few round trips for that.
+        let urgency = if self.is_opening { 64.0 * self.base.div_duration_f64(sample.admitted.timeout) } else { 0.0 };
+        let growth_max = urgency.clamp(2.0, 16.0);
+        let growth =
+            if sample.admitted.calls > 2 && self.is_unloaded(sample) { growth_max } else { factor.min(growth_max) };
+        let load = sample.admitted.load as f64;
+        ((load * growth) as usize).max(QUICK_MAX.min((load * factor) as usize))
+    }
+
+    /// What was measured this long ago no longer counts.
+    fn memory(&self) -> Duration {
+        3 * (self.latency + QUEUEING)
+    }
+}
+
+impl Sample {
+    fn latency_max(&self) -> Duration {
+        self.admitted.timeout.mul_f64(TIMEOUT_SHARE)
+    }
+
+    fn or_higher(self, other: Self) -> Self {
+        std::cmp::max_by_key(other, self, |sample| sample.load)
     }
 }

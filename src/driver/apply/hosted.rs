@@ -15,9 +15,10 @@ use super::change_log::ChangeLog;
 use super::job::{MachineJob, ReadAnswer};
 use super::pool::{Pool, Work};
 use super::worker::{Declared, Next, Shared, Worker, BARRIER};
+use crate::busy::Busy;
 use crate::driver::inbox::Inbox;
 use crate::driver::sync::lock;
-use crate::error::{GroupError, ReadError};
+use crate::error::GroupError;
 use crate::replica::event::{Event, GroupNumber, MachineEvent};
 use crate::state_machine::applier::Applier;
 use crate::state_machine::audit::SessionAudit;
@@ -121,10 +122,14 @@ impl Machine {
         match self.hosted.queries.clone().try_acquire_many_owned(queries.len() as u32) {
             Ok(places) => self.submit(MachineJob::Query(queries, places)),
             Err(_) => {
-                let busy = || ReadError::Busy { reason: "reads that wait for the state machine" };
-                queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(busy()))));
+                queries.into_iter().for_each(|(_, answer)| drop(answer.send(Err(Busy::Queries.into()))));
             }
         }
+    }
+
+    /// Whether the state machine is working on a job, or waits for a thread to do so.
+    pub(crate) fn is_working(&self) -> bool {
+        self.hosted.busy.load(Ordering::Acquire)
     }
 
     /// Returns the query that is answered with the applied index, in eight big-endian bytes, without the state machine.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
 use super::safekeeping::StateCopy;
-use crate::driver::ticket::Ticket;
+use crate::driver::ticket::{Served, Ticket};
 use crate::error::{ProposeError, ReadError};
 use crate::replica::event::Apply;
 use crate::state_machine::applier::Answer;
@@ -24,11 +24,17 @@ impl ProposeAnswer {
         (Self { ticket: None, sender }, receiver)
     }
 
-    pub(crate) fn send(self, result: ProposeResult) -> Result<(), ProposeResult> {
+    /// A caller that has left gets no answer. Its command has taken effect all the same.
+    pub(crate) fn succeed(self, index: u64, answer: Answer, served: Served) {
         if let Some(ticket) = &mut { self.ticket } {
-            ticket.is_served = result.is_ok();
+            ticket.served = Some(served);
         }
-        self.sender.send(result)
+        drop(self.sender.send(Ok((index, answer))));
+    }
+
+    pub(crate) fn fail(self, error: ProposeError) {
+        drop(self.ticket);
+        drop(self.sender.send(Err(error)));
     }
 }
 

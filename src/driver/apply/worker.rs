@@ -23,6 +23,7 @@ use super::safekeeping::{Occasion, StateCopy};
 use crate::busy::Busy;
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::sync::lock;
+use crate::driver::ticket::Served;
 use crate::error::{GroupError, ReadError};
 use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent};
 use crate::replica::input::{MachineReport, TICK_INTERVAL};
@@ -293,9 +294,8 @@ impl Worker {
                 changes.flush();
                 self.shared.record_size(applier);
                 for (index, (_, result)) in indexes.into_iter().zip(results) {
-                    // A caller who went away is not answered; the command has taken effect all the same.
                     if let Some(answer) = answers.next().expect("one answer for each token") {
-                        let _ = answer.send(Ok((index, result)));
+                        answer.succeed(index, result, Served { commit_time: self.commit_time });
                     }
                 }
                 self.report_applied(applier);

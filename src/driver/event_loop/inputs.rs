@@ -83,7 +83,7 @@ impl Inputs {
         self.calls.close();
         while let Some(received) = self.recv().await {
             if let Received::Call(Call::Propose { answer, .. } | Call::Submit { answer, .. }) = received {
-                drop(answer.send(Err(ProposeError::ShuttingDown)));
+                answer.fail(ProposeError::ShuttingDown);
             }
         }
     }

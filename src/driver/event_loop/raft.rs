@@ -19,6 +19,7 @@ use super::alarm::Alarm;
 use super::call::{Call, Join, MembersAnswer, Permits, RebuildAnswer};
 use super::catch_up::CatchUp;
 use super::inputs::{Inputs, Received};
+use crate::busy::Busy;
 use crate::driver::apply::{Machine, MachineJob, Occasion, ProposeAnswer, ReadAnswer, Safekeeping, QUERIES_MAX};
 use crate::driver::disk::{Disk, DiskJob};
 use crate::driver::inbox::Input;
@@ -43,7 +44,6 @@ use crate::wire::handshake::Identity;
 
 /// How often the members' links and lag, and the stores' progress, are sampled for metrics.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-const EXPIRED: &str = "the deadline passed before the call was started";
 
 /// The lifecycle of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -430,14 +430,14 @@ impl EventLoop<'_> {
                     let token = self.wait(Waiter::Propose(group, answer, self.turn_began));
                     self.inputs.push(CoreInput::Group(group, GroupInput::Submit { token, data, timeout }));
                 }
-                None => drop(answer.send(Err(ProposeError::Busy { reason: EXPIRED }))),
+                None => answer.fail(Busy::Deadline.into()),
             },
             Call::Query { group, query, min_index, deadline, answer } => match time_left(deadline) {
                 Some(timeout) => {
                     let token = self.wait(Waiter::Read(group, query, answer));
                     self.inputs.push(CoreInput::Group(group, GroupInput::Query { token, min_index, timeout }));
                 }
-                None => drop(answer.send(Err(ReadError::Busy { reason: EXPIRED }))),
+                None => drop(answer.send(Err(Busy::Deadline.into()))),
             },
             Call::Control { group, input } => self.inputs.push(CoreInput::Group(group, input)),
             Call::Members { group, answer } => {
@@ -647,7 +647,7 @@ impl EventLoop<'_> {
     fn refuse_proposal(&mut self, token: Token, error: ProposeError) {
         if let Some(Waiter::Propose(_, answer, ..)) = self.waiters.remove(&token) {
             // The caller may have been cancelled.
-            let _ = answer.send(Err(error));
+            answer.fail(error);
         }
     }
 
@@ -684,7 +684,7 @@ impl EventLoop<'_> {
             self.waiters.iter().filter(|(_, waiter)| waiter.group() == number).map(|(token, _)| *token).collect();
         for token in waiting {
             match self.waiters.remove(&token) {
-                Some(Waiter::Propose(_, answer, ..)) => drop(answer.send(Err(ProposeError::Unknown))),
+                Some(Waiter::Propose(_, answer, ..)) => answer.fail(ProposeError::Unknown),
                 Some(Waiter::Read(_, _, answer)) => drop(answer.send(Err(ReadError::Stopped(error.clone())))),
                 None => {}
             }

@@ -1,6 +1,9 @@
-//! One caller offers more than a slow state machine can apply.
+//! Admission beside a slow or hung state machine.
+
+use std::collections::HashSet;
 
 use bequest::durable::Result;
+use bequest::limits::BusyCause;
 use bequest::{ProposeError, TypedError};
 use futures::future::join_all;
 
@@ -33,5 +36,56 @@ async fn a_quiet_caller_overtakes_a_surge_whose_excess_has_no_effect() -> Result
         }
         assert!(refused > 900 && applied.contains(&5_000), "{refused} {applied:?}");
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_calls_of_a_session_keep_their_order_whatever_their_size_and_handle() -> Result<()> {
+    let pair = Pair::start().await?;
+    let session = pair.client(1).open_session().await?;
+    let command = |number: u64| (number, "x".repeat(if number <= 12 { 10_000 } else { 0 }));
+    let requests = (1..=24).map(|number| session.request(command(number))).collect::<Result<Vec<_>, _>>()?;
+    let calls = (1..).zip(&requests).map(|(number, request)| {
+        let (client, numbers) = (pair.client(1), request.numbers());
+        async move { client.propose_in_session(numbers, command(number)).await }
+    });
+    // The commands exceed both the window and the WAL.
+    join_all(calls).await.into_iter().try_for_each(|result| result.map(drop))?;
+    assert_eq!(pair.read(1).await?, Some(Vec::from_iter(1..=24)));
+    Ok(())
+}
+
+#[tokio::test]
+async fn calls_that_wait_on_a_hung_follower_get_the_true_cause() -> Result<()> {
+    let pair = Pair::start().await?;
+    pair.host(2).hangs = true;
+    let hasty = pair.client(2).with_timeout(SECOND);
+    let writes = join_all((1..=300).map(|number| hasty.propose((number, String::new())))).await;
+    let reads = join_all((0..300).map(|_| hasty.client().barrier())).await;
+    let leader_only = hasty.client().group().propose("never applied").await;
+    let overload = pair.status(2).overload;
+    pair.host(2).hangs = false;
+    let cause = |error| if let TypedError::Propose(error) = error { ProposeError::busy_cause(&error) } else { None };
+    let writes = writes.into_iter().filter_map(|result| cause(result.expect_err("it hangs")));
+    let reads = reads.into_iter().filter_map(|result| result.expect_err("it hangs").busy_cause());
+    for causes in [HashSet::<_>::from_iter(writes), HashSet::from_iter(reads)] {
+        assert_eq!(causes, HashSet::from([BusyCause::ReplicaLagging]));
+    }
+    assert!(matches!(leader_only, Err(ProposeError::NotLeader { leader: Some(_) })), "{leader_only:?}");
+    assert_eq!(overload, None);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_call_that_is_dropped_while_it_waits_has_no_effect_and_is_no_refusal() -> Result<()> {
+    let pair = Pair::start().await?;
+    pair.host(1).hangs = true;
+    let client = pair.client(1);
+    let abandoned = join_all((1..=300).map(|number| client.propose((number, String::new()))));
+    assert!(tokio::time::timeout(SECOND, abandoned).await.is_err());
+    pair.host(1).hangs = false;
+    pair.push(1, 0).await?;
+    assert!(!pair.read(1).await?.ok_or("corrupt")?.contains(&300));
+    assert_eq!(pair.status(1).proposals_busy, 0);
     Ok(())
 }

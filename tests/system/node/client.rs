@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bequest::config::ConfigError;
-use bequest::limits::{default_limits, LARGE_PROPOSAL_BYTES_MAX};
+use bequest::limits::{default_limits, BusyCause, LARGE_PROPOSAL_BYTES_MAX};
 use bequest::session::SessionRequest;
 use bequest::{Client, Limits, Node, OpenError, ProposeError, ReadError};
 use tokio::task::JoinSet;
@@ -90,10 +90,8 @@ async fn a_follower_serves_writes_reads_and_sessions() -> TestResult {
     assert_eq!(invalid, Err(ProposeError::BadSessionRequest { field: "sequence" }));
     let (size, limit) = (LARGE_PROPOSAL_BYTES_MAX + 1, LARGE_PROPOSAL_BYTES_MAX);
     assert_eq!(client.propose(vec![0; size]).await, Err(ProposeError::ProposalTooLarge { size, limit }));
-    assert!(matches!(
-        two.client.clone().with_timeout(Duration::ZERO).propose("x").await,
-        Err(ProposeError::Busy { .. })
-    ));
+    let late = two.client.clone().with_timeout(Duration::ZERO).propose("x").await;
+    assert_eq!(late.expect_err("no time").busy_cause(), Some(BusyCause::DeadlineExceeded));
     assert_eq!(number(&client.propose(vec![0; limit]).await?.answer), 42 + limit as u64);
 
     let mut waiting = Box::pin(client.read_at(u64::MAX, ""));
@@ -132,14 +130,14 @@ async fn the_timeout_covers_a_missing_leader_a_full_queue_and_a_stuck_state_mach
     eventually("NotLeader", async || require(read().await, |it| *it == ReadError::NotLeader { leader: None })).await;
 
     // A cancelled call still counts if it has started, and otherwise never starts.
-    let (large, reason) = (|| vec![0; 400_000], "no room in the forwarding queue before the deadline");
-    for _ in 0..2 {
+    let (large, reason) = (|| vec![0; 400_000], "no answer from the state machine before the deadline");
+    for _ in 0..3 {
         assert!(stays_pending(async { tokio::join!(patient.propose(large()), patient.read(large())) }).await);
     }
     assert_eq!(within(hasty.propose(large())).await, Err(ProposeError::NotLeader { leader: None }));
     assert_eq!(within(hasty.read(large())).await, Err(ReadError::NotLeader { leader: None }));
     one.client.election().enter().await?;
-    assert_eq!(patient.propose(large()).await?.answer, "800000");
+    assert_eq!(patient.propose(large()).await?.answer, "1200000");
     assert!(matches!(within(hasty.read_at(u64::MAX, "")).await, Err(ReadError::Busy { .. })));
 
     let blocked = block_commits(&one.machine);
@@ -153,7 +151,7 @@ async fn the_timeout_covers_a_missing_leader_a_full_queue_and_a_stuck_state_mach
     drop(blocked);
     // The window decides how many of the two cancelled writes have started. The refused one has not.
     let sum = patient.propose("").await?.answer;
-    assert!(sum == "1200001" || sum == "1600001", "{sum:?}");
+    assert!(sum == "1600001" || sum == "2000001", "{sum:?}");
     assert_eq!(patient.read_at(applied + 1, large()).await?, sum);
     Ok(())
 }

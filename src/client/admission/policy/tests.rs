@@ -1,143 +1,295 @@
-//! Runs the policy in simulated time, against a bottleneck that serves calls in order.
+//! The properties of the policy, on seeded random workloads and on the loads that decided its rules.
 
-use super::*;
+use std::collections::HashMap;
+use std::ops::Range;
 
-const MILLI: Duration = Duration::from_millis(1);
-const TIMEOUT: u32 = 5_000;
-const BUSY: Flow = Flow::Handle(1);
-const QUIET: Flow = Flow::Handle(2);
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
-#[derive(Clone, Copy, Debug)]
-struct Link {
-    cost_per_second: usize,
-    delay_ms: u32,
-    bytes: usize,
-}
+use super::simulation::{run, run_plain_queue, Call, Caller, Group, Outcome, Pace, MAX};
 
-const BULK: Link = Link { cost_per_second: 10 << 20, delay_ms: 2, bytes: 64 << 10 };
-const LINKS: [Link; 6] = [
-    BULK,
-    Link { cost_per_second: 1 << 20, ..BULK },
-    Link { delay_ms: 150, ..BULK },
-    Link { bytes: 1 << 20, ..BULK },
-    Link { cost_per_second: 1 << 20, bytes: 100, ..BULK },
-    // A state machine that takes 50 ms per command.
-    Link { cost_per_second: 7_120, bytes: 100, ..BULK },
-];
+const SEEDS: u64 = 100;
+/// Bounds the duration of a test.
+const CALLS_MAX: f64 = 25_000.0;
 
-impl Link {
-    /// The calls that arrive in this millisecond, at a percentage of the capacity.
-    fn offer(self, millis: u32, percent: usize) -> Vec<(Flow, usize)> {
-        let until = |millis: u32| millis as usize * self.cost_per_second * percent / (cost(self.bytes) * 100_000);
-        vec![(BUSY, self.bytes); until(millis + 1) - until(millis)]
+struct Draw(StdRng);
+
+impl Draw {
+    /// Every order of magnitude is equally likely.
+    fn scale(&mut self, range: Range<f64>) -> f64 {
+        self.0.random_range(range.start.ln()..range.end.ln()).exp()
     }
 
-    fn calls_in(self, seconds: usize) -> usize {
-        self.cost_per_second * seconds / cost(self.bytes)
+    fn or_zero(&mut self, range: Range<f64>) -> f64 {
+        self.scale(range) * f64::from(self.0.random_bool(0.5))
     }
 
-    /// Runs for 30 s. Nothing is served during `pause`.
-    fn run(self, pause: std::ops::Range<u32>, arrivals: impl Fn(u32) -> Vec<(Flow, usize)>) -> Vec<Outcome> {
-        let (began, mut policy) = (Instant::now(), Policy::new(Load { calls: 8192, bytes: 16 << 20 }));
-        let (mut free_at, mut in_flight, mut outcomes) = (began, VecDeque::new(), Vec::new());
-        for millis in 0..30_000 {
-            let now = began + MILLI * millis;
-            let mut verdicts = Vec::new();
-            while let Some(&(_, (flow, arrived), admitted)) = in_flight.front().filter(|(end, _, _)| *end <= now) {
-                in_flight.pop_front();
-                policy.finish(now, admitted, true);
-                outcomes.push(Outcome { flow, arrived, took: millis - arrived, is_served: true });
-            }
-            for (flow, bytes) in arrivals(millis) {
-                let request = Request { flow, bytes, arrived: now, timeout: Some(MILLI * TIMEOUT), fails_fast: false };
-                verdicts.extend(policy.arrive(request, (flow, millis)));
-            }
-            for verdict in verdicts.into_iter().chain(std::iter::from_fn(|| policy.next(now))) {
-                match verdict {
-                    Verdict::Start(call, admitted) => {
-                        let start = if pause.contains(&millis) { began + MILLI * pause.end } else { now };
-                        let seconds = cost(admitted.bytes) as f64 / self.cost_per_second as f64;
-                        free_at = free_at.max(start) + Duration::from_secs_f64(seconds);
-                        in_flight.push_back((free_at + MILLI * self.delay_ms, call, admitted));
-                    }
-                    Verdict::Refuse((flow, arrived)) => {
-                        outcomes.push(Outcome { flow, arrived, took: millis - arrived, is_served: false });
-                    }
-                }
-            }
+    fn group(&mut self) -> Group {
+        let (per_byte, per_call) = (self.or_zero(1e-9..1e-6), self.or_zero(1e-5..0.05));
+        let (per_batch, delay) = (self.or_zero(1e-3..0.5), self.scale(2e-3..1.0));
+        let batch_max = self.or_zero(0.01..0.1).max(10.0 * per_batch);
+        Group { per_byte, per_call, per_batch, commit_share: 1.0, batch_max, delay, ..Group::default() }
+    }
+
+    /// Adds three steps or ramps of the latency, and perhaps an outage.
+    fn disturb(&mut self, group: &mut Group, seconds: f64) {
+        let mut factor = self.scale(0.01..1.0);
+        for quarter in 1..4 {
+            let at = seconds * (f64::from(quarter) - self.0.random_range(0.0..0.5)) / 4.0;
+            group.slowness.push((at, factor));
+            factor = self.scale(0.01..2.0).min(1.0);
+            group.slowness.push((at + 1e-6 + self.or_zero(seconds / 100.0..seconds / 8.0), factor));
         }
-        assert!(in_flight.is_empty() && !policy.has_waiting(), "{self:?}");
-        outcomes
+        let from = self.0.random_range(0.0..seconds);
+        group.outages.push(from..from + self.or_zero(seconds / 1000.0..seconds / 50.0));
     }
-}
 
-#[derive(Debug)]
-struct Outcome {
-    flow: Flow,
-    arrived: u32,
-    took: u32,
-    is_served: bool,
-}
+    fn caller(&mut self, group: &Group) -> Caller {
+        let sizes = Vec::from_iter((0..self.0.random_range(1..=3)).map(|_| self.scale(20.0..300e3) as usize));
+        let largest = *sizes.iter().max().expect("there is a size");
+        let calls = (self.scale(1.0..400.0) as usize).min(MAX.bytes / 4 / largest);
+        let interval = round_trip(group) + calls as f64 * group.time_for(largest) * self.scale(1.5..10.0);
+        let pace = match self.0.random_range(0..3) {
+            0 => Pace::Closed(calls),
+            1 => Pace::Open(1, interval / calls as f64),
+            _ => Pace::Open(calls, interval * self.scale(1.0..10.0)),
+        };
+        Caller { sizes, handles: self.scale(1.0..100.0) as u64, ..Caller::new(pace, 0, 0.0..0.0) }
+    }
 
-#[test]
-fn an_overload_keeps_the_capacity_refuses_at_once_and_spares_a_quiet_flow() {
-    for link in LINKS {
-        let outcomes = link.run(0..0, |millis| {
-            let quiet = (millis % 500 == 0 && millis < 25_000).then_some((QUIET, 100));
-            link.offer(millis, if millis < 20_000 { 300 } else { 0 }).into_iter().chain(quiet).collect()
-        });
-        let useful = outcomes.iter().filter(|it| it.is_served && (10_000..20_000).contains(&(it.arrived + it.took)));
-        assert!(useful.count() >= link.calls_in(9), "{link:?}");
-        for it in outcomes {
-            let is_right = match it {
-                Outcome { flow: QUIET, .. } => it.is_served && it.took < 700,
-                Outcome { is_served: true, .. } => it.took <= TIMEOUT && it.arrived + it.took < 22_000,
-                _ => it.took == 0 || it.arrived < TIMEOUT,
+    /// Returns a group, callers that begin at various times and never time out, and the time at which they stop.
+    fn workload(&mut self) -> (Group, Vec<Caller>, f64) {
+        let mut group = self.group();
+        let mut callers = Vec::from_iter((0..self.0.random_range(1..=3)).map(|_| self.caller(&group)));
+        let (mut longest, mut rate) = (round_trip(&group), 0.0);
+        for Caller { pace, sizes, .. } in &callers {
+            let (Pace::Closed(calls) | Pace::Open(calls, _), times) =
+                (*pace, sizes.iter().map(|it| group.time_for(*it)));
+            let calls = calls as f64;
+            longest += calls * times.clone().fold(0.0, f64::max);
+            rate += match pace {
+                Pace::Closed(_) => calls / (round_trip(&group) / 10.0 + calls * times.fold(f64::MAX, f64::min)),
+                Pace::Open(_, interval) => calls / interval,
             };
-            assert!(is_right, "{link:?} {it:?}");
+        }
+        let seconds = (100.0 * longest).max(10.0);
+        if rate * seconds > CALLS_MAX {
+            return self.workload();
+        }
+        self.disturb(&mut group, seconds);
+        let patience = Some(self.scale(seconds / 1e4..seconds / 100.0));
+        callers.push(Caller { patience, ..Caller::new(Pace::Open(1, seconds / 20.0), 1_000, 0.0..0.0) });
+        for caller in &mut callers {
+            (caller.active, caller.timeout) = (self.or_zero(seconds / 100.0..seconds / 2.0)..seconds, seconds);
+        }
+        (group, callers, seconds)
+    }
+}
+
+fn draws() -> impl Iterator<Item = (u64, Draw)> {
+    (0..SEEDS).map(|seed| (seed, Draw(StdRng::seed_from_u64(seed))))
+}
+
+fn round_trip(group: &Group) -> f64 {
+    group.per_batch + group.delay
+}
+
+fn of(calls: &[Call], caller: usize) -> impl Iterator<Item = &Call> {
+    calls.iter().filter(move |call| call.caller == caller)
+}
+
+fn slowest<'a>(calls: impl IntoIterator<Item = &'a Call>) -> f64 {
+    calls.into_iter().map(Call::took).fold(0.0, f64::max)
+}
+
+fn served<'a>(calls: impl IntoIterator<Item = &'a Call>, during: Range<f64>) -> f64 {
+    calls.into_iter().filter(|call| call.outcome == Outcome::Served && during.contains(&call.ended)).count() as f64
+}
+
+fn failed<'a>(calls: impl IntoIterator<Item = &'a Call>) -> usize {
+    calls.into_iter().filter(|call| matches!(call.outcome, Outcome::Refused | Outcome::Unknown)).count()
+}
+
+/// Describes how the policy is worse than a plain queue, if it is.
+fn harm(group: &Group, callers: &[Caller], plain: &[Call]) -> Option<String> {
+    let (calls, run_time) = (run(group, callers), 0.0..callers[0].active.end);
+    let (failed, throughput) = (failed(&calls), served(&calls, run_time.clone()) / served(plain, run_time));
+    (failed > 0 || throughput < 0.9).then(|| format!("failed={failed} of {} throughput={throughput:.2}", calls.len()))
+}
+
+#[track_caller]
+fn assert_harmless(group: &Group, callers: &[Caller]) {
+    let plain = run_plain_queue(group, callers);
+    assert!(plain.iter().all(|call| 3.0 * call.took() <= callers[call.caller].timeout), "{}", slowest(&plain));
+    assert_eq!(harm(group, callers, &plain), None, "{group:?} {callers:?}");
+}
+
+#[test]
+fn a_load_that_a_plain_queue_serves_in_a_third_of_its_timeouts_is_served_as_well() {
+    let harmed = Vec::from_iter(draws().filter_map(|(seed, mut draw)| {
+        let (group, mut callers, _) = draw.workload();
+        let plain = run_plain_queue(&group, &callers);
+        for (number, caller) in callers.iter_mut().enumerate() {
+            let worst = caller.patience.map_or_else(|| slowest(of(&plain, number)), |_| slowest(&plain));
+            caller.timeout = (3.0 * worst).max(3.0) * draw.scale(0.5..3.0).max(1.0);
+        }
+        harm(&group, &callers, &plain).map(|harm| format!("seed={seed} {harm}"))
+    }));
+    assert!(harmed.is_empty(), "{harmed:#?}");
+}
+
+#[test]
+fn a_sudden_latency_of_any_kind_and_length_does_no_harm() {
+    for latency in [0.05, 0.15, 0.3, 0.7, 1.5, 3.0] {
+        let seconds = f64::max(30.0, 100.0 * latency);
+        let fast =
+            Group { delay: 0.002, batch_max: 10.0, slowness: vec![(2.0, 0.02), (2.001, 1.0)], ..Group::default() };
+        let disk = Group { per_batch: latency / 2.0, ..fast.clone() };
+        for group in [Group { delay: latency, ..fast }, Group { commit_share: 1.0, ..disk.clone() }, disk] {
+            for (pace, bytes, from) in [
+                (Pace::Open(1, 0.025), 100, 0.0),
+                (Pace::Open(1, 0.025), 16 << 10, 0.0),
+                (Pace::Closed(200), 4_000, 1.9),
+                (Pace::Closed(200), 4_000, 3.0),
+            ] {
+                assert_harmless(&group, &[Caller { timeout: 10.0, ..Caller::new(pace, bytes, from..seconds) }]);
+            }
         }
     }
 }
 
 #[test]
-fn a_burst_that_fits_its_timeout_is_not_refused() {
-    for link in LINKS {
-        let at_once = link.run(0..0, |millis| vec![(BUSY, link.bytes); if millis == 0 { link.calls_in(4) } else { 0 }]);
-        let gradual = link.run(0..0, |millis| link.offer(millis, if millis < 3_500 { 200 } else { 0 }));
-        let failed = at_once.iter().chain(&gradual).find(|it| !it.is_served || it.took > TIMEOUT);
-        assert!(failed.is_none(), "{link:?} {failed:?}");
+fn large_writes_are_served_beside_small_ones_that_take_long() {
+    let group = Group { per_call: 0.04, batch_max: 0.1, delay: 0.002, ..Group::default() };
+    for writers in [1, 5, 20] {
+        let caller = |calls, bytes| Caller {
+            timeout: 10.0,
+            handles: 1_000,
+            ..Caller::new(Pace::Closed(calls), bytes, 0.0..100.0)
+        };
+        assert_harmless(&group, &[caller(30, 100), caller(writers, 200_000)]);
     }
 }
 
 #[test]
-fn calls_wait_through_a_pause() {
-    for link in LINKS {
-        let outcomes = link.run(5_000..8_000, |millis| link.offer(millis, if millis < 20_000 { 60 } else { 0 }));
-        let failed = outcomes.iter().find(|it| !it.is_served || it.took > TIMEOUT);
-        assert!(failed.is_none(), "{link:?} {failed:?}");
+fn calls_wait_through_an_outage_of_most_of_their_timeout() {
+    for from in [0.0, 5.0] {
+        let group = Group { outages: vec![from..from + 9.0], ..link(10) };
+        let caller = Caller { timeout: 10.0, ..Caller::new(Pace::Closed(50), 16 << 10, 0.0..20.0) };
+        assert_eq!(failed(&run(&group, &[caller])), 0, "from={from}");
+    }
+}
+
+#[test]
+fn a_few_round_trips_after_any_load_the_policy_behaves_like_a_new_one() {
+    let differing = Vec::from_iter(draws().take(SEEDS as usize / 2).filter_map(|(seed, mut draw)| {
+        let (group, mut before, seconds) = draw.workload();
+        before.push(Caller::new(Pace::Closed(draw.scale(1.0..100.0) as usize), 64 << 10, seconds * 0.97..seconds));
+        before.iter_mut().for_each(|caller| caller.timeout = draw.scale(0.1..10.0));
+        let next = Caller { sizes: vec![100, 100_000], ..draw.caller(&group) };
+        let history = run(&group, &[vec![next.clone()], before.clone()].concat());
+        let last =
+            history.iter().max_by(|one, other| one.answered.total_cmp(&other.answered)).expect("there are calls");
+        let drained = history.iter().map(|call| call.ended).fold(last.answered, f64::max);
+        let from = drained + 4.0 * (last.answered - last.started + 0.1);
+        let next = Caller { active: from..from + seconds / 10.0, ..next };
+        let outcomes = |before: Vec<Caller>| {
+            let calls = run(&group, &[vec![next.clone()], before].concat());
+            Vec::from_iter(of(&calls, 0).map(|call| (call.outcome, call.ended)))
+        };
+        (outcomes(before) != outcomes(Vec::new())).then_some(seed)
+    }));
+    assert!(differing.is_empty(), "{differing:?}");
+}
+
+#[test]
+fn a_load_that_fits_is_served_again_once_a_surge_has_drained() {
+    for (group, bytes) in bottlenecks() {
+        let each = group.time_for(bytes);
+        let steady = Caller::new(Pace::Closed((1.0 / each) as usize), bytes, 0.0..40.0);
+        let calls = run(&group, &[steady, Caller::new(Pace::Open(1, each / 3.0), bytes, 5.0..15.0)]);
+        assert!(failed(&calls) > 0, "{group:?}");
+        assert_eq!(failed(of(&calls, 0).filter(|call| call.arrived > 21.0)), 0, "{group:?}");
+    }
+}
+
+#[test]
+fn the_calls_of_one_handle_start_in_the_order_of_their_arrival() {
+    let reordered = Vec::from_iter(draws().take(SEEDS as usize / 2).filter_map(|(seed, mut draw)| {
+        let (group, mut callers, seconds) = draw.workload();
+        callers
+            .push(Caller { sizes: vec![100, 100_000], ..Caller::new(Pace::Open(100, seconds / 3.0), 0, 0.0..seconds) });
+        callers.iter_mut().for_each(|caller| caller.timeout = draw.scale(0.1..10.0));
+        let mut last = HashMap::new();
+        let is_early = |call: &Call| call.start.is_some_and(|start| last.insert(call.flow, start) > Some(start));
+        run(&group, &callers).iter().any(is_early).then_some(seed)
+    }));
+    assert!(reordered.is_empty(), "{reordered:?}");
+}
+
+fn link(megabytes_per_second: u32) -> Group {
+    Group { per_byte: 1e-6 / f64::from(megabytes_per_second), delay: 0.002, ..Group::default() }
+}
+
+/// Each with the size of its busy caller's commands.
+fn bottlenecks() -> [(Group, usize); 8] {
+    [
+        (link(10), 64 << 10),
+        (link(10), 1 << 20),
+        (link(1), 64 << 10),
+        (Group { batch_max: 0.25, ..link(2) }, 64 << 10),
+        (Group { per_batch: 0.003, commit_share: 1.0, batch_max: 0.05, ..link(10) }, 64 << 10),
+        (Group { delay: 0.15, ..link(10) }, 64 << 10),
+        (Group { per_call: 0.002, batch_max: 0.1, ..link(10) }, 100),
+        (Group { per_call: 0.05, batch_max: 0.1, ..link(10) }, 100),
+    ]
+}
+
+/// Offers three times the capacity on each of `nodes`. Returns the useful share of the capacity, and the quiet calls.
+fn surge(group: &Group, bytes: usize, nodes: usize) -> (f64, Vec<Call>) {
+    let each = group.time_for(bytes);
+    let busy = |node| Caller { node, ..Caller::new(Pace::Open(1, each / 3.0), bytes, 1.0 + 3.3 * node as f64..40.0) };
+    let quiet = Caller::new(Pace::Open(1, 0.5), 100, 0.0..40.0);
+    let calls = run(group, &Vec::from_iter([quiet].into_iter().chain((0..nodes).map(busy))));
+    let useful = calls.iter().filter(|call| call.outcome == Outcome::Served && (10.0..40.0).contains(&call.ended));
+    (useful.map(|call| group.time_for(call.bytes)).sum::<f64>() / 30.0, of(&calls, 0).cloned().collect())
+}
+
+#[test]
+fn a_surge_keeps_the_capacity_and_spares_a_quiet_caller() {
+    for (group, bytes) in bottlenecks() {
+        let (useful, quiet) = surge(&group, bytes, 1);
+        assert!(
+            useful > 0.8 && failed(&quiet) == 0 && slowest(&quiet) < 0.75,
+            "{group:?} {useful} {}",
+            slowest(&quiet)
+        );
+    }
+}
+
+#[test]
+fn surges_on_two_nodes_do_not_take_each_other_for_a_slow_group() {
+    // With slower commands, the second node's first window alone takes over half of the timeout.
+    for (group, bytes) in bottlenecks().into_iter().filter(|(group, _)| group.per_call < 0.05) {
+        let (useful, quiet) = surge(&group, bytes, 2);
+        assert!(useful > 0.8 && failed(&quiet) == 0, "{group:?} {useful} {}", slowest(&quiet));
     }
 }
 
 #[test]
 fn a_flood_starves_neither_the_largest_command_nor_another_flood() {
-    let link = Link { bytes: 4_000, ..BULK };
-    let outcomes = link.run(0..0, |millis| {
-        let writes = link.offer(millis, if millis < 20_000 { 100 } else { 0 });
-        let renewals = vec![(Flow::Renewals(1), link.bytes); 3 * writes.len()];
-        writes.into_iter().chain(renewals).chain((millis == 15_000).then_some((QUIET, 8 << 20))).collect()
-    });
-    let served = |flow| outcomes.iter().filter(|it| it.flow == flow && it.is_served).count();
-    assert_eq!(served(QUIET), 1);
-    assert!(served(BUSY).min(served(Flow::Renewals(1))) >= link.calls_in(8));
+    let (group, bytes) = (link(2), 4_000);
+    let flood = |times: f64| Caller::new(Pace::Open(1, group.time_for(bytes) / times), bytes, 0.0..20.0);
+    let largest = Caller { timeout: 10.0, ..Caller::new(Pace::Open(1, 20.0), 8 << 20, 15.0..20.0) };
+    let calls = run(&group, &[flood(1.0), flood(3.0), largest]);
+    let share = |caller| served(of(&calls, caller), 0.0..15.0) * group.time_for(bytes) / 15.0;
+    assert!(share(0).min(share(1)) > 0.4, "{} {}", share(0), share(1));
+    assert_eq!(failed(of(&calls, 2)), 0);
 }
 
 #[test]
-fn a_small_call_passes_the_large_ones_of_many_connections() {
-    let outcomes = BULK.run(0..0, |millis| {
-        let busy = if millis == 0 { 500 } else { BULK.offer(millis, if millis < 20_000 { 100 } else { 0 }).len() };
-        let busy = (0..busy as u64).map(|number| (Flow::Http(u64::from(millis) * 500 + number), BULK.bytes));
-        busy.chain((millis % 500 == 0 && millis < 20_000).then_some((QUIET, 100))).collect()
-    });
-    let failed = outcomes.iter().find(|it| !it.is_served || (it.flow == QUIET && it.took > 700));
-    assert!(failed.is_none(), "{failed:?}");
+fn small_calls_pass_the_large_ones_of_many_connections() {
+    let busy = Caller { handles: 1 << 30, ..Caller::new(Pace::Closed(500), 64 << 10, 0.0..20.0) };
+    let calls = run(&link(10), &[Caller::new(Pace::Open(1, 0.002), 100, 1.0..20.0), busy]);
+    assert!(failed(&calls) == 0 && slowest(of(&calls, 0)) < 0.75, "{}", slowest(of(&calls, 0)));
 }

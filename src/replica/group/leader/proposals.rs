@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bequest_recovery::planted;
 use bytes::{Bytes, BytesMut};
 
+use crate::busy::Busy;
 use crate::command::{Command, Control};
 use crate::error::ProposeError;
 use crate::replica::context::Context;
@@ -65,7 +66,7 @@ impl Proposals {
             let (callers, commands): (Vec<_>, Vec<_>) = slice.into_iter().unzip();
             let sizes: Vec<_> = commands.iter().map(Bytes::len).collect();
             if !engine.propose_with_contexts(pack(commands).into_iter().zip(contexts(&callers))) {
-                callers.iter().for_each(|caller| caller.reject(cx, &ProposeError::Busy { reason: "raft" }));
+                callers.iter().for_each(|caller| caller.reject(cx, &Busy::Raft.into()));
                 continue;
             }
             for ((caller, bytes), index) in callers.into_iter().zip(sizes).zip(first..) {

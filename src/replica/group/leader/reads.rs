@@ -10,6 +10,7 @@ use bequest_recovery::planted;
 
 use super::append::Appender;
 use super::exit::Exit;
+use crate::busy::Busy;
 use crate::error::ReadError;
 use crate::replica::context::{Context, Lane};
 use crate::replica::event::{Effect, NodeId, Token};
@@ -50,7 +51,7 @@ impl Reads {
         index: u64,
     ) -> Result<(), ReadError> {
         if self.waiting.len() >= cx.config.reads_in_flight {
-            return Err(ReadError::Busy { reason: "reads in flight" });
+            return Err(Busy::Reads.into());
         }
         let mut fence = appender.next_fence();
         if planted!(ReadByAnEarlierFence) {

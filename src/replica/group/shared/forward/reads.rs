@@ -56,7 +56,7 @@ impl ForwardedReads {
         deadline: Now,
     ) -> Result<(), ReadError> {
         if self.unconfirmed.len() + self.confirmed.len() >= cx.config.reads_in_flight {
-            return Err(ReadError::Busy { reason: "reads in flight" });
+            return Err(Busy::Reads.into());
         }
         if let Some(index) = min_index {
             self.confirmed.insert((index, token), deadline);
