@@ -5,7 +5,7 @@
 //! commit: the leader has refused it, or the log has moved on to a later attempt or a later term. A new ballot or a
 //! broken link proves nothing, because the next leader may adopt the entry.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bequest_recovery::entry::Entry;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::tag::Tag;
 use crate::busy::{Busy, BusyCause};
-use crate::command::SMALL_BYTES_MAX;
+use crate::command::{Command, SMALL_BYTES_MAX};
 use crate::error::{Leader, ProposeError};
 use crate::replica::context::{Context, RETRY};
 use crate::replica::event::{Effect, Now, Token};
@@ -82,7 +82,7 @@ impl ForwardedWrites {
     ) -> Result<(), ProposeError> {
         let (count, bytes) = (self.unsent.len() + self.sent.len(), self.unsent_bytes + self.sent_bytes + data.len());
         if count >= cx.config.proposals_in_flight || (count > 0 && bytes > cx.config.proposal_bytes_in_flight) {
-            return Err(ProposeError::Busy { reason: "forwarding queue" });
+            return Err(Busy::ForwardingQueue.into());
         }
         self.unsent_bytes += data.len();
         let cap_deadline = cx.now + deadline.since(cx.now) / 4 * 3;
@@ -174,11 +174,20 @@ impl ForwardedWrites {
     }
 
     /// Moves a small write to the front if the leader refuses only large ones. I5: unsent writes have no numbers yet.
+    ///
+    /// It passes no request of its own session, which its answer could supersede.
     pub(crate) fn overtake(&mut self) -> bool {
         if self.busy != Some(Busy::WalReserve) {
             return false;
         }
-        let small = self.unsent.iter().position(|write| write.data.len() <= SMALL_BYTES_MAX);
+        let mut passed = BTreeSet::new();
+        let small = self.unsent.iter().position(|write| {
+            let is_first = match Command::decode(&write.data) {
+                Ok(Command::InSession(request, _)) => passed.insert(request.session),
+                _ => true,
+            };
+            is_first && write.data.len() <= SMALL_BYTES_MAX
+        });
         let Some(write) = small.and_then(|at| self.unsent.remove(at)) else { return false };
         self.unsent.push_front(write);
         true
@@ -260,6 +269,7 @@ impl ForwardedWrites {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::SessionRequest;
     use crate::replica::context::Environment;
     use crate::replica::event::test_config;
 
@@ -277,5 +287,20 @@ mod tests {
         };
         assert!(matches!(first, ProposeError::Busy { .. }), "{first}");
         assert_eq!(*second, ProposeError::NotLeader { leader: None });
+    }
+
+    #[test]
+    fn a_small_request_passes_only_the_large_ones_of_other_sessions() {
+        let (mut env, mut writes) = (Environment::new(test_config()), ForwardedWrites::new(1));
+        let cx = &mut env.context();
+        for (sequence, (session, bytes)) in (1..).zip([(1, 5_000), (1, 10), (2, 10)]) {
+            let request = SessionRequest { session, sequence, lowest_open: 1 };
+            let data = Command::InSession(request, vec![0; bytes].into()).encode();
+            writes.push(cx, Token(sequence), data, cx.now + RETRY).expect("there is room");
+        }
+        writes.back_off(cx.now + RETRY, Busy::WalReserve);
+        assert!(writes.overtake());
+        assert_eq!(writes.pop_unsent().map(|write| write.token), Some(Token(3)));
+        assert!(!writes.overtake());
     }
 }
