@@ -122,7 +122,8 @@ impl<T> Policy<T> {
             Some(size) => all.calls < CALLS_MIN || all.cost() <= size || (is_small(bytes) && small.cost() <= size / 8),
             None => all.calls == 0 || (is_small(bytes) && small.calls == 0),
         };
-        has_room && self.is_within_max(Load { calls: 1, bytes })
+        let reserve = if is_small(bytes) { 0 } else { self.max.bytes / 64 };
+        has_room && self.is_within_max(Load { calls: 1, bytes: bytes + reserve })
     }
 
     fn is_within_max(&self, more: Load) -> bool {

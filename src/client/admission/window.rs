@@ -44,6 +44,9 @@ struct Probe {
     fastest: Option<Sample>,
     /// The first such call from this time on ends the probe.
     until: Instant,
+    began: Instant,
+    /// When the first call of the probe ended. Calls that are still in flight then are held up, as by a full WAL.
+    drained: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -175,11 +178,13 @@ impl Window {
             // The window has shrunk far, or is about to, which helps only if the base is still right.
             self.peak.filter(|peak| self.size < peak.load / 4).map(|_| now)?
         };
-        Some(Probe { peak: self.peak.take().unwrap_or(sample), fastest: None, until })
+        Some(Probe { peak: self.peak.take().unwrap_or(sample), fastest: None, until, began: now, drained: None })
     }
 
     fn continue_probe(&mut self, now: Instant, mut probe: Probe, sample: Sample, is_alone: bool) {
         probe.peak = probe.peak.or_higher(sample);
+        let is_alone = is_alone || probe.drained.is_some_and(|drained| sample.admitted.at >= drained);
+        probe.drained = probe.drained.or((sample.admitted.at >= probe.began).then_some(now));
         (self.probe, self.is_opening) = (Some(probe), false);
         if is_alone {
             let fastest = probe.fastest.filter(|fastest| fastest.latency < sample.latency).unwrap_or(sample);

@@ -25,6 +25,8 @@ pub(super) struct Group {
     /// Points in time, with a factor for `per_batch` and `delay`. It is interpolated between them, and 1 without any.
     pub(super) slowness: Vec<(f64, f64)>,
     pub(super) outages: Vec<Range<f64>>,
+    /// Until this time the WAL is nearly full, so large calls are answered only then.
+    pub(super) full_until: f64,
 }
 
 impl Group {
@@ -243,6 +245,9 @@ impl<'a> World<'a> {
         self.started += 1;
         (self.calls[call].start, self.calls[call].admitted) = (Some(self.started), admitted);
         self.calls[call].started = self.now;
+        if self.now < self.group.full_until && !is_small(self.calls[call].bytes) {
+            return self.schedule(self.group.full_until, Event::Answer(call, Duration::ZERO));
+        }
         self.unserved.push_back(call);
         if !std::mem::replace(&mut self.is_serving, true) {
             self.serve();

@@ -293,3 +293,11 @@ fn small_calls_pass_the_large_ones_of_many_connections() {
     let calls = run(&link(10), &[Caller::new(Pace::Open(1, 0.002), 100, 1.0..20.0), busy]);
     assert!(failed(&calls) == 0 && slowest(of(&calls, 0)) < 0.75, "{}", slowest(of(&calls, 0)));
 }
+
+#[test]
+fn small_calls_pass_the_large_ones_that_a_full_wal_holds_up() {
+    let group = Group { delay: 0.02, full_until: 20.0, ..link(10) };
+    let large = Caller::new(Pace::Open(1, 0.001), 8 << 10, 0.0..20.0);
+    let calls = run(&group, &[Caller::new(Pace::Open(1, 0.002), 100, 1.0..19.0), large]);
+    assert!(failed(of(&calls, 0)) == 0 && slowest(of(&calls, 0)) < 0.75, "{}", slowest(of(&calls, 0)));
+}
