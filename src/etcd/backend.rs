@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bequest_etcd::{proto, Backend, BackendError, BackendStatus, ProposalError, Proposer};
 use bequest_recovery::backup::Metadata;
@@ -49,8 +49,16 @@ impl Backend for GroupBackend {
             lane => lane,
         };
         let client = self.client.clone().with_flow(Flow::Connection(connection, lane), awaits_outcome);
-        let client = client.with_timeout(timeout - timeout / 20);
-        Box::pin(async move { client.propose(command).await.map(|done| done.answer).map_err(of_proposal) })
+        let timeout = timeout - timeout / 20;
+        Box::pin(async move {
+            let (began, client) = (Instant::now(), client.with_timeout(timeout));
+            // Such a write would stay queued for a whole outage, so it starts only once a leader answers.
+            if awaits_outcome && !client.group().shared.status.borrow().is_served() {
+                client.barrier().await.map_err(of_read)?;
+            }
+            let client = client.with_timeout(timeout.saturating_sub(began.elapsed()));
+            client.propose(command).await.map(|done| done.answer).map_err(of_proposal)
+        })
     }
 
     fn count_overload(&self) {

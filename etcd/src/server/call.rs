@@ -157,8 +157,8 @@ impl Call {
         self.answer(false, handler)
     }
 
-    /// A unary call with a small response, whose handler [detaches](Caller::detach) its work and counts it itself. It may
-    /// wait for ever, so it holds no response memory meanwhile.
+    /// A unary call with a small response, which other load must not get refused. It may wait for ever, so it holds no
+    /// response memory meanwhile.
     fn essential<Q: Message, R: IntoReply, F>(self, handler: fn(Caller, Q) -> F) -> Outcome
     where
         F: Future<Output = Result<R, Status>> + Send + 'static,
@@ -176,6 +176,7 @@ impl Call {
             let open = caller.account.calls.charge(1).or_else(|| calls.charge(1));
             let open = open.ok_or_else(|| caller.replica.overloaded())?;
             let (request, _request_memory) = receive(&caller, wire, body).await?;
+            // An essential handler counts its own work, but not its wait for a lock.
             let _open = (!is_essential).then_some(open);
             let (small, deadline) = (admit(&caller, &request, is_essential).await?, caller.deadline);
             let Reply { message, memory } = before(deadline, handler(caller, request)).await?.into_reply();

@@ -77,7 +77,7 @@ impl Caller {
     where
         F: Future<Output = Result<T, Status>> + Send + 'static,
     {
-        let open = self.replica.essential_calls.charge(1).ok_or_else(|| self.replica.overloaded())?;
+        let open = self.admit_essential()?;
         let client = Arc::new(());
         let work = work(Self { client: Arc::downgrade(&client), ..self.with_effort(Effort::Essential) });
         let task = tokio::spawn(work.inspect(|_| drop(open)));
@@ -110,6 +110,7 @@ impl Caller {
         let encoded = replica.prepare(command).await?;
         let (began, limit) = (Instant::now(), replica.config.request_timeout);
         let allowed = self.time_left();
+        let expired = if allowed < limit { errors::deadline_exceeded } else { errors::timed_out };
         loop {
             let left = if self.effort == Effort::Persist { limit } else { allowed.saturating_sub(began.elapsed()) };
             let attempt = replica.backend.propose_for(self.proposer(is_renewal, left), encoded.clone());
@@ -122,9 +123,8 @@ impl Caller {
             let is_late = began.elapsed() >= allowed.mul_f64(0.9);
             match (self.effort, &error.kind) {
                 (Effort::Persist, Busy | NoLeader | TimedOut | Unknown) if !replica.health.is_stopped() => {}
-                (Effort::Ordinary, TimedOut) if allowed < limit => return Err(errors::deadline_exceeded()),
-                (Effort::Ordinary, Unknown) if allowed < limit && is_late => return Err(errors::deadline_exceeded()),
-                (Effort::Essential | Effort::Settle, Busy) if is_late => return Err(errors::timed_out()),
+                (_, TimedOut) => return Err(expired()),
+                (_, Unknown) | (Effort::Essential | Effort::Settle, Busy) if is_late => return Err(expired()),
                 (Effort::Essential | Effort::Settle, Busy) => {}
                 _ => return Err(errors::of_proposal(error)),
             }
@@ -157,6 +157,11 @@ impl Caller {
     /// Waits for memory for a response. A write must have it before it is proposed.
     pub(super) async fn reserve(&self, class: Class, bytes: usize) -> Result<Reservation, Status> {
         self.account.reserve(class, bytes, self.time_left()).await.ok_or_else(|| self.replica.overloaded())
+    }
+
+    /// Counts essential work until the charge is dropped.
+    pub(super) fn admit_essential(&self) -> Result<Charge, Status> {
+        self.replica.essential_calls.charge(1).ok_or_else(|| self.replica.overloaded())
     }
 
     /// Counts the call as a stream until the charge is dropped.

@@ -41,8 +41,8 @@ pub(super) async fn proclaim(caller: Caller, request: ProclaimRequest) -> Result
 
 pub(super) async fn resign(caller: Caller, request: ResignRequest) -> Result<ResignResponse, Status> {
     let leader = request.leader.ok_or_else(missing_leader)?;
-    let condition = Some(still_exists(&leader));
-    Ok(ResignResponse { header: queue::leave(&caller, leader.key, condition).await? })
+    let deletion = queue::only_if(still_exists(&leader), queue::delete(leader.key.clone()));
+    Ok(ResignResponse { header: queue::leave(caller, leader.key, deletion).await? })
 }
 
 pub(super) async fn leader(caller: Caller, request: LeaderRequest) -> Result<Reply<LeaderResponse>, Status> {

@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::caller::Caller;
 use super::queue::{self, Queue};
-use crate::proto::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use crate::proto::{LockRequest, LockResponse, TxnRequest, UnlockRequest, UnlockResponse};
 
 pub(super) async fn lock(caller: Caller, request: LockRequest) -> Result<LockResponse, Status> {
     let (owner, revision) = Queue::named(&request.name).acquire(&caller, request.lease, Bytes::new()).await?;
@@ -13,5 +13,7 @@ pub(super) async fn lock(caller: Caller, request: LockRequest) -> Result<LockRes
 }
 
 pub(super) async fn unlock(caller: Caller, request: UnlockRequest) -> Result<UnlockResponse, Status> {
-    Ok(UnlockResponse { header: queue::leave(&caller, request.key, None).await? })
+    let deletion =
+        TxnRequest { success: queue::operations([queue::delete(request.key.clone())]), ..Default::default() };
+    Ok(UnlockResponse { header: queue::leave(caller, request.key, deletion).await? })
 }

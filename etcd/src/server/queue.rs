@@ -60,8 +60,8 @@ impl Queue {
                 status = caller.interruption() => return Err(status),
             };
         }
-        place.cleaner = None;
-        Ok((place.kv.clone(), revision))
+        place.cleanup.0 = None;
+        Ok((place.kv, revision))
     }
 
     async fn join(self, caller: Caller, mut lease: i64, value: Bytes) -> Result<Place, Status> {
@@ -80,7 +80,10 @@ impl Queue {
         let is_owner = owner.key == kv.key;
         // An earlier call may have told the client that it is the owner.
         let was_owner = is_owner && kv.version > 1;
-        Ok(Place { kv, is_owner, cleaner: (!was_owner).then_some(caller) })
+        // The client may call again, on any node, and must then keep the key.
+        let unchanged = equals(kv.key.clone(), CompareTarget::Mod, TargetUnion::ModRevision(kv.mod_revision));
+        let removal = (caller.with_effort(Effort::Persist), only_if(unchanged, delete(kv.key.clone())));
+        Ok(Place { kv, is_owner, cleanup: Cleanup((!was_owner).then_some(removal)) })
     }
 
     /// Waits until no key is older than `own`. Watching only the predecessor wakes one waiter per release.
@@ -112,44 +115,52 @@ impl Queue {
     }
 }
 
-/// A contender's key. Dropping it leaves the queue, unless `cleaner` is `None`.
+/// A contender's key, and its removal from the queue.
 struct Place {
     kv: KeyValue,
     is_owner: bool,
-    cleaner: Option<Caller>,
+    cleanup: Cleanup,
 }
 
-impl Drop for Place {
+/// A transaction that runs in its own task when this is dropped. If the server stops first, the key ends with its lease.
+struct Cleanup(Option<(Caller, TxnRequest)>);
+
+impl Drop for Cleanup {
     fn drop(&mut self) {
-        let (Some(caller), Ok(runtime)) = (self.cleaner.take(), tokio::runtime::Handle::try_current()) else { return };
-        // The client may already have called again, on any node, and must then keep the key.
-        let unchanged = equals(self.kv.key.clone(), CompareTarget::Mod, TargetUnion::ModRevision(self.kv.mod_revision));
-        // If the server stops first, the key ends with its lease.
-        runtime.spawn(kv::txn(caller.with_effort(Effort::Persist), only_if(unchanged, delete(self.kv.key.clone()))));
+        if let (Some((caller, request)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn(kv::txn(caller, request));
+        }
     }
 }
 
-/// Deletes a contender's key if the `condition` holds, even if the client leaves meanwhile.
-pub(super) async fn leave(
-    caller: &Caller,
-    key: Bytes,
-    condition: Option<Compare>,
-) -> Result<Option<ResponseHeader>, Status> {
-    let deletion = operations([match condition {
-        Some(condition) => Request::RequestTxn(only_if(condition, delete(key.clone()))),
-        None => delete(key.clone()),
-    }]);
-    let response = caller.detach(|caller| async move { write_unless_outdated(&caller, key, deletion).await }).await?;
-    Ok(caller.replica.complete(response.header))
+/// Runs a transaction that deletes a contender's key. If the client gives up, the server tries once more without it.
+pub(super) async fn leave(caller: Caller, key: Bytes, request: TxnRequest) -> Result<Option<ResponseHeader>, Status> {
+    caller.check_write()?;
+    let _open = caller.admit_essential()?;
+    // This attempt cannot depend on the key's revision, because this node may not have applied the lock yet.
+    let mut attempt = caller.with_effort(Effort::Essential);
+    attempt.deadline = caller.deadline;
+    let mut repetition = request.clone();
+    repetition.compare.push(unchanged_since(key, caller.replica.reader.revision()));
+    let mut cleanup = Cleanup(Some((caller.with_effort(Effort::Essential), repetition)));
+    let header = kv::txn(attempt, request).await?.message.header;
+    cleanup.0 = None;
+    Ok(header)
 }
 
-/// Runs operations on a contender's key, as detached work. They may commit long after the client has given up, and must
-/// then not disturb its later calls. They therefore take effect only if nobody has written the key since this call began.
+/// Guards a write that may commit after its client has given up, and must then not disturb the client's later calls.
+fn unchanged_since(key: Bytes, revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Less.into(),
+        ..equals(key, CompareTarget::Mod, TargetUnion::ModRevision(revision + 1))
+    }
+}
+
+/// Runs operations as detached work, unless somebody has written `key` since this call began.
 async fn write_unless_outdated(caller: &Caller, key: Bytes, success: Vec<RequestOp>) -> Result<TxnResponse, Status> {
     let mut revision = caller.replica.reader.revision();
     loop {
-        let bound = equals(key.clone(), CompareTarget::Mod, TargetUnion::ModRevision(revision + 1));
-        let compare = vec![Compare { result: CompareResult::Less.into(), ..bound }];
+        let compare = vec![unchanged_since(key.clone(), revision)];
         let request = TxnRequest { compare, success: success.clone(), failure: Vec::new() };
         let Answer::Txn(response) = caller.propose(Command::Txn(request)).await? else {
             return Err(errors::mismatched_answer());
@@ -194,7 +205,7 @@ pub(super) fn only_if(condition: Compare, operation: Request) -> TxnRequest {
     TxnRequest { compare: vec![condition], success: operations([operation]), failure: Vec::new() }
 }
 
-fn delete(key: Bytes) -> Request {
+pub(super) fn delete(key: Bytes) -> Request {
     Request::RequestDeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() })
 }
 
@@ -202,7 +213,7 @@ fn read(key: Bytes) -> Request {
     Request::RequestRange(RangeRequest { key, keys_only: true, ..RangeRequest::default() })
 }
 
-fn operations<const N: usize>(requests: [Request; N]) -> Vec<RequestOp> {
+pub(super) fn operations<const N: usize>(requests: [Request; N]) -> Vec<RequestOp> {
     requests.map(|request| RequestOp { request: Some(request) }).into()
 }
 

@@ -115,11 +115,13 @@ async fn a_late_unlock_leaves_the_key_of_a_later_lock() {
 }
 
 #[tokio::test]
-async fn an_unlock_on_a_lagging_node_removes_the_key() {
+async fn an_unlock_on_a_lagging_node_removes_the_key_with_its_first_write() {
     let node = Node::new();
     node.grant(1).await;
     node.log.unapplied.lock().unwrap().push(Command::Put(PutRequest { lease: 1, ..put("l/1", "") }));
+    let before = node.log.barriers.load(Relaxed);
     unlock(&node, "l/1").await;
+    assert_eq!(node.log.barriers.load(Relaxed), before + 1);
     assert_eq!(node.count("l/").await, 0);
 }
 

@@ -16,6 +16,8 @@ pub(crate) enum Flow {
     LeaderOnly,
     /// A connection to the node's other routes.
     Http(u64, Lane),
+    /// A session whose requests arrive on those routes.
+    HttpSession(u64),
     /// A connection to etcd's API.
     Connection(u64, Lane),
 }
@@ -69,7 +71,8 @@ impl Flow {
     /// The flow of a call that the current task makes. All calls of one request share a lane, and so keep their order.
     pub(super) fn of_task(self, bytes: usize) -> Self {
         match self {
-            Self::Connection(..) | Self::Session(_) => self,
+            Self::Connection(..) => self,
+            Self::Session(session) => REQUEST.try_with(|_| Self::HttpSession(session)).unwrap_or(self),
             _ => REQUEST
                 .try_with(|(connection, lane)| Self::Http(*connection, *lane.get_or_init(|| Lane::of_size(bytes))))
                 .unwrap_or(self),
@@ -79,7 +82,7 @@ impl Flow {
     /// The most that may wait ahead of a call. The node pays for the memory of connections, and other callers for theirs.
     pub(super) fn queue_bytes_max(self) -> usize {
         match self {
-            Self::Http(..) => 256 << 20,
+            Self::Http(..) | Self::HttpSession(_) => 256 << 20,
             // Below the request memory of etcd's server, which would refuse quiet and busy connections alike.
             Self::Connection(_, Lane::Large | Lane::Small) => 112 << 20,
             _ => usize::MAX,
