@@ -12,6 +12,8 @@ pub(crate) struct Admitted {
     /// The number and the cost of the calls in flight at that time, including this one.
     pub(crate) calls: usize,
     pub(crate) load: usize,
+    /// How many large calls had started by then.
+    pub(crate) large_started: usize,
     /// The latency of the last call that had been served by then.
     pub(crate) previous_latency: Duration,
 }

@@ -43,6 +43,7 @@ pub(super) struct Policy<T> {
     max: Load,
     in_flight: Load,
     small_in_flight: Load,
+    large_started: usize,
     window: Window,
     queue: FairQueue<(Request, T)>,
     /// How long a call takes once it has started. Only two slow round trips in a row raise it, so a pause does not.
@@ -52,8 +53,9 @@ pub(super) struct Policy<T> {
 impl<T> Policy<T> {
     /// Policies that share a bottleneck should have the same `origin`, so that they probe together.
     pub(super) fn new(origin: Instant, max: Load) -> Self {
-        let (in_flight, small_in_flight, latency) = Default::default();
-        Self { max, in_flight, small_in_flight, window: Window::new(origin, origin), queue: FairQueue::new(), latency }
+        let (in_flight, small_in_flight, large_started, latency) = Default::default();
+        let (window, queue) = (Window::new(origin, origin), FairQueue::new());
+        Self { max, in_flight, small_in_flight, large_started, window, queue, latency }
     }
 
     /// `must_wait` is set while earlier calls have left the queue but have not started yet.
@@ -96,7 +98,14 @@ impl<T> Policy<T> {
 
     pub(super) fn finish(&mut self, now: Instant, admitted: Admitted, served: Option<Served>) {
         if let Some(served) = served {
+            let large_ended = self.large_started - (self.in_flight.calls - self.small_in_flight.calls);
+            // A call that has passed large ones, as a full WAL allows, is no evidence that the group carries them.
+            let has_passed = is_small(admitted.bytes) && large_ended < admitted.large_started;
+            let size = self.window.size();
             self.window.measure(now, admitted, served, self.in_flight, self.has_waiting());
+            if let (true, Some(size)) = (has_passed, size) {
+                self.window.limit(size);
+            }
             self.latency = self.window.latency().min(admitted.previous_latency);
         }
         self.in_flight.remove(admitted.bytes);
@@ -135,9 +144,12 @@ impl<T> Policy<T> {
         self.in_flight.add(bytes);
         if is_small(bytes) {
             self.small_in_flight.add(bytes);
+        } else {
+            self.large_started += 1;
         }
         let (calls, load, timeout) = (self.in_flight.calls, self.in_flight.cost(), timeout.unwrap_or(DEFAULT_TIMEOUT));
-        Admitted { at: now, bytes, timeout, calls, load, previous_latency: self.window.latency() }
+        let (large_started, previous_latency) = (self.large_started, self.window.latency());
+        Admitted { at: now, bytes, timeout, calls, load, large_started, previous_latency }
     }
 }
 

@@ -104,6 +104,10 @@ impl Window {
         now > self.served_at + self.memory()
     }
 
+    pub(super) fn limit(&mut self, size: usize) {
+        self.size = self.size.min(size);
+    }
+
     pub(super) fn reset(&mut self, now: Instant) {
         *self = Self::new(self.origin, now);
     }

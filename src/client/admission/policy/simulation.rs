@@ -25,8 +25,8 @@ pub(super) struct Group {
     /// Points in time, with a factor for `per_batch` and `delay`. It is interpolated between them, and 1 without any.
     pub(super) slowness: Vec<(f64, f64)>,
     pub(super) outages: Vec<Range<f64>>,
-    /// Until this time the WAL is nearly full, so large calls are answered only then.
-    pub(super) full_until: f64,
+    /// During this time the WAL is nearly full, which holds up the large calls.
+    pub(super) full: Range<f64>,
 }
 
 impl Group {
@@ -109,6 +109,7 @@ impl Call {
 enum Event {
     Answer(usize, Duration),
     Arrive(usize),
+    Enqueue(usize),
     Leave(usize),
     Serve,
 }
@@ -172,6 +173,7 @@ impl<'a> World<'a> {
             match event {
                 Event::Arrive(caller) => self.arrive(now, caller),
                 Event::Leave(call) => self.leave(call),
+                Event::Enqueue(call) => self.enqueue(call),
                 Event::Serve => self.serve(),
                 Event::Answer(call, commit_time) => {
                     let node = self.callers[self.calls[call].caller].node;
@@ -245,8 +247,12 @@ impl<'a> World<'a> {
         self.started += 1;
         (self.calls[call].start, self.calls[call].admitted) = (Some(self.started), admitted);
         self.calls[call].started = self.now;
-        if self.now < self.group.full_until && !is_small(self.calls[call].bytes) {
-            return self.schedule(self.group.full_until, Event::Answer(call, Duration::ZERO));
+        self.enqueue(call);
+    }
+
+    fn enqueue(&mut self, call: usize) {
+        if self.group.full.contains(&self.now) && !is_small(self.calls[call].bytes) {
+            return self.schedule(self.group.full.end + 1e-6, Event::Enqueue(call));
         }
         self.unserved.push_back(call);
         if !std::mem::replace(&mut self.is_serving, true) {

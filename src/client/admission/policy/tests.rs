@@ -295,8 +295,8 @@ fn small_calls_pass_the_large_ones_of_many_connections() {
 }
 
 #[test]
-fn small_calls_pass_the_large_ones_that_a_full_wal_holds_up() {
-    let group = Group { delay: 0.02, full_until: 20.0, ..link(10) };
+fn large_calls_that_a_full_wal_holds_up_delay_small_ones_neither_then_nor_afterwards() {
+    let group = Group { delay: 0.02, full: 5.0..15.0, ..link(10) };
     let large = Caller::new(Pace::Open(1, 0.001), 8 << 10, 0.0..20.0);
     let calls = run(&group, &[Caller::new(Pace::Open(1, 0.002), 100, 1.0..19.0), large]);
     assert!(failed(of(&calls, 0)) == 0 && slowest(of(&calls, 0)) < 0.75, "{}", slowest(of(&calls, 0)));
