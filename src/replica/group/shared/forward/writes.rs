@@ -271,7 +271,7 @@ mod tests {
     use super::*;
     use crate::command::SessionRequest;
     use crate::replica::context::Environment;
-    use crate::replica::event::test_config;
+    use crate::replica::event::{test_config, Config};
 
     #[test]
     fn a_busy_leader_is_not_blamed_for_the_timeout_of_a_later_call() {
@@ -291,7 +291,8 @@ mod tests {
 
     #[test]
     fn a_small_request_passes_only_the_large_ones_of_other_sessions() {
-        let (mut env, mut writes) = (Environment::new(test_config()), ForwardedWrites::new(1));
+        let config = Config { proposals_in_flight: 3, proposal_bytes_in_flight: 1 << 20, ..test_config() };
+        let (mut env, mut writes) = (Environment::new(config), ForwardedWrites::new(1));
         let cx = &mut env.context();
         for (sequence, (session, bytes)) in (1..).zip([(1, 5_000), (1, 10), (2, 10)]) {
             let request = SessionRequest { session, sequence, lowest_open: 1 };
