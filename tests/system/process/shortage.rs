@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rustix::process::geteuid;
 
 use crate::support::processes::{Member, ProcessCluster, SMALL};
-use crate::support::program::{init, refused};
+use crate::support::program::{init, no_defect, refused};
 use crate::support::skipped;
 use crate::support::wait::{eventually, TIMEOUT};
 use crate::support::zookeeper::ZooKeeper;
@@ -215,6 +215,33 @@ async fn a_node_without_file_descriptors_lives_on_and_takes_part_again_once_ther
     drop(crowd);
     cluster.write(3, 10).await;
     cluster.nothing_is_lost().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_file_descriptors_stays_idle_after_its_session_has_expired() {
+    const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
+    for is_paused in [false, true] {
+        let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
+        cluster.add_options(&["--session-timeout", &format!("{}s", SESSION_TIMEOUT.as_secs())]);
+        cluster.start_nodes().await;
+        let shortage = Shortage::of_files(&cluster.nodes[1]);
+        if is_paused {
+            cluster.nodes[1].process().pause().await.expect("it runs");
+        }
+        cluster.zookeeper.server_mut().restart().await.expect("it starts");
+        // Nothing shows that the client library's deadline for reconnecting has passed.
+        tokio::time::sleep(SESSION_TIMEOUT * 3 / 2).await;
+        let node = &cluster.nodes[1];
+        node.process().resume().expect("it runs");
+        node.wait_for_log("check the free ephemeral ports and the open file limit", 1).await;
+        let idleness = Idleness::of(node);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        idleness.holds();
+        drop(shortage);
+        cluster.settled().await;
+        cluster.write(3, 10).await;
+        no_defect(&cluster.nodes[1].log());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,12 +5,15 @@ use std::future::{poll_fn, Future};
 use std::io;
 use std::pin::pin;
 use std::sync::{mpsc, Once};
+use std::task::Poll;
+use std::time::Instant;
 
 use futures::future::join_all;
 use spawns_core::{Spawn, Task};
+use tokio::sync::watch;
 use tracing::instrument::WithSubscriber;
 use tracing::{Dispatch, Level};
-use zookeeper_client::{Client, Error, SessionState};
+use zookeeper_client::{Client, Error, SessionState, StateWatcher};
 
 use super::config::Config;
 use super::diagnostics::Diagnostics;
@@ -22,7 +25,7 @@ use super::transport::Target;
 /// Why no session was opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
-    #[error("cannot listen on a loopback port: {0}")]
+    #[error("cannot listen on a loopback port: {0}; check the free ephemeral ports and the open file limit")]
     Relay(#[from] io::Error),
     #[error(transparent)]
     Client(#[from] Error),
@@ -61,11 +64,24 @@ pub(super) struct Opened {
     pub(super) diagnostics: Diagnostics,
     /// Changes of the credentials since the session began to connect.
     pub(super) credentials: Changes,
+    pub(super) expiry: Expiry,
+}
+
+/// Reports that [`run_session`] has stopped the library. It must be dropped after the client's watchers.
+pub(super) struct Expiry(watch::Receiver<bool>);
+
+impl Expiry {
+    /// Never returns if the library ends the session itself. Cancel safe.
+    pub(super) async fn reached(&mut self) {
+        if self.0.wait_for(|is_expired| *is_expired).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 impl Opened {
     pub(super) fn is_connected(&self) -> bool {
-        self.client.state() == SessionState::SyncConnected
+        self.client.state() == SessionState::SyncConnected && !*self.expiry.0.borrow()
     }
 }
 
@@ -94,7 +110,7 @@ async fn attempt(config: &Config, security: &Security, server: Target) -> Result
     let diagnostics = Diagnostics::new(&server.address, config.session_timeout);
     let credentials = security.changes();
     match new_client(config, security, server.clone(), diagnostics.clone()).await {
-        Ok(client) => Ok(Opened { client, server, diagnostics, credentials }),
+        Ok((client, expiry)) => Ok(Opened { client, server, diagnostics, credentials, expiry }),
         Err(error) => Err(Failure { error, diagnostics }),
     }
 }
@@ -104,9 +120,9 @@ async fn new_client(
     security: &Security,
     server: Target,
     diagnostics: Diagnostics,
-) -> Result<Client, ConnectError> {
+) -> Result<(Client, Expiry), ConnectError> {
     let identities = security.identities(&config.address);
-    let mut relay = Relay::bind(server, Upstream::new(security, identities.sasl), diagnostics)?;
+    let mut relay = Relay::bind(server, Upstream::new(security, identities.sasl), diagnostics.clone())?;
     // Failing eagerly leaves the backoff to the caller. The library's own grows without bound.
     let mut connector = Client::connector()
         .with_session_timeout(config.session_timeout)
@@ -122,8 +138,43 @@ async fn new_client(
     // The library's task outlives the `Client` and may reconnect to close its session. The port must stay bound for
     // that long, or another process could take it and receive the credentials.
     let session = join_all(tasks.into_iter().map(|task| Box::into_pin(task.future)));
-    spawns_core::spawn(async move { relay.serve(quiet(session)).await });
-    Ok(client.chroot(config.address.chroot.as_str()).map_err(|_| Error::BadArguments(&"chroot"))?)
+    let (expired, expiry) = watch::channel(false);
+    spawns_core::spawn(run_session(quiet(session), relay, client.state_watcher(), diagnostics, expired));
+    let client = client.chroot(config.address.chroot.as_str()).map_err(|_| Error::BadArguments(&"chroot"))?;
+    Ok((client, Expiry(expiry)))
+}
+
+/// Runs the library's task until it ends, or has been without a connection for nearly the session timeout.
+///
+/// The library must not be polled after its own deadline for reconnecting. If `connect` then fails immediately, as it
+/// does without a free port or descriptor, the library retries forever and never yields. That deadline is 1.4 timeouts
+/// after the last reply, and the library keeps a silent connection for at most 0.45 timeouts.
+async fn run_session(
+    task: impl Future,
+    mut relay: Relay,
+    state: StateWatcher,
+    diagnostics: Diagnostics,
+    expired: watch::Sender<bool>,
+) {
+    let (mut task, mut connected_at) = (pin!(task), Instant::now());
+    let is_expired = poll_fn(|context| {
+        let now = Instant::now();
+        if now - connected_at >= diagnostics.session_timeout() * 9 / 10 {
+            return Poll::Ready(true);
+        }
+        let polled = relay.poll(context, task.as_mut());
+        // Either side can be the first to notice a lost connection.
+        if relay.is_linked() && state.peek_state() == SessionState::SyncConnected {
+            connected_at = now;
+        }
+        polled.map(|_| false)
+    });
+    if is_expired.await {
+        drop(relay);
+        expired.send_replace(true);
+        // The library's watchers panic if its task is dropped before them.
+        expired.closed().await;
+    }
 }
 
 /// Runs `future` and returns the tasks that it spawned, not yet started.

@@ -1,7 +1,7 @@
 //! The task that owns the client: connects, serves one session after the other, and never gives up.
 
 use super::config::{Config, Options};
-use super::connect::Opened;
+use super::connect::{Expiry, Opened};
 use super::diagnostics::{Diagnostics, AUTH_FAILED};
 use super::log_limit::LogLimit;
 use super::reconfig::follow;
@@ -68,6 +68,7 @@ struct Current {
     server: Target,
     diagnostics: Diagnostics,
     credentials: Changes,
+    expiry: Expiry,
 }
 
 pub(super) struct Connection {
@@ -205,10 +206,10 @@ impl Connection {
         }
     }
 
-    async fn serve(&mut self, Opened { client, server, diagnostics, credentials }: Opened) -> End {
+    async fn serve(&mut self, Opened { client, server, diagnostics, credentials, expiry }: Opened) -> End {
         let is_private = self.security.has_credentials(&self.config.address);
         let acls = if is_private { Acls::creator_all() } else { Acls::anyone_all() };
-        let mut current = Current { client: Arc::new(client), server, diagnostics, credentials };
+        let mut current = Current { client: Arc::new(client), server, diagnostics, credentials, expiry };
         let mut outstanding =
             Outstanding::new(Arc::clone(&current.client), acls, current.diagnostics.clone(), self.refusals.clone());
         // The task is aborted when the set is dropped.
@@ -235,7 +236,7 @@ impl Connection {
 
     /// Carries requests until the session ends or the keeper is dropped.
     async fn carry_requests(&mut self, current: &mut Current, outstanding: &mut Outstanding) -> End {
-        let Current { client, server, diagnostics, credentials } = current;
+        let Current { client, server, diagnostics, credentials, expiry } = current;
         let mut states = client.state_watcher();
         // It may have lost its connection, or even its session, since it was built.
         let mut news = Some(states.state());
@@ -315,6 +316,7 @@ impl Connection {
                 }
                 () = wait_until(alarm) => alarm = self.expire(outstanding),
                 () = wait_until(search_ends) => return self.abandon_session(diagnostics, broke),
+                () = expiry.reached() => return self.abandon_session(diagnostics, false),
                 // A session cannot drop an identity.
                 () = credentials.next() => return End::Over("the credentials changed".to_owned()),
                 spare = self.watchdog.replacement(server) => return End::Replaced(Box::new(spare)),

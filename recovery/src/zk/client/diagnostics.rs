@@ -114,7 +114,8 @@ impl Diagnostics {
     /// Why the server could not be used.
     pub(super) fn connect_failure(&self) -> String {
         let Some(attempt) = self.observed().attempt.clone() else {
-            return "cannot connect to this process over loopback; check the firewall and the open file limit".into();
+            let remedy = "check the firewall, the free ephemeral ports and the open file limit";
+            return format!("cannot connect to this process over loopback; {remedy}");
         };
         self.with_timeout_warning(format!("{}: {attempt}", self.server))
     }

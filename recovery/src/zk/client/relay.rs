@@ -28,7 +28,7 @@ mod tests;
 
 use std::future::{poll_fn, Future};
 use std::io;
-use std::pin::pin;
+use std::pin::{pin, Pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -82,20 +82,27 @@ impl Relay {
         &self.listener.token
     }
 
+    /// Whether the client has a connection to the server.
+    pub(super) fn is_linked(&self) -> bool {
+        matches!(self.state, State::Linked(_))
+    }
+
     /// Runs `client` to completion and relays its connections.
+    pub(super) async fn serve<T>(&mut self, client: impl Future<Output = T>) -> T {
+        let mut client = pin!(client);
+        poll_fn(|context| self.poll(context, client.as_mut())).await
+    }
+
+    /// Polls `client` and its connections.
     ///
     /// Each poll follows the data: replies, client, requests. Bytes then cross the loopback connection within one
     /// poll, without a thread switch or a turn of the reactor.
-    pub(super) async fn serve<T>(&mut self, client: impl Future<Output = T>) -> T {
-        let mut client = pin!(client);
-        poll_fn(|context| {
-            self.poll_connect(context);
-            self.poll_link(|link| link.replies.poll_unpin(context));
-            let output = client.as_mut().poll(context);
-            self.poll_link(|link| link.requests.poll_unpin(context));
-            output
-        })
-        .await
+    pub(super) fn poll<T>(&mut self, context: &mut Context<'_>, client: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
+        self.poll_connect(context);
+        self.poll_link(|link| link.replies.poll_unpin(context));
+        let output = client.poll(context);
+        self.poll_link(|link| link.requests.poll_unpin(context));
+        output
     }
 
     fn poll_connect(&mut self, context: &mut Context<'_>) {
