@@ -15,7 +15,6 @@ use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::{Code, Request, Status, Streaming};
@@ -83,7 +82,7 @@ impl Dialer {
         let stream = match &self.connector {
             Some(connect) => connect(address.to_owned()).await?,
             None => {
-                let stream = TcpStream::connect(address).await?;
+                let stream = bequest_security::dial::connect(address).await?;
                 stream.set_nodelay(true)?;
                 Box::new(stream)
             }

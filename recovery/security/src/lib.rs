@@ -18,6 +18,8 @@ compile_error!("bequest needs a Unix system such as Linux; on Windows, build and
 mod cause;
 mod certificate;
 mod client;
+#[doc(hidden)]
+pub mod dial;
 mod error;
 mod explain;
 mod files;

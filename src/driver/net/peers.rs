@@ -10,14 +10,14 @@
 //! so no message of an ended link can follow its end.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bequest_recovery::backoff::Backoff;
 use bequest_security::PeerTls;
 use bytes::Bytes;
-use tokio::net::{lookup_host, TcpStream};
+use tokio::net::lookup_host;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -27,7 +27,7 @@ use super::counters::Counters;
 use super::handshake::greet;
 use super::lifeline;
 use super::link::{self, SendQueue};
-use super::reconnect::{was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN};
+use super::reconnect::{connect, was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN};
 use super::stream::Stream;
 use crate::driver::inbox::{Inbox, Input};
 use crate::replica::event::{Event, Incarnation, LinkEvent, NodeId};
@@ -70,6 +70,8 @@ struct Peer {
     link: Option<Link>,
     // Number of the newest link, counted from 1.
     links: u64,
+    // The peer's end of the newest link.
+    linked_ip: Option<IpAddr>,
     dialer: bool,
     // Whether a refusal means the end of a process that was there, and is news: after a completed handshake, once.
     armed: bool,
@@ -161,7 +163,7 @@ impl Peers {
     pub(crate) fn probe(&self, address: String) {
         let peers = self.clone();
         self.shared.runtime.spawn(async move {
-            let nonce = peers.ask(&address).await.ok();
+            let nonce = peers.ask(&address, None).await.ok();
             peers.shared.inbox.event(Event::Probed { nonce });
         });
     }
@@ -169,10 +171,10 @@ impl Peers {
     /// Asks the process at the address for its nonce.
     ///
     /// Probes never use TLS, so that a duplicate process is found whatever its certificate. The nonce is no secret.
-    async fn ask(&self, address: &str) -> Result<u64, HandshakeError> {
+    async fn ask(&self, address: &str, linked_ip: Option<IpAddr>) -> Result<u64, HandshakeError> {
         let found = look_up(address).await?;
         let asked = async {
-            let mut stream = TcpStream::connect(&found[..]).await.map_err(FrameError::Ended)?;
+            let mut stream = connect(found, linked_ip).await.map_err(FrameError::Ended)?;
             greet(&mut stream, &Hello::probe(self.shared.me, self.shared.nonce)).await
         };
         let welcome = timeout(PROBE_LIMIT, asked).await.map_err(|_| HandshakeError::Deadline)??;
@@ -249,8 +251,8 @@ impl Peers {
         if let Some(link) = existing() {
             return Ok(link);
         }
-        let connect = timeout(CONNECT_LIMIT, TcpStream::connect(&found[..]));
-        let stream = connect.await.map_err(|_| HandshakeError::Deadline)?.map_err(FrameError::Ended)?;
+        let connecting = timeout(CONNECT_LIMIT, connect(found, self.linked_ip(peer)));
+        let stream = connecting.await.map_err(|_| HandshakeError::Deadline)?.map_err(FrameError::Ended)?;
         stream.set_nodelay(true).map_err(FrameError::Ended)?;
         let hello = Hello::link(self.shared.me, self.shared.nonce, identity, peer).with_lifeline(self.shared.lifeline);
         let greeted = timeout(HANDSHAKE_LIMIT, Stream::greet(stream, self.shared.tls.as_ref(), peer, &hello));
@@ -281,6 +283,7 @@ impl Peers {
         }
         entry.armed = true;
         entry.links += 1;
+        entry.linked_ip = stream.peer_addr().ok().map(|address| address.ip());
         let number = entry.links;
         let (queue, queued) = link::queue();
         let peers = self.clone();
@@ -342,7 +345,7 @@ impl Peers {
         let began = Instant::now();
         let (mut pause, mut fast_retries) = (BACK_OFF.min, FAST_RETRIES_MAX);
         while began.elapsed() < SUSPICION_LIMIT {
-            match self.ask(&order.address).await {
+            match self.ask(&order.address, self.linked_ip(peer)).await {
                 Err(error) if is_refused(&error) => {
                     let mut table = self.table();
                     let Some(entry) = table.get_mut(&peer) else { return };
@@ -362,6 +365,10 @@ impl Peers {
             tokio::time::sleep(pause).await;
             pause = BACK_OFF.after(pause);
         }
+    }
+
+    fn linked_ip(&self, peer: NodeId) -> Option<IpAddr> {
+        self.table().get(&peer)?.linked_ip
     }
 
     fn report_refused(&self, peer: NodeId, entry: &mut Peer) {
@@ -402,7 +409,8 @@ fn entry(table: &mut HashMap<NodeId, Peer>, peer: NodeId) -> Option<&mut Peer> {
         return None;
     }
     let order = || watch::Sender::new(None);
-    let new = || Peer { order: order(), link: None, links: 0, dialer: false, armed: false, suspicion: None };
+    let new =
+        || Peer { order: order(), link: None, links: 0, linked_ip: None, dialer: false, armed: false, suspicion: None };
     Some(table.entry(peer).or_insert_with(new))
 }
 

@@ -1,9 +1,12 @@
-//! Names that take long to look up.
+//! Names that take long to look up, or have an address that does not work.
 
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{Ipv4Addr, TcpStream, UdpSocket};
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpSocket};
 
 use crate::support::processes::ProcessCluster;
-use crate::support::program::probe_failure;
+use crate::support::program::{check, command, probe_failure};
 use crate::support::skipped;
 use crate::support::zookeeper::ZooKeeper;
 
@@ -71,4 +74,38 @@ pub(crate) async fn serves_with_a_dead_name_server(mut cluster: ProcessCluster, 
     cluster.zookeeper.server_mut().restart().await.expect("it starts");
     cluster.write(3, 10).await;
     cluster.nothing_is_lost().await;
+}
+
+/// A loopback port that drops connection attempts, because its queue is full.
+fn black_hole(port: u16) -> (TcpListener, Vec<TcpStream>) {
+    let (socket, address) = (TcpSocket::new_v4().expect("a socket"), (Ipv4Addr::LOCALHOST, port).into());
+    socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).expect("a free port");
+    let listener = socket.listen(1).expect("it listens");
+    (listener, std::iter::from_fn(|| TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok()).collect())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peers_and_commands_reach_a_name_whose_first_address_drops_packets() {
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
+    let hosts = cluster.file("hosts", "127.0.0.1 node.test\n127.0.0.2 node.test\n").display().to_string();
+    let script = r#"mount --bind "$0" /etc/hosts && RESOLV_MULTI=on exec "$@""#;
+    let prefix = ["unshare", "--mount", "--propagation", "private", "sh", "-c", script, &hosts];
+    if let Some(refusal) = probe_failure(prefix[0], &[&prefix[1..], &["true"]].concat()).await {
+        return skipped(&format!("no other hosts file can be set: {refusal}"));
+    }
+    let (prefix, working, mut black_holes) = (prefix.map(str::to_owned), Ipv4Addr::new(127, 0, 0, 2), Vec::new());
+    for node in &mut cluster.nodes {
+        let (peer, http) = (node.listen.port(), node.http.port());
+        black_holes.extend([peer, http].map(black_hole));
+        node.listen = (working, peer).into();
+        node.set_http((working, http).into());
+        node.options = vec![format!("--advertise=node.test:{peer}"), format!("--http-advertise=node.test:{http}")];
+        node.prefix = prefix.to_vec();
+        node.start();
+    }
+    for node in &cluster.nodes {
+        node.wait_for("mode", "full").await;
+    }
+    let report = check(command(&cluster.zk, "doctor").prefix(&prefix), 0, "all 2 nodes are running").await;
+    assert_eq!(report.matches("per ZooKeeper transaction").count(), 2, "{report}");
 }

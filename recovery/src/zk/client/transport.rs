@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 
 use async_net::TcpStream;
+use bequest_security::dial::race;
 use bequest_security::{ClientTls, Refusal};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use futures_rustls::pki_types::ServerName;
@@ -39,7 +40,8 @@ pub(super) type Reader = Box<dyn AsyncRead + Send + Unpin>;
 pub(super) type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
 pub(super) async fn dial(target: &Target, tls: Option<&ClientTls>) -> io::Result<(Reader, Writer)> {
-    let stream = TcpStream::connect(target.address.as_str()).await?;
+    let addresses = async_net::resolve(target.address.as_str()).await?;
+    let stream = race(&addresses, TcpStream::connect, async_io::Timer::after).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = tls else { return Ok((Box::new(stream.clone()), Box::new(stream))) };
     let name =

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use bequest_recovery::record::Uuid;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::*;
 use crate::driver::inbox::tests::{inbox, Waiting};
