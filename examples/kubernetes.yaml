@@ -1,4 +1,4 @@
-# Two nodes on an existing ZooKeeper. Needs Kubernetes 1.31 or later, IPv4, two hosts and a default storage class.
+# Two nodes on an existing ZooKeeper. Needs Kubernetes 1.31 or later, two hosts and a default storage class.
 # Set `image` and BEQUEST_ZK below, and create the group before you apply this file. See docs/guides/operations.md.
 #
 # Do not run `bequest init` in an init container: if ZooKeeper lost its data, that would create an empty group.
@@ -78,10 +78,11 @@ spec:
             - serve
             - --node=$(POD_INDEX)
             - --data-dir=/var/lib/bequest
-            - --listen=0.0.0.0:7101
+            # `[::]` accepts both IPv4 and IPv6.
+            - --listen=[::]:7101
             # Peers read this address from ZooKeeper, so their link does not wait for DNS.
             - --advertise=$(POD_IP):7101
-            - --http=0.0.0.0:8101
+            - --http=[::]:8101
             - --http-advertise=bequest-$(POD_INDEX).bequest-nodes.$(POD_NAMESPACE).svc:8101
             # The service sends requests to either node.
             - --forward

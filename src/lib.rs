@@ -165,7 +165,9 @@ pub use compat::*;
 pub use state_machine::{applier as apply, sessions};
 #[cfg(feature = "node-lite")]
 #[doc(hidden)]
-pub use {bequest_recovery::keeper::Reason, bequest_recovery::record::RecordError, node::settings::endpoint};
+pub use {
+    bequest_recovery::keeper::Reason, bequest_recovery::record::RecordError, node::listen, node::settings::endpoint,
+};
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub use {

@@ -164,7 +164,7 @@ async fn is_member(zk: &Requester, name: &str, node: u64) -> Option<bool> {
 async fn bind(listen: String) -> io::Result<(SocketAddr, TcpListener)> {
     // One fixed choice: falling back to ::1 when 127.0.0.1 is taken would split clients between two programs.
     let address = lookup_host(listen).await?.min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
-    let listener = TcpListener::bind(address).await?;
+    let listener = super::listen::bind(address).await?;
     Ok((listener.local_addr()?, listener))
 }
 

@@ -209,7 +209,13 @@ async fn listen(settings: &Settings, runtime: &IoRuntime) -> Result<TcpListener,
     let address = settings.listen_address().to_owned();
     let failed = |source| OpenError::Listen { address: settings.listen_address().to_owned(), source };
     // On the runtime that will use it.
-    let bound = runtime.handle().spawn(async move { TcpListener::bind(address).await }).await;
+    let bound = runtime.handle().spawn(async move {
+        match address.parse() {
+            Ok(address) => super::listen::bind(address).await,
+            Err(_) => TcpListener::bind(address).await,
+        }
+    });
+    let bound = bound.await;
     bound.map_err(|error| failed(std::io::Error::other(error)))?.map_err(failed)
 }
 

@@ -1,5 +1,6 @@
 //! The programs, as a user meets them: real processes on a real ZooKeeper.
 
+mod addresses;
 mod admin;
 mod all_groups;
 mod backup;

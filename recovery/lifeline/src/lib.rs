@@ -67,7 +67,7 @@ impl Drop for Lifeline {
         thread.thread().unpark();
         // It waits for a connection. If it cannot be given one, it ends with the next that somebody else makes.
         let began = Instant::now();
-        drop(TcpStream::connect_timeout(&reachable(self.address), WAKE_LIMIT));
+        drop(reachable(self.address).into_iter().find_map(|to| TcpStream::connect_timeout(&to, WAKE_LIMIT).ok()));
         while !thread.is_finished() && began.elapsed() < WAKE_LIMIT {
             std::thread::park_timeout(WAKE_PAUSE);
         }
@@ -78,15 +78,13 @@ impl Drop for Lifeline {
     }
 }
 
-/// Where this process reaches a port that it listens on.
-fn reachable(mut address: SocketAddr) -> SocketAddr {
-    if address.ip().is_unspecified() {
-        address.set_ip(match address.ip() {
-            IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-            IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-        });
+/// Where this process may reach a port that it listens on. A host with only IPv4 can bind `[::]`, but has no `::1`.
+fn reachable(address: SocketAddr) -> Vec<SocketAddr> {
+    if !address.ip().is_unspecified() {
+        return vec![address];
     }
-    address
+    let ipv6 = address.is_ipv6().then_some(IpAddr::V6(Ipv6Addr::LOCALHOST));
+    ipv6.into_iter().chain([Ipv4Addr::LOCALHOST.into()]).map(|ip| SocketAddr::new(ip, address.port())).collect()
 }
 
 fn run(address: IpAddr, nonce: u64, over: &AtomicBool, told: &mpsc::Sender<io::Result<SocketAddr>>) {

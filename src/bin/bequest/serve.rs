@@ -84,7 +84,7 @@ async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
         http_advertise.is_some() || !address.ip().to_canonical().is_unspecified(),
         "clients cannot be redirected to a wildcard address: --http {http}; set --http-advertise HOST:PORT"
     );
-    let listener = TcpListener::bind(address).await.with_context(|| {
+    let listener = bequest::listen::bind(address).await.with_context(|| {
         format!("cannot listen for HTTP: address={address}; stop what uses it, or choose another by --http")
     })?;
     // The system chooses the port if it was given as 0.

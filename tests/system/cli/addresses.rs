@@ -1,0 +1,36 @@
+//! The addresses that a node listens on and advertises.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+
+use crate::support::processes::ProcessCluster;
+use crate::support::skipped;
+
+const MANIFEST: &str = include_str!("../../../examples/kubernetes.yaml");
+
+/// Returns the host in a flag of the manifest, as the kubelet expands it.
+fn manifest_host(flag: &str, pod: IpAddr) -> String {
+    let value = MANIFEST.lines().find_map(|line| line.trim().strip_prefix(&format!("- --{flag}="))).expect(flag);
+    value.rsplit_once(':').expect("a port").0.replace("$(POD_IP)", &pod.to_string())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_addresses_of_the_kubernetes_manifest_work_in_both_families() {
+    for pod in [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)] {
+        if let Err(error) = TcpListener::bind((pod, 0)) {
+            return skipped(&format!("cannot listen on {pod}: {error}"));
+        }
+        let mut cluster = ProcessCluster::prepare(&[]).await;
+        for node in &mut cluster.nodes {
+            let expand = |flag, address: SocketAddr| format!("{}:{}", manifest_host(flag, pod), address.port());
+            let peer = expand("advertise", node.listen);
+            node.listen = expand("listen", node.listen).parse().expect("an address");
+            node.http_listen = expand("http", node.http).parse().expect("an address");
+            node.http.set_ip(pod);
+            node.options = vec![format!("--advertise={peer}"), format!("--http-advertise={}", node.http)];
+        }
+        cluster.start_nodes().await;
+        cluster.nodes[0].wait_for("mode", "full").await;
+        cluster.write(3, 10).await;
+        cluster.nothing_is_lost().await;
+    }
+}
