@@ -10,7 +10,7 @@ use anyhow::{anyhow, ensure, Context, Result};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::{Group, GroupError, JoinError, Node, Operator, PortServer};
+use bequest::{endpoint, Group, GroupError, JoinError, Node, Operator, PortServer};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
 
@@ -89,10 +89,13 @@ async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
     })?;
     // The system chooses the port if it was given as 0.
     let bound = listener.local_addr().context("cannot listen for HTTP")?;
-    let advertised = http_advertise.clone().unwrap_or_else(|| bound.to_string());
+    // A name stays a name, because the certificate may list no IP address.
+    let named = || endpoint::host_name(http).map(|name| format!("{name}:{}", bound.port()));
+    let advertised = http_advertise.clone().or_else(named).unwrap_or_else(|| bound.to_string());
     let peer = options.advertise.as_ref().unwrap_or(&options.listen);
     ensure!(advertised != *peer, "peers and HTTP clients cannot share an address: address={peer}; use two ports");
-    if is_loopback(&advertised) && !is_loopback(peer) {
+    let is_local = is_loopback(&advertised) || (http_advertise.is_none() && bound.ip().is_loopback());
+    if is_local && !is_loopback(peer) {
         tracing::warn!(
             http = advertised,
             "clients on other hosts cannot follow redirects to a loopback address; check --http and --http-advertise"

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
+use crate::support::http::get_until;
 use crate::support::processes::ProcessCluster;
+use crate::support::program::{bequest, command, run_until};
 use crate::support::skipped;
 
 const MANIFEST: &str = include_str!("../../../examples/kubernetes.yaml");
@@ -33,4 +35,17 @@ async fn the_addresses_of_the_kubernetes_manifest_work_in_both_families() {
         cluster.write(3, 10).await;
         cluster.nothing_is_lost().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_in_the_http_address_is_advertised_with_the_bound_port() {
+    let cluster = ProcessCluster::prepare(&[]).await;
+    let serve =
+        bequest().args(["serve", "--zk", &cluster.zk, "--node=1", "--listen=127.0.0.1:0", "--http=localhost:0"]);
+    let serve = serve.arg("--data-dir").arg(&cluster.nodes[0].data_dir).log(cluster.nodes[0].log_path());
+    let _node = serve.spawn().expect("the node starts");
+    let members = run_until(command(&cluster.zk, "member list --json"), |_, list| list.contains("localhost:")).await;
+    let port = members.split("localhost:").nth(1).and_then(|rest| rest.split('"').next()?.parse().ok());
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port.expect(&members)));
+    get_until(address, "/leader", |response| response.status == 200).await;
 }
