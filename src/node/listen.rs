@@ -1,11 +1,13 @@
-//! Binds a node's ports, for the library and the programs.
+//! Binds a node's ports and checks their advertised addresses, for the library and the programs.
 
 use std::future::Future;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use rustix::io::Errno;
 use tokio::net::TcpListener;
+
+use crate::driver::monitor::log_relay;
 
 /// Binds `address`. On a system without IPv6, `[::]` stands for all IPv4 addresses.
 ///
@@ -29,9 +31,105 @@ async fn bind_with<T, F: Future<Output = io::Result<T>>>(
     }
 }
 
+/// Warns if others probably cannot reach the port `bound` at `advertised`. `flags` names the settings of both.
+///
+/// `zookeeper` lists the servers that receive the address, if a loopback address is to be judged by where they are.
+/// Nothing is dialled, and a name that does not resolve is not judged: a pod's name may exist only once it is ready.
+pub fn check_advertised(flags: &'static str, advertised: &str, bound: SocketAddr, zookeeper: Vec<String>) {
+    let has_names =
+        zookeeper.iter().map(String::as_str).chain([advertised]).any(|it| it.parse::<SocketAddr>().is_err());
+    let advertised = advertised.to_owned();
+    let check = move || {
+        let resolve = |address: &String| Vec::from_iter(address.to_socket_addrs().into_iter().flatten());
+        let is_remote = |server| resolve(server).first().is_some_and(|server| !is_local(server.ip()));
+        let addresses = resolve(&advertised);
+        if misses_port(&addresses, bound, is_local) {
+            tracing::warn!(
+                advertised,
+                listening = %bound,
+                "this node does not listen on the address that it advertises; unless a proxy forwards it, \
+                 correct {flags}"
+            );
+        } else if is_host_only(&advertised, &addresses, bound) && zookeeper.iter().any(is_remote) {
+            tracing::warn!(
+                advertised,
+                listening = %bound,
+                "this node advertises a loopback address to a ZooKeeper on another host; if its peers are on other \
+                 hosts too, correct {flags}"
+            );
+        }
+    };
+    if !has_names {
+        return check();
+    }
+    // A slow lookup must delay neither the start nor the exit. Without a thread, only the advice is lost.
+    drop(std::thread::Builder::new().name("bequest-lookup".into()).spawn(move || {
+        log_relay::install();
+        check();
+    }));
+}
+
+/// An address of another host may be translated to this one, but not to its loopback interface.
+fn misses_port(advertised: &[SocketAddr], bound: SocketAddr, is_local: impl Fn(IpAddr) -> bool) -> bool {
+    let listening = bound.ip().to_canonical();
+    let reaches = |address: &SocketAddr| {
+        let ip = address.ip().to_canonical();
+        let is_covered = listening.is_unspecified() && (listening.is_ipv6() || ip.is_ipv4());
+        address.port() == bound.port() && (ip == listening || is_covered)
+    };
+    !advertised.iter().any(reaches)
+        && advertised.iter().any(|address| listening.is_loopback() || is_local(address.ip()))
+}
+
+/// A host's own name may resolve to a loopback address only there, so that counts only with a loopback listener.
+fn is_host_only(advertised: &str, addresses: &[SocketAddr], bound: SocketAddr) -> bool {
+    let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
+    let is_same_everywhere =
+        super::settings::endpoint::host_name(advertised).is_none_or(|name| name.eq_ignore_ascii_case("localhost"));
+    is_loopback(&bound) || (is_same_everywhere && addresses.iter().any(is_loopback))
+}
+
+fn is_local(ip: IpAddr) -> bool {
+    ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse(addresses: &str) -> Vec<SocketAddr> {
+        addresses.split_whitespace().map(|address| address.parse().expect(address)).collect()
+    }
+
+    #[test]
+    fn an_address_misses_the_port_if_nothing_but_a_proxy_could_lead_there() {
+        let is_local = |ip| ip != IpAddr::from([192, 0, 2, 1]);
+        for (advertised, bound, expected) in [
+            ("[fd00::1]:7", "0.0.0.0:7", true),
+            ("10.0.0.1:7", "10.0.0.2:7", true),
+            ("10.0.0.1:8", "[::]:7", true),
+            ("192.0.2.1:7", "127.0.0.1:7", true),
+            ("10.0.0.1:7", "[::]:7", false),
+            ("[fd00::1]:7 10.0.0.1:7", "0.0.0.0:7", false),
+            ("192.0.2.1:8", "10.0.0.1:7", false),
+            ("", "127.0.0.1:7", false),
+        ] {
+            assert_eq!(misses_port(&parse(advertised), parse(bound)[0], is_local), expected, "{advertised} {bound}");
+        }
+    }
+
+    #[test]
+    fn a_name_is_a_loopback_address_only_if_it_is_one_for_other_hosts_too() {
+        for (advertised, resolved, bound, expected) in [
+            ("127.0.0.1:7", "127.0.0.1:7", "0.0.0.0:7", true),
+            ("localhost:7", "[::1]:7", "[::]:7", true),
+            ("zoo2:7", "127.0.1.1:7", "127.0.1.1:7", true),
+            ("zoo2:7", "127.0.1.1:7", "0.0.0.0:7", false),
+            ("10.0.0.1:7", "10.0.0.1:7", "10.0.0.1:7", false),
+        ] {
+            assert_eq!(is_host_only(advertised, &parse(resolved), parse(bound)[0]), expected, "{advertised} {bound}");
+        }
+    }
 
     #[tokio::test]
     async fn only_the_ipv6_wildcard_falls_back_and_only_without_ipv6() {

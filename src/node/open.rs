@@ -90,6 +90,10 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     let bound =
         listener.local_addr().map_err(|source| OpenError::Listen { address: settings.listen.clone(), source })?;
     let peer_address = settings.advertised(bound.port());
+    if settings.sandbox.is_none() {
+        let servers = address.servers.iter().map(ToString::to_string).collect();
+        super::listen::check_advertised("--listen or --advertise", &peer_address, bound, servers);
+    }
     let nonce = rand::random();
     let lifeline = start_lifeline(&listener, nonce);
     let counters = Arc::<Counters>::default();

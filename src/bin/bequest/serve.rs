@@ -101,6 +101,9 @@ async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
             "clients on other hosts cannot follow redirects to a loopback address; check --http and --http-advertise"
         );
     }
+    if let Some(advertised) = http_advertise {
+        bequest::listen::check_advertised("--http or --http-advertise", advertised, bound, Vec::new());
+    }
     Ok((listener, advertised))
 }
 

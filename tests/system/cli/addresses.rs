@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use crate::support::http::get_until;
 use crate::support::processes::ProcessCluster;
-use crate::support::program::{bequest, command, run_until};
+use crate::support::program::{address, bequest, command, run_until};
 use crate::support::skipped;
 
 const MANIFEST: &str = include_str!("../../../examples/kubernetes.yaml");
@@ -48,4 +48,19 @@ async fn a_name_in_the_http_address_is_advertised_with_the_bound_port() {
     let port = members.split("localhost:").nth(1).and_then(|rest| rest.split('"').next()?.parse().ok());
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port.expect(&members)));
     get_until(address, "/leader", |response| response.status == 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_warns_about_each_advertised_address_on_which_it_does_not_listen() {
+    let mut cluster = ProcessCluster::prepare(&[]).await;
+    let [wrong, right] = &mut cluster.nodes;
+    wrong.options =
+        vec![format!("--advertise={}", address()), format!("--http-advertise=localhost:{}", address().port())];
+    wrong.start();
+    wrong.wait_for_log("correct --listen or --advertise", 1).await;
+    wrong.wait_for_log("correct --http or --http-advertise", 1).await;
+    wrong.kill().await;
+    right.start();
+    right.wait_for("role", "leader").await;
+    assert!(!right.log().contains("advertises"), "{}", right.log());
 }

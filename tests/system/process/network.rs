@@ -168,3 +168,15 @@ async fn a_flapping_link_to_zookeeper_moves_leadership_no_more_often_than_it_fla
     println!("flaps={FLAPS} ballot changes={changes}");
     assert!(changes <= 2 * FLAPS, "changes={changes}: {}\n{}", net.cluster.nodes[0].log(), net.cluster.nodes[1].log());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_warns_if_it_advertises_a_loopback_address_to_another_host() {
+    const WARNING: &str = "advertises a loopback address";
+    let Some(mut net) = Net::start().await else { return };
+    let node = &mut net.cluster.nodes[1];
+    assert!(!node.log().contains(WARNING), "{}", node.log());
+    node.kill().await;
+    node.listen = parsed("127.0.0.1", 7070);
+    node.start();
+    node.wait_for_log(WARNING, 1).await;
+}
