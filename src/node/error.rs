@@ -1,5 +1,6 @@
 //! Errors from opening a node and joining a group.
 
+use super::listen::remedy;
 use super::settings::ConfigError;
 use crate::error::{GroupError, NodeError};
 use crate::ops::bootstrap::{api_name, BootstrapError};
@@ -15,7 +16,7 @@ pub enum OpenError {
     #[error(transparent)]
     Storage(#[from] bequest_storage::StorageError),
     /// The peer port cannot be listened on.
-    #[error("cannot listen for peers: address={address} cause={source}; stop what uses it, or choose another")]
+    #[error("cannot listen for peers: address={address} cause={source}; {}", remedy(.source))]
     Listen {
         /// The address.
         address: String,
@@ -41,7 +42,7 @@ pub enum OpenError {
     #[error(transparent)]
     AmbiguousAddress(BootstrapError),
     /// The HTTP port cannot be listened on.
-    #[error("cannot listen for HTTP: address={address} cause={source}; stop what uses it, or choose another")]
+    #[error("cannot listen for HTTP: address={address} cause={source}; {}", remedy(.source))]
     #[non_exhaustive]
     HttpListen {
         /// The address.

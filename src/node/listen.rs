@@ -1,7 +1,7 @@
 //! Binds a node's ports and checks their advertised addresses, for the library and the programs.
 
 use std::future::Future;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use rustix::io::Errno;
@@ -28,6 +28,20 @@ async fn bind_with<T, F: Future<Output = io::Result<T>>>(
             bind((Ipv4Addr::UNSPECIFIED, address.port()).into()).await
         }
         result => result,
+    }
+}
+
+/// Returns what to do about an error of [`bind`], or of the lookup before it.
+pub fn remedy(error: &io::Error) -> &'static str {
+    match (error.kind(), Errno::from_io_error(error)) {
+        (ErrorKind::AddrInUse, _) => "stop what uses it, or choose another",
+        (ErrorKind::AddrNotAvailable, _) => {
+            "no network interface of this host has that address: start once the network is up, or choose another"
+        }
+        (ErrorKind::PermissionDenied, _) => "allow this process to bind that port, or choose another",
+        (_, Some(Errno::AFNOSUPPORT)) => "enable that address family on this host, or choose another",
+        (_, Some(Errno::MFILE | Errno::NFILE)) => "raise the open file limit",
+        _ => "check the address, DNS and this host's network, or choose another",
     }
 }
 

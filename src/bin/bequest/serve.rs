@@ -84,8 +84,8 @@ async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
         http_advertise.is_some() || !address.ip().to_canonical().is_unspecified(),
         "clients cannot be redirected to a wildcard address: --http {http}; set --http-advertise HOST:PORT"
     );
-    let listener = bequest::listen::bind(address).await.with_context(|| {
-        format!("cannot listen for HTTP: address={address}; stop what uses it, or choose another by --http")
+    let listener = bequest::listen::bind(address).await.map_err(|error| {
+        anyhow!("cannot listen for HTTP: address={address} cause={error}; {} (--http)", bequest::listen::remedy(&error))
     })?;
     // The system chooses the port if it was given as 0.
     let bound = listener.local_addr().context("cannot listen for HTTP")?;

@@ -61,11 +61,24 @@ async fn a_taken_port_is_named_with_what_to_do() {
     http.set_http(taken.1);
     let (code, written) = run(http.command()).await;
     assert!(code == Some(1) && written.contains(&format!("cannot listen for HTTP: address={}", taken.1)), "{written}");
-    assert!(written.contains("choose another by --http"), "{written}");
+    assert!(written.contains("stop what uses it, or choose another (--http)"), "{written}");
     let mut peer = Member::new(1, &zk, dir.path());
     peer.listen = taken.1;
     let (code, written) = run(peer.command()).await;
     assert!(code == Some(1) && written.contains(&format!("cannot listen for peers: address={}", taken.1)), "{written}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_that_this_host_lacks_is_not_reported_as_taken() {
+    let (dir, (zk, _reserved)) = (tempfile::tempdir().expect("a directory"), unresponsive());
+    // Reserved for documentation. It is only bound, never dialled.
+    let absent = "203.0.113.1:7101".parse().expect("an address");
+    let mut nodes = [1, 2].map(|id| Member::new(id, &zk, dir.path()));
+    (nodes[0].listen, nodes[1].http_listen) = (absent, absent);
+    for node in nodes {
+        let output = node.refused().await;
+        assert!(output.contains("no network interface of this host") && !output.contains("stop what"), "{output}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
