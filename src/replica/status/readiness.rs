@@ -31,7 +31,7 @@ impl std::fmt::Display for Unready {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Recovering => "is still recovering its state",
-            Self::Lagging => "needs more than 5 s to apply the log; check its state machine and its disk",
+            Self::Lagging => "needs more than 5 s to apply the log; check its network, state machine and disk",
             Self::Corrupt => "has a corrupt state",
             Self::Declining => "has a state machine that is not ready to lead",
             Self::Disconnected => "has no connection to zookeeper",
@@ -97,7 +97,9 @@ impl Readiness {
     pub(crate) fn obstacle(self, need: Need) -> Option<String> {
         (!self.meets(need)).then(|| match (self.takeover_time.as_secs(), self.unready) {
             (0, Some(cause)) => cause.to_string(),
-            (seconds, _) => format!("needs {seconds} s or more to apply the log; check its state machine and its disk"),
+            (seconds, _) => {
+                format!("needs {seconds} s or more to apply the log; check its network, state machine and disk")
+            }
         })
     }
 }

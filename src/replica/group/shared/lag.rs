@@ -31,17 +31,23 @@ pub(crate) struct Lag {
     estimate: Duration,
     is_excessive: bool,
     is_moving: bool,
+    /// This replica's own commit index at the last check.
+    received: u64,
+    /// It has applied all that it had received by the last check.
+    awaits_entries: bool,
     /// For how long the state machine has not returned from a call, which may be a query.
     silence: Duration,
 }
 
 impl Lag {
-    pub(super) fn update(&mut self, now: Now, applied: u64, commit: u64) {
+    /// `received` is this replica's own commit index, and `commit` the highest that it knows of.
+    pub(super) fn update(&mut self, now: Now, applied: u64, received: u64, commit: u64) {
         let next = (applied < commit).then_some(Sample { at: now, applied, commit });
         let keeps_up = |sample: &Sample| applied >= sample.commit && now.since(sample.at) < SAMPLE;
         let Some(sample) = self.sample.filter(|sample| next.is_some() && !keeps_up(sample)) else {
             let check_at = next.map(|_| now + SAMPLE);
-            *self = Self { sample: next, check_at, behind_since: now, silence: self.silence, ..Self::default() };
+            *self =
+                Self { sample: next, check_at, behind_since: now, received, silence: self.silence, ..Self::default() };
             return;
         };
         if self.check_at.is_some_and(|at| now < at) {
@@ -49,6 +55,7 @@ impl Lag {
         }
         let (elapsed, progress) = (now.since(sample.at), applied.saturating_sub(sample.applied));
         self.is_moving = progress > 0;
+        self.awaits_entries = applied >= std::mem::replace(&mut self.received, received);
         if self.is_moving {
             let millis = elapsed.as_millis() * u128::from(commit - applied) / u128::from(progress);
             (self.sample, self.estimate) = (next, Duration::from_millis(millis.min(u32::MAX.into()) as u64));
@@ -72,6 +79,11 @@ impl Lag {
         self.is_excessive || self.silence >= TAKEOVER_MAX
     }
 
+    /// Whether the replica is behind because entries do not reach it, and not because it applies them slowly.
+    pub(super) fn awaits_entries(&self) -> bool {
+        self.awaits_entries && self.silence.is_zero()
+    }
+
     /// Whether the replica is slow, rather than hung.
     pub(crate) fn is_moving(&self) -> bool {
         self.is_moving
@@ -91,7 +103,7 @@ mod tests {
         let mut lag = Lag::default();
         for tenth in 0..=tenths {
             let (applied, commit) = indexes(tenth);
-            lag.update(Now(Duration::from_millis(100 * tenth)), applied, commit);
+            lag.update(Now(Duration::from_millis(100 * tenth)), applied, commit, commit);
         }
         (lag.takeover_time().as_secs(), lag.is_excessive())
     }
@@ -103,5 +115,22 @@ mod tests {
         assert_eq!(after(10, |tenth| (tenth * 2, 1_000)), (49, false), "too early to tell");
         assert_eq!(after(70, |_| (0, 1)), (7, true), "hung");
         assert_eq!(after(71, |tenth| (u64::from(tenth > 70), 1)), (0, false), "resumed");
+    }
+
+    #[test]
+    fn a_replica_awaits_entries_only_while_it_applies_what_arrives() {
+        let awaits_entries = |indexes: fn(u64) -> (u64, u64)| {
+            let mut lag = Lag::default();
+            for tenth in 0..=70 {
+                let (applied, received) = indexes(tenth);
+                lag.update(Now(Duration::from_millis(100 * tenth)), applied, received, 10_000);
+            }
+            assert!(lag.is_excessive());
+            lag.awaits_entries()
+        };
+        assert!(awaits_entries(|_| (5, 5)), "nothing arrives");
+        assert!(awaits_entries(|tenth| (tenth, tenth + 1)), "a slow link");
+        assert!(!awaits_entries(|tenth| (tenth, tenth * 3)), "a slow state machine");
+        assert!(!awaits_entries(|tenth| (5, 5 + tenth.min(1))), "a hung state machine");
     }
 }

@@ -438,7 +438,7 @@ impl Shared {
     fn share_condition(&mut self, cx: &mut Context<'_>, role: &RoleStatus<'_>) {
         let (applied, commit) = (self.apply.applied(), self.commit());
         let applies = matches!(role.kind, Role::Follower | Role::Successor | Role::Leader);
-        self.lag.update(cx.now, applied, if applies { commit.max(self.reports.commit(cx.facts)) } else { 0 });
+        self.lag.update(cx.now, applied, commit, if applies { commit.max(self.reports.commit(cx.facts)) } else { 0 });
         let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
         let works = readiness.meets(Need::Working) && !self.apply.is_replaying();
         if works && self.notes.get().failures.contains_key(&cx.config.node.0) && role.kind != Role::Successor {
@@ -511,6 +511,7 @@ impl Shared {
             reports: &self.reports,
             notes: &self.notes,
             readiness: self.readiness(cx.facts, cx.now, cx.config.node, role.kind),
+            awaits_entries: self.lag.awaits_entries(),
             engine: self.log.running(),
             is_served: role.kind == Role::Leader || follows_live_leader(),
             stall: self.watchdog.stall(cx),

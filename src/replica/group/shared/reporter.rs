@@ -56,6 +56,7 @@ pub(super) struct Observed<'a> {
     pub(super) reports: &'a PeerReports,
     pub(super) notes: &'a NotesView,
     pub(super) readiness: Readiness,
+    pub(super) awaits_entries: bool,
     pub(super) engine: Option<&'a Engine>,
     pub(super) is_served: bool,
     pub(super) stall: Option<Stall>,
@@ -219,11 +220,18 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         let reason = format!("no link to node {}", unlinked.join(", "));
         Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
     };
-    let lagging = observed.readiness.unready.filter(|cause| *cause == Unready::Lagging);
+    let lagging = (observed.readiness.unready == Some(Unready::Lagging)).then_some(if observed.awaits_entries {
+        "entries reach it slowly or not at all: check its network to the leader and to zookeeper, and the MTU"
+    } else {
+        "check its state machine and its disk"
+    });
     let is_fault = |cause| !matches!(cause, Unready::Withdrawn | Unready::NoCandidate | Unready::Diverged);
     let unable = [
         (ReasonCode::PeerNotReady, unready_peers(cx, observed, is_fault)),
-        (ReasonCode::Lagging, lagging.map(|cause| format!("this node {cause}"))),
+        (
+            ReasonCode::Lagging,
+            lagging.map(|advice| format!("this node needs more than 5 s to apply the log; {advice}")),
+        ),
         (ReasonCode::PeerStopped, stopped_peers(cx, observed, unlinked.len())),
     ];
     for (code, reason) in unable {
