@@ -40,7 +40,7 @@ pub(crate) async fn doctor(options: Doctor) -> Result<ExitCode> {
     })
 }
 
-/// Asks the members of each group for what only they know: their ZooKeeper latency, and whether they can use the store.
+/// Asks the members of each group for what only they know: their links, ZooKeeper latency and store access.
 async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosis) -> Result<()> {
     let groups_with = |check| -> BTreeSet<_> {
         let findings = diagnosis.findings.iter().filter(|finding| finding.check == check);
@@ -54,17 +54,18 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
     let mut without_routes = BTreeMap::new();
     for group in groups {
         // The check `members` has reported a failure to read them, and the nodes that are down.
-        let mut members = admin.members(&group).await.unwrap_or_default();
-        let leader = members.iter().find(|member| member.is_leader).map(|member| member.node);
-        members.retain(|member| !without_routes.contains_key(&member.node));
+        let all = admin.members(&group).await.unwrap_or_default();
+        let leader = all.iter().find(|member| member.is_leader).map(|member| member.node);
+        let members: Vec<_> = all.iter().filter(|member| !without_routes.contains_key(&member.node)).collect();
         let statuses = futures::future::join_all(members.iter().map(|node| status(&group, node, security))).await;
-        let mut latencies = Vec::new();
+        let (mut latencies, mut unlinked) = (Vec::new(), Vec::new());
         for (member, status) in members.iter().zip(statuses) {
             if let Some(NoRoutes(cause)) = status.as_ref().err().and_then(|error| error.downcast_ref()) {
                 without_routes.insert(member.node, cause.clone());
                 continue;
             }
             let status = status.map_err(|error| format!("{error:#}"));
+            unlinked.extend(status.iter().flat_map(unlinked_peers).map(|peer| [member.node, peer]));
             if with_store.contains(&group) {
                 diagnosis.add_store_report(&group, member.node, status.clone().and_then(store_problem));
             }
@@ -73,6 +74,7 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
             }
         }
         diagnosis.add_node_latencies(&group, leader, &latencies);
+        diagnosis.add_missing_links(&group, &all, &unlinked);
     }
     diagnosis.add_nodes_without_routes(&without_routes);
     Ok(())
@@ -90,6 +92,11 @@ async fn status(group: &str, member: &MemberInfo, security: &ClientSecurity) -> 
     );
     ensure!(status["group"] == group && status["node"] == member.node, "its address serves another node");
     Ok(status)
+}
+
+fn unlinked_peers(status: &Value) -> impl Iterator<Item = u64> + '_ {
+    let members = status["members"].as_array().into_iter().flatten();
+    members.filter(|member| member["connected"] == false).filter_map(|member| member["node"].as_u64())
 }
 
 fn store_problem(status: Value) -> Result<Option<String>, String> {

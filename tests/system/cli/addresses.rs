@@ -4,8 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use crate::support::http::get_until;
 use crate::support::processes::ProcessCluster;
-use crate::support::program::{address, bequest, command, run_until};
+use crate::support::program::{address, bequest, check, command, run_until};
 use crate::support::skipped;
+use crate::support::zookeeper::ZooKeeper;
 
 const MANIFEST: &str = include_str!("../../../examples/kubernetes.yaml");
 
@@ -63,4 +64,25 @@ async fn a_node_warns_about_each_advertised_address_on_which_it_does_not_listen(
     right.start();
     right.wait_for("role", "leader").await;
     assert!(!right.log().contains("advertises"), "{}", right.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_reports_running_nodes_without_a_link() {
+    let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
+    let closed = [address(), address()];
+    for (node, closed) in cluster.nodes.iter_mut().zip(closed) {
+        node.options = vec![format!("--advertise={closed}")];
+        node.start();
+    }
+    let finding = "links group=kv: nodes 1 and 2 are running, but have no link";
+    let report = run_until(command(&cluster.zk, "doctor"), |_, report| report.contains(finding)).await;
+    assert!(report.contains(&format!("at {} and {}", closed[0], closed[1])), "{report}");
+    cluster.nodes[0].options.clear();
+    cluster.nodes[0].kill().await;
+    cluster.nodes[0].start();
+    for node in &cluster.nodes {
+        node.wait_for("mode", "full").await;
+    }
+    let report = check(command(&cluster.zk, "doctor"), 0, "all 2 nodes are running").await;
+    assert!(!report.contains("no link"), "{report}");
 }

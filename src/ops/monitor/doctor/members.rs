@@ -2,7 +2,7 @@
 
 use bequest_recovery::admin::MemberInfo;
 
-use super::report::{Check, Finding};
+use super::report::{Check, Diagnosis, Finding};
 use crate::ops::monitor::advice::{HELD_BACK_REMEDY, STOPPED_REMEDY, UNREADY_REMEDY};
 use crate::ops::monitor::inspect::{version, version_held_back_by};
 
@@ -29,6 +29,29 @@ pub(super) fn check(group: &str, members: &[MemberInfo]) -> Vec<Finding> {
     }
     findings.extend(group_version(&check("group_version"), members));
     findings
+}
+
+impl Diagnosis {
+    /// Adds a warning for each pair of running members that `unlinked` lists in either order.
+    #[doc(hidden)]
+    pub fn add_missing_links(&mut self, group: &str, members: &[MemberInfo], unlinked: &[[u64; 2]]) {
+        let running = members.iter().filter(|member| member.is_running());
+        let running: Vec<_> =
+            running.filter_map(|member| Some((member.node, &member.addresses.as_ref()?.peer))).collect();
+        for (position, &(one, one_address)) in running.iter().enumerate() {
+            for &(other, other_address) in &running[position + 1..] {
+                if unlinked.contains(&[one, other]) || unlinked.contains(&[other, one]) {
+                    let message = format!("nodes {one} and {other} are running, but have no link to each other");
+                    let remedy = format!(
+                        "check that they can reach each other at {one_address} and {other_address}: the network, the \
+                         firewall, --listen, --advertise and peer TLS. Their logs name the cause"
+                    );
+                    self.findings.push(Check::new("links").group(group).warning(message, remedy));
+                }
+            }
+        }
+        self.sort();
+    }
 }
 
 /// Returns a finding for each stopped replica. They are errors if no replica is left.
