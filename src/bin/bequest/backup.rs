@@ -134,8 +134,20 @@ pub(crate) async fn restore(options: Restore) -> Result<()> {
     if restored.snapshot_store.is_none() {
         warn_if_store_dropped(&info, restored.limits.state_bytes, format.json);
     }
+    if restored.name != info.name {
+        warn(&renamed_caveat(&restored), format.json, print);
+    }
     caveats(&info).for_each(|line| warn(&line, format.json, print));
     Ok(())
+}
+
+/// An embedded node learns at its start which groups list it, and requires them all.
+fn renamed_caveat(Restored { name, members, .. }: &Restored) -> String {
+    format!(
+        "Nodes {members:?} are members of the group {name}. From its next start, each of them that embeds the library, \
+         such as bequest-sqlite, is unready and fails /health and /readyz until it runs that group too. If they should \
+         not run it, delete it with `bequest group delete {name}`, and restore it with other --voters."
+    )
 }
 
 async fn restore_all(options: &Restore) -> Result<()> {

@@ -81,6 +81,9 @@ impl RestoreJob {
     }
 
     /// Sets the new group's name. The default is the name in the backup.
+    ///
+    /// From their next start, its members fail the health checks of their HTTP port until they have joined it. Give a
+    /// copy that they should not run other [`members`](Self::members).
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: Some(name.into()), ..self }
     }

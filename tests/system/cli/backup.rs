@@ -304,3 +304,17 @@ async fn backup_and_restore_of_512_mib_use_under_128_mib() {
         get_until(node.http, &format!("/kv/{number}"), |read| read.body == value(number)).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_under_another_name_warns_that_its_members_must_run_it() {
+    const WARNING: &str = "fails /health and /readyz until it runs that group";
+    let (source, target) = (ProcessCluster::single(&[]).await, ZooKeeper::shared().await);
+    source.put("key").await;
+    let in_dir = |zk: &str, line: &str| command(zk, line).dir(source.dir()).env("BEQUEST_LOG", "warn");
+    check(in_dir(&source.zk, "backup --output file"), 0, "").await;
+    let output = check(in_dir(&source.zk, "restore --input file --epoch 1 --group copy"), 0, WARNING).await;
+    assert!(output.contains("Nodes [1, 2] are members of the group copy"), "{output}");
+    check(in_dir(&source.zk, "restore --input file --epoch 1 --group copy --json"), 0, WARNING).await;
+    let output = check(in_dir(&target.url(), "restore --input file --epoch 1"), 0, "restored").await;
+    assert!(!output.contains(WARNING), "{output}");
+}
