@@ -141,6 +141,10 @@ impl Group {
         Ok(index)
     }
 
+    pub(super) fn report_corruption(&self, cause: String) {
+        self.shared.calls.send(Call::ReportCorruption { group: self.shared.number, cause });
+    }
+
     pub(super) fn command_bytes_max(&self) -> usize {
         let status = self.shared.status.borrow();
         let encoded = crate::replica::proposal_bytes_max(status.level(), status.limits().wal_bytes);

@@ -238,6 +238,14 @@ impl Client {
         self.group.rebuild().await
     }
 
+    /// Reports that this node's state is corrupt, as found by code that reads it outside the state machine.
+    ///
+    /// The node fails `/readyz` and is rebuilt as soon as another node can lead, unless the group has diverged. Report
+    /// only what the engine's integrity check confirms: an error that a query can provoke would rebuild sound replicas.
+    pub fn report_corruption(&self, cause: impl std::fmt::Display) {
+        self.group.report_corruption(cause.to_string());
+    }
+
     /// The size of the largest command that the group accepts now, in bytes.
     ///
     /// At [level](Status::level) 2 it is half of the WAL limit, between

@@ -12,7 +12,7 @@ use bequest::{ProposeError, TypedError};
 use serde_json::{json, Value};
 use tokio::sync::SetOnce;
 
-use crate::{Database, Error, Readers};
+use crate::{verify, Database, Error, Readers};
 
 /// A node's replica. Requests wait until it is set.
 pub type Replica = Arc<SetOnce<(DurableClient<Database>, Arc<Readers>)>>;
@@ -42,7 +42,12 @@ async fn query(State(replica): State<Replica>, body: Bytes) -> Result<Json<Value
     let (database, readers) = replica.wait().await;
     // After the barrier, the local file has every write that any node acknowledged before this request.
     let index = database.client().barrier().await.map_err(unavailable)?;
-    let outcome = readers.clone().query(statement).await.map_err(|error| match error {
+    let outcome = readers.clone().query(statement).await;
+    if matches!(&outcome, Err(Error::Local(error)) if verify::is_corruption(error)) {
+        let (client, readers) = (database.client().clone(), readers.clone());
+        tokio::spawn(async move { readers.find_corruption().await.map(|fault| client.report_corruption(fault)) });
+    }
+    let outcome = outcome.map_err(|error| match error {
         Error::Rejected(_) | Error::TooBig => bad_request(error),
         Error::Local(_) => failure(StatusCode::INTERNAL_SERVER_ERROR, error),
     })?;

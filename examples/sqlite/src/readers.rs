@@ -11,7 +11,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tokio::sync::{oneshot, RwLock, Semaphore};
 
 use crate::sql::{self, has_code, Error, Outcome, Room, Statement};
-use crate::wal;
+use crate::{verify, wal};
 
 const RESULT_BYTES_MAX: usize = 8 << 20;
 const SHORT_QUERY_TIMEOUT: Duration = Duration::from_millis(50);
@@ -28,6 +28,7 @@ pub struct Readers {
     /// Shared by the queries that may run for the whole timeout.
     long_queries: RwLock<()>,
     truncation: Semaphore,
+    verification: Semaphore,
     idle: Mutex<Vec<Connection>>,
 }
 
@@ -41,6 +42,7 @@ impl Readers {
             permits: Arc::new(Semaphore::new(threads)),
             long_queries: RwLock::default(),
             truncation: Semaphore::new(1),
+            verification: Semaphore::new(1),
             idle: Mutex::default(),
         })
     }
@@ -63,6 +65,13 @@ impl Readers {
         let is_in_time = !has_code(&result, ErrorCode::OperationInterrupted);
         sql::require(is_in_time, format_args!("query ran for over {timeout:?}; narrow it or add an index"))?;
         result
+    }
+
+    /// Checks the file after a query has failed as corrupt, because valid SQL can provoke that error too. Returns the
+    /// fault, unless another check is running.
+    pub(crate) async fn find_corruption(&self) -> Option<String> {
+        let (_only_one, path) = (self.verification.try_acquire().ok()?, self.path.clone());
+        tokio::task::spawn_blocking(move || verify::live(&path)).await.ok()?
     }
 
     async fn truncate_wal(self: Arc<Self>) {

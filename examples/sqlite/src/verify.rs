@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bequest::durable;
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use crate::database::PAGE_BYTES;
 use crate::sql::{self, Error};
@@ -23,6 +23,20 @@ pub(crate) fn copy(path: &Path) -> durable::Result<()> {
     sql::restrict(&connection)?;
     connection.query_row("SELECT version FROM _bequest_version", [], |row| row.get::<_, u32>(0))?;
     structure(&connection)
+}
+
+/// Returns the first fault of a database that is in use. A check that fails for another reason finds none.
+pub(crate) fn live(path: &Path) -> Option<String> {
+    let check = || {
+        let connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        sql::restrict(&connection)?;
+        structure(&connection)
+    };
+    check().err().filter(|error| error.downcast_ref().is_none_or(is_corruption)).map(|error| error.to_string())
+}
+
+pub(crate) fn is_corruption(error: &rusqlite::Error) -> bool {
+    matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
 }
 
 pub(crate) fn structure(connection: &Connection) -> durable::Result<()> {

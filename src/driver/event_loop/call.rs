@@ -56,6 +56,10 @@ pub(crate) enum Call {
         group: GroupNumber,
         answer: RebuildAnswer,
     },
+    ReportCorruption {
+        group: GroupNumber,
+        cause: String,
+    },
     Join(Box<Join>),
     /// Forgets a stopped replica. Answered once the local log has all its writes.
     Release {

@@ -449,6 +449,9 @@ impl EventLoop<'_> {
                 self.rebuilds.insert(Token(self.tokens), (group, answer));
                 self.inputs.push(CoreInput::Group(group, GroupInput::Rebuild(Token(self.tokens))));
             }
+            Call::ReportCorruption { group, cause } => {
+                self.inputs.push(CoreInput::Machine(group, MachineReport::Corrupt(cause)));
+            }
             Call::Join(join) => self.join(*join),
             Call::Release { group, answer } => {
                 self.groups.remove(&group);

@@ -1,8 +1,8 @@
 //! Decides when a replica rebuilds its state (`shared/rebuild.rs`) without an operator.
 //!
-//! It does so if a copy of its state fails verification, or if it cannot restore a snapshot. A failure that the state may
-//! have caused only has it verified at the next start, because a full disk looks the same. It never rebuilds itself
-//! during a divergence, when its state may be the only right one.
+//! It does so if a copy of its state fails verification, if the application reports corruption, or if it cannot restore
+//! a snapshot. A failure that the state may have caused only has it verified at the next start, because a full disk looks
+//! the same. It never rebuilds itself during a divergence, when its state may be the only right one.
 
 use bequest_recovery::notes::Failure;
 use bequest_recovery::planted;
@@ -39,9 +39,9 @@ pub(super) fn note_stop(shared: &mut Shared, cx: &mut Context<'_>, error: &Group
     true
 }
 
-/// A copy of the state has failed the state machine's check.
+/// A copy of the state has failed the state machine's check, or the application has reported corruption.
 pub(super) fn state_is_corrupt(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
-    let cause = format!("the state is corrupt: {cause}");
+    let cause = format!("the state is corrupt: {cause:.CAUSE_CHARS_MAX$}");
     note_failure(shared, cx, &cause, true);
     shared.rebuild.state_is_corrupt(cx, format!("{cause}; it is rebuilt once another node can lead"));
 }

@@ -70,6 +70,7 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     }
 
     /// Runs a read-only query. Commands wait meanwhile, so run long reads on your own threads after a barrier.
+    /// If a read finds corruption, call [`Client::report_corruption`](crate::Client::report_corruption).
     ///
     /// # Errors
     /// The caller receives [`ReadError::Unreadable`](crate::ReadError::Unreadable).

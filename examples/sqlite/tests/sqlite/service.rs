@@ -35,6 +35,41 @@ async fn two_nodes_serve_sql_repair_a_divergence_and_exit_with_the_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_query_finds_a_corrupt_page_is_rebuilt() {
+    let mut deployment = Deployment::start(StoreKind::File, 16, 3).await;
+    let fill =
+        "CREATE TABLE IF NOT EXISTS t AS WITH RECURSIVE n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n WHERE i < 60) \
+                SELECT zeroblob(3000) AS v FROM n";
+    let sum = json!({ "sql": "SELECT sum(length(v)) FROM t" });
+    deployment.api.execute(0, fill).await.unwrap();
+    for leads in [false, true] {
+        let node = 1 - deployment.leader().await;
+        assert_eq!(deployment.api.settled(node, "/query", sum.clone()).await.0, 200);
+        deployment.process(node).terminate().unwrap();
+        assert!(deployment.exit(node).await);
+        let path = find_database(&deployment.data_dir(node)).unwrap();
+        rusqlite::Connection::open(&path).unwrap().execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+        let mut bytes = std::fs::read(&path).unwrap();
+        let page = bytes.len() - 4096 * 10;
+        bytes[page..page + 4096].fill(0);
+        std::fs::write(path, bytes).unwrap();
+        deployment.spawn(node, 3);
+        deployment.api.execute(node, "SELECT 1").await.unwrap();
+        if leads {
+            deployment.process(1 - node).terminate().unwrap();
+            assert!(deployment.exit(1 - node).await);
+            deployment.spawn(1 - node, 3);
+        }
+        assert_eq!(deployment.api.settled(node, "/query", sum.clone()).await.0, 500);
+        until("the rebuilt state", || async {
+            let (_, body) = deployment.api.call(node, "/query", sum.clone()).await;
+            (body["rows"] == json!([[180_000]])).then_some(()).ok_or(body)
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_existing_database_is_imported_by_init_and_refused_by_a_node() {
     let old = tempfile::NamedTempFile::new().unwrap();
     rusqlite::Connection::open(old.path()).unwrap().execute_batch("CREATE TABLE t AS SELECT 7 AS v").unwrap();
