@@ -166,6 +166,7 @@ mod chosen {
         BacklogOutOfOrder: "proposals overtake each other while they wait for the rate cap",
         RefusalSpansAGap: "the refusal of two overdue attempts includes those between them",
         ShutdownAbandonsForwardedWrites: "a follower shuts down before it knows the outcome of its forwarded writes",
+        ReadyByRole: "a replica is healthy because it leads or knows a live leader, although nothing moves",
     }
 
     thread_local! {

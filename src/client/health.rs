@@ -57,7 +57,8 @@ impl Health {
 
     /// Returns whether this replica is a working leader, or a working follower of one.
     pub fn is_healthy(&self) -> bool {
-        self.reason_code.can_serve() && matches!(self.status.role, Role::Leader | Role::Follower)
+        matches!(self.status.role, Role::Leader | Role::Follower)
+            && self.reason_code.serves(self.status.role == Role::Leader)
     }
 
     /// Returns whether this replica is a working leader. This is a routing hint, not a lock.

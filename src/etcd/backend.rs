@@ -75,7 +75,7 @@ impl Backend for GroupBackend {
         (status.cluster_id, status.member_id, status.term) = (self.cluster_id, self.node, group.term);
         (status.commit_index, status.applied_index) = (group.commit_index, group.applied_index);
         status.leader = group.serving_leader().map(|leader| leader.node.0);
-        status.is_stalled = status.leader.is_some() && !group.reason_code.can_serve();
+        status.is_stalled = status.leader.is_some() && !group.is_healthy();
         status
     }
 

@@ -211,7 +211,7 @@ mod tests {
                 fast_timeout_micros: Some(30_000),
                 leading: vec![version.clone()],
                 succeeding: vec![version.clone()],
-                best_latency_micros: None,
+                ..Beat::default()
             }),
             Body::Raft(RaftBytes {
                 group: group.clone(),
@@ -308,6 +308,7 @@ mod tests {
                 }),
                 ..ReplicaReport::default()
             }),
+            Body::Beat(Beat { number: Some(90_000), echo: Some(u64::MAX), ..Beat::default() }),
         ];
         let seeds = bodies.map(|body| Envelope::new(Incarnation(3), Incarnation(4), body).encoded().to_vec());
         replay("envelopes", envelopes, &seeds);

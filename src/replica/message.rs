@@ -304,6 +304,12 @@ pub(crate) struct Beat {
     /// The duration of the sender's fastest recent ZooKeeper transaction, if it places leaders near ZooKeeper.
     #[prost(uint64, optional, tag = "4")]
     pub(crate) best_latency_micros: Option<u64>,
+    /// A rising number, which the receiver repeats so that the sender can time the link.
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) number: Option<u64>,
+    /// The last number that the sender has received from the receiver.
+    #[prost(uint64, optional, tag = "6")]
+    pub(crate) echo: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -26,6 +26,9 @@
 //! | I8 | After the last fault, some node serves without operator action. |
 //! | I9 | Group time never decreases, and never runs ahead of real time. |
 //! | I10 | Every object of a published manifest is stored, holds the committed history, and is not deleted or rewritten. |
+//! | I11 | After a divergence, no member reports `ok` while a state or snapshot is of a side that was not chosen. |
+//! | I12 | If a settled group reports a ready standby, killing its leader leads to an acknowledged write. |
+//! | I13 | A node on which a lasting fault makes small calls fail reports itself unhealthy within 8 s, and stays so. |
 //!
 //! # One write
 //!

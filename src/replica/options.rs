@@ -20,6 +20,8 @@ pub struct Options {
     /// Makes replicas tell their peers whether they have stopped, and what [their state machines](super::input::MachineReport)
     /// report.
     pub replica_reports: bool,
+    /// Makes leaders answer without their local write while the disk is late.
+    pub(crate) applies_ahead_of_disk: bool,
     /// Makes leaders slow writers down while a live standby would need longer than this to take over. It needs reports.
     pub takeover_bound: Option<Duration>,
     /// Makes leaders take a snapshot once replaying the WAL's tail would cost more than restoring the newest snapshot.
@@ -50,6 +52,7 @@ impl Options {
     pub fn standard() -> Self {
         Self {
             replica_reports: true,
+            applies_ahead_of_disk: true,
             early_snapshot_interval: Some(Duration::from_secs(1)),
             // About 25 ms of replay, or a fifth of the time that a process takes to start.
             early_snapshot_floor_bytes: 3 << 20,

@@ -151,6 +151,13 @@ impl World {
         (self.ask(group, pid, Purpose::Write { value }), data)
     }
 
+    /// Like [`Self::new_write`], with a command of about this size.
+    pub fn new_write_of_size(&mut self, group: usize, pid: Pid, bytes: usize) -> (Token, bytes::Bytes) {
+        let (key, value) = self.new_value(group);
+        self.groups[group].history.attempt(key, value);
+        (self.ask(group, pid, Purpose::Write { value }), Command::Plain(command(key, value, bytes)).encode())
+    }
+
     fn new_value(&mut self, group: usize) -> (u64, u64) {
         let mut roll = self.roll(Part::Keys(group));
         let key = roll.random_range(0..KEYS);

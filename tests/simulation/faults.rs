@@ -394,6 +394,7 @@ impl World {
         self.healed_at = Some(self.now);
         self.note("heal", || "all faults end".to_owned());
         self.network.blocked.clear();
+        self.network.flaws.clear();
         self.network.dark.clear();
         self.keepers.isolated.clear();
         self.keepers.dragged.clear();

@@ -37,6 +37,8 @@ pub struct CallChecker {
     campaigning: BTreeSet<GroupNumber>,
     /// The errors that forwarded writes have returned.
     pub write_errors: Vec<ProposeError>,
+    /// The forwarded writes and reads that have failed.
+    pub failed: BTreeSet<Token>,
 }
 
 impl CallChecker {
@@ -71,10 +73,12 @@ impl CallChecker {
                         _ => "forwarded write rejected",
                     });
                     self.write_errors.push(error.clone());
+                    self.failed.insert(*token);
                 }
                 Effect::RefuseRead(token, error) if self.deadlines.remove(token).is_some() => {
                     assert!(mode != Forwarding::MustSucceed, "a forwarded read failed: {error}");
                     counts.one("forwarded read rejected");
+                    self.failed.insert(*token);
                 }
                 Effect::Status(group, status) => self.role_reported(now, *group, status.role),
                 Effect::StopNode(_) => return,
@@ -107,9 +111,11 @@ impl World {
         let timeout = roll.pick(&TIMEOUTS_MS).filter(|_| may_fail).map_or(LONG_TIMEOUT, Duration::from_millis);
         let acknowledged = self.groups[group].history.floor;
         match roll.random_range(0..10) {
-            0 => self.forward_read(group, pid, Some(acknowledged), timeout),
-            1 if may_fail => self.forward_read(group, pid, Some(acknowledged + 2), timeout.min(Duration::from_secs(1))),
-            1..5 => self.forward_read(group, pid, None, timeout),
+            0 => _ = self.forward_read(group, pid, Some(acknowledged), timeout),
+            1 if may_fail => {
+                _ = self.forward_read(group, pid, Some(acknowledged + 2), timeout.min(Duration::from_secs(1)))
+            }
+            1..5 => _ = self.forward_read(group, pid, None, timeout),
             _ => self.forward_write(group, pid, timeout),
         }
     }
@@ -134,11 +140,12 @@ impl World {
     }
 
     /// Without `min_index`, the read is linearizable.
-    pub fn forward_read(&mut self, group: usize, pid: Pid, min_index: Option<u64>, timeout: Duration) {
+    pub fn forward_read(&mut self, group: usize, pid: Pid, min_index: Option<u64>, timeout: Duration) -> Token {
         let key = self.roll(Part::Keys(group)).random_range(0..KEYS);
         let known = min_index.map_or(self.groups[group].history.known(), Known::up_to);
         let token = self.ask(group, pid, Purpose::Read { key, known });
         self.tell_group(pid, group, GroupInput::Query { token, min_index, timeout });
+        token
     }
 
     /// Withdraws a node's candidacy for a while, or requests a transfer to any node.

@@ -22,11 +22,29 @@ pub enum Block {
     Reject,
 }
 
+/// What is wrong with the way from one node to another, although connections succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flaw {
+    /// Large messages vanish, and the others arrive.
+    DropsLarge,
+    /// Nothing behind a large message arrives until the receiver gives up the connection, as with TCP and a wrong MTU.
+    StallsAtLarge,
+    /// A large message ends the connection almost at once.
+    ResetsAtLarge,
+    /// Each byte takes this long, and messages queue.
+    Slow(Micros),
+}
+
+const LARGE_BYTES: usize = 1_400;
+/// The silence after which the driver closes a connection.
+const SILENCE_MAX: Micros = 3 * SECOND;
+
 /// What concerns the network as a whole.
 #[derive(Debug, Default)]
 pub struct Network {
     /// From one node to another.
     pub blocked: BTreeMap<(u64, u64), Block>,
+    pub flaws: BTreeMap<(u64, u64), Flaw>,
     /// Hosts that lost power and answer nothing, not even with a refusal.
     pub dark: BTreeMap<Place, Micros>,
     /// Nodes that advertise no optional feature, like release 0.1.0.
@@ -233,6 +251,17 @@ impl World {
         if dropped || self.network.loses_everything {
             self.counts.one("message dropped");
             return;
+        }
+        match self.network.flaws.get(&(from.0, peer.0)) {
+            Some(Flaw::Slow(per_byte)) => end.arrive_at = end.arrive_at.max(now) + per_byte * bytes.len() as Micros,
+            Some(Flaw::DropsLarge) if bytes.len() > LARGE_BYTES => return,
+            Some(flaw) if bytes.len() > LARGE_BYTES => {
+                let ends_in = if *flaw == Flaw::StallsAtLarge { SILENCE_MAX } else { 100 * MILLI };
+                end.arrive_at = end.arrive_at.max(now + ends_in + MILLI);
+                let down = Happening::LinkDown(end.peer, from, end.link);
+                return self.after(ends_in, down);
+            }
+            _ => {}
         }
         let at = if reordered {
             now + delay + extra

@@ -17,6 +17,7 @@ mod lives;
 mod membership;
 mod passes;
 mod placement;
+mod readiness;
 mod reads;
 mod repair;
 mod seals;
@@ -142,6 +143,11 @@ schedules! {
     service::a_divergence_outlives_restores_restarts_and_wiped_disks,
     service::the_version_waits_for_a_stopped_replica,
     service::both_snapshots_follow_a_rise_whenever_the_leader_dies,
+    readiness::a_healthy_node_serves_whatever_is_wrong_with_the_link,
+    readiness::a_healthy_node_serves_whichever_part_of_a_node_hangs,
+    readiness::a_fault_that_all_nodes_share_leaves_the_leader_healthy,
+    readiness::a_deposed_leader_is_unhealthy_before_it_reads_the_ballot,
+    readiness::a_leader_answers_while_its_disk_hangs_and_may_crash_then,
     standby::a_standby_whose_machine_or_disk_hangs_is_reported,
     standby::a_replica_that_replays_is_not_ready,
     standby::a_transfer_prefers_the_standby_that_keeps_up,

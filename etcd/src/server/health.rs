@@ -15,7 +15,7 @@ use super::wire::Messages;
 use crate::proto::health::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
 use crate::proto::AlarmType;
 use crate::store::Reader;
-use crate::Backend;
+use crate::{Backend, BackendStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -33,6 +33,7 @@ enum Condition {
     Serving,
     /// The store refuses reads and writes.
     StoreUnusable,
+    /// This node knows a leader, but does not get its service. If that lasts, the leader counts as missing.
     Stalled,
     LeaderMissing,
     LeaderLost,
@@ -91,7 +92,7 @@ impl Health {
     /// Whether the lack of a leader has outlasted an ordinary failover.
     pub(super) fn is_leader_overdue(&self) -> bool {
         let is_overdue = matches!(self.state.borrow().condition, Condition::LeaderMissing | Condition::LeaderLost);
-        is_overdue && self.backend.status().leader.is_none()
+        is_overdue && !is_served(&self.backend.status())
     }
 
     /// Completes, with the reason, when a stream or an open-ended wait must end.
@@ -101,7 +102,7 @@ impl Health {
         async move {
             while state.wait_for(ends).await.is_ok_and(|state| !state.is_stopping) {
                 // A leader may have appeared since the last poll.
-                if backend.status().leader.is_none() {
+                if !is_served(&backend.status()) {
                     return errors::no_leader();
                 }
                 sleep(POLL_INTERVAL).await;
@@ -117,6 +118,10 @@ impl Drop for Health {
     }
 }
 
+fn is_served(status: &BackendStatus) -> bool {
+    status.leader.is_some() && !status.is_stalled
+}
+
 async fn poll(backend: Arc<dyn Backend>, reader: Reader, state: watch::Sender<State>) {
     while backend.barrier().await.is_err() {
         sleep(POLL_INTERVAL).await;
@@ -125,7 +130,7 @@ async fn poll(backend: Arc<dyn Backend>, reader: Reader, state: watch::Sender<St
     let mut leader_seen = Instant::now();
     loop {
         let status = backend.status();
-        if status.leader.is_some() {
+        if is_served(&status) {
             leader_seen = Instant::now();
         }
         let next = match leader_seen.elapsed() {

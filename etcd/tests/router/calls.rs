@@ -151,6 +151,19 @@ async fn the_cause_of_a_refusal_is_in_the_metadata() {
 }
 
 #[tokio::test]
+async fn a_node_that_knows_a_leader_but_cannot_serve_ends_the_streams_that_require_one() {
+    let node = Node { needs_leader: true, ..Node::new() };
+    let mut watcher = node.watcher().await;
+    watcher.create(key_from("a", 0)).await;
+    node.log.is_stalled.send_replace(true);
+    let no_leader = (Code::Unavailable, "etcdserver: no leader".to_owned());
+    assert_eq!(watcher.end().await, no_leader);
+    assert_eq!(node.refusal(path::PUT, put("a", "1")).await, no_leader);
+    node.log.is_stalled.send_replace(false);
+    assert!(node.watcher().await.create(key_from("b", 0)).await.created);
+}
+
+#[tokio::test]
 async fn only_callers_that_require_a_leader_are_refused_without_one() {
     let patient = Node::new();
     let strict = Node { needs_leader: true, ..patient.clone() };

@@ -38,6 +38,8 @@ pub enum DiskSync {
     #[default]
     Background,
     /// Before a write counts as persisted. Costs a sync per batch, and only shortens the replay after a power loss.
+    ///
+    /// A leader's callers then wait for its disk, even if that hangs.
     BeforeAcknowledging,
 }
 
@@ -64,6 +66,7 @@ pub(crate) enum DiskJob {
 /// before it acknowledges, and its windows fill.
 pub(crate) struct Disk {
     pub(crate) jobs: Sender<DiskJob>,
+    pub(crate) sync: DiskSync,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -83,7 +86,7 @@ impl Disk {
                 .name("bequest-sync".into())
                 .spawn(move || watched(&told_by_syncer, || syncer.run()))?,
         ];
-        Ok(Self { jobs, threads })
+        Ok(Self { jobs, sync, threads })
     }
 }
 

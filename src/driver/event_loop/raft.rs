@@ -21,7 +21,7 @@ use super::catch_up::CatchUp;
 use super::inputs::{Inputs, Received};
 use crate::busy::Busy;
 use crate::driver::apply::{Machine, MachineJob, Occasion, ProposeAnswer, ReadAnswer, Safekeeping, QUERIES_MAX};
-use crate::driver::disk::{Disk, DiskJob};
+use crate::driver::disk::{Disk, DiskJob, DiskSync};
 use crate::driver::inbox::Input;
 use crate::driver::monitor::log_relay;
 use crate::driver::monitor::notice_log::NoticeLog;
@@ -175,6 +175,7 @@ pub(super) async fn run(driver: Driver) {
         lead_near_zookeeper,
         spread_leaders,
         takeover_bound,
+        applies_ahead_of_disk: disk.sync == DiskSync::Background,
         early_snapshot_interval: standard.early_snapshot_interval.filter(|_| early_snapshots),
         log_memory: Some(log_memory),
         rate_cap,

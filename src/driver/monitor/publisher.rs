@@ -57,7 +57,7 @@ impl Publisher {
             log_role(group, &status);
         }
         match (degradation(&previous.reason, previous.reason_code), degradation(&status.reason, code)) {
-            (before, Some(cause)) if before != Some(cause) => match code.can_serve() {
+            (before, Some(cause)) if before != Some(cause) => match code.serves(status.role == Role::Leader) {
                 true => tracing::warn!(group, %code, cause, "group degraded, still serving"),
                 false => tracing::warn!(group, %code, cause, "group cannot serve on this node"),
             },
@@ -222,6 +222,7 @@ fn degradation(reason: &str, code: ReasonCode) -> Option<&str> {
         | ReasonCode::PeerStopped
         | ReasonCode::Diverged
         | ReasonCode::Lagging
+        | ReasonCode::LeaderUnreachable
         | ReasonCode::RateCapped
         | ReasonCode::StoreUnavailable => Some(reason),
         _ => None,

@@ -168,9 +168,12 @@ impl Status {
         (self.failovers, self.last_failover) = (new.successions, new.succession);
     }
 
-    /// Returns whether this replica is a working leader, or a working follower of one.
+    /// Returns whether calls on this replica are served: it is a working leader, or a follower that keeps up with one.
+    ///
+    /// It turns false within seconds of a fault that affects only this node, but not during an overload.
     pub fn is_healthy(&self) -> bool {
-        self.reason_code.can_serve() && matches!(self.role, ReplicaRole::Leader | ReplicaRole::Follower)
+        matches!(self.role, ReplicaRole::Leader | ReplicaRole::Follower)
+            && self.reason_code.serves(self.role == ReplicaRole::Leader)
     }
 
     /// Returns whether this replica is a working leader. This is a routing hint, not a lock.

@@ -3,9 +3,7 @@
 //! They need no credentials, so a failure is described only by a code.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -16,8 +14,6 @@ use super::operator::{parameter, Operator, Replica};
 use crate::driver::monitor::status::Status;
 use crate::ops::monitor::handle::Monitor;
 use crate::replica::status::{ReasonCode, Unready};
-
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 const LIVENESS: [(&str, Check); 1] = [("serializable_read", Check::Alive)];
 const READINESS: [(&str, Check); 4] = [
@@ -43,16 +39,9 @@ pub(super) enum Check {
 
 impl Check {
     /// Every replica must be ready. One that is alive suffices, because a restart would interrupt it.
-    pub(super) async fn run(self, operator: &Operator, replicas: &[Replica]) -> Result<(), &'static str> {
+    pub(super) fn run(self, operator: &Operator, replicas: &[Replica]) -> Result<(), &'static str> {
         let outcomes = replicas.iter().map(|replica| self.judge(operator, replica));
-        outcomes.reduce(if matches!(self, Self::Alive) { Result::or } else { Result::and }).expect("never empty")?;
-        match (self, &replicas[0].group) {
-            (Self::GroupRead, Some(group)) if operator.is_etcd() && !awaits_older_peer(operator, &replicas[0]) => {
-                let read = group.client().with_timeout(READ_TIMEOUT).read(Bytes::new()).await;
-                read.map(drop).or(Err(ReasonCode::NoLeader.as_str()))
-            }
-            _ => Ok(()),
-        }
+        outcomes.reduce(if matches!(self, Self::Alive) { Result::or } else { Result::and }).expect("never empty")
     }
 
     /// Decides from what the replica knows about itself. Each check also fails for the causes above its arm.
@@ -73,12 +62,11 @@ impl Check {
                 Err(ReasonCode::Starting.as_str())
             }
             Self::LocalRead => Ok(()),
-            _ if !is_healthy => Err(if code.can_serve() { ReasonCode::NoLeader } else { code }.as_str()),
+            _ if !is_healthy => Err(if code.serves(false) { ReasonCode::NoLeader } else { code }.as_str()),
             _ if status.is_some_and(Status::is_serving_leader) => Ok(()),
             // A rolling restart must not go on to the leader while this follower could not take over.
-            _ if code == ReasonCode::Lagging || unready == Some(Unready::Lagging) => Err(ReasonCode::Lagging.as_str()),
-            // The code has covered a recovery, and is more recent.
-            _ if operator.is_candidate && unready.is_some_and(|cause| cause != Unready::Recovering) => {
+            // The code has covered a recovery and a lag, and is more recent.
+            _ if operator.is_candidate && !matches!(unready, None | Some(Unready::Recovering | Unready::Lagging)) => {
                 Err("cannot_take_over")
             }
             Self::GroupRead => Ok(()),
@@ -89,7 +77,8 @@ impl Check {
 /// That peer must dial this node, whose name may resolve only once it is ready. This node follows the WAL meanwhile, so
 /// it can take over.
 fn awaits_older_peer(operator: &Operator, replica: &Replica) -> bool {
-    replica.status().is_some_and(|status| status.reason_code == ReasonCode::PeerUnreachable)
+    let code = replica.status().map(|status| status.reason_code);
+    matches!(code, Some(ReasonCode::PeerUnreachable | ReasonCode::LeaderUnreachable))
         && operator.monitor.get().is_some_and(Monitor::awaits_older_peer)
 }
 
@@ -112,7 +101,7 @@ pub(super) async fn probe(State(operator): State<Arc<Operator>>, uri: Uri) -> Re
     let (excluded, mut report, mut has_failed) = (parameter(&uri, "exclude"), String::new(), false);
     for (name, check) in all {
         if only.is_none_or(|only| only == *name) && !excluded.iter().any(|excluded| excluded == name) {
-            let outcome = check.run(&operator, &replicas).await;
+            let outcome = check.run(&operator, &replicas);
             has_failed |= outcome.is_err();
             report +=
                 &outcome.map_or_else(|code| format!("[-]{name} failed: {code}\n"), |()| format!("[+]{name} ok\n"));

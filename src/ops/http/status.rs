@@ -57,7 +57,7 @@ pub(super) async fn health(State(operator): State<Arc<Operator>>, uri: Uri) -> R
     if operator.is_etcd() {
         // kubeadm's older liveness probe, which must not restart a node for the lack of a leader.
         if parameter(&uri, "serializable") == ["true"] {
-            healthy = Check::LocalRead.run(&operator, &replicas).await.is_ok();
+            healthy = Check::LocalRead.run(&operator, &replicas).is_ok();
         }
         // The field that etcd's clients read, which is a string there.
         body["health"] = healthy.to_string().into();

@@ -24,7 +24,13 @@ pub(super) fn of(node: u64, seen: &Observations) -> ReplicaReport {
     report.unready = match status.reason_code {
         ReasonCode::Stopped => None,
         ReasonCode::Starting | ReasonCode::AwaitingRepair => Some(Unready::Recovering.to_string()),
-        code @ (ReasonCode::CoreStalled | ReasonCode::DiskStalled) => Some(format!("reports {code}")),
+        ReasonCode::LeaderUnreachable => {
+            Some("has no working link to the leader; check the network between the nodes, and its MTU".to_owned())
+        }
+        code @ (ReasonCode::CoreStalled
+        | ReasonCode::DiskStalled
+        | ReasonCode::StateMachineStalled
+        | ReasonCode::AppendsFailing) => Some(format!("reports {code}")),
         _ => readiness.and_then(|own| own.obstacle(need)),
     };
     // Rounded, so that not every write changes the report.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bequest_recovery::keeper::SessionNumber;
 use bequest_recovery::record::Addresses;
 
+use super::echo::Echo;
 use super::fast_timers::FastTimers;
 use super::pace::Pace;
 use super::sizes::Sizes;
@@ -30,6 +31,7 @@ pub(crate) struct Peer {
     pub(crate) heard: Now,
     /// How its beats arrive.
     pub(crate) pace: Pace,
+    pub(crate) echo: Echo,
     /// Whether a refused reconnect still counts: once per completed handshake.
     pub(crate) armed: bool,
     /// The addresses in its registration.
@@ -45,7 +47,7 @@ impl Peer {
     pub(crate) fn meet(&mut self, incarnation: Incarnation) -> bool {
         let newer = self.known.is_none_or(|known| incarnation > known);
         if newer {
-            self.known = Some(incarnation);
+            (self.known, self.echo) = (Some(incarnation), Echo::default());
         }
         newer
     }
@@ -79,6 +81,8 @@ pub(crate) struct Facts {
     pub(crate) registered: Option<Registered>,
     /// Peers of any group.
     pub(crate) peers: BTreeMap<NodeId, Peer>,
+    /// The number of this node's last heartbeat. See [`Echo`].
+    pub(crate) heartbeat_number: Duration,
     /// Smoothed time a write to ZooKeeper takes.
     write_latency: Duration,
     /// The same of those that followed each other closely, of which the last was answered lately.
@@ -95,6 +99,7 @@ pub(crate) struct Facts {
     pub(crate) groups: u32,
     /// Whether replicas report their condition to their peers.
     pub(crate) sends_reports: bool,
+    pub(crate) applies_ahead_of_disk: bool,
     pub(crate) spreads_leaders: bool,
     pub(crate) takeover_bound: Option<Duration>,
     pub(crate) fast: FastTimers,
@@ -188,6 +193,11 @@ impl Facts {
     /// Whether there is a link to the peer.
     pub(crate) fn is_linked(&self, peer: NodeId) -> bool {
         self.link(peer).is_some()
+    }
+
+    /// Whether heartbeats have recently failed to return from the peer in time.
+    pub(crate) fn is_link_stalled(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.echo.is_stalled())
     }
 
     /// The incarnation at the other end of the link, if the link is up.

@@ -5,6 +5,7 @@ pub(crate) mod anchor;
 mod calls;
 mod cap;
 mod early_turns;
+mod echo;
 mod facts;
 mod fast_timers;
 pub(crate) mod hint;
@@ -83,6 +84,7 @@ impl Environment {
         }
         facts.sizes = options.entry_bytes_max.map_or(facts.sizes, Sizes::new);
         facts.sends_reports |= options.replica_reports;
+        facts.applies_ahead_of_disk |= options.applies_ahead_of_disk;
         facts.spreads_leaders |= options.spread_leaders;
         facts.takeover_bound = options.takeover_bound.or(facts.takeover_bound);
         facts.store.has_client |= options.has_store_client;

@@ -390,6 +390,7 @@ impl Replica {
             shared.detector.allow_fast_timeout(news == HolderNews::Serving && is_caught_up);
             self.role.holder_news(shared, cx, news);
         } else if shared.ballot.version().is_some_and(|seen| seen < version) {
+            shared.ballot.note_newer_claim(cx.now, peer, version);
             shared.read_ballot(cx);
         }
     }

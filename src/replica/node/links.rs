@@ -9,10 +9,10 @@ use prost::Message as _;
 
 use super::placement::Placement;
 use super::replicas::Replicas;
-use crate::replica::context::{Context, Environment};
+use crate::replica::context::Environment;
 use crate::replica::event::{Effect, Incarnation, LinkEvent, NodeId};
 use crate::replica::group::{HolderNews, Replica};
-use crate::replica::message::{Body, Envelope, Forward};
+use crate::replica::message::{Beat, Body, Envelope, Forward};
 
 /// Dials a peer if its registration shows a new incarnation.
 pub(super) fn peer_registered(
@@ -61,7 +61,14 @@ pub(super) fn event(
     }
 }
 
-pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas, placement: &Placement) {
+pub(super) fn send_heartbeats(env: &mut Environment, replicas: &mut Replicas, placement: &Placement) {
+    env.facts.heartbeat_number += env.facts.heartbeat_interval(&env.config);
+    for peer in env.facts.peers.values_mut() {
+        if peer.echo.check(&env.config, env.facts.heartbeat_number) {
+            replicas.touch_all();
+        }
+    }
+    let cx = &mut env.context();
     let (mut beat, facts) = (replicas.heartbeat(cx), cx.facts);
     // A needless failover would restart a large snapshot, and its chunks delay the answer to a challenge.
     // An upload that the rate cap paces takes long, but delays nothing.
@@ -71,8 +78,9 @@ pub(super) fn send_heartbeats(cx: &mut Context<'_>, replicas: &mut Replicas, pla
     beat.fast_timeout_micros = fast_timeout.map(|timeout| timeout.as_micros() as u64);
     let latency = placement.latency().and_then(|latency| latency.best(cx));
     beat.best_latency_micros = latency.map(|latency| latency.as_micros() as u64);
-    for peer in facts.peers.keys().filter(|peer| facts.is_linked(**peer)) {
-        cx.send(*peer, Body::Beat(beat.clone()));
+    beat.number = Some(facts.heartbeat_number.as_micros() as u64);
+    for (node, peer) in facts.peers.iter().filter(|(_, peer)| peer.link.is_some()) {
+        cx.send(*node, Body::Beat(Beat { echo: peer.echo.received(), ..beat.clone() }));
     }
 }
 
@@ -116,6 +124,7 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
         }
         Some(Body::Beat(beat)) => {
             state.fast_timeout = beat.fast_timeout_micros.map(Duration::from_micros);
+            state.echo.receive(env.facts.heartbeat_number, beat.number, beat.echo);
             state.pace.beat(env.now, interval, env.config.election_timeout);
             placement.heartbeat(&mut env.context(), replicas, peer, &beat);
             for (ballots, news) in [(beat.leading, HolderNews::Serving), (beat.succeeding, HolderNews::Recovering)] {

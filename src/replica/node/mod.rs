@@ -350,7 +350,7 @@ impl Core {
         }
         if cx.now.since(self.last_heartbeat) >= cx.facts.heartbeat_interval(cx.config) {
             self.last_heartbeat = cx.now;
-            links::send_heartbeats(cx, &mut self.replicas, &self.placement);
+            links::send_heartbeats(&mut self.env, &mut self.replicas, &self.placement);
         }
     }
 

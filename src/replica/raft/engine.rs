@@ -64,6 +64,8 @@ pub(crate) struct Outputs {
 struct Unpersisted {
     write: u64,
     ready: u64,
+    /// The last index that is on the disk once all earlier writes are.
+    after: u64,
     messages: Vec<Message>,
 }
 
@@ -141,9 +143,18 @@ impl Engine {
         self.raft.0.raft.raft_log.committed
     }
 
-    /// Highest index that is both in the local log on disk and known to raft-rs to be.
+    /// The highest index that is in the local log on disk.
     pub(crate) fn persisted(&self) -> u64 {
-        self.raft.0.raft.raft_log.persisted
+        let reported = self.raft.0.raft.raft_log.persisted;
+        self.unpersisted.front().map_or(reported, |oldest| reported.min(oldest.after))
+    }
+
+    /// Lets a leader apply its committed entries before its disk has them. raft-rs applies only what is reported as
+    /// persisted, so this reports the pending writes to it. [`Self::persisted`] still waits for the disk.
+    pub(crate) fn apply_ahead_of_disk(&mut self) {
+        if let Some(newest) = self.unpersisted.back().filter(|_| self.is_leader()) {
+            self.raft.0.on_persist_ready(newest.ready);
+        }
     }
 
     pub(crate) fn handed(&self) -> u64 {
@@ -331,6 +342,7 @@ impl Engine {
         assert!(ready.read_states().is_empty(), "raft-rs was asked to read");
         outputs.messages = ready.take_messages();
         let entries = ready.take_entries();
+        let after = entries.first().map_or(raw.store().last().index, |first| first.index - 1);
         if let Some(first) = entries.first() {
             let last = raw.store().last().index;
             outputs.truncate_from = (first.index <= last).then_some(first.index);
@@ -356,7 +368,7 @@ impl Engine {
         if writes || !self.unpersisted.is_empty() {
             // What needs no write still waits for the writes before it: raft-rs takes a number to cover all lower ones.
             let write = if writes { write } else { self.unpersisted.back().map_or(write, |last| last.write) };
-            self.unpersisted.push_back(Unpersisted { write, ready: number, messages });
+            self.unpersisted.push_back(Unpersisted { write, ready: number, after, messages });
         } else {
             raw.on_persist_ready(number);
             outputs.messages.extend(messages);

@@ -44,12 +44,15 @@ pub enum ReasonCode {
     Diverged,
     /// This node leads, and its cap on the bytes or transactions that it sends to ZooKeeper is delaying requests.
     RateCapped,
-    /// This replica would need five seconds or more to apply what is committed, so its callers wait.
+    /// This replica would need five seconds or more to apply what is committed, so its callers wait. A follower in
+    /// this condition is not [healthy](crate::Status::is_healthy).
     Lagging,
     /// A leader is serving, but a connected peer could not take over now.
     PeerNotReady,
     /// This node has recently refused calls because of their number or size. It serves the others.
     Overloaded,
+    /// A leader is serving, but this follower's messages do not reach it in time, or its messages do not return.
+    LeaderUnreachable,
 }
 
 impl ReasonCode {
@@ -77,10 +80,19 @@ impl ReasonCode {
             Self::Lagging => "lagging",
             Self::PeerNotReady => "peer_not_ready",
             Self::Overloaded => "overloaded",
+            Self::LeaderUnreachable => "leader_unreachable",
         }
     }
 
-    /// Returns whether this node can serve: it is a working leader, or a working follower of one.
+    /// Whether the callers of a leader, or else of a follower, with this code are served. A leader that lags still
+    /// counts, because it transfers its leadership if another node would do better.
+    #[cfg(feature = "node-lite")]
+    pub(crate) fn serves(self, is_leader: bool) -> bool {
+        self.can_serve() && (is_leader || self != Self::Lagging)
+    }
+
+    /// Returns whether a node with this code can serve. [`Status::is_healthy`](crate::Status::is_healthy) also
+    /// considers the node's role.
     pub fn can_serve(self) -> bool {
         match self {
             Self::Ok
@@ -98,6 +110,7 @@ impl ReasonCode {
             Self::Starting
             | Self::AwaitingRepair
             | Self::NoLeader
+            | Self::LeaderUnreachable
             | Self::ZooKeeperUnavailable
             | Self::AppendsFailing
             | Self::DiskStalled

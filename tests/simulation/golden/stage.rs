@@ -196,7 +196,7 @@ impl World {
             }
             Command::Read(node) => self.read(0, self.of(*node)?),
             Command::Submit(node) => self.forward_write(0, self.of(*node)?, LONG_TIMEOUT),
-            Command::Query(node) => self.forward_read(0, self.of(*node)?, None, LONG_TIMEOUT),
+            Command::Query(node) => _ = self.forward_read(0, self.of(*node)?, None, LONG_TIMEOUT),
             command => return self.obey_fault(command),
         }
         Ok(())

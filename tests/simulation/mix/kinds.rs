@@ -382,6 +382,8 @@ pub const EXTENSIONS: &[Mix] = &[
         killed_in_step: 0,
         ..FORWARDING
     },
+    // Leaders apply ahead of their disks, and die meanwhile.
+    Mix { name: "late-disks", disk: delay(MILLI, 400 * MILLI), machines: Machines::Durable, ..FORWARDING },
     // The WAL is never trimmed, so no restore skips an attempt.
     Mix {
         name: "failover",

@@ -74,7 +74,10 @@ async fn a_forwarding_follower_without_a_link_redirects() {
         proxy.cut(Close::Reset);
     }
     let nodes = &cluster.nodes;
-    get_until(nodes[1].http, "/status", |status| status.json()["reason_code"] == "peer_unreachable").await;
+    get_until(nodes[1].http, "/status", |status| status.json()["reason_code"] == "leader_unreachable").await;
+    for (node, status) in nodes.iter().zip([200, 503]) {
+        assert_eq!(send(node.http, "GET", "/readyz", &[], b"").await.status, status);
+    }
     let response = send(nodes[1].http, "PUT", "/kv/x", &[], b"1").await;
     let location = format!("http://{}/kv/x", nodes[0].http);
     assert_eq!((response.status, response.header("location")), (307, Some(location.as_str())), "{}", response.text());

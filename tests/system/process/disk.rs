@@ -134,7 +134,7 @@ async fn a_leader_whose_disk_hangs_gives_the_group_to_the_other_node() {
     cluster.write(5, 10).await;
     let (leader, follower) = cluster.settled().await;
     let Some(hung) = HungDisk::of(&cluster.nodes[leader]).await else { return };
-    // No later than the first of them it is noticed.
+    // The leader answers these without its disk, and resigns only later.
     cluster.write(5, 10).await;
     cluster.nodes[follower].wait_for("role", "leader").await;
     cluster.nodes[leader].wait_for("role", "follower").await;

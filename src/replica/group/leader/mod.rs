@@ -662,6 +662,9 @@ impl RoleState for Leader {
     }
 
     fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
+        if shared.may_apply_ahead_of_disk(cx) {
+            shared.log.engine_mut().apply_ahead_of_disk();
+        }
         for peer in
             or_fail(shared.log.process_ready(cx, &shared.apply, self.proposals.waiters(), &mut shared.forwarder))?
         {

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::ops::Deref;
+use std::time::Duration;
 
 use bequest_recovery::ballot::StoredBallot;
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
@@ -11,6 +12,9 @@ use super::info::{bad_record, check_czxid, GroupInfo};
 use crate::error::{GroupError, Leader};
 use crate::replica::context::{BallotCall, Context};
 use crate::replica::event::{Incarnation, NodeId, Now};
+
+/// How long a peer's claim to a newer ballot counts. It is false if ZooKeeper has been rolled back.
+const CLAIM_LIFETIME: Duration = Duration::from_secs(10);
 
 /// A ballot with the version of its znode, which is the fence.
 #[derive(Clone, Debug)]
@@ -53,6 +57,8 @@ pub(crate) enum BallotNews {
 #[derive(Debug, Default)]
 pub(crate) struct BallotView {
     newest: Option<VersionedBallot>,
+    /// The last version above the newest that a peer has claimed to hold, and when.
+    claimed: Option<(NodeId, i32, Now)>,
     read_pending: bool,
     polled_at: Now,
 }
@@ -93,6 +99,17 @@ impl BallotView {
     /// The node to redirect callers to.
     pub(crate) fn other_leader(&self, cx: &Context<'_>) -> Option<Leader> {
         self.leader().filter(|leader| leader.node != cx.config.node)
+    }
+
+    /// Records a peer's claim to a version that this replica has not read. It affects only the status.
+    pub(crate) fn note_newer_claim(&mut self, now: Now, peer: NodeId, version: i32) {
+        self.claimed = Some((peer, version, now));
+    }
+
+    /// The peer that holds a newer ballot than this replica has been able to read.
+    pub(super) fn newer_holder(&self, now: Now) -> Option<NodeId> {
+        let (peer, version, at) = self.claimed?;
+        (Some(version) > self.version() && now.since(at) < CLAIM_LIFETIME).then_some(peer)
     }
 
     /// Keeps `ballot` if it is the newest so far, and returns whether it is.

@@ -22,6 +22,7 @@ mod repair_wait;
 mod report;
 mod reporter;
 mod retention;
+mod service;
 mod snapshots;
 mod store_probe;
 mod waiters;
@@ -257,6 +258,16 @@ impl Shared {
         self.log.process_ready(cx, &self.apply, &mut self.leaked_waiters, &mut self.forwarder).map(drop)
     }
 
+    /// Whether a leader applies committed entries that its disk does not have yet. ZooKeeper has them (I1).
+    ///
+    /// A leader that is ahead stays so until the disk has caught up, or its callers would wait for the whole backlog.
+    pub(super) fn may_apply_ahead_of_disk(&self, cx: &Context<'_>) -> bool {
+        let engine = self.log.engine();
+        cx.facts.applies_ahead_of_disk
+            && (self.watchdog.is_disk_late() || engine.handed() > engine.persisted())
+            && engine.log().bytes_behind(engine.persisted()) < cx.calls.memory.allowance().min(BACKLOG_BYTES_MAX)
+    }
+
     /// I1: a read pass starts at the commit index, so entries that raft-rs still buffers must reach the log first.
     pub(super) fn drain_before_pass(&mut self, cx: &mut Context<'_>) -> Result<(), GroupError> {
         if planted!(PassBehindWhatIsCommitted) {
@@ -438,7 +449,8 @@ impl Shared {
     fn share_condition(&mut self, cx: &mut Context<'_>, role: &RoleStatus<'_>) {
         let (applied, commit) = (self.apply.applied(), self.commit());
         let applies = matches!(role.kind, Role::Follower | Role::Successor | Role::Leader);
-        self.lag.update(cx.now, applied, commit, if applies { commit.max(self.reports.commit(cx.facts)) } else { 0 });
+        let reported = self.reports.commit(cx.facts, self.ballot.holder().map(|holder| NodeId(holder.node)));
+        self.lag.update(cx.now, applied, commit, if applies { commit.max(reported) } else { 0 });
         let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
         let works = readiness.meets(Need::Working) && !self.apply.is_replaying();
         if works && self.notes.get().failures.contains_key(&cx.config.node.0) && role.kind != Role::Successor {
@@ -498,8 +510,6 @@ impl Shared {
         if cx.facts.sends_reports {
             self.share_condition(cx, &role);
         }
-        let follows_live_leader =
-            || role.kind == Role::Follower && self.ballot.holder().is_some() && self.detector.holder_serves(cx);
         let observed = Observed {
             role: RoleStatus {
                 store_problem: role.store_problem.or(self.store_probe.problem()),
@@ -513,8 +523,7 @@ impl Shared {
             readiness: self.readiness(cx.facts, cx.now, cx.config.node, role.kind),
             awaits_entries: self.lag.awaits_entries(),
             engine: self.log.running(),
-            is_served: role.kind == Role::Leader || follows_live_leader(),
-            stall: self.watchdog.stall(cx),
+            obstacle: service::obstacle(self, cx, role.kind),
             append_failure: self.append_failures.cause(),
             wal_bytes: self.wal_bytes(),
             applied: self.apply.applied(),

@@ -36,6 +36,8 @@ pub(super) const NOT_JOINED: &str = "has not joined the group";
 struct Peer {
     /// Its last report on the current link.
     report: Option<ReplicaReport>,
+    /// The commit index in its last report on any link.
+    commit: u64,
     /// The last report to it on this link, and when that was sent.
     sent: Option<(ReplicaReport, Now)>,
     /// When it was first asked for a report on this link.
@@ -99,7 +101,7 @@ impl PeerReports {
             peer.comparison.resend();
         }
         peer.comparison.add(report.diverged_at.map(|index| Mismatch { index, of_state: report.diverged_in_state }));
-        peer.report = Some(report);
+        (peer.commit, peer.report) = (report.commit, Some(report));
         self.has_news = true;
     }
 
@@ -256,9 +258,10 @@ impl PeerReports {
         report.standing.map(|_| report.applied)
     }
 
-    /// The highest commit index of a linked peer.
-    pub(super) fn commit(&self, facts: &Facts) -> u64 {
-        self.peers.keys().filter_map(|node| Some(self.report(facts, *node)?.commit)).max().unwrap_or(0)
+    /// The highest commit index of a linked peer or the leader. A link that keeps breaking must not hide a lag.
+    pub(super) fn commit(&self, facts: &Facts, leader: Option<NodeId>) -> u64 {
+        let counts = |node: NodeId| self.report(facts, node).is_some() || Some(node) == leader;
+        self.peers.iter().filter(|(node, _)| counts(**node)).map(|(_, peer)| peer.commit).max().unwrap_or(0)
     }
 
     /// The highest version that a peer's running process supports.

@@ -8,6 +8,7 @@ use super::condition::{Condition, Stall};
 use super::info::GroupInfo;
 use super::notes::NotesView;
 use super::peer_reports::{PeerReports, NOT_JOINED};
+use super::service::Obstacle;
 use crate::busy::Busy;
 use crate::error::{GroupError, Leader, ProposeError};
 use crate::replica::context::Context;
@@ -58,8 +59,7 @@ pub(super) struct Observed<'a> {
     pub(super) readiness: Readiness,
     pub(super) awaits_entries: bool,
     pub(super) engine: Option<&'a Engine>,
-    pub(super) is_served: bool,
-    pub(super) stall: Option<Stall>,
+    pub(super) obstacle: Option<Obstacle>,
     pub(super) append_failure: Option<&'a str>,
     pub(super) wal_bytes: u64,
     pub(super) applied: u64,
@@ -195,31 +195,48 @@ impl StatusReporter {
             let reason = obstacle.map_or(reason.into(), |obstacle| format!("{reason}: {obstacle}").into());
             return Health { mode, code: ReasonCode::ZooKeeperUnavailable, reason };
         }
-        if !observed.is_served {
-            let code = match (observed.role.kind, &self.condition) {
-                (Role::Birth, Condition::AwaitingRepair(_)) => ReasonCode::AwaitingRepair,
-                (Role::Birth, _) => ReasonCode::Starting,
-                _ => ReasonCode::NoLeader,
-            };
-            return Health { mode, code, reason: self.condition.to_string().into() };
+        let is_replaying = observed.readiness.unready == Some(Unready::Recovering);
+        match observed.obstacle {
+            Some(Obstacle::NoLeader) => {
+                let code = match (observed.role.kind, &self.condition) {
+                    (Role::Birth, Condition::AwaitingRepair(_)) => ReasonCode::AwaitingRepair,
+                    (Role::Birth, _) => ReasonCode::Starting,
+                    _ => ReasonCode::NoLeader,
+                };
+                Health { mode, code, reason: self.condition.to_string().into() }
+            }
+            Some(Obstacle::OutdatedBallot(NodeId(node))) => {
+                let reason = format!("node {node} has taken over, but this node has not heard that from zookeeper yet");
+                Health { mode, code: ReasonCode::NoLeader, reason: reason.into() }
+            }
+            Some(Obstacle::Stalled(_)) => health_with_leader(cx, observed),
+            _ if is_replaying => Health { mode, code: ReasonCode::Starting, reason: "replaying the log".into() },
+            _ => health_with_leader(cx, observed),
         }
-        if observed.readiness.unready == Some(Unready::Recovering) && observed.stall.is_none() {
-            return Health { mode, code: ReasonCode::Starting, reason: "replaying the log".into() };
-        }
-        health_while_served(cx, observed)
     }
 }
 
-fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static> {
-    let unlinked = observed.info.peers(cx.config.node).filter(|peer| !cx.facts.is_linked(*peer));
-    let unlinked: Vec<_> = unlinked.map(|peer| peer.0.to_string()).collect();
-    let mut health = if unlinked.is_empty() {
-        // Monitoring scripts match this text.
-        Health { mode: Mode::Full, code: ReasonCode::Ok, reason: "every node is linked".into() }
-    } else {
-        let reason = format!("no link to node {}", unlinked.join(", "));
-        Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
+fn health_of_links(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static> {
+    let peers = |is_listed: &dyn Fn(NodeId) -> bool| {
+        let listed = observed.info.peers(cx.config.node).filter(|peer| is_listed(*peer));
+        Vec::from_iter(listed.map(|peer| peer.0.to_string())).join(", ")
     };
+    let (unlinked, stalled) = (peers(&|peer| !cx.facts.is_linked(peer)), peers(&|peer| cx.facts.is_link_stalled(peer)));
+    let reason = match observed.obstacle {
+        // One text for both, because a link that stalls keeps breaking, and each new text is logged.
+        Some(Obstacle::LeaderUnreachable(NodeId(node))) => format!(
+            "no link to node {node}, which leads, or the link stalls: check the network between the nodes, and its MTU"
+        ),
+        _ if !unlinked.is_empty() => format!("no link to node {unlinked}"),
+        _ if !stalled.is_empty() => format!("the link to node {stalled} stalls"),
+        // Monitoring scripts match this text.
+        _ => return Health { mode: Mode::Full, code: ReasonCode::Ok, reason: "every node is linked".into() },
+    };
+    Health { mode: Mode::Solo, code: ReasonCode::PeerUnreachable, reason: reason.into() }
+}
+
+fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static> {
+    let mut health = health_of_links(cx, observed);
     let lagging = (observed.readiness.unready == Some(Unready::Lagging)).then_some(if observed.awaits_entries {
         "entries reach it slowly or not at all: check its network to the leader and to zookeeper, and the MTU"
     } else {
@@ -232,7 +249,7 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
             ReasonCode::Lagging,
             lagging.map(|advice| format!("this node needs more than 5 s to apply the log; {advice}")),
         ),
-        (ReasonCode::PeerStopped, stopped_peers(cx, observed, unlinked.len())),
+        (ReasonCode::PeerStopped, stopped_peers(cx, observed)),
     ];
     for (code, reason) in unable {
         let Some(reason) = reason else { continue };
@@ -250,11 +267,7 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         health.code = ReasonCode::Diverged;
         health.reason = format!("{}; replicas have diverged at index={index}: {remedy}", health.reason).into();
     }
-    if let Some(stall) = observed.stall {
-        health.code = match stall {
-            Stall::Disk => ReasonCode::DiskStalled,
-            Stall::StateMachine => ReasonCode::StateMachineStalled,
-        };
+    if let Some(Obstacle::Stalled(stall)) = observed.obstacle {
         health.reason = format!("{}; {stall}", health.reason).into();
     }
     let store = observed.role.store_problem.map(|cause| format!("the snapshot store is unavailable: {cause}"));
@@ -262,9 +275,7 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
     let upload = store.or(observed.role.snapshot_problem.map(|problem| (ReasonCode::SnapshotFailing, problem)));
     let corruption = observed.role.corruption.map(|problem| (ReasonCode::SnapshotCorrupt, problem));
     for (code, problem) in corruption.into_iter().chain(upload) {
-        if health.code.can_serve() {
-            health.code = code;
-        }
+        health.code = code;
         health.reason = format!("{}; {problem}", health.reason).into();
     }
     if let Some((rate, unit)) = cx.calls.cap.reached().filter(|_| observed.role.kind == Role::Leader) {
@@ -275,6 +286,14 @@ fn health_while_served(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'sta
         health.reason =
             format!("{}; at the cap of {rate} {unit} per second to zookeeper: {remedy}", health.reason).into();
     }
+    // No other condition may hide that callers are not served.
+    health.code = match observed.obstacle {
+        Some(Obstacle::Stalled(Stall::Disk)) => ReasonCode::DiskStalled,
+        Some(Obstacle::Stalled(Stall::StateMachine)) => ReasonCode::StateMachineStalled,
+        Some(Obstacle::LeaderUnreachable(_)) => ReasonCode::LeaderUnreachable,
+        Some(Obstacle::Lagging) => ReasonCode::Lagging,
+        Some(Obstacle::NoLeader | Obstacle::OutdatedBallot(_)) | None => health.code,
+    };
     health
 }
 
@@ -306,15 +325,15 @@ fn unready_peers(cx: &Context<'_>, observed: &Observed<'_>, is_listed: impl Fn(U
     (!unready.is_empty()).then(|| unready.join("; "))
 }
 
-/// Describes the linked peers that have no working replica. `unlinked` is the number of peers without a link.
-fn stopped_peers(cx: &Context<'_>, observed: &Observed<'_>, unlinked: usize) -> Option<String> {
+/// Describes the linked peers that have no working replica.
+fn stopped_peers(cx: &Context<'_>, observed: &Observed<'_>) -> Option<String> {
     let Observed { info, reports, .. } = observed;
     let describe = |peer: NodeId| match reports.stopped(cx.facts, peer)? {
         NOT_JOINED => Some(format!("node {} {NOT_JOINED}", peer.0)),
         cause => Some(format!("node {} has stopped: {cause}", peer.0)),
     };
     let stopped = Vec::from_iter(info.peers(cx.config.node).filter_map(describe));
-    let is_alone = stopped.len() + unlinked == info.peers(cx.config.node).count();
+    let is_alone = stopped.len() == info.linked_peers(cx).count();
     let prefix = if is_alone { "no node could take over: " } else { "" };
     (!stopped.is_empty()).then(|| format!("{prefix}{}", stopped.join("; ")))
 }

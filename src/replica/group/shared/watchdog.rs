@@ -1,6 +1,7 @@
 //! Detects a disk or state machine that hangs without an error.
 //!
-//! A leader in that condition answers no caller, yet looks alive to ZooKeeper and its peers. It has to resign (I8).
+//! A leader in that condition sooner or later answers no caller, yet looks alive to ZooKeeper and its peers. It
+//! has to resign (I8).
 
 use std::time::Duration;
 
@@ -51,6 +52,11 @@ impl Watchdog {
     /// Returns whether this ends a stall.
     pub(crate) fn apply_completed(&mut self, index: u64) -> bool {
         self.apply.completed(index)
+    }
+
+    /// Whether a write has been pending from one tick of the leader to the next.
+    pub(super) fn is_disk_late(&self) -> bool {
+        !self.disk.waited.is_zero()
     }
 
     pub(super) fn stall(&self, cx: &Context<'_>) -> Option<Stall> {

@@ -21,6 +21,8 @@ use crate::replica::message::Refused;
 
 /// The wait after the leader has refused a command that is sent in fragments.
 const SPLIT_RETRY: Duration = Duration::from_millis(200);
+/// A broken connection loses attempts once. This many losses in a row show a link that cannot carry them.
+const LOSSES_MAX: u32 = 3;
 
 #[derive(Debug)]
 struct Write {
@@ -54,6 +56,8 @@ pub(crate) struct ForwardedWrites {
     retry_at: Option<Now>,
     /// The cause of the leader's last refusal, until writes pass again.
     busy: Option<Busy>,
+    /// How often attempts have not reached the leader since the last one that did.
+    losses: u32,
 }
 
 impl ForwardedWrites {
@@ -67,6 +71,11 @@ impl ForwardedWrites {
 
     pub(crate) fn has_open_attempts(&self) -> bool {
         !self.sent.is_empty()
+    }
+
+    /// Whether the waiting proposals keep getting lost, although the leader commits later messages of this origin.
+    pub(crate) fn are_getting_lost(&self) -> bool {
+        self.losses >= LOSSES_MAX && !self.is_empty()
     }
 
     pub(crate) fn sent_bytes(&self) -> usize {
@@ -83,6 +92,9 @@ impl ForwardedWrites {
         let (count, bytes) = (self.unsent.len() + self.sent.len(), self.unsent_bytes + self.sent_bytes + data.len());
         if count >= cx.config.proposals_in_flight || (count > 0 && bytes > cx.config.proposal_bytes_in_flight) {
             return Err(Busy::ForwardingQueue.into());
+        }
+        if count == 0 {
+            self.losses = 0;
         }
         self.unsent_bytes += data.len();
         let cap_deadline = cx.now + deadline.since(cx.now) / 4 * 3;
@@ -134,10 +146,13 @@ impl ForwardedWrites {
             return None;
         }
         let tag = Tag::decode(&entry.context).filter(|tag| tag.origin == self.origin)?;
-        self.retry(0, self.sent.iter().take_while(|attempt| attempt.number < tag.number).count());
+        let lost = self.sent.iter().take_while(|attempt| attempt.number < tag.number).count();
+        self.retry(0, lost);
+        self.losses = self.losses.saturating_add(u32::from(lost > 0));
         self.sent.front().filter(|attempt| attempt.number == tag.number)?;
         let write = self.sent.pop_front()?.write;
         self.sent_bytes -= write.data.len();
+        self.losses = 0;
         self.busy.take_if(|_| self.retry_at.is_none());
         Some(write.token)
     }
