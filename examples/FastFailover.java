@@ -1,21 +1,48 @@
+import java.io.FilterInputStream;
 import java.io.IOException;
+import java.io.InputStream;
 import java.io.UncheckedIOException;
+import java.lang.reflect.Field;
+import java.net.ConnectException;
+import java.net.InetSocketAddress;
+import java.net.NetworkInterface;
+import java.net.Socket;
 import java.net.SocketException;
+import java.nio.channels.SocketChannel;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import javax.security.sasl.SaslException;
+import org.apache.jute.BinaryInputArchive;
 import org.apache.zookeeper.Version;
+import org.apache.zookeeper.metrics.MetricsContext;
 import org.apache.zookeeper.server.ServerMetrics; // If this does not compile: FastFailover needs ZooKeeper 3.8 or 3.9.
 import org.apache.zookeeper.server.persistence.FileTxnSnapLog;
+import org.apache.zookeeper.server.quorum.Election;
+import org.apache.zookeeper.server.quorum.FastLeaderElection;
+import org.apache.zookeeper.server.quorum.FastLeaderElection.Notification;
 import org.apache.zookeeper.server.quorum.Leader;
 import org.apache.zookeeper.server.quorum.LeaderZooKeeperServer;
+import org.apache.zookeeper.server.quorum.Learner;
 import org.apache.zookeeper.server.quorum.QuorumPeer;
 import org.apache.zookeeper.server.quorum.QuorumPeerMain;
 
 /**
  * Starts a ZooKeeper server that replaces a silent leader quickly and tolerates slow disks.
  *
- * <p>ZooKeeper uses {@code syncLimit} both for silence and for a follower's fsync. This launcher raises it to at least
- * 10 s, and detects silence after {@code silenceLimit} ticks (5 unless zoo.cfg sets it). It changes only timeouts, so
- * servers with and without it can form an ensemble. See docs/guides/three-hosts.md.
+ * <ul>
+ * <li>ZooKeeper uses {@code syncLimit} both for silence and for a follower's fsync. This launcher raises it to at least
+ *     10 s, and detects silence after {@code silenceLimit} ticks (5 unless zoo.cfg sets it).
+ * <li>If zoo.cfg sets {@code hostProbePort}, a {@link HostWatch} detects the loss of the leader's host sooner.
+ * <li>{@link Votes} ends an election without waiting for the lost leader's vote.
+ * </ul>
+ *
+ * <p>It changes only timeouts, so servers with and without it can form an ensemble. See docs/guides/three-hosts.md.
  */
 public final class FastFailover {
     private static final int DISK_TIMEOUT_MS = 10_000;
@@ -43,6 +70,21 @@ public final class FastFailover {
         System.exit(2);
     }
 
+    /** Reads a setting. ZooKeeper turns the unknown keys of zoo.cfg into system properties. */
+    private static int setting(String name, int fallback, int min, int max, String unit) {
+        String value = System.getProperty("zookeeper." + name, String.valueOf(fallback));
+        if (!value.matches("[0-9]{1,5}") || Integer.parseInt(value) < min || Integer.parseInt(value) > max) {
+            exit("invalid " + name + "=" + value + ": use " + min + " to " + max + unit);
+        }
+        return Integer.parseInt(value);
+    }
+
+    private static Field privateField(Class<?> type, String name) throws NoSuchFieldException {
+        Field field = type.getDeclaredField(name);
+        field.setAccessible(true);
+        return field;
+    }
+
     private static final class Server extends QuorumPeerMain {
         void run(String[] arguments) {
             try {
@@ -60,20 +102,29 @@ public final class FastFailover {
 
         @Override
         protected QuorumPeer getQuorumPeer() throws SaslException {
-            // ZooKeeper has turned the unknown keys of zoo.cfg into system properties by now.
-            String ticks = System.getProperty("zookeeper.silenceLimit", "5");
-            if (!ticks.matches("[0-9]{1,4}") || Integer.parseInt(ticks) < 2) {
-                exit("invalid silenceLimit=" + ticks + ": use 2 to 9999 ticks");
-            }
-            return new Peer(Integer.parseInt(ticks));
+            return new Peer(setting("silenceLimit", 5, 2, 9999, " ticks"),
+                setting("hostProbePort", 0, 0, 65_535, ", where 0 disables the probes"));
         }
     }
 
     private static final class Peer extends QuorumPeer {
         private final int silenceLimit;
+        private final int probePort;
+        private long ownId;
+        private volatile long previousLeader = -1;
+        private volatile HostWatch watch;
+        private volatile boolean hasFallenBack;
 
-        Peer(int silenceLimit) throws SaslException {
+        Peer(int silenceLimit, int probePort) throws SaslException {
             this.silenceLimit = silenceLimit;
+            this.probePort = probePort;
+        }
+
+        /** The getter's name differs between releases. */
+        @Override
+        public void setMyid(long id) {
+            super.setMyid(id);
+            ownId = id;
         }
 
         private int silenceTimeoutMs() {
@@ -83,9 +134,12 @@ public final class FastFailover {
         @Override
         public synchronized void start() {
             setSyncLimit(Math.max(Math.max(getSyncLimit(), silenceLimit), (DISK_TIMEOUT_MS - 1) / getTickTime() + 1));
-            // `bequest doctor` reads this from mntr.
-            ServerMetrics.getMetrics().getMetricsProvider().getRootContext()
-                .registerGauge("silence_timeout_ms", this::silenceTimeoutMs);
+            // `bequest doctor` reads these from mntr.
+            MetricsContext metrics = ServerMetrics.getMetrics().getMetricsProvider().getRootContext();
+            metrics.registerGauge("silence_timeout_ms", this::silenceTimeoutMs);
+            metrics.registerGauge("host_probe_port", () -> watch != null && watch.isAlive() ? probePort : 0);
+            metrics.registerGauge("host_timeout_ms", () -> watch != null && watch.isAlive() ? watch.timeoutMs : 0);
+            metrics.registerGauge("launcher_fallback", () -> hasFallenBack ? 1 : 0);
             super.start();
         }
 
@@ -93,14 +147,57 @@ public final class FastFailover {
         @Override
         public void setZabState(ZabState state) {
             super.setZabState(state);
-            if (state == ZabState.BROADCAST && follower != null) {
+            if (state != ZabState.BROADCAST) {
+                return;
+            }
+            previousLeader = getLeaderId();
+            if (follower != null) {
                 try {
                     follower.getSocket().setSoTimeout(silenceTimeoutMs());
+                    watchHost(follower);
                 } catch (SocketException error) {
                     // The caller starts an election, as for any broken connection.
                     throw new UncheckedIOException(error);
                 }
             }
+        }
+
+        private void watchHost(Learner learner) throws SocketException {
+            Socket socket = learner.getSocket();
+            InetSocketAddress target = new InetSocketAddress(socket.getInetAddress(), probePort);
+            if (probePort == 0 || target.getAddress().isLoopbackAddress()
+                || NetworkInterface.getByInetAddress(target.getAddress()) != null) {
+                return;
+            }
+            try {
+                // This thread is the only reader, so it can replace the stream between two packets.
+                Field archive = privateField(Learner.class, "leaderIs");
+                Object stream = privateField(BinaryInputArchive.class, "in").get(archive.get(learner));
+                HostWatch next = new HostWatch(socket, target, getTickTime() / 2, silenceTimeoutMs());
+                archive.set(learner, BinaryInputArchive.getArchive(next.observe((InputStream) stream)));
+                watch = next;
+                next.start();
+            } catch (ReflectiveOperationException | RuntimeException error) {
+                fallBack("a lost host is noticed only after silenceLimit", error);
+            }
+        }
+
+        @Override
+        protected Election createElectionAlgorithm(int type) {
+            Election election = super.createElectionAlgorithm(type);
+            try {
+                // A vote that is left in the old queue counts as lost, and the election repeats it.
+                Votes votes = new Votes(this, (FastLeaderElection) election);
+                privateField(FastLeaderElection.class, "recvqueue").set(election, votes);
+            } catch (ReflectiveOperationException | RuntimeException error) {
+                fallBack("elections take 200 ms longer", error);
+            }
+            return election;
+        }
+
+        private void fallBack(String effect, Exception cause) {
+            hasFallenBack = true;
+            System.err.println("FastFailover: " + effect + ", because this ZooKeeper release has changed: " + cause);
         }
 
         /**
@@ -115,6 +212,203 @@ public final class FastFailover {
                     return getCurrentTick() + 4 * silenceLimit;
                 }
             };
+        }
+    }
+
+    /**
+     * Tells a lost host from a paused JVM, and closes the connection to the leader if its host is lost.
+     *
+     * <p>When a ping is overdue, it dials a port of the leader's host on which nothing listens. The kernel refuses such a
+     * connection even while the JVM is paused, and a lost host does not answer. Routine probes show that no firewall drops
+     * them, and time the round trip. Time is counted in steps of this thread, so its own pauses do not count.
+     */
+    private static final class HostWatch extends Thread {
+        private static final int STEP_MS = 10;
+        private static final int ROUTINE_STEPS = 50;
+        /** Twelve probes: with 20 % packet loss in each direction, all of them fail once in 200,000 times. */
+        private static final int BURST_STEPS = 3;
+        private static final int PROBES_PER_STEP = 4;
+
+        private final Socket socket;
+        private final InetSocketAddress target;
+        private final int overdueSteps;
+        private final int silenceTimeoutMs;
+        private final AtomicBoolean hasRead = new AtomicBoolean();
+        private final List<SocketChannel> burst = new ArrayList<>();
+        private final List<SocketChannel> routine = new ArrayList<>();
+        /** How many steps the last routine probes took. */
+        private final int[] roundTrips = new int[4];
+        /** The silence that counts as a lost host, or 0 while the probes prove nothing. */
+        private volatile int timeoutMs;
+
+        HostWatch(Socket socket, InetSocketAddress target, int pingIntervalMs, int silenceTimeoutMs) {
+            super("HostWatch");
+            setDaemon(true);
+            this.socket = socket;
+            this.target = target;
+            this.overdueSteps = pingIntervalMs / STEP_MS + 1;
+            this.silenceTimeoutMs = silenceTimeoutMs;
+        }
+
+        /** Any byte from the leader shows that its host is up, also in the middle of a large packet. */
+        InputStream observe(InputStream stream) {
+            return new FilterInputStream(stream) {
+                @Override
+                public int read(byte[] bytes, int offset, int length) throws IOException {
+                    int count = super.read(bytes, offset, length);
+                    hasRead.lazySet(true);
+                    return count;
+                }
+            };
+        }
+
+        @Override
+        public void run() {
+            try {
+                int silentSteps = 0;
+                for (long step = 0; !socket.isClosed(); step++) {
+                    boolean isUp = hasRead.getAndSet(false) | takeAnswer(burst) | checkRoute(step, silentSteps == 0);
+                    silentSteps = isUp || timeoutMs == 0 ? 0 : silentSteps + 1;
+                    if (silentSteps == 0) {
+                        closeAll(burst);
+                    } else if (silentSteps * STEP_MS >= timeoutMs) {
+                        System.err.println("FastFailover: the leader's host " + target + " has been silent for "
+                            + timeoutMs + " ms");
+                        socket.close();
+                    } else if (silentSteps >= overdueSteps && burst.size() < BURST_STEPS * PROBES_PER_STEP
+                        && !dial(burst, PROBES_PER_STEP)) {
+                        silentSteps = 0;
+                    }
+                    Thread.sleep(STEP_MS);
+                }
+                closeAll(burst);
+                closeAll(routine);
+            } catch (IOException | InterruptedException error) {
+                System.err.println("FastFailover: no longer watching the leader's host: " + error);
+            }
+        }
+
+        /** Runs the routine probes, and derives the timeout from them. Returns whether one was answered. */
+        private boolean checkRoute(long step, boolean wasUp) throws IOException {
+            int slot = (int) (step / ROUTINE_STEPS % roundTrips.length);
+            int age = (int) (step % ROUTINE_STEPS);
+            boolean isAnswered = takeAnswer(routine);
+            if (age == 0) {
+                closeAll(routine);
+                roundTrips[slot] = dial(routine, 1) ? 0 : ROUTINE_STEPS;
+            } else if (isAnswered || wasUp && !routine.isEmpty()) {
+                // A probe that stays unanswered while the leader is heard shows a firewall or packet loss.
+                roundTrips[slot] = age;
+            }
+            int roundTrip = Math.max(1, Arrays.stream(roundTrips).max().getAsInt());
+            int timeout = (overdueSteps + BURST_STEPS + 2 * roundTrip) * STEP_MS;
+            boolean isProven = step >= ROUTINE_STEPS && roundTrip < ROUTINE_STEPS / 2;
+            timeoutMs = isProven && timeout < silenceTimeoutMs ? timeout : 0;
+            return isAnswered;
+        }
+
+        /** Returns false if this host cannot send probes, or one was answered at once. Neither shows a lost host. */
+        private boolean dial(List<SocketChannel> probes, int count) {
+            try {
+                for (int i = 0; i < count; i++) {
+                    SocketChannel probe = SocketChannel.open();
+                    probes.add(probe);
+                    probe.configureBlocking(false);
+                    probe.connect(target);
+                }
+                return true;
+            } catch (IOException error) {
+                return false;
+            }
+        }
+
+        /** Returns whether the host has accepted or refused any of these probes, and ends them all if so. */
+        private static boolean takeAnswer(List<SocketChannel> probes) throws IOException {
+            boolean isAnswered = probes.stream().anyMatch(HostWatch::isAnswered);
+            if (isAnswered) {
+                closeAll(probes);
+            }
+            return isAnswered;
+        }
+
+        private static boolean isAnswered(SocketChannel probe) {
+            try {
+                return probe.finishConnect();
+            } catch (IOException error) {
+                // Other errors, such as "no route to host", do not come from that host.
+                return error instanceof ConnectException;
+            }
+        }
+
+        private static void closeAll(List<SocketChannel> probes) throws IOException {
+            for (SocketChannel probe : probes) {
+                probe.close();
+            }
+            probes.clear();
+        }
+    }
+
+    /**
+     * The queue of an election's votes. Once a quorum agrees, ZooKeeper polls it for another 200 ms in case a better vote
+     * arrives. That wait only saves a second election, so it ends early if every server but the previous leader has voted.
+     */
+    private static final class Votes extends LinkedBlockingQueue<Notification> {
+        private static final long serialVersionUID = 1;
+        private static final long FINAL_WAIT_MS = 200;
+        private static final long SHORT_WAIT_MS = 2;
+
+        private final transient Peer peer;
+        private final transient FastLeaderElection election;
+        private final transient Field sender = privateField(Notification.class, "sid");
+        private final transient Set<Object> voted = new HashSet<>();
+
+        Votes(Peer peer, FastLeaderElection election) throws NoSuchFieldException {
+            this.peer = peer;
+            this.election = election;
+        }
+
+        @Override
+        public Notification poll(long timeout, TimeUnit unit) throws InterruptedException {
+            boolean isDecided = unit.toMillis(timeout) == FINAL_WAIT_MS && peer.getCurrentAndNextConfigVoters().stream()
+                .allMatch(id -> id == peer.previousLeader || voted.contains(id));
+            Notification vote = isDecided ? pollUntilWinnerListens() : super.poll(timeout, unit);
+            try {
+                if (vote != null) {
+                    voted.add(sender.get(vote));
+                }
+            } catch (IllegalAccessException error) {
+                peer.fallBack("elections take 200 ms longer", error);
+            }
+            return vote;
+        }
+
+        /** ZooKeeper calls this at the end of each election. */
+        @Override
+        public void clear() {
+            super.clear();
+            voted.clear();
+        }
+
+        /** A follower dials the winner only five times, 100 ms apart, and a winner without this launcher waits in full. */
+        private Notification pollUntilWinnerListens() throws InterruptedException {
+            long winner = election.getVote().getId();
+            long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(FINAL_WAIT_MS);
+            while (true) {
+                Notification vote = super.poll(SHORT_WAIT_MS, TimeUnit.MILLISECONDS);
+                int leftMs = (int) TimeUnit.NANOSECONDS.toMillis(end - System.nanoTime());
+                if (vote != null || winner == peer.ownId || leftMs <= 0 || listens(peer.getView().get(winner), leftMs)) {
+                    return vote;
+                }
+            }
+        }
+
+        private static boolean listens(QuorumPeer.QuorumServer server, int timeoutMs) {
+            try (Socket socket = new Socket()) {
+                socket.connect(server.addr.getOne(), timeoutMs);
+                return true;
+            } catch (IOException | RuntimeException error) {
+                return false;
+            }
         }
     }
 }

@@ -10,6 +10,7 @@ mod callers;
 mod disk;
 mod ensemble;
 mod forwarding;
+mod host_loss;
 mod identity;
 mod large;
 mod legacy_path;

@@ -22,6 +22,8 @@ const ELECTIONS_MAX: u64 = 2;
 const RECENT_SECONDS: u64 = 3600;
 /// Only `examples/FastFailover.java` adds this to `mntr`. Without it, `syncLimit` also limits silence.
 const LAUNCHER_SILENCE: &str = "zk_silence_timeout_ms";
+/// Above 0 on a follower whose launcher can tell the loss of the leader's host from a pause.
+const LAUNCHER_HOST_TIMEOUT: &str = "zk_host_timeout_ms";
 
 /// `tick_max` is the longest `tickTime` of any server.
 pub(super) fn timers(check: &Check, answers: &Answers, tick_max: u64) -> Vec<Finding> {
@@ -66,13 +68,34 @@ pub(super) fn timers(check: &Check, answers: &Answers, tick_max: u64) -> Vec<Fin
     if mntr.number("zk_max_fsynctime").is_none() {
         findings.push(answers.no_counter(check, &format!("the slowest fsync, while disks may stall for {disk_ms} ms")));
     }
+    findings.extend(launcher(check, answers, silence_ms));
     if findings.is_empty() {
+        let host_ms = mntr.number(LAUNCHER_HOST_TIMEOUT).filter(|millis| *millis > 0);
+        let host = host_ms.map(|millis| format!(" and its lost host after {millis} ms")).unwrap_or_default();
         findings.push(check.ok(format!(
-            "a silent leader is noticed after {silence_ms} ms, disks may stall for {disk_ms} ms, and a server has \
+            "a silent leader is noticed after {silence_ms} ms{host}, disks may stall for {disk_ms} ms, and a server has \
              {init_ms} ms to join"
         )));
     }
     findings
+}
+
+/// Reports a feature of the launcher that is configured, but not in force.
+fn launcher(check: &Check, Answers { mntr, .. }: &Answers, silence_ms: u64) -> Option<Finding> {
+    if mntr.number("zk_launcher_fallback") == Some(1) {
+        let message = "FastFailover cannot shorten all timeouts of this ZooKeeper release, so a lost host costs more";
+        return Some(
+            check.warning(message, "use the FastFailover.java of a newer bequest; the server's log has the cause"),
+        );
+    }
+    let port = mntr.number("zk_host_probe_port").filter(|port| *port > 0)?;
+    (mntr.number(LAUNCHER_HOST_TIMEOUT) == Some(0)).then(|| {
+        let message = format!(
+            "its probes of port {port} on the leader's host are lost or slow, so a lost host is noticed only after \
+             {silence_ms} ms"
+        );
+        check.warning(message, format!("allow TCP port {port} between the servers, or set hostProbePort=0"))
+    })
 }
 
 fn slow_failover(check: &Check, answers: &Answers, settings: &str, silence_ms: u64) -> Finding {
@@ -132,6 +155,10 @@ mod tests {
             (100, 100, "zk_silence_timeout_ms\t500.0", 100, None),
             (100, 100, "zk_silence_timeout_ms\t500", 2000, Some("set silenceLimit=40 ")),
             (100, 100, "zk_silence_timeout_ms\t9000", 100, Some("lower silenceLimit")),
+            (100, 40, "zk_host_probe_port\t2889\nzk_host_timeout_ms\t110", 100, None),
+            (100, 40, "zk_host_probe_port\t0\nzk_host_timeout_ms\t0", 100, None),
+            (100, 40, "zk_host_probe_port\t2889\nzk_host_timeout_ms\t0", 100, Some("allow TCP port 2889 ")),
+            (100, 40, "zk_launcher_fallback\t1", 100, Some("a newer bequest")),
             (2000, 5, "zk_max_fsynctime\t60000", 2000, None),
             (2000, 5, "", 2000, Some("leave a shared one as it is")),
         ] {
