@@ -107,6 +107,7 @@ schedules! {
     elections::a_transfer_reaches_the_chosen_node_without_failing_a_call,
     elections::a_group_without_candidates_waits_for_one,
     elections::fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link,
+    elections::an_outage_with_a_silent_link_replaces_only_a_dead_leader,
     elections::a_needless_fast_failover_slows_both_nodes_down,
     elections::fast_timers_apply_during_a_small_snapshot,
     placement::leadership_follows_zookeepers_leader_without_failing_a_call,

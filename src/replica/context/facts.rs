@@ -164,6 +164,12 @@ impl Facts {
         Some(peer.pace.patience(timeout))
     }
 
+    /// Whether this node has just reconnected to ZooKeeper, and the peer's link has been silent since before the outage.
+    pub(crate) fn was_silent_through_outage(&self, now: Now, config: &Config, peer: NodeId) -> bool {
+        now.since(self.connected_at) < config.election_timeout
+            && self.peers.get(&peer).is_some_and(|peer| peer.armed && peer.heard <= self.disconnected)
+    }
+
     pub(crate) fn heartbeat_interval(&self, config: &Config) -> Duration {
         self.fast.heartbeat_interval(config, self.groups)
     }

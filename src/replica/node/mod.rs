@@ -324,13 +324,13 @@ impl Core {
             self.replicas.get(group)?.claim(cx, doubt.version)
         };
         let testimonies = question.doubts.iter().map(|doubt| testimony(doubt, claim(doubt))).collect();
-        self.challenges.answer(cx, question, testimonies);
+        self.challenges.answering.answer(cx, question, testimonies);
     }
 
     fn update_challenges(&mut self) {
         self.replicas.drain_suspicions(|group, change| match change {
-            SuspicionChange::Suspect(peer, suspect) => self.challenges.doubt(peer, group, suspect),
-            SuspicionChange::Trust(peer) => self.challenges.trust(peer, group),
+            SuspicionChange::Suspect(peer, suspect) => self.challenges.asking.suspect(peer, group, suspect),
+            SuspicionChange::Trust(peer) => self.challenges.asking.trust(peer, group),
         });
     }
 

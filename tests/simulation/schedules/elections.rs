@@ -62,6 +62,19 @@ pub fn fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link() {
     });
 }
 
+pub fn an_outage_with_a_silent_link_replaces_only_a_dead_leader() {
+    for distance in [0, 5, 15].map(|millis| millis * MILLI) {
+        for (fault, term) in [("cut n1 n2", 1), ("pause n1", 2)] {
+            stage(&FAST, |stage| {
+                stage.0.keepers.distances.extend([(1, distance), (2, distance)]);
+                stage.play(&format!("{START_FAST}; cut n2 zookeeper; break n2; {fault}; pass 400ms"));
+                stage.play("heal n2 zookeeper; pass 1s");
+                assert_eq!(stage.term(), term, "{fault} at {distance} us");
+            });
+        }
+    }
+}
+
 pub fn a_needless_fast_failover_slows_both_nodes_down() {
     stage(&FAST, |stage| {
         stage.play(START_FAST);

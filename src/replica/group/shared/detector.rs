@@ -1,6 +1,7 @@
 //! Decides when to replace the holder of the ballot.
 //!
 //! Sealing is always safe. These rules make sure that some node does it when needed (I8), and rarely otherwise.
+//! [`FailureDetector::decide`] follows the table under "Failure detection" in `design.md`, from top to bottom.
 
 use std::time::Duration;
 
@@ -91,30 +92,19 @@ impl FailureDetector {
         if cx.now < self.back_off_until && !asked {
             return Decision::Wait;
         }
-        if ballot.vacant {
-            let is_due = ballot.served || asked || cx.now >= self.unserved_ballot_due(cx);
-            return if is_due { Decision::Seal(Cause::Vacant) } else { Decision::Wait };
-        }
-        if holder == cx.config.node {
-            return Decision::Seal(Cause::FormerSelf);
-        }
-        if asked {
-            return Decision::Seal(Cause::HandOver);
-        }
-        if has_restarted(cx, ballot) {
-            return Decision::Seal(Cause::HolderSuperseded);
-        }
-        if self.holder.connection_refused {
-            return Decision::Seal(Cause::Refused);
-        }
-        if self.silent_for(cx) < self.silence_timeout(cx, holder) {
-            return Decision::Wait;
-        }
-        match self.holder.verdict {
-            Some(Verdict::No) => Decision::Seal(Cause::Denied),
-            Some(Verdict::Silent) => Decision::Seal(Cause::Silent),
-            Some(Verdict::Leading | Verdict::Succeeding(_)) | None => Decision::Challenge(holder),
-        }
+        let is_silent = self.silent_for(cx) >= self.silence_timeout(cx, holder);
+        Decision::Seal(match self.holder.verdict {
+            _ if ballot.vacant && (ballot.served || asked || cx.now >= self.unserved_ballot_due(cx)) => Cause::Vacant,
+            _ if ballot.vacant => return Decision::Wait,
+            _ if holder == cx.config.node => Cause::FormerSelf,
+            _ if asked => Cause::HandOver,
+            _ if has_restarted(cx, ballot) => Cause::HolderSuperseded,
+            _ if self.holder.connection_refused => Cause::Refused,
+            _ if !is_silent => return Decision::Wait,
+            Some(Verdict::Leading | Verdict::Succeeding(_)) | None => return Decision::Challenge(holder),
+            Some(Verdict::No) => Cause::Denied,
+            Some(Verdict::Silent) => Cause::Silent,
+        })
     }
 
     /// When to decide again, if no event comes first.

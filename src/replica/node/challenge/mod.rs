@@ -1,0 +1,82 @@
+//! Liveness probes, or *challenges*, which tell a dead leader from one that is only unreachable.
+//!
+//! A node that hears nothing from a leader writes a challenge below the leader's registration in ZooKeeper, and the
+//! leader's replicas answer there. A partition between the nodes thus causes no failover, while a dead leader gives no
+//! answer and is replaced. Safety depends on none of this, because a seal is always safe.
+
+mod answering;
+mod asking;
+mod wait;
+
+use std::time::Duration;
+
+use bequest_recovery::keeper::{Outcome, Request, Urgency};
+
+use crate::replica::context::{ChallengeCall as Call, Context, Owner};
+use crate::replica::event::{GroupNumber, NodeId, Now};
+use crate::replica::liveness::Verdict;
+use answering::Answering;
+pub(super) use answering::Question;
+use asking::Asking;
+
+/// The verdict on one version of a group's ballot.
+type Judged = (GroupNumber, i32, Verdict);
+
+/// This node's challenges of its peers, and its answers to theirs.
+#[derive(Debug, Default)]
+pub(super) struct Challenges {
+    pub(super) asking: Asking,
+    pub(super) answering: Answering,
+}
+
+impl Challenges {
+    pub(super) fn forget_peer(&mut self, cx: &mut Context<'_>, peer: NodeId) {
+        self.asking.forget_peer(peer);
+        self.answering.forget_peer(cx, peer);
+    }
+
+    /// The node has a new connection to ZooKeeper, on which it has no watches.
+    pub(super) fn connected(&mut self, cx: &mut Context<'_>) {
+        self.asking.connected();
+        self.answering.list(cx);
+    }
+
+    pub(super) fn changed(&mut self, cx: &mut Context<'_>, path: &str) {
+        self.answering.changed(cx, path);
+        self.asking.changed(cx, path);
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Context<'_>) {
+        if cx.facts.usable() {
+            self.answering.tick(cx);
+            self.asking.tick(cx);
+        }
+    }
+
+    pub(super) fn wake_at(&self, poll: Duration) -> Option<Now> {
+        self.asking.wake_at().into_iter().chain([self.answering.polled_at() + poll]).min()
+    }
+
+    /// Takes an outcome. Returns the verdicts that it decides, or a peer's question for this node's replicas.
+    pub(super) fn outcome(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: Call,
+        outcome: Outcome,
+    ) -> (Vec<Judged>, Option<Question>) {
+        match call {
+            Call::Write { peer, nonce, replace } => self.asking.write_ended(cx, peer, nonce, replace, &outcome),
+            Call::Read(peer) => return (self.asking.read_ended(cx, peer, outcome), None),
+            Call::LastLook { peer, nonce } => return (self.asking.last_look_ended(cx, peer, nonce, outcome), None),
+            Call::List => Answering::listed(cx, outcome),
+            Call::Question(peer) => return (Vec::new(), self.answering.question(peer, outcome)),
+            Call::Answer { peer, replace } => self.answering.write_ended(cx, peer, replace, &outcome),
+            Call::Watch(_) | Call::Probe | Call::Cleanup => {}
+        }
+        (Vec::new(), None)
+    }
+}
+
+fn send(cx: &mut Context<'_>, call: Call, request: Request) {
+    cx.call(Owner::Challenge(call), Urgency::Urgent, request);
+}
