@@ -1,3 +1,5 @@
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
 import java.io.FilterInputStream;
 import java.io.IOException;
 import java.io.InputStream;
@@ -218,9 +220,9 @@ public final class FastFailover {
     /**
      * Tells a lost host from a paused JVM, and closes the connection to the leader if its host is lost.
      *
-     * <p>When a ping is overdue, it dials a port of the leader's host on which nothing listens. The kernel refuses such a
-     * connection even while the JVM is paused, and a lost host does not answer. Routine probes show that no firewall drops
-     * them, and time the round trip. Time is counted in steps of this thread, so its own pauses do not count.
+     * <p>When a ping is overdue, it dials a port of the leader's host on which nothing listens. The kernel refuses such
+     * a connection even while the JVM is paused, and a lost host does not answer. Routine probes show that no firewall
+     * drops them, and time the round trip. Time is counted in steps of this thread, so its own pauses do not count.
      */
     private static final class HostWatch extends Thread {
         private static final int STEP_MS = 10;
@@ -349,18 +351,22 @@ public final class FastFailover {
     }
 
     /**
-     * The queue of an election's votes. Once a quorum agrees, ZooKeeper polls it for another 200 ms in case a better vote
-     * arrives. That wait only saves a second election, so it ends early if every server but the previous leader has voted.
+     * The queue of an election's votes. Once a quorum agrees, ZooKeeper polls it for another 200 ms in case a better
+     * vote arrives. That wait only saves a second election, so it ends early if every server but the previous leader
+     * has voted.
      */
     private static final class Votes extends LinkedBlockingQueue<Notification> {
         private static final long serialVersionUID = 1;
         private static final long FINAL_WAIT_MS = 200;
         private static final long SHORT_WAIT_MS = 2;
+        private static final long REPEAT_MS = 40;
 
         private final transient Peer peer;
         private final transient FastLeaderElection election;
         private final transient Field sender = privateField(Notification.class, "sid");
+        private final transient Field state = privateField(Notification.class, "state");
         private final transient Set<Object> voted = new HashSet<>();
+        private transient long earlyRepeats;
 
         Votes(Peer peer, FastLeaderElection election) throws NoSuchFieldException {
             this.peer = peer;
@@ -369,11 +375,18 @@ public final class FastFailover {
 
         @Override
         public Notification poll(long timeout, TimeUnit unit) throws InterruptedException {
-            boolean isDecided = unit.toMillis(timeout) == FINAL_WAIT_MS && peer.getCurrentAndNextConfigVoters().stream()
-                .allMatch(id -> id == peer.previousLeader || voted.contains(id));
-            Notification vote = isDecided ? pollUntilWinnerListens() : super.poll(timeout, unit);
+            long waitMs = unit.toMillis(timeout);
+            Notification vote;
+            if (waitMs != FINAL_WAIT_MS) {
+                vote = pollOrRepeat(waitMs);
+            } else if (peer.getCurrentAndNextConfigVoters().stream()
+                .allMatch(id -> id == peer.previousLeader || voted.contains(id))) {
+                vote = pollUntilWinnerListens();
+            } else {
+                vote = super.poll(timeout, unit);
+            }
             try {
-                if (vote != null) {
+                if (vote != null && state.get(vote) == QuorumPeer.ServerState.LOOKING) {
                     voted.add(sender.get(vote));
                 }
             } catch (IllegalAccessException error) {
@@ -387,16 +400,33 @@ public final class FastFailover {
         public void clear() {
             super.clear();
             voted.clear();
+            earlyRepeats = 2L * peer.silenceTimeoutMs() / REPEAT_MS;
         }
 
-        /** A follower dials the winner only five times, 100 ms apart, and a winner without this launcher waits in full. */
+        /**
+         * ZooKeeper repeats its own vote when a poll times out, at growing intervals. A server without host probes
+         * joins the election up to silenceLimit later and has missed the earlier ones, so the interval stays short
+         * until then.
+         */
+        private Notification pollOrRepeat(long waitMs) throws InterruptedException {
+            Notification vote = super.poll(earlyRepeats > 0 ? Math.min(waitMs, REPEAT_MS) : waitMs, MILLISECONDS);
+            if (vote == null) {
+                earlyRepeats--;
+            }
+            return vote;
+        }
+
+        /**
+         * A follower dials the winner only five times, 100 ms apart, and a winner without this launcher waits in full.
+         */
         private Notification pollUntilWinnerListens() throws InterruptedException {
             long winner = election.getVote().getId();
-            long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(FINAL_WAIT_MS);
+            long end = System.nanoTime() + MILLISECONDS.toNanos(FINAL_WAIT_MS);
             while (true) {
-                Notification vote = super.poll(SHORT_WAIT_MS, TimeUnit.MILLISECONDS);
+                Notification vote = super.poll(SHORT_WAIT_MS, MILLISECONDS);
                 int leftMs = (int) TimeUnit.NANOSECONDS.toMillis(end - System.nanoTime());
-                if (vote != null || winner == peer.ownId || leftMs <= 0 || listens(peer.getView().get(winner), leftMs)) {
+                if (vote != null || winner == peer.ownId || leftMs <= 0
+                    || listens(peer.getView().get(winner), leftMs)) {
                     return vote;
                 }
             }
