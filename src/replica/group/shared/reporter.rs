@@ -243,8 +243,10 @@ fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'stat
         "check its state machine and its disk"
     });
     let is_fault = |cause| !matches!(cause, Unready::Withdrawn | Unready::NoCandidate | Unready::Diverged);
+    // The reports of peers may not have passed a link that stalls.
+    let has_reports = !matches!(observed.obstacle, Some(Obstacle::LeaderUnreachable(_)));
     let unable = [
-        (ReasonCode::PeerNotReady, unready_peers(cx, observed, is_fault)),
+        (ReasonCode::PeerNotReady, unready_peers(cx, observed, is_fault).filter(|_| has_reports)),
         (
             ReasonCode::Lagging,
             lagging.map(|advice| format!("this node needs more than 5 s to apply the log; {advice}")),
