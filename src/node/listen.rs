@@ -5,16 +5,32 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
 use rustix::io::Errno;
-use tokio::net::TcpListener;
+use rustix::net::sockopt::set_ipv6_v6only;
+use tokio::net::{TcpListener, TcpSocket};
 
 use crate::driver::monitor::log_relay;
 
-/// Binds `address`. On a system without IPv6, `[::]` stands for all IPv4 addresses.
+const BACKLOG: u32 = 1024;
+
+/// Binds `address`. `[::]` includes all IPv4 addresses, also on a system without IPv6.
 ///
 /// # Errors
 /// Those of the operating system.
 pub async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    bind_with(address, TcpListener::bind).await
+    bind_with(address, bind_dual_stack).await
+}
+
+/// The system's default for IPv4 connections to `[::]` varies, as with Linux's `bindv6only`.
+async fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
+    if address.ip() != Ipv6Addr::UNSPECIFIED {
+        return TcpListener::bind(address).await;
+    }
+    let socket = TcpSocket::new_v6()?;
+    // A system that cannot accept both families still serves IPv6.
+    let _ = set_ipv6_v6only(&socket, false);
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 async fn bind_with<T, F: Future<Output = io::Result<T>>>(
