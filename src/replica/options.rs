@@ -20,7 +20,7 @@ pub struct Options {
     /// Makes replicas tell their peers whether they have stopped, and what [their state machines](super::input::MachineReport)
     /// report.
     pub replica_reports: bool,
-    /// Makes leaders answer without their local write while the disk is late.
+    /// Makes leaders answer without their local write while the disk is late, once a follower has the entry.
     pub(crate) applies_ahead_of_disk: bool,
     /// Makes leaders slow writers down while a live standby would need longer than this to take over. It needs reports.
     pub takeover_bound: Option<Duration>,

@@ -149,6 +149,8 @@ schedules! {
     readiness::a_fault_that_all_nodes_share_leaves_the_leader_healthy,
     readiness::a_deposed_leader_is_unhealthy_before_it_reads_the_ballot,
     readiness::a_leader_answers_while_its_disk_hangs_and_may_crash_then,
+    readiness::a_leader_passes_its_disk_only_as_far_as_a_follower_has_written,
+    readiness::a_leader_that_is_far_ahead_of_its_disk_transfers_its_leadership,
     standby::a_standby_whose_machine_or_disk_hangs_is_reported,
     standby::a_replica_that_replays_is_not_ready,
     standby::a_transfer_prefers_the_standby_that_keeps_up,

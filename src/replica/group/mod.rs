@@ -647,7 +647,10 @@ impl Replica {
     pub(crate) fn is_settled(&self) -> bool {
         let Shared { log, status, forwarder, .. } = &self.shared;
         let has_unsent = forwarder.writes.next_size().is_some();
-        self.role.is_steady() && !has_unsent && !log.has_new_messages() && log.is_quiet() && status.due_at().is_some()
+        // A follower's acknowledgement then lets this leader apply entries.
+        let awaits_follower = self.role.leads() && leader::late_disk::is_bypassed(&self.shared);
+        let is_idle = !has_unsent && !awaits_follower && !log.has_new_messages() && log.is_quiet();
+        self.role.is_steady() && is_idle && status.due_at().is_some()
     }
 
     /// Whether this replica follows another node that is not yet known to have committed in its term.

@@ -64,8 +64,9 @@ pub(crate) struct Outputs {
 struct Unpersisted {
     write: u64,
     ready: u64,
-    /// The last index that is on the disk once all earlier writes are.
+    /// The last index that is on the disk once all earlier writes are, and once this one is too.
     after: u64,
+    last: u64,
     messages: Vec<Message>,
 }
 
@@ -149,11 +150,11 @@ impl Engine {
         self.unpersisted.front().map_or(reported, |oldest| reported.min(oldest.after))
     }
 
-    /// Lets a leader apply its committed entries before its disk has them. raft-rs applies only what is reported as
-    /// persisted, so this reports the pending writes to it. [`Self::persisted`] still waits for the disk.
-    pub(crate) fn apply_ahead_of_disk(&mut self) {
-        if let Some(newest) = self.unpersisted.back().filter(|_| self.is_leader()) {
-            self.raft.0.on_persist_ready(newest.ready);
+    /// Lets a leader apply its committed entries up to `index` before its disk has them. raft-rs applies only what is
+    /// reported as persisted, so this reports those writes to it. [`Self::persisted`] still waits for the disk.
+    pub(crate) fn apply_ahead_of_disk(&mut self, index: u64) {
+        if let Some(write) = self.unpersisted.iter().rfind(|write| write.last <= index).filter(|_| self.is_leader()) {
+            self.raft.0.on_persist_ready(write.ready);
         }
     }
 
@@ -368,7 +369,8 @@ impl Engine {
         if writes || !self.unpersisted.is_empty() {
             // What needs no write still waits for the writes before it: raft-rs takes a number to cover all lower ones.
             let write = if writes { write } else { self.unpersisted.back().map_or(write, |last| last.write) };
-            self.unpersisted.push_back(Unpersisted { write, ready: number, after, messages });
+            let last = raw.store().last().index;
+            self.unpersisted.push_back(Unpersisted { write, ready: number, after, last, messages });
         } else {
             raw.on_persist_ready(number);
             outputs.messages.extend(messages);

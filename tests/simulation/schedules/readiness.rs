@@ -142,3 +142,27 @@ pub fn a_leader_answers_while_its_disk_hangs_and_may_crash_then() {
         });
     }
 }
+
+pub fn a_leader_passes_its_disk_only_as_far_as_a_follower_has_written() {
+    for (fault, end) in [("hold n2 disk", "release n2 disk"), ("kill n2", "start n2")] {
+        stage(&ROOMY, |stage| {
+            stage.play(&format!("{START}; hold n1 disk; submit n1; until answered; {fault}; submit n1; pass 1s"));
+            assert_eq!(stage.0.groups[0].clients.acknowledged, 2, "{fault}");
+            stage.play(&format!("{end}; pass 300ms"));
+            assert_eq!((stage.0.groups[0].clients.acknowledged, stage.term()), (3, 1), "{fault}");
+        });
+    }
+}
+
+pub fn a_leader_that_is_far_ahead_of_its_disk_transfers_its_leadership() {
+    stage(&Mix { log_memory: Some(256 << 10), ..ROOMY }, |stage| {
+        stage.play(&format!("{START}; hold n1 disk"));
+        for _ in 0..20 {
+            stage.submit(1, 4_000);
+            stage.play("until answered");
+        }
+        stage.play("pass 3500ms");
+        assert_eq!(stage.role(2), Role::Leader);
+        stage.must_recover();
+    });
+}

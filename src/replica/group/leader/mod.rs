@@ -9,6 +9,7 @@ mod early_snapshot;
 mod exit;
 mod forwarded;
 mod fragments;
+pub(super) mod late_disk;
 mod offload;
 mod pacing;
 mod proposals;
@@ -129,7 +130,8 @@ impl Leader {
         self.appender.append(shared, cx);
         // This only queues the rest of the backlog: a turn of this step has been used.
         self.take_write_turn(shared, cx);
-        let may_delay = self.serving && self.transfer.is_none();
+        let awaits_follower = cx.facts.applies_ahead_of_disk && late_disk::is_bypassed(shared);
+        let may_delay = self.serving && self.transfer.is_none() && !awaits_follower;
         self.replication.send(shared, cx, self.appender.writer(), may_delay);
         if !self.serving && self.failover.first_commit(shared, cx) {
             self.serving = true;
@@ -355,6 +357,7 @@ impl Leader {
         let is_slow = shared.lag.is_excessive() && (shared.lag.is_moving() || self.outdone_since.is_some());
         let cause = first_cause([
             (has_never_answered || is_slow, StepDownCause::Slow),
+            (late_disk::is_far_behind(shared, cx), StepDownCause::DiskStalled),
             (self.snapshotter.machine_fails(cx), StepDownCause::SnapshotFailing),
         ]);
         let peer = cause.filter(|_| cx.facts.sends_reports).and_then(|_| shared.peers_for(cx, Need::Automatic).next());
@@ -662,9 +665,7 @@ impl RoleState for Leader {
     }
 
     fn process_ready(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
-        if shared.may_apply_ahead_of_disk(cx) {
-            shared.log.engine_mut().apply_ahead_of_disk();
-        }
+        late_disk::apply_ahead(shared, cx);
         for peer in
             or_fail(shared.log.process_ready(cx, &shared.apply, self.proposals.waiters(), &mut shared.forwarder))?
         {

@@ -258,16 +258,6 @@ impl Shared {
         self.log.process_ready(cx, &self.apply, &mut self.leaked_waiters, &mut self.forwarder).map(drop)
     }
 
-    /// Whether a leader applies committed entries that its disk does not have yet. ZooKeeper has them (I1).
-    ///
-    /// A leader that is ahead stays so until the disk has caught up, or its callers would wait for the whole backlog.
-    pub(super) fn may_apply_ahead_of_disk(&self, cx: &Context<'_>) -> bool {
-        let engine = self.log.engine();
-        cx.facts.applies_ahead_of_disk
-            && (self.watchdog.is_disk_late() || engine.handed() > engine.persisted())
-            && engine.log().bytes_behind(engine.persisted()) < cx.calls.memory.allowance().min(BACKLOG_BYTES_MAX)
-    }
-
     /// I1: a read pass starts at the commit index, so entries that raft-rs still buffers must reach the log first.
     pub(super) fn drain_before_pass(&mut self, cx: &mut Context<'_>) -> Result<(), GroupError> {
         if planted!(PassBehindWhatIsCommitted) {

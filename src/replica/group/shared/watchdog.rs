@@ -55,7 +55,7 @@ impl Watchdog {
     }
 
     /// Whether a write has been pending from one tick of the leader to the next.
-    pub(super) fn is_disk_late(&self) -> bool {
+    pub(crate) fn is_disk_late(&self) -> bool {
         !self.disk.waited.is_zero()
     }
 
