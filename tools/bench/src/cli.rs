@@ -1,92 +1,66 @@
-//! The subcommands.
+//! The command line.
 
-use clap::{Parser, Subcommand};
+use anyhow::Result;
+use clap::{Args, Parser, Subcommand};
 
-use crate::options::{Everything, Measure, Place};
+use crate::benchmarks::Benchmark;
+use crate::node;
+use crate::options::{selects, Common};
+
+/// The benchmarks of `all`.
+const ALL: [&str; 7] = ["append", "read", "failover", "rebirth", "groups", "etcd", "store"];
 
 /// Benchmarks bequest against bare ZooKeeper and etcd, in one run on one host.
 ///
 /// Servers, nodes and clients run as separate local processes with private data. The systems are measured in turn.
 /// Tables show the median, minimum and maximum over all repetitions.
-#[derive(Clone, Debug, Parser)]
+#[derive(Debug, Parser)]
 #[command(name = "bench", version)]
 pub(crate) struct Options {
-    /// What to measure.
     #[command(subcommand)]
-    pub(crate) name: Name,
+    pub(crate) command: Command,
 }
 
-/// What to measure.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum Name {
-    /// Writes: `propose`, compared with one create per write, whole segments, and etcd's puts.
-    Append(Measure),
-    /// Linearizable reads, alone and with writes, compared with ZooKeeper's checks and etcd's reads.
-    Read(Measure),
-    /// Downtime when the leader, its host or ZooKeeper's leader fails, compared with etcd and a bare client.
-    Failover(crate::failover::Options),
-    /// Three sites 10 ms apart: latency, and downtime when a site is lost or partitioned, compared with etcd.
-    Sites(crate::sites::Options),
-    /// Ten minutes at full load with snapshots and no fault. Fails on any failover or ZooKeeper election.
-    Soak(crate::soak::Options),
-    /// Open-loop puts at up to three times the capacity, beside a quiet client, compared with etcd.
-    Overload(crate::overload::Options),
-    /// Recovery time after losing both nodes and both disks, compared with a bare reader; and sustained writes.
-    Rebirth(crate::rebirth::Options),
-    /// Many groups on one pair of nodes: idle cost, memory, throughput, and failover time.
-    Groups(crate::groups::Options),
-    /// etcd's API over gRPC: puts, ranges, watch delivery and memory, compared with etcd under the same client.
-    Etcd(crate::etcd::Options),
-    /// A state beyond ZooKeeper's heap, in an object store: uploads, failover, memory, and rebirth beside a bare download.
-    Store(crate::store::Options),
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    #[command(flatten)]
+    Benchmark(Benchmark),
     /// Runs all benchmarks except sites, soak and overload, and writes one report.
-    All(Everything),
-    /// A node that makes the load it is told to make. Started by this program.
+    All(All),
+    /// Runs node 1. Started by this program.
     #[command(hide = true)]
-    Lead(Place),
-    /// The other node of the pair. Started by this program.
+    Lead(node::Options),
+    /// Runs node 2. Started by this program.
     #[command(hide = true)]
-    Follow(Place),
-    /// A node with many groups. Started by this program.
+    Follow(node::Options),
+    /// Runs the node that --id names. Started by this program.
     #[command(hide = true)]
-    Host(crate::groups::host::Place),
+    Host(node::Options),
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::load::Timing;
-    use crate::plan::{Contender, Kind};
-
-    fn measure(words: &[&str]) -> Measure {
-        let words = ["bench", "append"].iter().chain(words);
-        match Options::try_parse_from(words).map(|options| options.name) {
-            Ok(Name::Append(measure)) => measure,
-            other => panic!("{other:?}"),
+impl Command {
+    pub(crate) fn needs_namespaces(&self) -> bool {
+        match self {
+            Self::Benchmark(Benchmark::Failover(options)) => options.needs_namespaces(),
+            Self::Benchmark(Benchmark::Sites(_)) | Self::All(_) => true,
+            _ => false,
         }
     }
+}
 
-    #[test]
-    fn sizes_and_clients_are_those_of_the_documentation() {
-        let measure = measure(&[]);
-        assert_eq!(measure.bytes(Kind::Append), [100, 1024, 65536]);
-        assert_eq!(measure.in_flight(Kind::Append), [1, 16, 256, 4096]);
-        assert_eq!(measure.in_flight(Kind::Read), [1, 256, 4096]);
-        assert_eq!((measure.servers(), measure.repeat()), (vec![1, 3], 5));
-    }
+#[derive(Debug, Args)]
+pub(crate) struct All {
+    #[command(flatten)]
+    pub(crate) common: Common,
+    /// Only these names, separated by commas; append,read,failover,rebirth,groups,etcd,store by default.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = ALL)]
+    only: Vec<String>,
+}
 
-    #[test]
-    fn quick_is_overruled_by_what_is_said() {
-        let measure = measure(&["--quick", "--repeat", "3", "--in-flight", "16,1", "--only", "etcd"]);
-        assert_eq!((measure.repeat(), measure.in_flight(Kind::Append)), (3, vec![1, 16]));
-        assert_eq!(measure.contenders(Kind::Append), [Contender::Etcd]);
-        assert_eq!(measure.timing(), Timing { warm_up: 0.1, seconds: 0.3 });
-    }
-
-    #[test]
-    fn nonsense_is_refused() {
-        for words in [["--seconds", "0"], ["--bytes", "0"], ["--only", "mysql"], ["--repeat", "0"]] {
-            assert!(Options::try_parse_from(["bench", "append"].iter().chain(&words)).is_err(), "{words:?}");
-        }
+impl All {
+    /// The selected benchmarks, with their default options.
+    pub(crate) fn benchmarks(&self) -> Result<Vec<Benchmark>> {
+        let selected = ALL.into_iter().filter(|name| selects(&self.only, &name.to_string()));
+        selected.map(|name| Ok(Benchmark::try_parse_from(["bench", name])?)).collect()
     }
 }

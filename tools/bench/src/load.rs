@@ -1,359 +1,328 @@
-//! The load: a fixed number of requests in flight, each followed by the next as soon as it is answered.
+//! The closed-loop load, and the clients that it runs through.
+//!
+//! Each client is a [`Target`]. A [`Load`] measures its throughput and latency, and [`writers`] measure its downtime.
 
-use std::cell::RefCell;
+pub(crate) mod grpc;
+pub(crate) mod http;
+pub(crate) mod library;
+mod measured;
+pub(crate) mod reader;
+mod threads;
+pub(crate) mod values;
+pub(crate) mod writers;
+pub(crate) mod zookeeper;
+
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{bail, ensure, Context, Result};
 use bequest_harness::stats::Latencies;
 use serde::{Deserialize, Serialize};
 use thread_local::ThreadLocal;
-use tokio::task::JoinHandle;
-use tokio::time::timeout_at;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use crate::cost::Cost;
-use crate::plan::{Case, Kind};
+pub(crate) use measured::Measured;
 
-/// How long what is in flight in the end may take.
-const DRAIN_LIMIT: Duration = Duration::from_secs(120);
-/// Until everybody who asks was answered once, only those count who are served first.
-const FIRST_ANSWERS_LIMIT: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(1);
-/// After a refusal, doubled with each further one. The time of a request runs on from its first attempt.
-const PAUSE: Duration = Duration::from_millis(1);
-const PAUSE_MAX: Duration = Duration::from_millis(32);
-/// Requests in flight while keys are filled.
-const FILLERS: u64 = 64;
-/// The distribution of latencies is told at these shares.
-const SHARES: [f64; 25] = [
-    0.0, 0.01, 0.05, 0.1, 0.15, 0.2, 0.25, 0.3, 0.35, 0.4, 0.45, 0.5, 0.55, 0.6, 0.65, 0.7, 0.75, 0.8, 0.85, 0.9, 0.95,
-    0.99, 0.999, 0.9999, 1.0,
-];
+/// The limit on the requests that are in flight when a load stops.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long one write of a fill may keep failing.
+const FILL_TIMEOUT: Duration = Duration::from_secs(300);
+const FILL_IN_FLIGHT: usize = 64;
+/// The limit on the wait for every worker's first response.
+const FIRST_RESPONSES_TIMEOUT: Duration = Duration::from_secs(20);
+/// The pause after a failed attempt. It doubles with each further one, because thousands of retries are a load too.
+const BACKOFF: Duration = Duration::from_millis(1);
 
-/// What the load is made on.
+/// A client of a system. It has one or more *routes*, such as connections or servers, and takes `route` modulo their
+/// number. The request's `number` selects the key and the value.
 pub(crate) trait Target: Send + Sync + 'static {
-    /// Writes a value; returns when it is acknowledged. No two writes have the same `number`.
-    fn write(&self, worker: usize, number: u64, bytes: usize) -> impl Future<Output = Result<(), String>> + Send;
-    /// Makes a linearizable read; returns when it is answered with what it must find.
-    fn read(&self, worker: usize, number: u64) -> impl Future<Output = Result<(), String>> + Send;
-}
+    const BACKOFF_MAX: Duration = Duration::from_millis(32);
 
-/// How long, at least: nothing counts until everybody who asks was answered once, and what counts lasts as long as that took.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Timing {
-    /// Before anything counts.
-    pub(crate) warm_up: f64,
-    /// What counts.
-    pub(crate) seconds: f64,
-}
+    /// Makes one attempt to write a value of `bytes`.
+    fn write(&self, route: usize, number: u64, bytes: usize) -> impl Future<Output = Result<()>> + Send;
 
-/// What was measured once.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Measured {
-    /// How long.
-    pub(crate) seconds: f64,
-    /// Requests answered within that time.
-    pub(crate) answered: u64,
-    /// Requests answered in all, also before and after.
-    pub(crate) answered_ever: u64,
-    /// Writes acknowledged within that time beside reads.
-    pub(crate) written_beside: u64,
-    /// Refusals and failures, in words, with their number.
-    pub(crate) errors: BTreeMap<String, u64>,
-    /// Microseconds that these shares of the answered requests took at most.
-    pub(crate) latency: Vec<(f64, u32)>,
-    /// What the whole machine used within that time.
-    pub(crate) cost: Cost,
-}
-
-impl Measured {
-    /// Requests answered per second.
-    pub(crate) fn per_second(&self) -> f64 {
-        self.answered as f64 / self.seconds
-    }
-
-    /// Milliseconds that this share of the requests took at most.
-    pub(crate) fn millis(&self, share: f64) -> f64 {
-        let found = self.latency.iter().find(|(told, _)| *told >= share);
-        found.map_or(f64::NAN, |(_, micros)| f64::from(*micros) / 1000.0)
-    }
-
-    /// Microseconds that the machine's cores worked for each answered request.
-    pub(crate) fn busy_micros(&self) -> f64 {
-        self.cost.busy_seconds * 1e6 / self.answered as f64
-    }
-
-    /// Refusals and failures.
-    pub(crate) fn failed(&self) -> u64 {
-        self.errors.values().sum()
+    /// Makes one linearizable read of a key that [`fill_for_reads`] wrote, and checks the value.
+    fn read(&self, _route: usize, _number: u64) -> impl Future<Output = Result<()>> + Send {
+        async { bail!("this client only writes") }
     }
 }
 
-/// What a worker does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Work {
-    Write(usize),
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Kind {
+    Append,
     Read,
 }
 
-/// What all workers share.
-#[derive(Debug)]
-struct Shift {
-    began: Instant,
-    /// How many were answered once.
-    served: AtomicUsize,
-    over: AtomicBool,
+/// The shape of a load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Case {
+    pub(crate) kind: Kind,
+    /// Of a value.
+    pub(crate) bytes: usize,
+    pub(crate) in_flight: usize,
+    /// Writes in flight in addition to the reads. They are counted separately.
+    pub(crate) writers: usize,
 }
 
-/// A request that was answered, in microseconds.
-#[derive(Clone, Copy, Debug)]
-struct Answer {
-    /// Since the load began.
-    at: u64,
-    took: u32,
+impl Case {
+    pub(crate) fn writes(bytes: usize, in_flight: usize) -> Self {
+        Self { kind: Kind::Append, bytes, in_flight, writers: 0 }
+    }
 }
 
-/// What became of all requests of one kind.
-#[derive(Debug, Default)]
-struct Tally {
-    /// One list for each thread: what is measured must cost as little as possible.
-    answers: ThreadLocal<RefCell<Vec<Answer>>>,
+/// Minimum lengths. The warm-up lasts until every worker had a response, and the measurement at least as long.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Timing {
+    pub(crate) warm_up: f64,
+    pub(crate) seconds: f64,
+}
+
+impl Timing {
+    pub(crate) fn new(warm_up: Duration, length: Duration) -> Self {
+        Self { warm_up: warm_up.as_secs_f64(), seconds: length.as_secs_f64() }
+    }
+}
+
+/// Runs a load, and measures it once after the warm-up.
+pub(crate) async fn measure<T: Target>(target: &Arc<T>, case: Case, timing: Timing) -> Result<Measured> {
+    let (mut load, began) = (Load::start(target, case), Instant::now());
+    sleep(Duration::from_secs_f64(timing.warm_up)).await;
+    while load.shared.served.load(Relaxed) < load.workers.len() && began.elapsed() < FIRST_RESPONSES_TIMEOUT {
+        sleep(BACKOFF).await;
+    }
+    load.sample();
+    sleep(began.elapsed().max(Duration::from_secs_f64(timing.seconds))).await;
+    let measured = load.sample();
+    let (whole, _) = load.stop().await?;
+    Ok(Measured { answered_ever: whole.answered, errors: whole.errors, ..measured })
+}
+
+/// Workers that each send the next request as soon as the last one succeeds. Dropping it cancels them.
+pub(crate) struct Load {
+    shared: Arc<Shared>,
+    workers: JoinSet<()>,
+    began: (Instant, Cost),
+    /// When the current interval began.
+    sampled: (Instant, Cost),
+    /// Of all finished intervals.
+    latencies: Latencies,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// Microseconds, including retries. Each thread has its own list, so that the workers never contend.
+    latencies: ThreadLocal<Mutex<Vec<u32>>>,
+    written_beside: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
+    /// The number of workers that had a response.
+    served: AtomicUsize,
+    stop: AtomicBool,
 }
 
-impl Tally {
-    fn fail(&self, error: String) {
-        *self.errors.lock().unwrap_or_else(PoisonError::into_inner).entry(error).or_default() += 1;
+impl Load {
+    pub(crate) fn start<T: Target>(target: &Arc<T>, case: Case) -> Self {
+        let (shared, began) = (Arc::<Shared>::default(), (Instant::now(), Cost::so_far()));
+        let workers = (0..case.in_flight + case.writers).map(|at| work(target.clone(), shared.clone(), case, at));
+        Self { workers: workers.collect(), shared, began, sampled: began, latencies: Latencies::default() }
+    }
+
+    /// Measures the interval since the previous call, or since the start. Errors are reported by [`Load::stop`].
+    pub(crate) fn sample(&mut self) -> Measured {
+        let now = (Instant::now(), Cost::so_far());
+        let lists: Vec<_> = self.shared.latencies.iter().map(|list| std::mem::take(&mut *lock(list))).collect();
+        let written_beside = self.shared.written_beside.swap(0, Relaxed);
+        let since = std::mem::replace(&mut self.sampled, now);
+        lists.iter().flatten().for_each(|micros| self.latencies.record(*micros));
+        let latencies = lists.into_iter().flatten().collect();
+        Measured { written_beside, ..Measured::new(now.0 - since.0, &latencies, now.1.since(since.1)) }
+    }
+
+    /// Waits for the requests in flight, and measures the whole load. Also returns all its latencies.
+    pub(crate) async fn stop(mut self) -> Result<(Measured, Latencies)> {
+        self.shared.stop.store(true, Relaxed);
+        let drained = timeout(DRAIN_TIMEOUT, std::mem::take(&mut self.workers).join_all()).await;
+        drained.context("timed out waiting for requests in flight")?;
+        self.sample();
+        let whole = Measured::new(self.began.0.elapsed(), &self.latencies, self.sampled.1.since(self.began.1));
+        let errors = lock(&self.shared.errors).clone();
+        Ok((Measured { errors, ..whole }, self.latencies))
     }
 }
 
-/// The latencies of the requests that completed between `from` and `to`.
-fn within(answers: &[Answer], from: Duration, to: Duration) -> Latencies {
-    let window = from.as_micros() as u64..to.as_micros() as u64;
-
-    answers.iter().filter(|answer| window.contains(&answer.at)).map(|answer| answer.took).collect()
-}
-
-/// Makes the load of `case` and tells what came of it. Returns when everything in flight is answered.
-///
-/// # Errors
-/// If something is not answered for minutes.
-pub(crate) async fn measure<T: Target>(
-    target: &Arc<T>,
-    numbers: &Arc<AtomicU64>,
-    case: Case,
-    timing: Timing,
-) -> Result<Measured> {
-    let shift = Shift { began: Instant::now(), served: AtomicUsize::new(0), over: AtomicBool::new(false) };
-    let shift = Arc::new(shift);
-    let start = |count: usize, does: Work| -> (Vec<_>, Arc<Tally>) {
-        let tally = Arc::<Tally>::default();
-        let start =
-            |worker| tokio::spawn(work(target.clone(), numbers.clone(), shift.clone(), tally.clone(), worker, does));
-        let workers = (0..count).map(start).collect();
-        (workers, tally)
-    };
-    let asked = match case.kind {
-        Kind::Append => start(case.in_flight, Work::Write(case.bytes)),
-        Kind::Read => start(case.in_flight, Work::Read),
-    };
-    let beside = start(case.writers, Work::Write(case.bytes));
-    let everybody = asked.0.len() + beside.0.len();
-    tokio::time::sleep(Duration::from_secs_f64(timing.warm_up)).await;
-    while shift.served.load(Relaxed) < everybody && shift.began.elapsed() < FIRST_ANSWERS_LIMIT {
-        tokio::time::sleep(POLL).await;
-    }
-    let (before, from) = (Cost::so_far(), shift.began.elapsed());
-    tokio::time::sleep(from.max(Duration::from_secs_f64(timing.seconds))).await;
-    let (to, cost) = (shift.began.elapsed(), Cost::so_far().since(before));
-    shift.over.store(true, Relaxed);
-    let limit = Instant::now() + DRAIN_LIMIT;
-    let ((answers, mut errors), (beside, beside_errors)) = (gather(asked, limit).await?, gather(beside, limit).await?);
-    let (latencies, written_beside) = (within(&answers, from, to), within(&beside, from, to).count());
-    let at = |share: &f64| latencies.micros(*share).map(|micros| (*share, micros));
-    let latency = SHARES.iter().filter_map(at).collect();
-    errors.extend(beside_errors.into_iter().map(|(error, times)| (format!("writes beside: {error}"), times)));
-    Ok(Measured {
-        seconds: (to - from).as_secs_f64(),
-        answered: latencies.count(),
-        answered_ever: answers.len() as u64,
-        written_beside,
-        errors,
-        latency,
-        cost,
-    })
-}
-
-/// Waits for the end of all that is in flight.
-async fn gather(
-    (workers, tally): (Vec<JoinHandle<()>>, Arc<Tally>),
-    limit: Instant,
-) -> Result<(Vec<Answer>, BTreeMap<String, u64>)> {
-    for worker in workers {
-        timeout_at(limit.into(), worker).await.context("timed out waiting for requests in flight")??;
-    }
-    let Tally { answers, errors } = Arc::into_inner(tally).context("a worker is still running")?;
-    let answers = answers.into_iter().flat_map(RefCell::into_inner).collect();
-    Ok((answers, errors.into_inner().unwrap_or_else(PoisonError::into_inner)))
-}
-
-async fn work<T: Target>(
-    target: Arc<T>,
-    numbers: Arc<AtomicU64>,
-    shift: Arc<Shift>,
-    tally: Arc<Tally>,
-    worker: usize,
-    does: Work,
-) {
-    let mut served = false;
-    let mut began = Instant::now();
-    let mut pause = PAUSE;
-    while !shift.over.load(Relaxed) {
-        let number = numbers.fetch_add(1, Relaxed);
-        let outcome = match does {
-            Work::Write(bytes) => target.write(worker, number, bytes).await,
-            Work::Read => target.read(worker, number).await,
+async fn work<T: Target>(target: Arc<T>, shared: Arc<Shared>, case: Case, worker: usize) {
+    let is_beside = worker >= case.in_flight;
+    let (mut began, mut backoff, mut is_served) = (Instant::now(), BACKOFF, false);
+    while !shared.stop.load(Relaxed) {
+        let result = match case.kind {
+            Kind::Read if !is_beside => target.read(worker, next_number()).await,
+            _ => target.write(worker, next_number(), case.bytes).await,
         };
-        match outcome {
-            Ok(()) => {
-                let now = Instant::now();
-                if !std::mem::replace(&mut served, true) {
-                    shift.served.fetch_add(1, Relaxed);
-                }
-                let took = u32::try_from((now - began).as_micros()).unwrap_or(u32::MAX);
-                let answer = Answer { at: (now - shift.began).as_micros() as u64, took };
-                tally.answers.get_or_default().borrow_mut().push(answer);
-                (began, pause) = (now, PAUSE);
-            }
-            Err(error) => {
-                tally.fail(error);
-                // Thousands that try again at once would be a load of their own.
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
-            }
+        if let Err(error) = result {
+            let prefix = if is_beside { "writes beside: " } else { "" };
+            *lock(&shared.errors).entry(format!("{prefix}{error:#}")).or_default() += 1;
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(T::BACKOFF_MAX);
+            continue;
         }
+        let now = Instant::now();
+        if is_beside {
+            shared.written_beside.fetch_add(1, Relaxed);
+        } else {
+            lock(shared.latencies.get_or_default()).push(micros(now - began));
+        }
+        if !is_served {
+            shared.served.fetch_add(1, Relaxed);
+        }
+        (began, backoff, is_served) = (now, BACKOFF, true);
     }
 }
 
-/// Writes each of `count` keys once.
-///
-/// # Errors
-/// If one is refused for a minute.
-pub(crate) async fn fill<T: Target>(target: &Arc<T>, numbers: &Arc<AtomicU64>, count: u64, bytes: usize) -> Result<()> {
-    let first = numbers.fetch_add(count, Relaxed);
-    let limit = Instant::now() + DRAIN_LIMIT;
-    let fillers = (0..FILLERS).map(|filler| {
-        let target = target.clone();
-        tokio::spawn(async move {
-            for number in (first + filler..first + count).step_by(FILLERS as usize) {
-                while let Err(error) = target.write(filler as usize, number, bytes).await {
-                    anyhow::ensure!(Instant::now() < limit, "a key could not be written: {error}");
-                    tokio::time::sleep(PAUSE).await;
-                }
+/// Performs the writes with these numbers, and retries each until it is acknowledged.
+pub(crate) async fn fill<T: Target>(
+    target: &Arc<T>,
+    numbers: Range<u64>,
+    bytes: usize,
+    in_flight: usize,
+) -> Result<()> {
+    let write = move |target: Arc<T>, number| async move {
+        let began = Instant::now();
+        while let Err(error) = target.write(number as usize, number, bytes).await {
+            ensure!(began.elapsed() < FILL_TIMEOUT, "cannot write a key: {error:#}");
+            sleep(10 * BACKOFF).await;
+        }
+        Ok(())
+    };
+    parallel(target, numbers, in_flight, write).await.map(drop)
+}
+
+/// Writes every key that [`Target::read`] reads.
+pub(crate) async fn fill_for_reads<T: Target>(target: &Arc<T>) -> Result<()> {
+    fill(target, 0..values::keys(values::SMALL_BYTES), values::SMALL_BYTES, FILL_IN_FLIGHT).await
+}
+
+/// Runs `job` for each number, at most `tasks` at a time. Returns the results in any order, or the first error.
+pub(crate) async fn parallel<S, T, F>(
+    state: &S,
+    numbers: Range<u64>,
+    tasks: usize,
+    job: impl Fn(S, u64) -> F + Copy + Send + 'static,
+) -> Result<Vec<T>>
+where
+    S: Clone + Send + 'static,
+    T: Send + 'static,
+    F: Future<Output = Result<T>> + Send,
+{
+    let (next, end, mut running) = (Arc::new(AtomicU64::new(numbers.start)), numbers.end, JoinSet::new());
+    for _ in numbers.take(tasks) {
+        let (state, next) = (state.clone(), next.clone());
+        running.spawn(async move {
+            let mut results = Vec::new();
+            while let Some(number) = Some(next.fetch_add(1, Relaxed)).filter(|number| *number < end) {
+                let job = job(state.clone(), number);
+                results.push(job.await?);
             }
-            Ok(())
-        })
-    });
-    for filler in fillers.collect::<Vec<_>>() {
-        filler.await??;
+            anyhow::Ok(results)
+        });
     }
-    Ok(())
+    let mut results = Vec::new();
+    while let Some(task) = running.join_next().await {
+        results.extend(task??);
+    }
+    Ok(results)
+}
+
+/// A request number that no other load of this process uses.
+fn next_number() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Relaxed)
+}
+
+pub(crate) fn micros(time: Duration) -> u32 {
+    u32::try_from(time.as_micros()).unwrap_or(u32::MAX)
+}
+
+/// Locks a mutex, even if it is poisoned.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
-    use std::sync::Mutex;
 
     const TIMING: Timing = Timing { warm_up: 0.02, seconds: 0.1 };
 
-    /// Answers at once, refuses every tenth write, and notes what it was asked.
-    #[derive(Debug, Default)]
-    struct Echo {
-        writes: Mutex<Vec<u64>>,
+    /// Responds after `delay`, and refuses every tenth attempt to write.
+    #[derive(Default)]
+    struct Mock {
+        delay: Duration,
+        attempts: AtomicU64,
+        written: Mutex<BTreeSet<u64>>,
         reads: AtomicU64,
-        at_once: AtomicU64,
-        most: AtomicU64,
+        in_flight: AtomicU64,
+        in_flight_max: AtomicU64,
     }
 
-    impl Target for Echo {
-        async fn write(&self, _worker: usize, number: u64, _bytes: usize) -> Result<(), String> {
-            self.most.fetch_max(self.at_once.fetch_add(1, Relaxed) + 1, Relaxed);
-            tokio::task::yield_now().await;
-            self.at_once.fetch_sub(1, Relaxed);
-            if number.is_multiple_of(10) {
-                return Err("refused".to_owned());
-            }
-            self.writes.lock().expect("not poisoned").push(number);
+    impl Target for Mock {
+        async fn write(&self, _route: usize, number: u64, _bytes: usize) -> Result<()> {
+            self.in_flight_max.fetch_max(self.in_flight.fetch_add(1, Relaxed) + 1, Relaxed);
+            sleep(self.delay).await;
+            self.in_flight.fetch_sub(1, Relaxed);
+            ensure!(!self.attempts.fetch_add(1, Relaxed).is_multiple_of(10), "refused");
+            assert!(lock(&self.written).insert(number), "number {number} is repeated");
             Ok(())
         }
 
-        async fn read(&self, _worker: usize, _number: u64) -> Result<(), String> {
-            tokio::task::yield_now().await;
+        async fn read(&self, _route: usize, _number: u64) -> Result<()> {
+            sleep(self.delay).await;
             self.reads.fetch_add(1, Relaxed);
             Ok(())
         }
     }
 
-    #[tokio::test]
-    async fn every_answer_and_every_refusal_counts_and_no_number_comes_twice() {
-        let (echo, numbers) = (Arc::new(Echo::default()), Arc::<AtomicU64>::default());
-        let case = Case { kind: Kind::Append, bytes: 1, in_flight: 7, writers: 0 };
-        let measured = measure(&echo, &numbers, case, TIMING).await.expect("measured");
-        let mut writes = std::mem::take(&mut *echo.writes.lock().expect("not poisoned"));
-        assert_eq!(measured.answered_ever, writes.len() as u64);
-        assert_eq!(measured.answered_ever + measured.failed(), numbers.load(Relaxed));
-        assert!(measured.answered <= measured.answered_ever && measured.errors["refused"] > 0, "{measured:?}");
-        assert_eq!(echo.most.load(Relaxed), 7, "that many are in flight at once, and never more");
-        writes.sort_unstable();
-        writes.dedup();
-        assert_eq!(measured.answered_ever, writes.len() as u64);
-    }
-
-    /// Takes a while for each answer.
-    #[derive(Debug)]
-    struct Slow;
-
-    impl Target for Slow {
-        async fn write(&self, _worker: usize, _number: u64, _bytes: usize) -> Result<(), String> {
-            tokio::time::sleep(Duration::from_millis(30)).await;
-            Ok(())
-        }
-
-        async fn read(&self, worker: usize, number: u64) -> Result<(), String> {
-            self.write(worker, number, 0).await
-        }
+    fn mock(delay_ms: u64) -> Arc<Mock> {
+        Arc::new(Mock { delay: Duration::from_millis(delay_ms), ..Mock::default() })
     }
 
     #[tokio::test]
-    async fn nothing_counts_until_everybody_was_answered_once() {
-        let case = Case { kind: Kind::Append, bytes: 1, in_flight: 5, writers: 0 };
+    async fn every_response_and_every_error_is_counted() {
+        let mock = mock(1);
+        let measured = measure(&mock, Case::writes(1, 7), TIMING).await.expect("measured");
+        assert_eq!(measured.answered_ever, lock(&mock.written).len() as u64);
+        assert_eq!(measured.answered_ever + measured.errors["refused"], mock.attempts.load(Relaxed));
+        assert_eq!(mock.in_flight_max.load(Relaxed), 7);
+    }
+
+    #[tokio::test]
+    async fn the_warm_up_includes_the_first_response_of_every_worker() {
         let timing = Timing { warm_up: 0.001, seconds: 0.2 };
-        let measured = measure(&Arc::new(Slow), &Arc::default(), case, timing).await.expect("measured");
-        // The first answers are not among them.
+        let measured = measure(&mock(30), Case::writes(1, 5), timing).await.expect("measured");
         assert!((1..=measured.answered_ever - 5).contains(&measured.answered), "{measured:?}");
         assert!(measured.millis(0.0) >= 30.0, "{measured:?}");
     }
 
     #[tokio::test]
-    async fn writes_beside_reads_are_counted_apart() {
-        let (echo, numbers) = (Arc::new(Echo::default()), Arc::<AtomicU64>::default());
-        let case = Case { kind: Kind::Read, bytes: 1, in_flight: 3, writers: 2 };
-        let measured = measure(&echo, &numbers, case, TIMING).await.expect("measured");
-        assert_eq!(measured.answered_ever, echo.reads.load(Relaxed));
-        let writes = echo.writes.lock().expect("not poisoned").len() as u64;
-        assert!(measured.written_beside > 0 && measured.written_beside <= writes, "{measured:?}");
-        assert!(measured.errors.keys().all(|error| error == "writes beside: refused"), "{measured:?}");
+    async fn writes_beside_reads_are_counted_separately() {
+        let (mock, case) = (mock(1), Case { kind: Kind::Read, bytes: 1, in_flight: 3, writers: 2 });
+        let measured = measure(&mock, case, TIMING).await.expect("measured");
+        assert_eq!(measured.answered_ever, mock.reads.load(Relaxed));
+        assert!((1..=lock(&mock.written).len() as u64).contains(&measured.written_beside), "{measured:?}");
+        assert!(measured.errors.keys().eq(["writes beside: refused"]), "{measured:?}");
     }
 
     #[tokio::test]
-    async fn filling_writes_every_key_once() {
-        let (echo, numbers) = (Arc::new(Echo::default()), Arc::new(AtomicU64::new(1)));
-        fill(&echo, &numbers, 9, 1).await.expect("filled");
-        assert_eq!(echo.writes.lock().expect("not poisoned").len(), 9);
-        assert_eq!(numbers.load(Relaxed), 10);
+    async fn a_fill_writes_every_number_once_despite_errors() {
+        let mock = mock(1);
+        fill(&mock, 3..30, 1, 4).await.expect("filled");
+        assert_eq!((lock(&mock.written).clone(), mock.in_flight_max.load(Relaxed)), ((3..30).collect(), 4));
     }
 }

@@ -1,8 +1,9 @@
-//! The machine that everything is measured on.
+//! Describes the machine, and reads the resource use of its processes from `/proc`.
 
+use std::fmt;
 use std::fs::File;
 use std::hint::black_box;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::Instant;
 
@@ -10,61 +11,56 @@ use anyhow::{Context, Result};
 use bequest_harness::stats::Latencies;
 use serde::Serialize;
 
-/// What Linux tells user space of processors' time is in hundredths on every machine.
+use crate::load::micros;
+
+/// The unit of CPU times in `/proc`.
 pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
-const SYNCS: usize = 200;
+const PROBES: usize = 200;
 const SYNC_BYTES: usize = 512;
-const CALCULATIONS: usize = 200;
 const CALCULATION_STEPS: u64 = 400_000;
 
-/// What bears on the figures.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Machine {
-    /// Cores.
-    pub(crate) cores: usize,
-    /// Memory, in MiB.
-    pub(crate) memory_mib: u64,
-    /// The release of Linux; empty without `/proc`.
-    pub(crate) kernel: String,
-    /// Microseconds that half of the syncs of 512 bytes took at most, on the disk that was used.
-    pub(crate) sync_p50_us: u32,
-    /// The same of 99 in a hundred.
-    pub(crate) sync_p99_us: u32,
-    /// Microseconds that half of the runs of one calculation took at most. On a host that others work on too, processors are
-    /// slower at times, and nothing else tells.
-    pub(crate) calculation_p50_us: u32,
-    /// Load of the last minute before the run began: what else went on.
-    pub(crate) load_before: f64,
+    cores: usize,
+    memory_mib: u64,
+    /// Empty without `/proc`.
+    kernel: String,
+    sync_p50_us: u32,
+    sync_p99_us: u32,
+    /// The time of a fixed loop. Nothing else shows that a shared host's processors are slow.
+    calculation_p50_us: u32,
+    /// The load average of the minute before the run.
+    load_before: f64,
 }
 
 impl Machine {
-    /// Looks, and syncs a file in `dir` some hundred times.
-    pub(crate) fn look(dir: &Path) -> Result<Self> {
-        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let memory = read("/proc/meminfo");
-        let kib = memory.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-        let kib: u64 = kib.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0);
-        let load = read("/proc/loadavg");
-        let syncs = syncs(dir).context("cannot sync a file where the data goes")?;
+    /// Times a CPU loop, and the syncs of a file in `dir`.
+    pub(crate) fn probe(dir: &Path) -> Result<Self> {
+        let load_before = field(&read("/proc/loadavg"), "", 0);
+        let syncs = syncs(&dir.join("syncs")).context("cannot sync a file in the data directory")?;
+        let calculate = || (0..CALCULATION_STEPS).fold(0u64, |sum, step| black_box(sum.rotate_left(5) ^ step));
+        let calculations: Latencies = (0..PROBES).map(|_| time(calculate).0).collect();
         Ok(Self {
             cores: std::thread::available_parallelism().map_or(0, usize::from),
-            memory_mib: kib / 1024,
+            memory_mib: field(&read("/proc/meminfo"), "MemTotal:", 0) as u64 / 1024,
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
             sync_p50_us: syncs.micros(0.5).unwrap_or(0),
             sync_p99_us: syncs.micros(0.99).unwrap_or(0),
-            calculation_p50_us: calculation(),
-            load_before: load.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0.0),
+            calculation_p50_us: calculations.micros(0.5).unwrap_or(0),
+            load_before,
         })
     }
+}
 
-    /// In words.
-    pub(crate) fn in_words(&self) -> String {
+impl fmt::Display for Machine {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { cores, memory_mib, kernel, sync_p50_us, sync_p99_us, calculation_p50_us, load_before } = self;
         let system = match kernel.as_str() {
             "" => "no /proc, so all figures of memory, load and CPU time are 0".to_owned(),
             _ => format!("{memory_mib} MiB, Linux {kernel}"),
         };
-        format!(
+        write!(
+            formatter,
             "machine: {cores} cores, {system}; a sync of {SYNC_BYTES} B takes {sync_p50_us} us \
              (p50), {sync_p99_us} us (p99); CPU calibration loop {calculation_p50_us} us (p50); load \
              average before the run: {load_before}"
@@ -72,76 +68,68 @@ impl Machine {
     }
 }
 
-/// Memory that a process has in use, in MiB; 0 if it has ended.
+fn syncs(path: &Path) -> io::Result<Latencies> {
+    let (mut file, mut times) = (File::create(path)?, Latencies::default());
+    for _ in 0..PROBES {
+        file.write_all(&[0x5a; SYNC_BYTES])?;
+        let (micros, synced) = time(|| file.sync_data());
+        synced?;
+        times.record(micros);
+    }
+    std::fs::remove_file(path)?;
+    Ok(times)
+}
+
+fn time<T>(work: impl FnOnce() -> T) -> (u32, T) {
+    let began = Instant::now();
+    let result = work();
+    (micros(began.elapsed()), result)
+}
+
+/// A process's resident memory. Like the other figures of a process, it is 0 once the process has exited.
+pub(crate) fn resident_kib(pid: u32) -> u64 {
+    field(&read(&format!("/proc/{pid}/status")), "VmRSS:", 0) as u64
+}
+
 pub(crate) fn resident_mib(pid: u32) -> u64 {
     resident_kib(pid) / 1024
 }
 
-/// The same in KiB.
-pub(crate) fn resident_kib(pid: u32) -> u64 {
-    status_kib(pid, "VmRSS:")
-}
-
-/// The most memory that a process has had in use, in MiB; 0 if it has ended.
 pub(crate) fn peak_resident_mib(pid: u32) -> u64 {
-    status_kib(pid, "VmHWM:") / 1024
+    field(&read(&format!("/proc/{pid}/status")), "VmHWM:", 0) as u64 / 1024
 }
 
-fn status_kib(pid: u32, field: &str) -> u64 {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix(field));
-    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
-}
-
-/// Seconds that a process has kept a core busy; 0 if it has ended.
+/// A process's CPU time in user and system mode.
 pub(crate) fn busy_seconds(pid: u32) -> f64 {
-    busy(&format!("/proc/{pid}/stat"))
+    cpu_times(&pid.to_string())[..2].iter().sum()
 }
 
-/// Id and name of each thread of a process, and the seconds that it has kept a core busy; none if it has ended.
+/// The id, name and CPU time of each thread of a process.
 pub(crate) fn busy_threads(pid: u32) -> Vec<(u32, String, f64)> {
-    let folder = format!("/proc/{pid}/task");
-    let threads = std::fs::read_dir(&folder).into_iter().flatten().flatten();
-    let threads = threads.filter_map(|thread| {
-        let id = thread.file_name().to_str()?.parse().ok()?;
-        let name = std::fs::read_to_string(format!("{folder}/{id}/comm")).ok()?;
-        Some((id, name.trim_end().to_owned(), busy(&format!("{folder}/{id}/stat"))))
-    });
-    threads.collect()
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let describe = |id: u32| {
+        let thread = format!("{pid}/task/{id}");
+        (id, read(&format!("/proc/{thread}/comm")).trim_end().to_owned(), cpu_times(&thread)[..2].iter().sum())
+    };
+    threads.filter_map(|thread| thread.file_name().to_str()?.parse().ok()).map(describe).collect()
 }
 
-fn busy(stat: &str) -> f64 {
-    let stat = std::fs::read_to_string(stat).unwrap_or_default();
-    // The name in parentheses may hold anything. Times in user and system mode are fields 14 and 15 of the line.
-    let fields: Vec<&str> = stat.rsplit_once(") ").map(|(_, rest)| rest.split(' ').collect()).unwrap_or_default();
-    let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok()).unwrap_or(0.0);
-    (ticks(11) + ticks(12)) / TICKS_PER_SECOND
+/// The user and system time of the task at `/proc/{task}`, then those of its reaped children, in seconds.
+pub(crate) fn cpu_times(task: &str) -> [f64; 4] {
+    let stat = read(&format!("/proc/{task}/stat"));
+    // The name in parentheses may contain anything. The times are fields 14 to 17 of the whole line.
+    let after_name = stat.rsplit_once(") ").unwrap_or_default().1;
+    std::array::from_fn(|at| field(after_name, "", 11 + at) / TICKS_PER_SECOND)
 }
 
-/// Microseconds that half of the runs of a calculation take at most.
-fn calculation() -> u32 {
-    let times = (0..CALCULATIONS).map(|_| {
-        let began = Instant::now();
-        let sum = (0..CALCULATION_STEPS).fold(0u64, |sum, step| black_box(sum.rotate_left(5) ^ step));
-        black_box(sum);
-        u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX)
-    });
-    times.collect::<Latencies>().micros(0.5).unwrap_or(0)
+/// The number at position `at` after `prefix`, in the first line that starts with it; or 0.
+pub(crate) fn field(text: &str, prefix: &str, at: usize) -> f64 {
+    let line = text.lines().find_map(|line| line.strip_prefix(prefix));
+    line.and_then(|line| line.split_whitespace().nth(at)?.parse().ok()).unwrap_or(0.0)
 }
 
-/// Measures fsync latency in `dir`.
-fn syncs(dir: &Path) -> std::io::Result<Latencies> {
-    let path = dir.join("syncs");
-    let mut file = File::create(&path)?;
-    let mut times = Latencies::default();
-    for _ in 0..SYNCS {
-        file.write_all(&[0x5a; SYNC_BYTES])?;
-        let began = Instant::now();
-        file.sync_data()?;
-        times.record(u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX));
-    }
-    std::fs::remove_file(path)?;
-    Ok(times)
+fn read(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -149,11 +137,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_works_has_memory_and_keeps_a_core_busy() {
+    fn a_working_process_uses_memory_and_cpu_time() {
         let own = std::process::id();
         let (before, began) = (busy_seconds(own), Instant::now());
         while busy_seconds(own) <= before {
-            assert!(began.elapsed().as_secs() < 60, "no time is told");
+            assert!(began.elapsed().as_secs() < 60, "the CPU time does not advance");
         }
         assert!(resident_mib(own) > 0);
         assert_eq!((resident_mib(0), busy_seconds(0)), (0, 0.0), "there is no such process");

@@ -1,210 +1,289 @@
-//! The processes of our own side: two nodes, and the load, made on either through the library.
+//! A node that embeds the library, and the child process that runs one under a [`Worker`](crate::deployment::worker).
 
-use std::path::Path;
-use std::sync::atomic::AtomicU64;
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{ensure, Context, Result};
 use bequest::admin::GroupBuilder;
 use bequest::config::DiskSync;
-use bequest::{Admin, Client, Group, Limits, Node, ReplicaRole, Status};
-use bequest_harness::free_port;
-use bequest_storage::{kv_answer, kv_response, KvAnswer, KvCommand, KvQuery, KvResponse};
-use prost::Message;
+use bequest::security::{ClientTls, PeerTls, ZooKeeperSecurity};
+use bequest::{Admin, Group, Limits, Node, NodeBuilder, ReplicaRole, Status};
+use bequest_harness::free_address;
+use clap::Args;
 use serde::{Deserialize, Serialize};
+use serde_json::{json, Value};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
 
-use crate::load::{self, Measured, Target, Timing};
-use crate::options::Place;
-use crate::plan::{Case, IN_FLIGHT_MAX};
-use crate::values::{keys, Values, READ_BYTES};
+use crate::deployment::SETTLE_TIMEOUT;
+use crate::load::library::{Library, Sharded};
+use crate::load::values::{Values, SMALL_BYTES};
+use crate::load::{self, parallel, Case, Target, Timing};
+use crate::options::IN_FLIGHT_MAX;
+use crate::report::millis;
 
-/// The group that is measured.
+/// The name of a node's group if it has only one.
 pub(crate) const GROUP: &str = "bench";
-/// What a node accepts at once: the most that is ever in flight here, which is above its default in bytes.
-pub(crate) const PROPOSAL_BYTES_IN_FLIGHT: usize = IN_FLIGHT_MAX * (64 * 1024 + 1024);
+/// Admits the largest load on one group, which exceeds the default.
+pub(crate) const PROPOSAL_BYTES_IN_FLIGHT: usize = IN_FLIGHT_MAX * (65 << 10);
+/// The largest load on many groups.
+pub(crate) const SHARDED_IN_FLIGHT_MAX: usize = 65_536;
 /// The default of `serve --fast-failover`.
-pub(crate) const FAST_FAILOVER: Duration = Duration::from_millis(30);
+const FAST_FAILOVER: Duration = Duration::from_millis(30);
+/// Groups that are created or joined at a time.
+const JOINERS: usize = 16;
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(300);
+const LEADERSHIP_POLL: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
-const START_LIMIT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(200);
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct Options {
+    /// Node 1 leads. Node 2 returns any leadership to it.
+    #[arg(long, default_value_t = 1)]
+    pub(crate) id: u64,
+    /// ZooKeeper's URL.
+    #[arg(long)]
+    pub(crate) keeper: String,
+    /// The data directory.
+    #[arg(long)]
+    pub(crate) disk: PathBuf,
+    /// Joins this many numbered groups instead of the single one.
+    #[arg(long)]
+    pub(crate) groups: Option<usize>,
+    /// Spreads the leaders over both nodes.
+    #[arg(long)]
+    pub(crate) spread: bool,
+    /// Syncs the local log before acknowledging.
+    #[arg(long)]
+    pub(crate) synced: bool,
+    /// Compares no digests with the peer.
+    #[arg(long)]
+    pub(crate) no_digests: bool,
+    /// Uses the fast failover timers.
+    #[arg(long)]
+    pub(crate) fast_failover: bool,
+    /// Uses mutual TLS with the certificates in this directory.
+    #[arg(long)]
+    pub(crate) tls: Option<PathBuf>,
+    /// Takes orders from this address, and exits when it closes the connection.
+    #[arg(long)]
+    pub(crate) control: Option<SocketAddr>,
+    /// Seeds the values.
+    #[arg(long)]
+    pub(crate) seed: u64,
+}
 
-/// What a node's process is told to do.
+impl Options {
+    /// The command line that parses to these options.
+    pub(crate) fn arguments(&self) -> Vec<OsString> {
+        let mut words = vec![format!("--id={}", self.id), format!("--keeper={}", self.keeper)];
+        words.push(format!("--seed={}", self.seed));
+        words.extend(self.groups.map(|groups| format!("--groups={groups}")));
+        words.extend(self.control.map(|control| format!("--control={control}")));
+        let switches = [
+            ("--spread", self.spread),
+            ("--synced", self.synced),
+            ("--no-digests", self.no_digests),
+            ("--fast-failover", self.fast_failover),
+        ];
+        words.extend(switches.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag.to_string()));
+        let paths = [("--disk", &self.disk)].into_iter().chain(self.tls.iter().map(|dir| ("--tls", dir)));
+        words.into_iter().map(OsString::from).chain(paths.flat_map(|(flag, path)| [flag.into(), path.into()])).collect()
+    }
+
+    pub(crate) fn group_names(&self) -> Vec<String> {
+        let numbered = |count| (0..count).map(|group| format!("group-{group:04}")).collect();
+        self.groups.map_or_else(|| vec![GROUP.to_owned()], numbered)
+    }
+
+    /// Opens the node and joins its groups.
+    pub(crate) async fn open(&self) -> Result<(Arc<Node>, Vec<Group>)> {
+        let sync = if self.synced { DiskSync::BeforeAcknowledging } else { DiskSync::Background };
+        let mut builder = builder(self.id, &self.keeper, self.disk.clone())?.disk_sync(sync);
+        builder = builder.compare_digests(!self.no_digests).spread_leaders(self.spread);
+        builder = match self.groups {
+            // A completed proposal counts until the core has heard of it.
+            Some(_) => builder
+                .proposals_in_flight(2 * SHARDED_IN_FLIGHT_MAX)
+                .proposal_bytes_in_flight(SHARDED_IN_FLIGHT_MAX << 10),
+            None => builder.proposal_bytes_in_flight(PROPOSAL_BYTES_IN_FLIGHT),
+        };
+        if self.fast_failover {
+            builder = builder.fast_failover(FAST_FAILOVER);
+        }
+        if let Some(dir) = &self.tls {
+            let [certificate, key] = ["pem", "key"].map(|extension| dir.join(format!("node-{}.{extension}", self.id)));
+            let ca = dir.join("ca.pem");
+            ZooKeeperSecurity::new().with_tls(ClientTls::load(&ca, Some((&certificate, &key)))?).register_default();
+            builder = builder.peer_tls(PeerTls::load(self.id, certificate, key, ca)?);
+        }
+        let (node, names) = (Arc::new(builder.open().await?), Arc::new(self.group_names()));
+        let join = |(node, names): (Arc<Node>, Arc<Vec<String>>), at| async move {
+            let name = &names[at as usize];
+            node.join_key_value(name).await.with_context(|| format!("cannot join {name}"))
+        };
+        let groups = parallel(&(node.clone(), names.clone()), 0..names.len() as u64, JOINERS, join).await?;
+        Ok((node, groups))
+    }
+}
+
+/// A node with the default settings, on a free loopback port.
+pub(crate) fn builder(id: u64, url: &str, dir: PathBuf) -> Result<NodeBuilder> {
+    Ok(Node::builder(id).zookeeper(url).listen(free_address()?.to_string()).data_dir(dir))
+}
+
+/// Creates groups of the nodes 1 and 2.
+pub(crate) async fn create_groups(url: &str, names: Vec<String>, limits: Limits) -> Result<()> {
+    let create = |(url, names, limits): (String, Arc<Vec<String>>, Limits), at| async move {
+        let group = GroupBuilder::new(&names[at as usize], &[1, 2]).limits(limits).level(1);
+        Admin::connect(&url).await?.create(group).await.map(drop).context("cannot create a group")
+    };
+    let (count, state) = (names.len() as u64, (url.to_owned(), Arc::new(names), limits));
+    // The first group also creates the cluster.
+    create(state.clone(), 0).await?;
+    parallel(&state, 1..count, JOINERS, create).await.map(drop)
+}
+
+/// Waits for a status of every group.
+pub(crate) async fn wait_for(groups: &[Group], holds: impl Fn(&Status) -> bool) -> Result<()> {
+    for (ready, group) in groups.iter().enumerate() {
+        let status = timeout(SETTLE_TIMEOUT, group.client().wait_for_status(&holds)).await;
+        let status = status.with_context(|| format!("only {ready} of {} groups are ready", groups.len()))?;
+        status.context("the node has shut down")?;
+    }
+    Ok(())
+}
+
+/// A request to a node's process. It is sent as a line of JSON, and so is the [`Response`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Order {
-    /// Wait until both nodes are linked.
+    /// Waits until the node leads every group.
+    Lead,
+    /// Waits until the nodes are linked in every group, and each has its intended role.
     Pair,
-    /// Write every key that is read.
+    /// Waits until the node leads half of the groups, and follows in the others.
+    LeadHalf,
+    /// Writes every key that is read.
     Fill,
-    /// Make a load.
+    /// Runs a load, and returns what was [`Measured`](load::Measured).
     Measure(Case, Timing),
+    /// Writes to every group until it acknowledges, and returns the milliseconds of each in ascending order.
+    ServeAll,
 }
 
-/// What it answers.
-pub(crate) type Report = Result<Measured, String>;
+pub(crate) type Response = Result<Value, String>;
 
-/// Creates a group of the nodes 1 and 2.
-pub(crate) async fn create(zk: &str, name: &str, limits: Limits) -> Result<()> {
-    Admin::connect(zk).await?.create(GroupBuilder::new(name, &[1, 2]).limits(limits).level(1)).await?;
-    Ok(())
-}
-
-/// Opens a node and joins the group.
-pub(crate) async fn open(id: u64, place: &Place) -> Result<(Node, Group)> {
-    let port = free_port([127, 0, 0, 1].into())?;
-    let synced = if place.synced { DiskSync::BeforeAcknowledging } else { DiskSync::Background };
-    let builder = Node::builder(id).zookeeper(&place.keeper).listen(format!("127.0.0.1:{port}")).data_dir(&place.disk);
-    let builder =
-        builder.compare_digests(!place.no_digests).disk_sync(synced).proposal_bytes_in_flight(PROPOSAL_BYTES_IN_FLIGHT);
-    let builder = if place.fast_failover { builder.fast_failover(FAST_FAILOVER) } else { builder };
-    let builder = match &place.tls {
-        Some(dir) => crate::tls::node(builder, id, dir)?,
-        None => builder,
-    };
-    let node = builder.open().await?;
-    let group = node.join_key_value(GROUP).await?;
-    Ok((node, group))
-}
-
-/// The leader's process: does what it is told over the connection it makes, and ends with it.
-pub(crate) async fn lead(place: &Place) -> Result<()> {
-    let (node, group) = open(1, place).await?;
-    take_orders(group, ReplicaRole::Leader, place).await?;
-    Ok(node.shutdown().await?)
-}
-
-/// Executes orders while in `role`, until the control connection closes.
-async fn take_orders(group: Group, role: ReplicaRole, place: &Place) -> Result<()> {
-    let Some(control) = place.control else { return std::future::pending().await };
-    wait_for(&group, |status| status.role == role).await.with_context(|| format!("no role {role:?}"))?;
-    let (orders, mut answers) = TcpStream::connect(control).await?.into_split();
-    let mut orders = BufReader::new(orders).lines();
-    let client = (role == ReplicaRole::Follower).then(|| group.client());
-    let target = Arc::new(Library { group, client, values: Values::new(place.seed) });
-    let numbers = Arc::<AtomicU64>::default();
-    while let Some(line) = orders.next_line().await? {
-        let outcome = obey(&target, role, &numbers, serde_json::from_str(&line)?).await;
-        let mut line = serde_json::to_string::<Report>(&outcome.map_err(|error| format!("{error:#}")))?;
-        line.push('\n');
-        answers.write_all(line.as_bytes()).await?;
-    }
-    Ok(())
-}
-
-async fn obey(target: &Arc<Library>, role: ReplicaRole, numbers: &Arc<AtomicU64>, order: Order) -> Result<Measured> {
-    // Also after a leadership that the other node gives back.
-    let full = |status: &Status| status.role == role && status.is_fully_linked();
-    wait_for(&target.group, full).await.context("the nodes did not connect")?;
-    match order {
-        Order::Pair => {}
-        Order::Fill => load::fill(target, numbers, keys(READ_BYTES), READ_BYTES).await?,
-        Order::Measure(case, timing) => {
-            let term = target.group.client().status().term;
-            let mut measured = load::measure(target, numbers, case, timing).await?;
-            // A client handle hides failovers, but a follower that led for a while has not measured forwarding.
-            let changes = target.group.client().status().term - term;
-            if target.client.is_some() && changes > 0 {
-                measured.errors.insert("the leader changed".to_owned(), changes);
-            }
-            return Ok(measured);
-        }
-    }
-    Ok(Measured::default())
-}
-
-pub(crate) async fn wait_for(group: &Group, holds: impl Fn(&Status) -> bool) -> Result<()> {
-    let status = tokio::time::timeout(START_LIMIT, group.client().wait_for_status(holds)).await?;
-    status.map(drop).context("the node has shut down")
-}
-
-/// The follower's process. It exits with its parent or its control connection.
-pub(crate) async fn follow(place: &Place) -> Result<()> {
-    let (node, group) = open(2, place).await?;
+/// Runs a node until its control connection closes or its parent exits.
+pub(crate) async fn run(options: Options) -> Result<()> {
+    let (node, groups) = options.open().await?;
+    let role = if options.id == 1 { ReplicaRole::Leader } else { ReplicaRole::Follower };
+    let values = Values::new(options.seed);
+    let client = (role == ReplicaRole::Follower).then(|| groups[0].client());
+    let single = Arc::new(Library { group: groups[0].clone(), client, values: values.clone() });
+    let sharded = Arc::new(Sharded { groups: groups.clone(), values });
+    let executor = Executor { role, single, sharded, is_sharded: options.groups.is_some() };
     tokio::select! {
-        result = take_orders(group.clone(), ReplicaRole::Follower, place) => result?,
-        () = stay_follower(&group) => {}
+        result = executor.serve(options.control) => result?,
+        () = watch_parent(if role == ReplicaRole::Follower && !options.spread { &groups } else { &[] }) => {}
     }
-    Ok(node.shutdown().await?)
+    drop(node);
+    Ok(())
 }
 
-/// Transfers any leadership back to the other node, until the parent process exits.
-async fn stay_follower(group: &Group) {
+/// Returns when the parent process exits. Until then, it transfers any leadership of `followed` to the other node.
+async fn watch_parent(followed: &[Group]) {
     let parent = rustix::process::getppid();
     while rustix::process::getppid() == parent {
-        tokio::time::sleep(POLL).await;
-        let status = group.client().status();
-        if status.role == ReplicaRole::Leader && status.is_fully_linked() {
-            // Refused means that it goes on leading until the next try.
-            let _ = group.client().election().resign().await;
-        }
-    }
-}
-
-/// The library, used as any service would.
-#[derive(Debug)]
-struct Library {
-    group: Group,
-    /// Present on the follower.
-    client: Option<Client>,
-    values: Values,
-}
-
-impl Target for Library {
-    async fn write(&self, _worker: usize, number: u64, bytes: usize) -> Result<(), String> {
-        let command = KvCommand::put(Values::key(number, bytes), self.values.value(number, bytes)).encode_to_vec();
-        let answer = match &self.client {
-            Some(client) => client.propose(command).await.map(|committed| committed.answer),
-            None => self.group.propose(command).await,
-        };
-        let answer = answer.map_err(|error| error.to_string())?;
-        match KvResponse::decode(answer).map(|response| response.response) {
-            Ok(Some(kv_response::Response::Done(_))) => Ok(()),
-            other => Err(format!("not done: {other:?}")),
-        }
-    }
-
-    async fn read(&self, _worker: usize, number: u64) -> Result<(), String> {
-        let query = KvQuery::get(Values::key(number, READ_BYTES)).encode_to_vec();
-        let answer = match &self.client {
-            Some(client) => client.read(query).await,
-            None => self.group.read(query).await,
-        };
-        let answer = answer.map_err(|error| error.to_string())?;
-        match KvAnswer::decode(answer).map(|answer| answer.answer) {
-            Ok(Some(kv_answer::Answer::Value(found)))
-                if found.value.as_ref().is_some_and(|value| value.len() == READ_BYTES) =>
-            {
-                Ok(())
+        sleep(LEADERSHIP_POLL).await;
+        for client in followed.iter().map(Group::client) {
+            let status = client.status();
+            if status.role == ReplicaRole::Leader && status.is_fully_linked() {
+                // A refused transfer is retried in the next round.
+                let _ = client.election().resign().await;
             }
-            other => Err(format!("not found: {other:?}")),
         }
     }
 }
 
-/// Arguments that start a node of a pair.
-pub(crate) fn arguments(which: &str, place: &Place) -> Vec<std::ffi::OsString> {
-    let disk: &Path = &place.disk;
-    let mut words: Vec<std::ffi::OsString> = vec![
-        which.into(),
-        "--keeper".into(),
-        (&place.keeper).into(),
-        "--disk".into(),
-        disk.into(),
-        "--seed".into(),
-        place.seed.to_string().into(),
-    ];
-    words.extend(place.control.map(|control| format!("--control={control}").into()));
-    words.extend(place.tls.iter().flat_map(|dir| ["--tls".into(), dir.into()]));
-    if place.fast_failover {
-        words.push("--fast-failover".into());
+struct Executor {
+    role: ReplicaRole,
+    single: Arc<Library>,
+    sharded: Arc<Sharded>,
+    is_sharded: bool,
+}
+
+impl Executor {
+    async fn serve(&self, control: Option<SocketAddr>) -> Result<()> {
+        let Some(control) = control else { return std::future::pending().await };
+        let (orders, mut responses) = TcpStream::connect(control).await?.into_split();
+        let mut orders = BufReader::new(orders).lines();
+        while let Some(line) = orders.next_line().await? {
+            let response: Response =
+                self.execute(serde_json::from_str(&line)?).await.map_err(|error| format!("{error:#}"));
+            responses.write_all(format!("{}\n", json!(response)).as_bytes()).await?;
+        }
+        Ok(())
     }
-    if place.no_digests {
-        words.push("--no-digests".into());
+
+    async fn execute(&self, order: Order) -> Result<Value> {
+        let groups = &self.sharded.groups;
+        if matches!(order, Order::Pair | Order::Fill | Order::Measure(..)) {
+            let is_paired = |status: &Status| status.role == self.role && status.is_fully_linked();
+            wait_for(groups, is_paired).await.context("the nodes did not connect")?;
+        }
+        match order {
+            Order::Pair => {}
+            Order::Lead => wait_for(groups, |status| status.role == ReplicaRole::Leader).await?,
+            Order::LeadHalf => self.lead_half().await?,
+            Order::Fill => load::fill_for_reads(&self.single).await?,
+            Order::Measure(case, timing) if self.is_sharded => {
+                return Ok(json!(load::measure(&self.sharded, case, timing).await?))
+            }
+            Order::Measure(case, timing) => return Ok(json!(self.measure_single(case, timing).await?)),
+            Order::ServeAll => return Ok(json!(self.serve_all().await?)),
+        }
+        Ok(Value::Null)
     }
-    if place.synced {
-        words.push("--synced".into());
+
+    async fn measure_single(&self, case: Case, timing: Timing) -> Result<load::Measured> {
+        let term = || self.single.group.client().status().term;
+        let before = term();
+        let mut measured = load::measure(&self.single, case, timing).await?;
+        // A client handle hides failovers, but a follower that led for a while has not measured forwarding.
+        if self.role == ReplicaRole::Follower && term() > before {
+            measured.errors.insert("the leader changed".to_owned(), term() - before);
+        }
+        Ok(measured)
     }
-    words
+
+    async fn lead_half(&self) -> Result<()> {
+        let (groups, began) = (&self.sharded.groups, Instant::now());
+        let count = |role| groups.iter().filter(|group| group.client().status().role == role).count();
+        loop {
+            let (led, followed) = (count(ReplicaRole::Leader), count(ReplicaRole::Follower));
+            if led + followed == groups.len() && led.abs_diff(followed) <= 1 {
+                return Ok(());
+            }
+            ensure!(began.elapsed() < SPREAD_TIMEOUT, "the node still leads {led} of {} groups", groups.len());
+            sleep(LEADERSHIP_POLL).await;
+        }
+    }
+
+    async fn serve_all(&self) -> Result<Vec<f64>> {
+        let (count, began) = (self.sharded.groups.len(), Instant::now());
+        let write = move |sharded: Arc<Sharded>, group| async move {
+            while let Err(error) = sharded.write(0, group, SMALL_BYTES).await {
+                ensure!(began.elapsed() < SETTLE_TIMEOUT, "a group does not serve: {error}");
+                sleep(RETRY_PAUSE).await;
+            }
+            Ok(millis(began.elapsed()))
+        };
+        let mut times = parallel(&self.sharded, 0..count as u64, count, write).await?;
+        times.sort_by(f64::total_cmp);
+        Ok(times)
+    }
 }

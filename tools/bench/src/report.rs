@@ -1,150 +1,214 @@
-//! What `append` and `read` tell on the page.
+//! The results of a benchmark: records of samples, charts, and ratios with their goals.
 
-use std::collections::BTreeMap;
+pub(crate) mod render;
 
-use bequest_harness::report::{nines, plot, Html, Line};
+use std::time::Duration;
 
-use crate::load::Measured;
-use crate::plan::{Contender, Entry};
-use crate::results::{title, told, who, Results, Row, COSTS};
+use anyhow::Result;
+use bequest_harness::report::Line;
+use bequest_harness::stats::Spread;
+use serde::Serialize;
+use serde_json::{json, Map, Value};
 
-/// The last share that a latency plot reaches.
-const SHARE_MAX: f64 = 0.9999;
+pub(crate) const MIB: f64 = (1 << 20) as f64;
 
-/// Tables and plots of a run.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Report {
+    pub(crate) name: &'static str,
+    /// The method and the settings, one line each.
+    about: Vec<String>,
+    pub(crate) records: Vec<Record>,
+    /// Errors that the systems returned under load.
+    errors: Vec<String>,
+    pub(crate) ratios: Vec<Ratio>,
+    /// Why the benchmark is incomplete.
+    failure: Option<String>,
+    /// The benchmark's own JSON fields.
+    #[serde(flatten)]
+    details: Map<String, Value>,
+    #[serde(skip)]
+    charts: Vec<Chart>,
+    /// Whether a missed goal fails the run. Otherwise it is only reported.
+    #[serde(skip)]
+    pub(crate) enforces_goals: bool,
+}
+
+/// One measure of one system in one case. It is rendered as one cell of a table.
+#[derive(Debug, Serialize)]
+pub(crate) struct Record {
+    table: String,
+    case: String,
+    system: String,
+    measure: String,
+    unit: &'static str,
+    /// In the order of repetitions. A missing sample is NaN, and `null` in JSON.
+    samples: Vec<f64>,
+}
+
+/// A comparison or a single figure, with its goal. Programs identify it by name.
+#[derive(Debug, Serialize)]
+pub(crate) struct Ratio {
+    pub(crate) name: String,
+    pub(crate) spread: Spread,
+    pub(crate) bound: Option<Bound>,
+}
+
+/// The goal for a ratio's median.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Bound {
+    AtMost(f64),
+    AtLeast(f64),
+}
+
+/// The horizontal axis of a chart.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Axis {
+    Linear(&'static str),
+    Logarithmic(&'static str),
+    /// Positions are quantiles, from 0 to below 1.
+    Percentile,
+}
+
 #[derive(Debug)]
-pub(crate) struct Report<'a> {
-    pub(crate) results: &'a Results,
+struct Chart {
+    title: String,
+    axis: Axis,
+    lines: Vec<Line>,
 }
 
-impl Report<'_> {
-    /// All of them.
-    pub(crate) fn html(&self) -> Html {
-        Html::default()
-            .heading("Throughput")
-            .plots(self.throughput())
-            .heading("Latency")
-            .paragraph("Latency by percentile; medians over the repetitions.")
-            .plots(self.latency())
-            .heading("All figures")
-            .append(self.figures())
-            .append(self.errors())
+impl Report {
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self { name, ..Self::default() }
     }
 
-    fn throughput(&self) -> Vec<Html> {
-        let mut plots: BTreeMap<String, Vec<&Row>> = BTreeMap::new();
-        let rows = self.results.rows.iter().filter(|row| row.entry.contender != Contender::Segments);
-        rows.for_each(|row| plots.entry(title(&row.entry)).or_default().push(row));
-        let plots = plots.into_iter().map(|(title, rows)| {
-            let lines = lines(&rows, |row| {
-                let in_flight = row.entry.case.in_flight as f64;
-                vec![(in_flight.log2(), row.per_second())]
-            });
-            let mut marks: Vec<(f64, String)> =
-                rows.iter().map(|row| row.entry.case.in_flight).map(|n| ((n as f64).log2(), n.to_string())).collect();
-            marks.dedup_by(|one, other| one.1 == other.1);
-            plot(&title, "per second over requests in flight", &marks, &lines)
-        });
-        plots.collect()
+    pub(crate) fn about(&mut self, line: impl Into<String>) {
+        self.about.push(line.into());
     }
 
-    fn latency(&self) -> Vec<Html> {
-        let mut plots: BTreeMap<(String, usize), Vec<&Row>> = BTreeMap::new();
-        for row in &self.results.rows {
-            plots.entry((title(&row.entry), row.entry.case.in_flight)).or_default().push(row);
+    /// Reports a part of the benchmark that cannot run, both now and with the results.
+    pub(crate) fn skip(&mut self, part: &str, reason: &str) {
+        let line = format!("skipped: {part}: {reason}");
+        println!("{line}");
+        self.about(line);
+    }
+
+    /// Sets a top-level JSON field.
+    pub(crate) fn detail(&mut self, field: &str, value: impl Serialize) {
+        self.details.insert(field.to_owned(), json!(value));
+    }
+
+    /// Selects a row of a table. `case` or `system` is empty if the table does not distinguish them.
+    pub(crate) fn row(&mut self, table: impl ToString, case: impl ToString, system: impl ToString) -> Row<'_> {
+        Row { report: self, labels: [table.to_string(), case.to_string(), system.to_string()] }
+    }
+
+    /// Adds a ratio, unless it has no finite sample.
+    pub(crate) fn ratio(&mut self, name: impl ToString, samples: impl IntoIterator<Item = f64>, bound: Option<Bound>) {
+        self.ratios.extend(Spread::of(samples).map(|spread| Ratio { name: name.to_string(), spread, bound }));
+    }
+
+    /// Appends points to a line of a chart, and creates either if it is new. Positions must ascend.
+    pub(crate) fn plot(&mut self, title: &str, axis: Axis, line: &str, points: impl IntoIterator<Item = (f64, f64)>) {
+        let new = Chart { title: title.to_owned(), axis, lines: Vec::new() };
+        let chart = find_or_push(&mut self.charts, |chart| chart.title == title, new);
+        find_or_push(&mut chart.lines, |(name, _)| name == line, (line.to_owned(), Vec::new())).1.extend(points);
+    }
+
+    /// Records how the benchmark ended. Returns the reason to fail the run, if there is one.
+    pub(crate) fn finish(&mut self, ended: Result<()>) -> Option<String> {
+        if let Err(error) = ended {
+            // A part of a run neither meets nor misses a goal: the other system may not have reached its best.
+            self.ratios.iter_mut().for_each(|ratio| ratio.bound = None);
+            self.failure = Some(format!("{} is incomplete: {error:#}", self.name));
+            return self.failure.clone();
         }
-        let marks = [0.5, 0.9, 0.99, 0.999, SHARE_MAX];
-        let marks: Vec<(f64, String)> =
-            marks.iter().map(|share| (nines(*share), format!("{} %", share * 100.0))).collect();
-        let plots = plots.into_iter().map(|((title, in_flight), rows)| {
-            let lines = lines(&rows, |row| {
-                let shares = row.runs.iter().flat_map(|run| &run.latency).map(|(share, _)| *share);
-                let mut shares: Vec<f64> = shares.filter(|share| *share <= SHARE_MAX).collect();
-                shares.sort_by(f64::total_cmp);
-                shares.dedup();
-                let at = |share: f64| {
-                    row.spread(|run: &Measured| run.millis(share)).map(|spread| (nines(share), spread.median))
-                };
-                shares.into_iter().filter_map(at).collect()
-            });
-            plot(&format!("{title}, {in_flight} in flight"), "milliseconds by percentile", &marks, &lines)
-        });
-        plots.collect()
+        let missed = self.ratios.iter().filter(|ratio| self.enforces_goals && ratio.is_missed());
+        let missed: Vec<_> = missed.map(|ratio| format!("{}: {}", ratio.name, ratio.spread.median)).collect();
+        (!missed.is_empty()).then(|| format!("the {} test failed: {}", self.name, missed.join("; ")))
     }
 
-    fn figures(&self) -> Html {
-        let head = [
-            "load",
-            "contender",
-            "in flight",
-            "per second",
-            "MB/s",
-            "p50 ms",
-            "p99 ms",
-            "concurrent writes/s",
-            "errors",
-        ];
-        let rows = self.results.rows.iter().map(|row| {
-            let Entry { case, contender, connections, .. } = row.entry;
-            let beside = row.spread(|run| run.written_beside as f64 / run.seconds).filter(|_| case.writers > 0);
-            let cells = [
-                title(&row.entry),
-                who(contender, connections),
-                case.in_flight.to_string(),
-                told(row.spread(Measured::per_second), 0),
-                format!("{:.1}", row.per_second() * case.bytes as f64 / 1e6),
-                told(row.spread(|run| run.millis(0.5)), 3),
-                told(row.spread(|run| run.millis(0.99)), 3),
-                told(beside, 0),
-                row.runs.iter().map(Measured::failed).sum::<u64>().to_string(),
-            ];
-            cells.into_iter().chain(row.costs())
-        });
-        Html::default().table(&[&head[..], &COSTS].concat(), rows)
-    }
-
-    fn errors(&self) -> Html {
-        let errors = self.results.errors();
-        if errors.is_empty() {
-            return Html::default().paragraph("No errors.");
-        }
-        Html::default().heading("Errors").lines(errors)
+    /// Each ratio's median and verdict.
+    #[cfg(test)]
+    pub(crate) fn verdicts(&self) -> Vec<String> {
+        self.ratios.iter().map(|ratio| format!("{:.2} {}", ratio.spread.median, ratio.verdict())).collect()
     }
 }
 
-/// One line for each contender and number of connections, with the points of all its rows.
-fn lines(rows: &[&Row], points: impl Fn(&Row) -> Vec<(f64, f64)>) -> Vec<Line> {
-    let mut lines: BTreeMap<(Contender, usize), Vec<(f64, f64)>> = BTreeMap::new();
-    for row in rows {
-        lines.entry((row.entry.contender, row.entry.connections)).or_default().extend(points(row));
-    }
-    lines.into_iter().map(|((contender, connections), points)| (who(contender, connections), points)).collect()
+/// Adds records for one case and system.
+pub(crate) struct Row<'a> {
+    report: &'a mut Report,
+    labels: [String; 3],
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::{Case, Kind};
-
-    #[test]
-    fn the_report_needs_nothing_from_elsewhere_and_tells_everything() {
-        let mut results = Results::default();
-        for (contender, in_flight, answered) in
-            [(Contender::Bequest, 1, 300), (Contender::Bequest, 4096, 90_000), (Contender::Etcd, 4096, 5_000)]
-        {
-            let case = Case { kind: Kind::Append, bytes: 100, in_flight, writers: 0 };
-            let entry = Entry { servers: 3, case, contender, connections: 1 };
-            let latency = vec![(0.5, 400), (0.99, 900)];
-            let mut run = Measured { seconds: 1.0, answered, latency, ..Measured::default() };
-            run.errors.insert("a <bad> thing".to_owned(), 2);
-            results.add(entry, run);
-        }
-        let html = Report { results: &results }.html().to_string();
-        for told in ["a &lt;bad&gt; thing", "etcd (1 conn.)", "3 ZooKeeper servers", "90000"] {
-            assert!(html.contains(told), "{told}: {html}");
-        }
-        for outside in ["http:", "https:", "src=", "<script", "@import", "NaN", "inf\""] {
-            assert!(!html.contains(outside), "the report has {outside}");
+impl Row<'_> {
+    /// Adds a record, unless it has no finite sample.
+    pub(crate) fn samples(&mut self, measure: &str, unit: &'static str, samples: impl IntoIterator<Item = f64>) {
+        let ([table, case, system], samples) = (self.labels.clone(), Vec::from_iter(samples));
+        if samples.iter().any(|sample| sample.is_finite()) {
+            self.report.records.push(Record { table, case, system, measure: measure.to_owned(), unit, samples });
         }
     }
+
+    pub(crate) fn value(&mut self, measure: &str, unit: &'static str, value: impl Into<Option<f64>>) {
+        self.samples(measure, unit, value.into());
+    }
+
+    /// Adds a record for each measure, with a sample for each of `runs`.
+    pub(crate) fn measures<T>(&mut self, runs: &[T], measures: &[Measure<T>]) {
+        for (measure, unit, sample) in measures {
+            self.samples(measure, unit, runs.iter().map(sample));
+        }
+    }
+
+    /// Lists the errors of a load, with the number of times that each occurred.
+    pub(crate) fn errors<'a>(&mut self, errors: impl IntoIterator<Item = (&'a String, &'a u64)>) {
+        let labels: Vec<&str> = self.labels.iter().map(String::as_str).filter(|label| !label.is_empty()).collect();
+        let line = |(error, times)| format!("error: {}: {times} times: {error}", labels.join(", "));
+        self.report.errors.extend(errors.into_iter().map(line));
+    }
+}
+
+/// A measure's name, its unit, and its value in one run.
+pub(crate) type Measure<T> = (&'static str, &'static str, fn(&T) -> f64);
+
+impl Ratio {
+    pub(crate) fn is_missed(&self) -> bool {
+        self.bound.is_some_and(|bound| match bound {
+            Bound::AtMost(bound) => self.spread.median > bound,
+            Bound::AtLeast(bound) => self.spread.median < bound,
+        })
+    }
+
+    fn verdict(&self) -> String {
+        let word = if self.is_missed() { "missed" } else { "met" };
+        match self.bound {
+            Some(Bound::AtMost(bound)) => format!("{word}: at most {bound}"),
+            Some(Bound::AtLeast(bound)) => format!("{word}: at least {bound}"),
+            None => "-".to_owned(),
+        }
+    }
+}
+
+/// The median of the finite samples, or NaN.
+pub(crate) fn median(samples: impl IntoIterator<Item = f64>) -> f64 {
+    Spread::of(samples).map_or(f64::NAN, |spread| spread.median)
+}
+
+/// Divides within each repetition, so that a slow period of the machine affects both sides.
+pub(crate) fn quotients<T>(dividends: &[T], divisors: &[T], sample: impl Fn(&T) -> f64) -> Vec<f64> {
+    dividends.iter().zip(divisors).map(|(dividend, divisor)| sample(dividend) / sample(divisor)).collect()
+}
+
+pub(crate) fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
+
+/// The first item that `matches`, or else `new` after appending it.
+pub(crate) fn find_or_push<T>(items: &mut Vec<T>, matches: impl Fn(&T) -> bool, new: T) -> &mut T {
+    let at = items.iter().position(matches).unwrap_or_else(|| {
+        items.push(new);
+        items.len() - 1
+    });
+    &mut items[at]
 }

@@ -1,0 +1,232 @@
+//! `failover`: the downtime of each system when its leader fails under a light load.
+
+mod results;
+mod systems;
+
+use std::time::Duration;
+
+use anyhow::{ensure, Context, Result};
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use crate::deployment::describe_tls;
+use crate::deployment::warm_up::{self, Compilers};
+use crate::load::writers::WRITERS;
+use crate::options::{chosen, name, seconds, selects, within, Common, Program};
+use crate::report::Report;
+use crate::run::Run;
+use results::Series;
+use systems::Systems;
+
+/// The smallest ensemble that survives the loss of a server.
+const SERVERS_MIN: u32 = 3;
+/// Unmeasured failovers between two checks of ZooKeeper's compilers.
+const WARM_UP_FAULTS: usize = 5;
+const BRIEF_KINDS: [Fault; 2] = [Fault::Kill, Fault::Stop];
+const BRIEF_ROUNDS: usize = 5;
+const BRIEF_WARM_UP: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    pub(super) common: Common,
+    /// Compares with etcd in under three minutes: a shorter warm-up, then five killed and five paused leaders each.
+    #[arg(long, conflicts_with = "quick")]
+    brief: bool,
+    /// Faults per kind and system; 100 by default.
+    #[arg(long, value_name = "DEATHS", value_parser = within(100_000))]
+    deaths: Option<usize>,
+    /// Only these kinds of fault, separated by commas.
+    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    kinds: Vec<Fault>,
+    /// Only these systems, separated by commas.
+    #[arg(long, value_name = "CONTENDERS", value_delimiter = ',')]
+    only: Vec<Contender>,
+    /// How many ZooKeeper servers; killing their leader needs three.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
+    servers: u32,
+    /// How many writers there are; each pauses a millisecond between its writes.
+    #[arg(long, default_value_t = WRITERS, value_parser = within(256))]
+    writers: usize,
+    /// Seconds of load before each fault; 2 by default. Shorter intervals trigger the nodes' election back-off.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    rest: Option<Duration>,
+    /// Recovery timeout: the run fails after this many seconds without a write.
+    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
+    patience: Duration,
+    /// Election timeout of etcd-fast, whose heartbeat interval is 10 ms. etcd requires at least five intervals.
+    #[arg(long, value_name = "MILLISECONDS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(50..=1000))]
+    etcd_timeout: u32,
+    /// Runs the nodes with --fast-failover.
+    #[arg(long)]
+    fast_failover: bool,
+    /// Runs the nodes with mutual TLS between them, to ZooKeeper and on their client ports.
+    #[arg(long)]
+    tls: bool,
+    #[command(flatten)]
+    program: Program,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+enum Fault {
+    /// The leader's process is killed: its connections are reset.
+    Kill,
+    /// The leader's host loses its network: packets are dropped silently.
+    Link,
+    /// The leader's process is paused: its connections stay open.
+    Stop,
+    /// The leader's process shuts down gracefully and transfers leadership.
+    HandOver,
+    /// The leader of the ZooKeeper ensemble is killed.
+    Keeper,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+enum Contender {
+    /// Two nodes, over HTTP.
+    Bequest,
+    /// Three members of etcd with their default timers.
+    Etcd,
+    /// The same with timers that are ten times as fast, or as --etcd-timeout says.
+    EtcdFast,
+    /// A bare client of ZooKeeper, by the client library that bequest uses.
+    Zookeeper,
+}
+
+impl Fault {
+    fn title(self) -> &'static str {
+        match self {
+            Self::Kill => "kill -9 of the leader",
+            Self::Link => "the leader's host loses its network",
+            Self::Stop => "SIGSTOP of the leader",
+            Self::HandOver => "graceful shutdown of the leader",
+            Self::Keeper => "kill -9 of ZooKeeper's leader",
+        }
+    }
+
+    fn contenders(self) -> &'static [Contender] {
+        match self {
+            Self::Keeper => &[Contender::Bequest, Contender::Zookeeper],
+            _ => &[Contender::Bequest, Contender::Etcd, Contender::EtcdFast],
+        }
+    }
+
+    fn cuts_cables(self) -> bool {
+        self == Self::Link
+    }
+
+    fn affects_zookeeper(self) -> bool {
+        self == Self::Keeper
+    }
+}
+
+impl Options {
+    pub(crate) fn needs_namespaces(&self) -> bool {
+        self.faults().into_iter().any(Fault::cuts_cables)
+    }
+
+    fn faults(&self) -> Vec<Fault> {
+        chosen(&self.kinds, if self.brief { &BRIEF_KINDS } else { Fault::value_variants() })
+    }
+
+    /// The limit on ZooKeeper's warm-up, and that on the unmeasured failovers.
+    fn warm_up(&self) -> Duration {
+        if self.brief {
+            BRIEF_WARM_UP
+        } else {
+            warm_up::LIMIT
+        }
+    }
+
+    fn rest(&self, run: &Run) -> Duration {
+        self.rest.unwrap_or(Duration::from_millis(run.quick_or(500, 2000)))
+    }
+
+    fn etcd_fast_timers(&self) -> Vec<String> {
+        vec!["--heartbeat-interval=10".to_owned(), format!("--election-timeout={}", self.etcd_timeout)]
+    }
+}
+
+pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Result<()> {
+    let rounds = options.deaths.unwrap_or(if options.brief { BRIEF_ROUNDS } else { run.quick_or(1, 100) });
+    describe(options, run, rounds, report);
+    let mut all = select(options, run, report);
+    ensure!(!all.is_empty(), "no fault is selected: check --kinds, --only and --servers");
+    let mut systems = Systems::start(options, run, &all).await?;
+    println!("{rounds} rounds of {} faults, each taking at least {:?}", all.len(), options.rest(run));
+    if !run.common.quick {
+        warm_up(&mut systems, &all, options.warm_up()).await?;
+    }
+    let ended = take_turns(&mut systems, &mut all, rounds, run).await;
+    all.retain(|series| !series.outages.is_empty());
+    results::record(&all, options.fast_failover, report);
+    report.detail("deaths", rounds);
+    ended
+}
+
+/// An empty series for each selected fault and system. Reports the faults that cannot be injected.
+fn select(options: &Options, run: &Run, report: &mut Report) -> Vec<Series> {
+    let mut all = Vec::new();
+    for fault in options.faults() {
+        if let (true, Err(reason)) = (fault.cuts_cables(), &run.namespaces) {
+            report.skip(fault.title(), reason);
+        } else if fault.affects_zookeeper() && options.servers < SERVERS_MIN {
+            report.skip(fault.title(), &format!("{} servers do not survive it, --servers 3 do", options.servers));
+        } else {
+            let contenders = fault.contenders().iter().filter(|contender| selects(&options.only, contender));
+            all.extend(contenders.map(|&contender| Series { fault, contender, outages: Vec::new() }));
+        }
+    }
+    all
+}
+
+/// Fails our leader until ZooKeeper's compilers are done. This load is new to them.
+async fn warm_up(systems: &mut Systems<'_>, all: &[Series], limit: Duration) -> Result<()> {
+    let ours = all.iter().filter(|series| series.contender == Contender::Bequest && !series.fault.affects_zookeeper());
+    let (mut compilers, mut count) = (Compilers::watch(systems.ensemble.servers(), limit), 0);
+    while compilers.are_busy() {
+        for series in ours.clone().cycle().take(WARM_UP_FAULTS) {
+            systems.measure(series.fault, series.contender).await?;
+            count += 1;
+            println!("warm-up: failover {count}");
+        }
+    }
+    println!("warm-up: {count} failovers in {compilers}");
+    Ok(())
+}
+
+async fn take_turns(systems: &mut Systems<'_>, all: &mut [Series], rounds: usize, run: &Run) -> Result<()> {
+    let (total, mut done) = (all.len() * rounds, 0);
+    // A restarted ZooKeeper server is cold, so each fault of ZooKeeper has its rounds after those of all others.
+    for phase in all.chunk_by_mut(|one, next| one.fault == next.fault || !next.fault.affects_zookeeper()) {
+        for round in 0..rounds {
+            for turn in run.turns(phase.len(), round) {
+                let Series { fault, contender, outages } = &mut phase[turn];
+                let (title, system) = (fault.title(), name(*contender));
+                let outage = systems.measure(*fault, *contender).await;
+                let outage = outage.with_context(|| format!("{title} ({system}), round {}", round + 1))?;
+                done += 1;
+                println!("{done:>4}/{total}  {title:<38}{system:<12}{:>10.1} ms", outage.downtime);
+                outages.push(outage);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn describe(options: &Options, run: &Run, rounds: usize, report: &mut Report) {
+    let settings = if options.fast_failover { "--fast-failover" } else { "its defaults" };
+    report.about(format!("{rounds} faults of each kind, each after {:?} of load", options.rest(run)));
+    report.about(describe_tls(options.tls));
+    report.about(format!("load: {} writers of 100 bytes, each with a millisecond between its writes", options.writers));
+    report.about(format!("bequest: two nodes with {settings} on {} ZooKeeper servers, over HTTP", options.servers));
+    report.about(format!("etcd: three members, over gRPC; etcd-fast: {}", options.etcd_fast_timers().join(" ")));
+    report.about("zookeeper: multi[check, setData] by a bare client with the nodes' session timeout");
+    report.about("downtime: the longest time between two acknowledged writes around a fault, over all writers");
+    report.about("before: the same in the 0.3 s before a fault, as a baseline");
+    if options.brief {
+        report.about("brief: a short warm-up; `bench sites` measures the loss of a host with its ZooKeeper server");
+    }
+}

@@ -1,0 +1,177 @@
+//! The records and goals of `failover`.
+
+use bequest_harness::client::Succession;
+use bequest_harness::stats::percentile;
+use serde_json::{json, Value};
+
+use super::{Contender, Fault};
+use crate::options::name;
+use crate::report::Bound::{AtLeast, AtMost};
+use crate::report::{median, quotients, Axis, Report};
+
+/// The phases of a failover, and the remaining downtime. The campaign takes no time: witnesses vote in the same step.
+const PHASES: [&str; 6] = ["detect", "seal", "read", "replay", "first commit", "rest"];
+const PHASES_IN_JSON: [&str; 6] = ["detect", "seal", "read", "replay", "stand, commit", "rest"];
+
+/// The effect of one fault. Times are in milliseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outage {
+    pub(super) downtime: f64,
+    /// The downtime just before the fault.
+    pub(super) before: f64,
+    /// The failover, as bequest's new leader reports it.
+    pub(super) succession: Option<Succession>,
+}
+
+impl Outage {
+    fn phases(&self) -> Option<[f64; PHASES.len()]> {
+        let Succession { detect_us, seal_us, read_us, replay_us, stand_us, .. } = self.succession?;
+        let mut phases = [detect_us, seal_us, read_us, replay_us, stand_us, 0].map(|micros| micros as f64 / 1e3);
+        phases[PHASES.len() - 1] = self.downtime - phases.iter().sum::<f64>();
+        Some(phases)
+    }
+}
+
+/// All faults of one kind on one system, in the order of rounds.
+pub(super) struct Series {
+    pub(super) fault: Fault,
+    pub(super) contender: Contender,
+    pub(super) outages: Vec<Outage>,
+}
+
+impl Series {
+    fn each<T>(&self, figure: impl Fn(&Outage) -> T) -> Vec<T> {
+        self.outages.iter().map(figure).collect()
+    }
+
+    fn downtimes(&self) -> Vec<f64> {
+        self.each(|outage| outage.downtime)
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "death": self.fault,
+            "contender": self.contender,
+            "deaths": self.outages.len(),
+            "median_ms": median(self.downtimes()),
+            "p99_ms": percentile(self.downtimes(), 0.99),
+            "max_ms": percentile(self.downtimes(), 1.0),
+            "downtimes_ms": self.downtimes(),
+            "before_ms": self.each(|outage| outage.before),
+            "parts": PHASES_IN_JSON,
+            "parts_ms": self.each(Outage::phases),
+        })
+    }
+}
+
+pub(super) fn record(all: &[Series], fast_failover: bool, report: &mut Report) {
+    for series in all {
+        let (title, system) = (series.fault.title(), name(series.contender));
+        let mut row = report.row("Downtime", title, &system);
+        row.value("count", "", series.outages.len() as f64);
+        row.samples("downtime", "ms", series.downtimes());
+        row.value("p99", "ms", percentile(series.downtimes(), 0.99));
+        row.samples("before", "ms", series.each(|outage| outage.before));
+        report.plot(&format!("{title}: ms"), Axis::Percentile, &system, distribution(series.downtimes()));
+        let failovers: Vec<_> = series.outages.iter().filter_map(Outage::phases).collect();
+        for (at, phase) in PHASES.into_iter().enumerate().filter(|_| !failovers.is_empty()) {
+            let times: Vec<_> = failovers.iter().map(|phases| phases[at]).collect();
+            report.row("Failover phases, as reported by the new leader", title, &system).samples(
+                phase,
+                "ms",
+                times.clone(),
+            );
+            report.plot(&format!("{title}: ms of each phase"), Axis::Percentile, phase, distribution(times));
+        }
+        if series.contender == Contender::Bequest {
+            compare(series, all, fast_failover, report);
+        }
+    }
+    report.detail("measurements", all.iter().map(Series::json).collect::<Vec<_>>());
+}
+
+fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Report) {
+    let (is_kill, is_fast) =
+        (ours.fault == Fault::Kill, fast_failover && matches!(ours.fault, Fault::Link | Fault::Stop));
+    let goal = match ours.fault {
+        Fault::Kill => Some(15.0),
+        Fault::Link | Fault::Stop => Some(if is_fast { 80.0 } else { 350.0 }),
+        Fault::HandOver => Some(10.0),
+        Fault::Keeper => None,
+    };
+    // Programs identify ratios by name, so names do not follow the titles.
+    let fault = if ours.fault == Fault::HandOver { "clean end of the leader" } else { ours.fault.title() };
+    report.ratio(format!("{fault}: bequest, ms"), ours.downtimes(), goal.map(AtMost));
+    if is_kill {
+        report.ratio(format!("{fault}: bequest, p99 in ms"), percentile(ours.downtimes(), 0.99), Some(AtMost(60.0)));
+    }
+    let divide = |one: &Series, other: &Series| quotients(&one.outages, &other.outages, |outage| outage.downtime);
+    for theirs in all.iter().filter(|series| series.fault == ours.fault) {
+        let goal = match theirs.contender {
+            Contender::Bequest => continue,
+            Contender::Zookeeper => {
+                report.ratio(format!("{fault}: bequest / bare client"), divide(ours, theirs), Some(AtMost(1.1)));
+                continue;
+            }
+            Contender::Etcd => is_kill.then_some(50.0),
+            Contender::EtcdFast => is_kill.then_some(10.0).or(is_fast.then_some(1.0)),
+        };
+        report.ratio(format!("{fault}: {} / bequest", name(theirs.contender)), divide(theirs, ours), goal.map(AtLeast));
+    }
+}
+
+/// Each sample at its quantile. The largest stays below 1, which a percentile axis cannot show.
+fn distribution(mut samples: Vec<f64>) -> impl Iterator<Item = (f64, f64)> {
+    samples.sort_by(f64::total_cmp);
+    let positions = samples.len() as f64 + 1.0;
+    (1..).map(move |rank| f64::from(rank) / positions).zip(samples)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdicts(fast_failover: bool, examples: &[(Fault, Contender, &[f64])]) -> Vec<String> {
+        let outage = |downtime: &f64| Outage { downtime: *downtime, ..Outage::default() };
+        let all = examples.iter().map(|&(fault, contender, times)| Series {
+            fault,
+            contender,
+            outages: times.iter().map(outage).collect(),
+        });
+        let mut report = Report::default();
+        record(&all.collect::<Vec<_>>(), fast_failover, &mut report);
+        report.verdicts()
+    }
+
+    #[test]
+    fn systems_are_compared_round_by_round() {
+        let kill =
+            [(Fault::Kill, Contender::Bequest, &[10.0, 20.0][..]), (Fault::Kill, Contender::Etcd, &[1000.0, 1400.0])];
+        assert_eq!(
+            verdicts(false, &kill),
+            ["15.00 met: at most 15", "20.00 met: at most 60", "85.00 met: at least 50"]
+        );
+        let keeper =
+            [(Fault::Keeper, Contender::Bequest, &[500.0][..]), (Fault::Keeper, Contender::Zookeeper, &[250.0])];
+        assert_eq!(verdicts(false, &keeper), ["500.00 -", "2.00 missed: at most 1.1"]);
+    }
+
+    #[test]
+    fn fast_failover_has_stricter_goals_for_a_silent_leader() {
+        let stop = [(Fault::Stop, Contender::Bequest, &[90.0][..]), (Fault::Stop, Contender::EtcdFast, &[135.0])];
+        assert_eq!(verdicts(false, &stop), ["90.00 met: at most 350", "1.50 -"]);
+        assert_eq!(verdicts(true, &stop), ["90.00 missed: at most 80", "1.50 met: at least 1"]);
+    }
+
+    #[test]
+    fn the_phases_add_up_to_the_downtime() {
+        let succession = Succession { detect_us: 1000, seal_us: 2000, read_us: 500, ..Succession::default() };
+        let outage = Outage { downtime: 9.0, succession: Some(succession), ..Outage::default() };
+        assert_eq!(outage.phases(), Some([1.0, 2.0, 0.5, 0.0, 0.0, 5.5]));
+    }
+
+    #[test]
+    fn a_distribution_has_every_sample_below_the_quantile_one() {
+        assert!(distribution(vec![3.0, 1.0, 2.0]).eq([(0.25, 1.0), (0.5, 2.0), (0.75, 3.0)]));
+    }
+}

@@ -1,0 +1,203 @@
+//! Injects faults into the systems, and repairs them. All systems run at once, but only one at a time is under load.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{ensure, Context, Result};
+use bequest::limits::default_limits;
+use bequest_harness::{network, Ensemble, Etcd, Process};
+use tokio::time::timeout;
+
+use super::results::{Outage, Series};
+use super::{Contender, Fault, Options};
+use crate::deployment::nodes::Nodes;
+use crate::deployment::{cable, etcd_addresses, Deployment, Topology};
+use crate::load::grpc::{self, Grpc};
+use crate::load::values::Values;
+use crate::load::writers::{Window, Writers};
+use crate::load::zookeeper::Updates;
+use crate::load::Target;
+use crate::options::name;
+use crate::run::Run;
+
+/// How long the writers are observed before a fault, and after their recovery. It also keeps a silent leader away long
+/// enough that its return does not lengthen the fast timers.
+const WATCH: Duration = Duration::from_millis(300);
+
+pub(super) struct Systems<'a> {
+    // The nodes are dropped before their servers.
+    nodes: Option<Nodes>,
+    /// Paused between their turns. Even when idle, members with fast timers use a quarter of a core.
+    etcd: BTreeMap<Contender, Etcd>,
+    bare: Option<Arc<Updates>>,
+    pub(super) ensemble: Ensemble,
+    values: Values,
+    trial: Trial<'a>,
+}
+
+impl<'a> Systems<'a> {
+    /// Starts the systems that `all` names.
+    pub(super) async fn start(options: &'a Options, run: &Run, all: &[Series]) -> Result<Self> {
+        println!("starting the servers");
+        let topology = if run.namespaces.is_ok() { Topology::Switch } else { Topology::Loopback };
+        let deployment = Deployment::new(run, topology)?.with_tls(options.tls);
+        let ensemble = deployment.zookeeper(options.servers, options.warm_up()).await?;
+        let (values, trial) = (Values::printable(run.seed), Trial { options, rest: options.rest(run) });
+        let mut systems = Self { nodes: None, etcd: BTreeMap::new(), bare: None, ensemble, values, trial };
+        let takes_part = |contender| all.iter().any(|series| series.contender == contender);
+        for (contender, arguments) in [(Contender::Etcd, Vec::new()), (Contender::EtcdFast, options.etcd_fast_timers())]
+        {
+            if takes_part(contender) {
+                let etcd = deployment.etcd(&name(contender), &arguments).await?;
+                pause(&etcd).await?;
+                systems.etcd.insert(contender, etcd);
+            }
+        }
+        if takes_part(Contender::Zookeeper) {
+            systems.bare = Some(Updates::connect(systems.ensemble.addresses(), &systems.values).await?);
+        }
+        if takes_part(Contender::Bequest) {
+            let nodes = systems.nodes.insert(deployment.nodes(
+                "bequest",
+                &systems.ensemble,
+                options.program.path.as_deref(),
+            )?);
+            nodes.add_options(if options.fast_failover { &["--fast-failover"] } else { &[] });
+            nodes.launch(default_limits(), &[]).await?;
+        }
+        Ok(systems)
+    }
+
+    /// Injects a fault under load, measures the outage, and repairs the system.
+    pub(super) async fn measure(&mut self, fault: Fault, contender: Contender) -> Result<Outage> {
+        let missing = "the system was not started";
+        match contender {
+            Contender::Bequest => {
+                let nodes = self.nodes.as_mut().context(missing)?;
+                nodes.leader().await?;
+                let outage = self.trial.bequest(fault, nodes, &mut self.ensemble).await?;
+                nodes.leader().await?;
+                Ok(outage)
+            }
+            Contender::Zookeeper => {
+                let writers = self.trial.load(self.bare.as_ref().context(missing)?, 1).await?;
+                self.trial.kill_zookeeper_leader(writers, &mut self.ensemble).await
+            }
+            Contender::Etcd | Contender::EtcdFast => {
+                let etcd = self.etcd.get_mut(&contender).context(missing)?;
+                etcd.members().iter().try_for_each(|member| member.process().resume())?;
+                let outage = self.trial.etcd(fault, &name(contender), etcd, &self.values).await?;
+                pause(etcd).await?;
+                Ok(outage)
+            }
+        }
+    }
+}
+
+async fn pause(etcd: &Etcd) -> Result<()> {
+    for member in etcd.members() {
+        member.process().pause().await?;
+    }
+    Ok(())
+}
+
+/// The procedure of one measurement.
+struct Trial<'a> {
+    options: &'a Options,
+    rest: Duration,
+}
+
+impl Trial<'_> {
+    async fn bequest(&self, fault: Fault, nodes: &mut Nodes, ensemble: &mut Ensemble) -> Result<Outage> {
+        let writers = self.load(&nodes.writer_client(), 2).await?;
+        if fault == Fault::Keeper {
+            return self.kill_zookeeper_leader(writers, ensemble).await;
+        }
+        // Leadership may have moved under load, and a fault on the follower would show no downtime.
+        let leader = nodes.leader().await?;
+        let victim =
+            Victim { fault, process: nodes.cluster.nodes[leader].process()?, cables: vec![cable("bequest", leader)] };
+        let outage = observe(writers, victim.strike(self.options.patience)).await?;
+        let successor = nodes.status(1 - leader).await.ok().filter(|status| status.role == "leader");
+        if fault == Fault::HandOver {
+            let status = victim.process.wait().await;
+            ensure!(status.success(), "graceful shutdown failed with {status}");
+        }
+        if victim.release()? {
+            nodes.cluster.nodes[leader].start()?;
+        }
+        Ok(Outage { succession: successor.map(|status| status.succession), ..outage })
+    }
+
+    async fn etcd(&self, fault: Fault, name: &str, etcd: &mut Etcd, values: &Values) -> Result<Outage> {
+        let members = etcd_addresses(etcd);
+        // Otherwise the history would grow from fault to fault. The next compaction makes up for one that fails.
+        drop(grpc::compact(members[grpc::leader(&members).await?], true).await);
+        let writers = self.load(&Grpc::new(&members, values), members.len()).await?;
+        let leader = grpc::leader(&members).await?;
+        let victim = Victim { fault, process: etcd.members()[leader].process(), cables: vec![cable(name, leader)] };
+        let outage = observe(writers, victim.strike(self.options.patience)).await?;
+        if victim.release()? {
+            etcd.restart(leader).await?;
+        }
+        grpc::leader(&members).await?;
+        Ok(outage)
+    }
+
+    async fn kill_zookeeper_leader(&self, writers: Writers, ensemble: &mut Ensemble) -> Result<Outage> {
+        let leader = ensemble.wait_for_leader().await?;
+        let outage = observe(writers, async { Ok(ensemble.servers_mut()[leader].kill().await?) }).await?;
+        ensemble.restart_all().await?;
+        ensemble.wait_for_leader().await?;
+        Ok(outage)
+    }
+
+    /// Starts the writers, and returns when the fault is due.
+    async fn load(&self, target: &Arc<impl Target>, routes: usize) -> Result<Writers> {
+        let writers = Writers::start(target, routes, self.options.writers, self.options.patience);
+        writers.run_for(self.rest).await?;
+        Ok(writers)
+    }
+}
+
+async fn observe(writers: Writers, fault: impl Future<Output = Result<()>>) -> Result<Outage> {
+    let mut window = Window::open(fault).await?;
+    window.extend(&writers, WATCH).await?;
+    Ok(Outage { downtime: writers.downtime(window).await?, before: writers.baseline(window, WATCH), succession: None })
+}
+
+/// A leader of either system, and its fault.
+struct Victim<'a> {
+    fault: Fault,
+    process: &'a Process,
+    /// What a fault of the network cuts.
+    cables: Vec<String>,
+}
+
+impl Victim<'_> {
+    /// Returns when the leader can no longer acknowledge a write.
+    async fn strike(&self, limit: Duration) -> Result<()> {
+        match self.fault {
+            Fault::Kill | Fault::Keeper => drop(self.process.kill().await?),
+            Fault::Stop => self.process.pause().await?,
+            Fault::Link => self.cables.iter().try_for_each(|cable| network::cut(cable)).map_err(anyhow::Error::msg)?,
+            Fault::HandOver => {
+                self.process.terminate()?;
+                timeout(limit, self.process.wait()).await.context("graceful shutdown timed out")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the fault. Returns whether the process must be restarted.
+    fn release(self) -> Result<bool> {
+        match self.fault {
+            Fault::Kill | Fault::Keeper | Fault::HandOver => return Ok(true),
+            Fault::Stop => self.process.resume()?,
+            Fault::Link => self.cables.iter().try_for_each(|cable| network::join(cable)).map_err(anyhow::Error::msg)?,
+        }
+        Ok(false)
+    }
+}

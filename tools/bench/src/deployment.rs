@@ -1,0 +1,225 @@
+//! Starts the servers of every benchmark: ZooKeeper, bequest's nodes and etcd. Dropping a server kills it.
+
+pub(crate) mod disks;
+pub(crate) mod nodes;
+pub(crate) mod sites;
+pub(crate) mod warm_up;
+pub(crate) mod worker;
+pub(crate) mod zookeeper;
+
+use std::cell::Cell;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{ensure, Context, Result};
+use bequest_harness::{network, node_program, Authority, Cluster, Ensemble, Etcd, ZooKeeperServerBuilder};
+
+use crate::run::Run;
+use disks::Disks;
+use nodes::Nodes;
+
+/// How long a system may take to have a leader and followers. Generous, for large logs on busy hosts.
+pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(10);
+const ETCD_MEMBERS: usize = 3;
+/// etcd keeps 100,000 entries in memory between its snapshots. Larger values than this would exhaust the memory.
+const ETCD_VALUE_BYTES_MAX: usize = 8 << 10;
+
+/// Where the servers run. Other than on loopback, this process must have its own namespaces.
+#[derive(Debug)]
+pub(crate) enum Topology {
+    Loopback,
+    /// Each server has its own network namespace, with a [`cable`] to one switch.
+    Switch,
+    /// Three [`sites`], each with one server of ZooKeeper or etcd. Two also have a node.
+    Sites(Disks),
+}
+
+/// A directory and a network in which servers are started.
+pub(crate) struct Deployment<'a> {
+    pub(crate) run: &'a Run,
+    pub(crate) dir: PathBuf,
+    topology: Topology,
+    /// The last byte of the latest address on the switch.
+    last_host: Cell<u8>,
+    authority: Option<Authority>,
+}
+
+impl<'a> Deployment<'a> {
+    /// A deployment in the benchmark's own directory.
+    pub(crate) fn new(run: &'a Run, topology: Topology) -> Result<Self> {
+        std::fs::create_dir_all(&run.dir).context("cannot create the data directory")?;
+        if matches!(topology, Topology::Switch) {
+            network::add_switch(switch_address(1)).map_err(anyhow::Error::msg)?;
+        }
+        Ok(Self { run, dir: run.dir.clone(), topology, last_host: Cell::new(1), authority: None })
+    }
+
+    /// Runs one part of a benchmark on loopback, and deletes its data if it succeeds. Errors are prefixed with `name`.
+    pub(crate) async fn part<T>(run: &'a Run, name: &str, part: impl AsyncFnOnce(Self) -> Result<T>) -> Result<T> {
+        println!("{name}");
+        let dir = run.dir.join(name.replace(|c: char| !c.is_ascii_alphanumeric(), "-"));
+        std::fs::create_dir_all(&dir).context("cannot create the data directory")?;
+        let deployment = Self { dir: dir.clone(), ..Self::new(run, Topology::Loopback)? };
+        let result = Box::pin(part(deployment)).await.with_context(|| name.to_owned())?;
+        run.discard(&dir);
+        Ok(result)
+    }
+
+    /// Enables mutual TLS on all connections of bequest's nodes.
+    pub(crate) fn with_tls(self, is_enabled: bool) -> Self {
+        Self { authority: is_enabled.then(|| Authority::create(self.dir.join("tls"))), ..self }
+    }
+
+    /// Starts ZooKeeper, and warms it up for at most `warm_up`.
+    pub(crate) async fn zookeeper(&self, servers: u32, warm_up: Duration) -> Result<Ensemble> {
+        self.zookeeper_with(zookeeper::server(&self.run.common), servers, warm_up).await
+    }
+
+    pub(crate) async fn zookeeper_with(
+        &self,
+        mut server: ZooKeeperServerBuilder,
+        servers: u32,
+        warm_up: Duration,
+    ) -> Result<Ensemble> {
+        let (dir, mut hosts) = (self.dir.join("zookeeper"), Vec::new());
+        for at in 0..servers as usize {
+            let data = ["data", "transactions"].map(|name| dir.join(format!("{}/{name}", at + 1)));
+            hosts.extend(self.host(&cable("zookeeper", at), at, &data)?);
+        }
+        if let Some(authority) = &self.authority {
+            let addresses: Vec<String> = hosts.iter().map(|(ip, _)| ip.to_string()).collect();
+            let names: Vec<&str> = addresses.iter().map(String::as_str).chain(["127.0.0.1"]).collect();
+            // The warm-up and the bare clients use plaintext on the same port. With port unification, ZooKeeper 3.9
+            // registers the X.509 provider too late by itself.
+            server = authority
+                .secure_zookeeper(server, &names)
+                .setting("client.portUnification", true)
+                .setting("authProvider.x509", "org.apache.zookeeper.server.auth.X509AuthenticationProvider");
+        }
+        // A standalone server has no quorum whose timers the launcher could change.
+        let server = if servers == 1 { server.launcher(false) } else { server };
+        let ensemble = Ensemble::builder(servers).server(server).hosts(hosts).dir(dir).start().await?;
+        let version = ensemble.servers()[0].wait_until_serving().await?.version;
+        self.run.versions.zookeeper.get_or_init(|| version);
+        if !self.run.common.quick && !warm_up.is_zero() {
+            warm_up::run(ensemble.servers(), warm_up).await?;
+        }
+        Ok(ensemble)
+    }
+
+    /// Prepares two `bequest serve` processes, whose cluster and directory are called `name`.
+    pub(crate) fn nodes(&self, name: &str, ensemble: &Ensemble, program: Option<&Path>) -> Result<Nodes> {
+        let (place, dir) = (format!("{}/{name}", ensemble.addresses()), self.dir.join(name));
+        std::fs::create_dir_all(&dir)?;
+        let mut cluster = Cluster::new(&node_program(program)?, &format!("zk://{place}"), &dir)?;
+        for (at, node) in cluster.nodes.iter_mut().enumerate() {
+            if let Some((ip, prefix)) =
+                self.host(&cable(name, at), sites::NODE_SITES[at], std::slice::from_ref(&node.data_dir))?
+            {
+                node.listen = SocketAddr::new(ip, 7070);
+                node.set_http(SocketAddr::new(ip, 8080));
+                node.prefix = prefix;
+            }
+            if let Some(authority) = &self.authority {
+                let issued = authority.secure_node(node);
+                authority.secure_zookeeper_client(node, &issued);
+            }
+        }
+        Ok(Nodes::new(cluster, place, self.run.seed))
+    }
+
+    /// The options of an embedded node, whose cluster and directory are called `name`.
+    pub(crate) fn embedded(&self, name: &str, ensemble: &Ensemble, id: u64) -> crate::node::Options {
+        let issued = self.authority.as_ref().map(|authority| authority.issue_node(id, "127.0.0.1"));
+        crate::node::Options {
+            id,
+            keeper: format!("zk://{}/{name}", ensemble.addresses()),
+            disk: self.dir.join(format!("{name}-{id}")),
+            tls: issued.map(|_| self.dir.join("tls")),
+            seed: self.run.seed,
+            ..Default::default()
+        }
+    }
+
+    /// Starts three members of etcd, in a directory called `name`.
+    pub(crate) async fn etcd(&self, name: &str, arguments: &[impl ToString]) -> Result<Etcd> {
+        let (dir, mut hosts) = (self.dir.join(name), Vec::new());
+        for at in 0..ETCD_MEMBERS {
+            hosts.extend(self.host(&cable(name, at), at, &[dir.join(format!("etcd-{}/data", at + 1))])?);
+        }
+        let builder = Etcd::builder(ETCD_MEMBERS, dir).program(self.run.common.etcd.clone()).hosts(hosts);
+        let etcd = builder.args(arguments.iter().map(ToString::to_string)).start().await?;
+        let version = etcd.version().await?;
+        self.run.versions.etcd.get_or_init(|| version);
+        Ok(etcd)
+    }
+
+    pub(crate) fn disks(&self) -> Option<&Disks> {
+        match &self.topology {
+            Topology::Sites(disks) => Some(disks),
+            Topology::Loopback | Topology::Switch => None,
+        }
+    }
+
+    /// Makes room for a server with these `data` directories. Returns its address and its command prefix.
+    fn host(&self, cable: &str, site: usize, data: &[PathBuf]) -> Result<Option<(IpAddr, Vec<String>)>> {
+        match &self.topology {
+            Topology::Loopback => Ok(None),
+            Topology::Switch => {
+                self.last_host.set(self.last_host.get() + 1);
+                let address = switch_address(self.last_host.get());
+                let connected = network::add_host(cable).and_then(|()| network::add_cable(cable, cable, address));
+                connected.and_then(|()| network::plug(cable)).map_err(anyhow::Error::msg)?;
+                Ok(Some((address, network::on_host(cable))))
+            }
+            Topology::Sites(disks) => {
+                data.iter().try_for_each(|dir| disks.place(site, dir))?;
+                Ok(Some(sites::host(site)))
+            }
+        }
+    }
+}
+
+/// The network device that connects a server of `system` to the switch.
+pub(crate) fn cable(system: &str, server: usize) -> String {
+    format!("{system}{server}")
+}
+
+fn switch_address(host: u8) -> IpAddr {
+    Ipv4Addr::new(10, 77, 40, host).into()
+}
+
+pub(crate) fn describe_tls(is_enabled: bool) -> &'static str {
+    match is_enabled {
+        true => "TLS: mutual, on every connection of bequest; ZooKeeper runs on Netty; all else is plaintext",
+        false => "TLS: off",
+    }
+}
+
+/// What etcd needs to sustain a full load with values of up to `bytes`.
+pub(crate) fn etcd_settings(bytes: usize) -> &'static [&'static str] {
+    let settings = &["--quota-backend-bytes=8589934592", "--snapshot-count=10000"];
+    &settings[..if bytes > ETCD_VALUE_BYTES_MAX { 2 } else { 1 }]
+}
+
+pub(crate) fn etcd_addresses(etcd: &Etcd) -> Vec<SocketAddr> {
+    etcd.members().iter().map(|member| member.address()).collect()
+}
+
+/// Calls `probe` until it returns a value or an error.
+pub(crate) async fn poll<T>(
+    what: &str,
+    timeout: Duration,
+    mut probe: impl AsyncFnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    let began = Instant::now();
+    loop {
+        if let Some(value) = probe().await? {
+            return Ok(value);
+        }
+        ensure!(began.elapsed() < timeout, "timed out after {timeout:?} waiting for {what}");
+        tokio::time::sleep(POLL).await;
+    }
+}

@@ -1,0 +1,161 @@
+//! A gRPC client of etcd's v3 API, for both etcd and bequest.
+//!
+//! tonic runs directly on a hyper connection. Its `Channel` would add a queue and a task to every request. The client
+//! shares the host's cores with etcd, so that overhead would count against etcd.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure, Context, Result};
+use bequest::etcd::client::Call;
+use bequest::etcd::proto::{CompactionRequest, PutRequest, RangeRequest, RangeResponse, StatusRequest, StatusResponse};
+use http::uri::{PathAndQuery, Uri};
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::TcpStream;
+use tonic::body::Body;
+use tonic::{Request, Status};
+use tonic_prost::ProstCodec;
+
+use super::values::{Values, SMALL_BYTES};
+use super::{lock, Target};
+use crate::deployment::{poll, SETTLE_TIMEOUT};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// HTTP/2 flow control windows, in bytes.
+const STREAM_WINDOW: u32 = 1 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
+
+/// One connection. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    sender: SendRequest<Body>,
+    origin: Uri,
+}
+
+impl Connection {
+    pub(crate) async fn open(server: SocketAddr) -> Result<Self> {
+        let stream = TcpStream::connect(server).await.context("cannot connect")?;
+        stream.set_nodelay(true)?;
+        let (sender, connection) = Builder::new(TokioExecutor::new())
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            // Late responses to cancelled calls must not close the connection.
+            .max_local_error_reset_streams(None)
+            .handshake(TokioIo::new(stream))
+            .await?;
+        // A connection error is reported by the next request.
+        tokio::spawn(connection);
+        Ok(Self { sender, origin: format!("http://{server}").parse()? })
+    }
+
+    /// Makes one unary call, without retries.
+    pub(crate) async fn ask<C: Call>(&self, request: &C) -> Result<C::Response> {
+        let response = self.call(Request::new(request.clone())).await;
+        response.map_err(|status| anyhow!("status {}: {}", i32::from(status.code()), status.message()))
+    }
+
+    /// Makes one unary call with a `grpc-timeout`, and cancels it after that time.
+    pub(crate) async fn ask_within<C: Call>(&self, request: C, timeout: Duration) -> Result<C::Response, Status> {
+        let mut request = Request::new(request);
+        request.set_timeout(timeout);
+        tokio::time::timeout(timeout, self.call(request)).await.map_err(|_| Status::deadline_exceeded("timed out"))?
+    }
+
+    async fn call<C: Call>(&self, request: Request<C>) -> Result<C::Response, Status> {
+        let mut sender = self.sender.clone();
+        let transport = tower::service_fn(move |request| sender.send_request(request));
+        let path = PathAndQuery::from_static(C::PATH);
+        tonic::client::Grpc::with_origin(transport, self.origin.clone())
+            .unary(request, path, ProstCodec::default())
+            .await
+            .map(tonic::Response::into_inner)
+    }
+}
+
+/// Puts and ranges, with one connection per route. A route connects on first use, and again after a disconnection.
+#[derive(Debug)]
+pub(crate) struct Grpc {
+    routes: Vec<(SocketAddr, Mutex<Option<Connection>>)>,
+    values: Values,
+}
+
+impl Grpc {
+    /// One route to each server.
+    pub(crate) fn new(servers: &[SocketAddr], values: &Values) -> Arc<Self> {
+        let routes = servers.iter().map(|server| (*server, Mutex::default())).collect();
+        Arc::new(Self { routes, values: values.clone() })
+    }
+
+    /// Several routes to one server. They connect now, so that concurrent requests share them from the start.
+    pub(crate) async fn connect(server: SocketAddr, connections: usize, values: &Values) -> Result<Arc<Self>> {
+        let client = Self::new(&vec![server; connections], values);
+        for route in 0..connections {
+            client.connection(route).await?;
+        }
+        Ok(client)
+    }
+
+    async fn connection(&self, route: usize) -> Result<Connection> {
+        let (server, slot) = &self.routes[route % self.routes.len()];
+        let open = lock(slot).clone().filter(|connection| !connection.sender.is_closed());
+        if let Some(connection) = open {
+            return Ok(connection);
+        }
+        let connection = Connection::open(*server).await?;
+        *lock(slot) = Some(connection.clone());
+        Ok(connection)
+    }
+}
+
+impl Target for Grpc {
+    async fn write(&self, route: usize, number: u64, bytes: usize) -> Result<()> {
+        self.connection(route).await?.ask(&put(&self.values, number, bytes)).await.map(drop)
+    }
+
+    async fn read(&self, route: usize, number: u64) -> Result<()> {
+        check_range(&self.connection(route).await?.ask(&range(number)).await?)
+    }
+}
+
+pub(crate) fn put(values: &Values, number: u64, bytes: usize) -> PutRequest {
+    PutRequest { key: Values::key(number, bytes), value: values.value(number, bytes), ..Default::default() }
+}
+
+pub(crate) fn range(number: u64) -> RangeRequest {
+    RangeRequest { key: Values::key(number, SMALL_BYTES), ..Default::default() }
+}
+
+pub(crate) fn check_range(response: &RangeResponse) -> Result<()> {
+    ensure!(response.kvs.first().is_some_and(|pair| pair.value.len() == SMALL_BYTES), "not found");
+    Ok(())
+}
+
+pub(crate) async fn status(server: SocketAddr) -> Result<StatusResponse> {
+    let status = Connection::open(server).await?.ask_within(StatusRequest {}, STATUS_TIMEOUT).await;
+    status.with_context(|| format!("no status from {server}"))
+}
+
+/// Waits until all servers name the same leader, and returns its position. One that was paused may be out of date.
+pub(crate) async fn leader(servers: &[SocketAddr]) -> Result<usize> {
+    let agreed = async || {
+        let mut statuses = Vec::new();
+        for server in servers {
+            let Ok(status) = status(*server).await else { return Ok(None) };
+            statuses.push((status.header.unwrap_or_default().member_id, status.leader));
+        }
+        Ok(statuses.iter().position(|(id, _)| statuses.iter().all(|(_, leader)| leader == id)))
+    };
+    poll("a leader that all servers know", SETTLE_TIMEOUT, agreed).await
+}
+
+/// Discards the history up to the current revision. With `physical`, it also waits for the deletion.
+pub(crate) async fn compact(server: SocketAddr, physical: bool) -> Result<()> {
+    let request = CompactionRequest { revision: status(server).await?.header.unwrap_or_default().revision, physical };
+    match Connection::open(server).await?.ask_within(request, SETTLE_TIMEOUT).await {
+        // Nothing was written since the last compaction.
+        Err(status) if status.code() == tonic::Code::OutOfRange => Ok(()),
+        result => result.map(drop).context("cannot compact"),
+    }
+}
