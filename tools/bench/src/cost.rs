@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{field, TICKS_PER_SECOND};
+use crate::machine::{field, read, TICKS_PER_SECOND};
 
 /// Totals over all cores. They are zero without `/proc`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -10,6 +10,8 @@ pub(crate) struct Cost {
     pub(crate) busy_seconds: f64,
     /// Includes waiting for a disk.
     pub(crate) idle_seconds: f64,
+    /// The time for which the hypervisor ran something else.
+    pub(crate) stolen_seconds: f64,
     /// Bytes written.
     pub(crate) disk_bytes: f64,
 }
@@ -17,16 +19,16 @@ pub(crate) struct Cost {
 impl Cost {
     /// The totals since boot.
     pub(crate) fn so_far() -> Self {
-        let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         Self::parse(&read("/proc/stat"), &read("/proc/vmstat"))
     }
 
     fn parse(stat: &str, vmstat: &str) -> Self {
-        let [user, nice, system, idle, iowait, irq, softirq] =
+        let [user, nice, system, idle, iowait, irq, softirq, steal] =
             std::array::from_fn(|at| field(stat, "cpu ", at) / TICKS_PER_SECOND);
         Self {
             busy_seconds: user + nice + system + irq + softirq,
             idle_seconds: idle + iowait,
+            stolen_seconds: steal,
             disk_bytes: field(vmstat, "pgpgout ", 0) * 1024.0,
         }
     }
@@ -35,6 +37,7 @@ impl Cost {
         Self {
             busy_seconds: self.busy_seconds - before.busy_seconds,
             idle_seconds: self.idle_seconds - before.idle_seconds,
+            stolen_seconds: self.stolen_seconds - before.stolen_seconds,
             disk_bytes: self.disk_bytes - before.disk_bytes,
         }
     }
@@ -53,7 +56,7 @@ mod tests {
         let before = Cost::parse("cpu  100 0 0 100 0 0 0 0 0 0\n", "pgpgout 1\n");
         let after = Cost::parse("cpu  200 25 100 150 50 25 50 900 0 0\ncpu0 1 1 1 1 1 1 1\n", "pgpgin 9\npgpgout 3\n");
         let cost = after.since(before);
-        assert_eq!(cost, Cost { busy_seconds: 3.0, idle_seconds: 1.0, disk_bytes: 2048.0 });
+        assert_eq!(cost, Cost { busy_seconds: 3.0, idle_seconds: 1.0, stolen_seconds: 9.0, disk_bytes: 2048.0 });
         assert_eq!(cost.idle_percent(), 25.0);
         assert_eq!(Cost::parse("", ""), Cost::default());
     }

@@ -128,7 +128,8 @@ pub(crate) fn field(text: &str, prefix: &str, at: usize) -> f64 {
     line.and_then(|line| line.split_whitespace().nth(at)?.parse().ok()).unwrap_or(0.0)
 }
 
-fn read(path: &str) -> String {
+/// The contents of a file, which are empty if it cannot be read.
+pub(crate) fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 

@@ -9,6 +9,7 @@ mod cli;
 mod cost;
 mod counters;
 mod deployment;
+mod interference;
 mod load;
 mod machine;
 mod node;

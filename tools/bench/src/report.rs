@@ -10,6 +10,8 @@ use bequest_harness::stats::Spread;
 use serde::Serialize;
 use serde_json::{json, Map, Value};
 
+use crate::interference::Interference;
+
 pub(crate) const MIB: f64 = (1 << 20) as f64;
 
 #[derive(Debug, Default, Serialize)]
@@ -21,6 +23,7 @@ pub(crate) struct Report {
     /// Errors that the systems returned under load.
     errors: Vec<String>,
     pub(crate) ratios: Vec<Ratio>,
+    pub(crate) interference: Interference,
     /// Why the benchmark is incomplete.
     failure: Option<String>,
     /// The benchmark's own JSON fields.

@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::{json, Value};
 
 use crate::deployment::zookeeper;
+use crate::interference::Reading;
 use crate::machine::Machine;
 use crate::options::Common;
 use crate::report::{render, Report};
@@ -91,7 +92,10 @@ pub(crate) async fn execute(
             (run.dir, run.versions) = (root.join(name), Versions::default());
             let mut report = Report::new(name);
             println!("\n{name}");
-            match benchmark(at, &run, &mut report).await {
+            let before = Reading::now();
+            let ended = benchmark(at, &run, &mut report).await;
+            report.interference = Reading::now().since(before);
+            match ended {
                 // An empty report must not replace the files of an earlier run.
                 Err(error) if report.records.is_empty() => {
                     failures.push(format!("{name}: {error:#}"));

@@ -61,7 +61,12 @@ async fn bench(arguments: &[&str]) -> (String, Value) {
         assert!(!report.contains(outside), "the report reaches outside by {outside}");
     }
     let json = std::fs::read_to_string(&json).expect("the results are written");
-    (output, serde_json::from_str(&json).expect("valid JSON"))
+    let json: Value = serde_json::from_str(&json).expect("valid JSON");
+    let first = json.get(0).unwrap_or(&json);
+    assert!(first["records"][0]["samples"].is_array() && first["versions"]["zookeeper"].is_string(), "{first}");
+    assert!(first["interference"]["stolen_percent"].is_number(), "{first}");
+    assert_eq!(first["interference"]["unreliable"], output.contains("these figures are unreliable"));
+    (output, json)
 }
 
 /// Requests a contender was answered, in all measurements together.

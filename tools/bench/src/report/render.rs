@@ -25,6 +25,7 @@ pub(crate) fn text(report: &Report) -> String {
     lines.push("\nsummary: median (min..max)".to_owned());
     let ratios: Vec<_> = report.ratios.iter().map(|ratio| vec![ratio.name.clone(), summary(ratio.spread)]).collect();
     lines.extend(align(&ratios));
+    lines.push(format!("\n{}", report.interference.describe()));
     lines.join("\n")
 }
 
@@ -38,6 +39,7 @@ fn section(report: &Report) -> Html {
     });
     let mut html = Html::default()
         .title(format!("bench {}", report.name))
+        .paragraph(report.interference.describe())
         .list(report.failure.iter().chain(&report.about))
         .heading("Ratios")
         .table(&["ratio or goal", "median (min..max)", ""], ratios)
@@ -161,7 +163,7 @@ mod tests {
         report.plot("latency", Axis::Percentile, "ours", [(0.0, 1.0), (0.5, f64::NAN), (0.99, 2.0)]);
         report.plot("rate", Axis::Logarithmic("in flight"), "ours", [(1.0, 5.0), (4096.0, 9.0)]);
         let text = text(&report);
-        assert!(text.contains("error: table, etcd: 7 times") && text.ends_with("18 (17..19)"), "{text}");
+        assert!(text.contains("error: table, etcd: 7 times") && text.contains("18 (17..19)\n"), "{text}");
         let page = page("all", &["a machine".to_owned()], &[report]);
         for part in ["seed &lt;7&gt;", "ours &lt; theirs", "met: at least 10", "&lt;bad&gt;", "4096", "a machine"] {
             assert!(page.contains(part), "{part}: {page}");
