@@ -142,7 +142,10 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
     }
     // Where the system permits no networks, that is said.
     let links = rows.iter().any(|[death, _]| death == "link");
-    assert_ne!(links, output.contains("skipped: the leader's host loses its network"), "{output}");
+    for fault in ["the leader's host loses its network", "loss of the leaders' host"] {
+        assert_ne!(links, output.contains(&format!("skipped: {fault}: it needs network namespaces")), "{output}");
+    }
+    assert_eq!(links, rows.contains(&["host".to_owned(), "bequest".to_owned()]), "{rows:?}");
     for row in json["measurements"].as_array().expect("measurements") {
         assert_eq!(row["deaths"], 1, "{row}");
         assert!(row["median_ms"].as_f64().is_some_and(|millis| millis > 0.0), "{row}");

@@ -22,15 +22,15 @@ use systems::Systems;
 const SERVERS_MIN: u32 = 3;
 /// Unmeasured failovers between two checks of ZooKeeper's compilers.
 const WARM_UP_FAULTS: usize = 5;
-const BRIEF_KINDS: [Fault; 2] = [Fault::Kill, Fault::Stop];
-const BRIEF_ROUNDS: usize = 5;
+const BRIEF_KINDS: [Fault; 3] = [Fault::Kill, Fault::Stop, Fault::Host];
+const BRIEF_ROUNDS: usize = 3;
 const BRIEF_WARM_UP: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     pub(super) common: Common,
-    /// Compares with etcd in under three minutes: a shorter warm-up, then five killed and five paused leaders each.
+    /// Compares with etcd in a few minutes: a shorter warm-up, then three faults each of the kinds kill, stop and host.
     #[arg(long, conflicts_with = "quick")]
     brief: bool,
     /// Faults per kind and system; 100 by default.
@@ -42,7 +42,7 @@ pub(crate) struct Options {
     /// Only these systems, separated by commas.
     #[arg(long, value_name = "CONTENDERS", value_delimiter = ',')]
     only: Vec<Contender>,
-    /// How many ZooKeeper servers; killing their leader needs three.
+    /// How many ZooKeeper servers; losing their leader needs three.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     servers: u32,
     /// How many writers there are; each pauses a millisecond between its writes.
@@ -78,6 +78,8 @@ enum Fault {
     Stop,
     /// The leader's process shuts down gracefully and transfers leadership.
     HandOver,
+    /// The leader's host is lost with ZooKeeper's leader: the packets of both are dropped silently.
+    Host,
     /// The leader of the ZooKeeper ensemble is killed.
     Keeper,
 }
@@ -102,6 +104,7 @@ impl Fault {
             Self::Link => "the leader's host loses its network",
             Self::Stop => "SIGSTOP of the leader",
             Self::HandOver => "graceful shutdown of the leader",
+            Self::Host => "loss of the leaders' host",
             Self::Keeper => "kill -9 of ZooKeeper's leader",
         }
     }
@@ -114,11 +117,11 @@ impl Fault {
     }
 
     fn cuts_cables(self) -> bool {
-        self == Self::Link
+        matches!(self, Self::Link | Self::Host)
     }
 
     fn affects_zookeeper(self) -> bool {
-        self == Self::Keeper
+        matches!(self, Self::Host | Self::Keeper)
     }
 }
 
@@ -171,7 +174,8 @@ fn select(options: &Options, run: &Run, report: &mut Report) -> Vec<Series> {
     let mut all = Vec::new();
     for fault in options.faults() {
         if let (true, Err(reason)) = (fault.cuts_cables(), &run.namespaces) {
-            report.skip(fault.title(), reason);
+            report
+                .skip(fault.title(), &format!("it needs network namespaces, as root or in a user namespace: {reason}"));
         } else if fault.affects_zookeeper() && options.servers < SERVERS_MIN {
             report.skip(fault.title(), &format!("{} servers do not survive it, --servers 3 do", options.servers));
         } else {
@@ -199,7 +203,7 @@ async fn warm_up(systems: &mut Systems<'_>, all: &[Series], limit: Duration) -> 
 
 async fn take_turns(systems: &mut Systems<'_>, all: &mut [Series], rounds: usize, run: &Run) -> Result<()> {
     let (total, mut done) = (all.len() * rounds, 0);
-    // A restarted ZooKeeper server is cold, so each fault of ZooKeeper has its rounds after those of all others.
+    // Each fault of ZooKeeper has its rounds after those of the earlier faults: it leaves servers cold or timers long.
     for phase in all.chunk_by_mut(|one, next| one.fault == next.fault || !next.fault.affects_zookeeper()) {
         for round in 0..rounds {
             for turn in run.turns(phase.len(), round) {
@@ -226,7 +230,8 @@ fn describe(options: &Options, run: &Run, rounds: usize, report: &mut Report) {
     report.about("zookeeper: multi[check, setData] by a bare client with the nodes' session timeout");
     report.about("downtime: the longest time between two acknowledged writes around a fault, over all writers");
     report.about("before: the same in the 0.3 s before a fault, as a baseline");
+    report.about("the leaders' host: bequest loses its leader and ZooKeeper's at once; etcd loses its leader");
     if options.brief {
-        report.about("brief: a short warm-up; `bench sites` measures the loss of a host with its ZooKeeper server");
+        report.about("brief: a short warm-up; `bench sites` measures the loss of a host with delays between the sites");
     }
 }

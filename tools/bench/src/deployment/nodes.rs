@@ -90,6 +90,13 @@ impl Nodes {
         Ok(())
     }
 
+    /// Restarts both nodes once they are linked. They keep their data.
+    pub(crate) async fn restart(&mut self) -> Result<()> {
+        self.leader().await?;
+        self.shut_down().await?;
+        Ok(self.cluster.start()?)
+    }
+
     /// Kills both nodes and deletes their disks.
     pub(crate) async fn destroy(&mut self) -> Result<()> {
         self.cluster.kill().await?;

@@ -97,7 +97,7 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
         Fault::Kill => Some(15.0),
         Fault::Link | Fault::Stop => Some(if is_fast { 80.0 } else { 350.0 }),
         Fault::HandOver => Some(10.0),
-        Fault::Keeper => None,
+        Fault::Host | Fault::Keeper => None,
     };
     // Programs identify ratios by name, so names do not follow the titles.
     let fault = if ours.fault == Fault::HandOver { "clean end of the leader" } else { ours.fault.title() };
@@ -117,6 +117,9 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
             Contender::EtcdFast => is_kill.then_some(10.0).or(is_fast.then_some(1.0)),
         };
         report.ratio(format!("{fault}: {} / bequest", name(theirs.contender)), divide(theirs, ours), goal.map(AtLeast));
+        if (ours.fault, theirs.contender) == (Fault::Host, Contender::EtcdFast) {
+            report.ratio(format!("{fault}: bequest / etcd-fast"), divide(ours, theirs), Some(AtMost(1.5)));
+        }
     }
 }
 

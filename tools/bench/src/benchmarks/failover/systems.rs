@@ -117,8 +117,12 @@ impl Trial<'_> {
         }
         // Leadership may have moved under load, and a fault on the follower would show no downtime.
         let leader = nodes.leader().await?;
-        let victim =
-            Victim { fault, process: nodes.cluster.nodes[leader].process()?, cables: vec![cable("bequest", leader)] };
+        let mut cables = vec![cable("bequest", leader)];
+        if fault == Fault::Host {
+            // It is cut first. In the other order, a failover could begin while ZooKeeper still serves.
+            cables.insert(0, cable("zookeeper", ensemble.wait_for_leader().await?));
+        }
+        let victim = Victim { fault, process: nodes.cluster.nodes[leader].process()?, cables };
         let outage = observe(writers, victim.strike(self.options.patience)).await?;
         let successor = nodes.status(1 - leader).await.ok().filter(|status| status.role == "leader");
         if fault == Fault::HandOver {
@@ -127,6 +131,11 @@ impl Trial<'_> {
         }
         if victim.release()? {
             nodes.cluster.nodes[leader].start()?;
+        }
+        if fault == Fault::Host {
+            ensemble.wait_until_settled().await?;
+            // The nodes' timers adapt to an outage of ZooKeeper, which would slow the next failover down.
+            nodes.restart().await?;
         }
         Ok(Outage { succession: successor.map(|status| status.succession), ..outage })
     }
@@ -182,7 +191,9 @@ impl Victim<'_> {
         match self.fault {
             Fault::Kill | Fault::Keeper => drop(self.process.kill().await?),
             Fault::Stop => self.process.pause().await?,
-            Fault::Link => self.cables.iter().try_for_each(|cable| network::cut(cable)).map_err(anyhow::Error::msg)?,
+            Fault::Link | Fault::Host => {
+                self.cables.iter().try_for_each(|cable| network::cut(cable)).map_err(anyhow::Error::msg)?;
+            }
             Fault::HandOver => {
                 self.process.terminate()?;
                 timeout(limit, self.process.wait()).await.context("graceful shutdown timed out")?;
@@ -196,7 +207,9 @@ impl Victim<'_> {
         match self.fault {
             Fault::Kill | Fault::Keeper | Fault::HandOver => return Ok(true),
             Fault::Stop => self.process.resume()?,
-            Fault::Link => self.cables.iter().try_for_each(|cable| network::join(cable)).map_err(anyhow::Error::msg)?,
+            Fault::Link | Fault::Host => {
+                self.cables.iter().try_for_each(|cable| network::join(cable)).map_err(anyhow::Error::msg)?;
+            }
         }
         Ok(false)
     }
