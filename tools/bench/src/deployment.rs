@@ -1,6 +1,7 @@
 //! Starts the servers of every benchmark: ZooKeeper, bequest's nodes and etcd. Dropping a server kills it.
 
 pub(crate) mod disks;
+pub(crate) mod haproxy;
 pub(crate) mod nodes;
 pub(crate) mod sites;
 pub(crate) mod warm_up;
@@ -125,6 +126,9 @@ impl<'a> Deployment<'a> {
             if let Some(authority) = &self.authority {
                 let issued = authority.secure_node(node);
                 authority.secure_zookeeper_client(node, &issued);
+                // The certificate must also be valid for HAProxy's address.
+                let names = [&format!("bequest-node-{}", node.id), &node.http.ip().to_string(), "127.0.0.1"];
+                authority.issue(&format!("node-{}", node.id), &names);
             }
         }
         Ok(Nodes::new(cluster, place, self.run.seed))

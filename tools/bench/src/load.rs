@@ -2,6 +2,7 @@
 //!
 //! Each client is a [`Target`]. A [`Load`] measures its throughput and latency, and [`writers`] measure its downtime.
 
+pub(crate) mod balanced;
 pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod library;

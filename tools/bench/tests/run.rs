@@ -149,6 +149,8 @@ async fn every_kind_of_death_is_survived_by_everybody_and_ours_is_told_in_parts(
     for row in json["measurements"].as_array().expect("measurements") {
         assert_eq!(row["deaths"], 1, "{row}");
         assert!(row["median_ms"].as_f64().is_some_and(|millis| millis > 0.0), "{row}");
+        let is_balanced = row["contender"] != "zookeeper" && !output.contains("HAProxy is missing");
+        assert_eq!(row["haproxy_downtimes_ms"][0].is_number(), is_balanced, "{row}");
         let told = row["parts_ms"].as_array().expect("parts").iter().any(|parts| parts.is_array());
         assert!(!told || row["contender"] == "bequest", "{row}");
     }
@@ -182,7 +184,7 @@ async fn rebirth_is_measured_from_log_and_snapshot_and_beside_writers_that_never
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "two minutes of lost sites; needs network namespaces and /dev/net/tun"]
 async fn sites_are_apart_and_each_row_loses_the_leaders_that_it_names() {
-    let (_, json) = bench(&["sites", "--only", "bequest,etcd", "--program", &node_program()]).await;
+    let (output, json) = bench(&["sites", "--only", "bequest,etcd", "--program", &node_program()]).await;
     let rows = json["measurements"].as_array().expect("measurements");
     assert_eq!(rows.len(), 9 + 8, "{json}");
     for row in rows {
@@ -190,6 +192,8 @@ async fn sites_are_apart_and_each_row_loses_the_leaders_that_it_names() {
         if name.starts_with("latency") {
             assert!(first("put_ms") > Some(8.0) && first("range_ms") > Some(8.0), "no round trip: {row}");
         }
+        let is_balanced = !name.starts_with("latency") && !output.contains("HAProxy is missing");
+        assert_eq!(first("haproxy_downtime_ms").is_some(), is_balanced, "{row}");
         if name.starts_with("leader-site") {
             assert_eq!(first("failovers"), Some(1.0), "{row}");
         }

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::deployment::describe_tls;
 use crate::deployment::warm_up::{self, Compilers};
+use crate::load::balanced::{self, Balancer};
 use crate::load::writers::WRITERS;
 use crate::options::{chosen, name, seconds, selects, within, Common, Program};
 use crate::report::Report;
@@ -24,6 +25,8 @@ const SERVERS_MIN: u32 = 3;
 const WARM_UP_FAULTS: usize = 5;
 const BRIEF_KINDS: [Fault; 3] = [Fault::Kill, Fault::Stop, Fault::Host];
 const BRIEF_ROUNDS: usize = 3;
+/// Timers decide the downtime behind HAProxy, so it takes seconds and varies little.
+const BALANCED_ROUNDS_MAX: usize = 10;
 const BRIEF_WARM_UP: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Args)]
@@ -33,7 +36,7 @@ pub(crate) struct Options {
     /// Compares with etcd in a few minutes: a shorter warm-up, then three faults each of the kinds kill, stop and host.
     #[arg(long, conflicts_with = "quick")]
     brief: bool,
-    /// Faults per kind and system; 100 by default.
+    /// Faults per kind and system; 100 by default. As many more, but at most ten, measure clients behind HAProxy.
     #[arg(long, value_name = "DEATHS", value_parser = within(100_000))]
     deaths: Option<usize>,
     /// Only these kinds of fault, separated by commas.
@@ -63,6 +66,8 @@ pub(crate) struct Options {
     /// Runs the nodes with mutual TLS between them, to ZooKeeper and on their client ports.
     #[arg(long)]
     tls: bool,
+    #[command(flatten)]
+    balanced: balanced::Options,
     #[command(flatten)]
     program: Program,
 }
@@ -157,12 +162,21 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     describe(options, run, rounds, report);
     let mut all = select(options, run, report);
     ensure!(!all.is_empty(), "no fault is selected: check --kinds, --only and --servers");
+    let balancer = options.balanced.balancer(run, options.rest(run), report);
     let mut systems = Systems::start(options, run, &all).await?;
     println!("{rounds} rounds of {} faults, each taking at least {:?}", all.len(), options.rest(run));
     if !run.common.quick {
         warm_up(&mut systems, &all, options.warm_up()).await?;
     }
-    let ended = take_turns(&mut systems, &mut all, rounds, run).await;
+    let mut ended = take_turns(&mut systems, &mut all, rounds, run).await;
+    if let (Ok(()), Some(balancer)) = (&ended, balancer) {
+        let rounds = if options.brief { 1 } else { rounds.min(BALANCED_ROUNDS_MAX) };
+        report.about(format!(
+            "{}: {rounds} more faults of each kind; bequest then runs with --forward",
+            balanced::MEASURE
+        ));
+        ended = take_balanced_turns(&mut systems, &mut all, balancer, rounds, run).await;
+    }
     all.retain(|series| !series.outages.is_empty());
     results::record(&all, options.fast_failover, report);
     report.detail("deaths", rounds);
@@ -180,7 +194,12 @@ fn select(options: &Options, run: &Run, report: &mut Report) -> Vec<Series> {
             report.skip(fault.title(), &format!("{} servers do not survive it, --servers 3 do", options.servers));
         } else {
             let contenders = fault.contenders().iter().filter(|contender| selects(&options.only, contender));
-            all.extend(contenders.map(|&contender| Series { fault, contender, outages: Vec::new() }));
+            all.extend(contenders.map(|&contender| Series {
+                fault,
+                contender,
+                outages: Vec::new(),
+                balanced: Vec::new(),
+            }));
         }
     }
     all
@@ -207,7 +226,7 @@ async fn take_turns(systems: &mut Systems<'_>, all: &mut [Series], rounds: usize
     for phase in all.chunk_by_mut(|one, next| one.fault == next.fault || !next.fault.affects_zookeeper()) {
         for round in 0..rounds {
             for turn in run.turns(phase.len(), round) {
-                let Series { fault, contender, outages } = &mut phase[turn];
+                let Series { fault, contender, outages, .. } = &mut phase[turn];
                 let (title, system) = (fault.title(), name(*contender));
                 let outage = systems.measure(*fault, *contender).await;
                 let outage = outage.with_context(|| format!("{title} ({system}), round {}", round + 1))?;
@@ -215,6 +234,28 @@ async fn take_turns(systems: &mut Systems<'_>, all: &mut [Series], rounds: usize
                 println!("{done:>4}/{total}  {title:<38}{system:<12}{:>10.1} ms", outage.downtime);
                 outages.push(outage);
             }
+        }
+    }
+    Ok(())
+}
+
+/// These clients get their own faults, because they need `--forward`, which would change what the writers measure.
+async fn take_balanced_turns(
+    systems: &mut Systems<'_>,
+    all: &mut [Series],
+    balancer: Balancer,
+    rounds: usize,
+    run: &Run,
+) -> Result<()> {
+    systems.use_balancer(balancer).await?;
+    let mut all: Vec<_> = all.iter_mut().filter(|series| series.contender != Contender::Zookeeper).collect();
+    for round in 0..rounds {
+        for turn in run.turns(all.len(), round) {
+            let Series { fault, contender, balanced, .. } = &mut *all[turn];
+            let what = format!("{} ({}) {}, round {}", fault.title(), name(*contender), balanced::MEASURE, round + 1);
+            let downtime = systems.measure(*fault, *contender).await.context(what.clone())?.downtime;
+            println!("{what}: {downtime:.1} ms");
+            balanced.push(downtime);
         }
     }
     Ok(())

@@ -20,6 +20,7 @@ use crate::deployment::disks::Disks;
 use crate::deployment::nodes::Nodes;
 use crate::deployment::sites::{self, Network, NODE_SITES, SITES, THIRD_SITE};
 use crate::deployment::{etcd_addresses, zookeeper, Deployment, Topology};
+use crate::load::balanced::{self, Balancer};
 use crate::load::values::Values;
 use crate::options::{chosen, name, seconds, size_in_words, within, Common, Program};
 use crate::report::Report;
@@ -49,6 +50,8 @@ pub(crate) struct Options {
     /// Seconds of load before each measurement; 3 by default.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     rest: Option<Duration>,
+    #[command(flatten)]
+    balanced: balanced::Options,
     #[command(flatten)]
     program: Program,
 }
@@ -142,13 +145,15 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     let defaults = Row::value_variants().iter().copied().filter(|row| !row.stalls_disks() && *row != Row::Throughput);
     let rows = chosen(&options.rows, &defaults.collect::<Vec<_>>());
     let disks = if rows.iter().any(|row| row.stalls_disks()) { Disks::mount(&run.dir)? } else { Disks::default() };
+    let rest = options.rest.unwrap_or(Duration::from_millis(run.quick_or(500, 3000)));
     let mut sweep = Sweep {
         options,
         deployment: Deployment::new(run, Topology::Sites(disks))?,
         rows,
         repeat: options.repeat.unwrap_or(run.quick_or(1, 3)),
-        rest: options.rest.unwrap_or(Duration::from_millis(run.quick_or(500, 3000))),
+        rest,
         values: Values::new(run.seed),
+        balancer: options.balanced.balancer(run, rest, report),
         samples: Samples::default(),
     };
     report
@@ -176,6 +181,7 @@ struct Sweep<'a> {
     repeat: usize,
     rest: Duration,
     values: Values,
+    balancer: Option<Balancer>,
     samples: Samples,
 }
 
@@ -201,7 +207,7 @@ impl Sweep<'_> {
         self.fill(&members).await?;
         let rows: Vec<Row> = self.rows.iter().filter_map(|row| row.for_etcd()).collect();
         for row in chosen(&rows, &[]).repeat(self.repeat) {
-            let trial = Trial::start(&members, &self.values, self.rest).await?;
+            let trial = self.trial(row, &members).await?;
             let leader = trial.leader(None).await?;
             let figures = self.measure(row, trial, [leader, (leader + 1) % SITES.len()], None).await;
             self.samples.add(row, contender, figures.with_context(|| name(row))?);
@@ -263,7 +269,7 @@ impl Sweep<'_> {
         };
         let servers = placement::start_nodes(nodes, first, contender.arguments()).await?;
         for &silent in &NODE_SITES[..if row == Row::SilentFollower { 2 } else { 1 }] {
-            let trial = Trial::start(&servers, &self.values, self.rest).await?;
+            let trial = self.trial(row, &servers).await?;
             let leader = trial.leader((!row.is_far()).then_some(zookeeper_site)).await;
             if ensemble.wait_until_settled().await? != zookeeper_site {
                 return Ok(false);
@@ -275,6 +281,11 @@ impl Sweep<'_> {
             ensemble.wait_until_settled().await?;
         }
         Ok(true)
+    }
+
+    async fn trial(&self, row: Row, servers: &[(usize, SocketAddr)]) -> Result<Trial> {
+        let has_fault = !matches!(row, Row::LatencyNear | Row::LatencyFar | Row::Throughput);
+        Trial::start(servers, &self.values, self.rest, self.balancer.as_ref().filter(|_| has_fault)).await
     }
 
     /// `other` is the site of a follower, or of the ZooKeeper server to pause.
@@ -307,7 +318,7 @@ impl Sweep<'_> {
             return Ok(());
         }
         sites::bypass_delay(true)?;
-        let trial = Trial::start(servers, &self.values, Duration::ZERO).await?;
+        let trial = Trial::start(servers, &self.values, Duration::ZERO, None).await?;
         let leader = trial.leader(None).await?;
         self.options.fill.write(trial.into_address(leader)?, &self.values).await?;
         sites::bypass_delay(false)

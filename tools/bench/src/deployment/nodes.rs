@@ -1,5 +1,6 @@
 //! Two `bequest serve` processes.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use bequest_harness::client::{Client, Status};
 use bequest_harness::{Cluster, Node};
 
 use super::{poll, SETTLE_TIMEOUT};
+use crate::load::balanced::{Balanced, Balancer};
 use crate::load::http::{Http, ToLeader};
 use crate::load::values::Values;
 use crate::load::writers::Writers;
@@ -114,6 +116,17 @@ impl Nodes {
 
     pub(crate) fn writer_client(&self) -> Arc<Http> {
         Arc::new(self.http(WRITE_TIMEOUT))
+    }
+
+    /// Starts writers behind HAProxy. The nodes must run with `--forward`.
+    pub(crate) async fn balanced(&self, balancer: &Balancer, recovery_timeout: Duration) -> Result<Balanced> {
+        let (credentials, values) = (&self.cluster.nodes[0].credentials, self.values.clone());
+        let tls = credentials.clone();
+        let connect = move |address: SocketAddr| {
+            let client = Client::with_tls(recovery_timeout, tls.clone());
+            Arc::new(Http { client, servers: vec![address], keys: WRITER_KEYS, digits: 4, values: values.clone() })
+        };
+        balancer.start(&self.cluster.addresses(), credentials, connect, recovery_timeout).await
     }
 
     fn http(&self, timeout: Duration) -> Http {

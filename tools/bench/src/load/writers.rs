@@ -18,6 +18,8 @@ use crate::report::millis;
 pub(crate) const WRITERS: usize = 8;
 /// Between a response and the next attempt, so that the writers leave CPU time to the servers.
 const PAUSE: Duration = Duration::from_millis(1);
+/// Longer, because sequential writers may run beside the others.
+const SEQUENTIAL_PAUSE: Duration = Duration::from_millis(5);
 /// After this time without a response, a writer tries the next route. The first attempt stays open.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(50);
 const POLL: Duration = Duration::from_millis(2);
@@ -95,6 +97,25 @@ impl Writers {
         let stagger = |writer| ATTEMPT_TIMEOUT * writer as u32 / count as u32;
         let tasks = (0..count).map(|at| write(target.clone(), log.clone(), at % routes, routes, stagger(at)));
         Self { _tasks: tasks.collect(), log, timeout }
+    }
+
+    /// Starts one writer that waits for each response, and calls `connect` again after `request_timeout` without one.
+    pub(crate) fn sequential<T: Target>(
+        connect: impl Fn() -> Arc<T> + Send + 'static,
+        request_timeout: Duration,
+        timeout: Duration,
+    ) -> Self {
+        let (log, mut tasks) = (Arc::<Log>::default(), JoinSet::new());
+        let shared = log.clone();
+        tasks.spawn(async move {
+            loop {
+                let target = connect();
+                while tokio::time::timeout(request_timeout, shared.attempt(&*target, 0)).await.is_ok() {
+                    sleep(SEQUENTIAL_PAUSE).await;
+                }
+            }
+        });
+        Self { log, _tasks: tasks, timeout }
     }
 
     pub(crate) fn acknowledged(&self) -> usize {
@@ -190,6 +211,18 @@ mod tests {
         let mut window = Window::open(fault).await?;
         window.extend(&writers, Duration::ZERO).await?;
         assert!(writers.downtime(window).await? > 0.0);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_sequential_writer_reconnects_only_after_silence() -> Result<()> {
+        // Route 0 is silent on the first connection, and leads on the second.
+        let connections = Arc::new(AtomicUsize::new(0));
+        let count = connections.clone();
+        let connect = move || Arc::new(Three { leader: usize::from(count.fetch_add(1, Relaxed) == 0).into() });
+        let writer = Writers::sequential(connect, Duration::from_millis(10), Duration::from_secs(60));
+        writer.run_for(Duration::from_millis(50)).await?;
+        assert_eq!(connections.load(Relaxed), 2);
         Ok(())
     }
 

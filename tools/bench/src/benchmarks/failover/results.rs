@@ -5,6 +5,7 @@ use bequest_harness::stats::percentile;
 use serde_json::{json, Value};
 
 use super::{Contender, Fault};
+use crate::load::balanced;
 use crate::options::name;
 use crate::report::Bound::{AtLeast, AtMost};
 use crate::report::{median, quotients, Axis, Report};
@@ -37,6 +38,8 @@ pub(super) struct Series {
     pub(super) fault: Fault,
     pub(super) contender: Contender,
     pub(super) outages: Vec<Outage>,
+    /// The downtimes of further faults, as clients behind HAProxy saw them.
+    pub(super) balanced: Vec<f64>,
 }
 
 impl Series {
@@ -57,6 +60,7 @@ impl Series {
             "p99_ms": percentile(self.downtimes(), 0.99),
             "max_ms": percentile(self.downtimes(), 1.0),
             "downtimes_ms": self.downtimes(),
+            "haproxy_downtimes_ms": self.balanced,
             "before_ms": self.each(|outage| outage.before),
             "parts": PHASES_IN_JSON,
             "parts_ms": self.each(Outage::phases),
@@ -71,6 +75,7 @@ pub(super) fn record(all: &[Series], fast_failover: bool, report: &mut Report) {
         row.value("count", "", series.outages.len() as f64);
         row.samples("downtime", "ms", series.downtimes());
         row.value("p99", "ms", percentile(series.downtimes(), 0.99));
+        row.samples(balanced::MEASURE, "ms", series.balanced.iter().copied());
         row.samples("before", "ms", series.each(|outage| outage.before));
         report.plot(&format!("{title}: ms"), Axis::Percentile, &system, distribution(series.downtimes()));
         let failovers: Vec<_> = series.outages.iter().filter_map(Outage::phases).collect();
@@ -102,6 +107,7 @@ fn compare(ours: &Series, all: &[Series], fast_failover: bool, report: &mut Repo
     // Programs identify ratios by name, so names do not follow the titles.
     let fault = if ours.fault == Fault::HandOver { "clean end of the leader" } else { ours.fault.title() };
     report.ratio(format!("{fault}: bequest, ms"), ours.downtimes(), goal.map(AtMost));
+    report.ratio(format!("{fault}: bequest {}, ms", balanced::MEASURE), ours.balanced.iter().copied(), None);
     if is_kill {
         report.ratio(format!("{fault}: bequest, p99 in ms"), percentile(ours.downtimes(), 0.99), Some(AtMost(60.0)));
     }
@@ -140,6 +146,7 @@ mod tests {
             fault,
             contender,
             outages: times.iter().map(outage).collect(),
+            balanced: Vec::new(),
         });
         let mut report = Report::default();
         record(&all.collect::<Vec<_>>(), fast_failover, &mut report);

@@ -14,6 +14,7 @@ use super::results::{Outage, Series};
 use super::{Contender, Fault, Options};
 use crate::deployment::nodes::Nodes;
 use crate::deployment::{cable, etcd_addresses, Deployment, Topology};
+use crate::load::balanced::{Balanced, Balancer};
 use crate::load::grpc::{self, Grpc};
 use crate::load::values::Values;
 use crate::load::writers::{Window, Writers};
@@ -44,7 +45,7 @@ impl<'a> Systems<'a> {
         let topology = if run.namespaces.is_ok() { Topology::Switch } else { Topology::Loopback };
         let deployment = Deployment::new(run, topology)?.with_tls(options.tls);
         let ensemble = deployment.zookeeper(options.servers, options.warm_up()).await?;
-        let (values, trial) = (Values::printable(run.seed), Trial { options, rest: options.rest(run) });
+        let (values, trial) = (Values::printable(run.seed), Trial { options, rest: options.rest(run), balancer: None });
         let mut systems = Self { nodes: None, etcd: BTreeMap::new(), bare: None, ensemble, values, trial };
         let takes_part = |contender| all.iter().any(|series| series.contender == contender);
         for (contender, arguments) in [(Contender::Etcd, Vec::new()), (Contender::EtcdFast, options.etcd_fast_timers())]
@@ -70,6 +71,14 @@ impl<'a> Systems<'a> {
         Ok(systems)
     }
 
+    /// Puts all further load behind HAProxy. A follower must then forward writes, as the guide says.
+    pub(super) async fn use_balancer(&mut self, balancer: Balancer) -> Result<()> {
+        self.trial.balancer = Some(balancer);
+        let Some(nodes) = &mut self.nodes else { return Ok(()) };
+        nodes.add_options(&["--forward"]);
+        nodes.restart().await
+    }
+
     /// Injects a fault under load, measures the outage, and repairs the system.
     pub(super) async fn measure(&mut self, fault: Fault, contender: Contender) -> Result<Outage> {
         let missing = "the system was not started";
@@ -82,8 +91,8 @@ impl<'a> Systems<'a> {
                 Ok(outage)
             }
             Contender::Zookeeper => {
-                let writers = self.trial.load(self.bare.as_ref().context(missing)?, 1).await?;
-                self.trial.kill_zookeeper_leader(writers, &mut self.ensemble).await
+                let clients = self.trial.load(self.bare.as_ref().context(missing)?, 1).await?;
+                self.trial.kill_zookeeper_leader(clients, &mut self.ensemble).await
             }
             Contender::Etcd | Contender::EtcdFast => {
                 let etcd = self.etcd.get_mut(&contender).context(missing)?;
@@ -107,13 +116,17 @@ async fn pause(etcd: &Etcd) -> Result<()> {
 struct Trial<'a> {
     options: &'a Options,
     rest: Duration,
+    balancer: Option<Balancer>,
 }
 
 impl Trial<'_> {
     async fn bequest(&self, fault: Fault, nodes: &mut Nodes, ensemble: &mut Ensemble) -> Result<Outage> {
-        let writers = self.load(&nodes.writer_client(), 2).await?;
+        let clients = match &self.balancer {
+            Some(balancer) => Clients::Balanced(nodes.balanced(balancer, self.options.patience).await?),
+            None => self.load(&nodes.writer_client(), 2).await?,
+        };
         if fault == Fault::Keeper {
-            return self.kill_zookeeper_leader(writers, ensemble).await;
+            return self.kill_zookeeper_leader(clients, ensemble).await;
         }
         // Leadership may have moved under load, and a fault on the follower would show no downtime.
         let leader = nodes.leader().await?;
@@ -123,7 +136,7 @@ impl Trial<'_> {
             cables.insert(0, cable("zookeeper", ensemble.wait_for_leader().await?));
         }
         let victim = Victim { fault, process: nodes.cluster.nodes[leader].process()?, cables };
-        let outage = observe(writers, victim.strike(self.options.patience)).await?;
+        let outage = clients.observe(victim.strike(self.options.patience)).await?;
         let successor = nodes.status(1 - leader).await.ok().filter(|status| status.role == "leader");
         if fault == Fault::HandOver {
             let status = victim.process.wait().await;
@@ -144,10 +157,13 @@ impl Trial<'_> {
         let members = etcd_addresses(etcd);
         // Otherwise the history would grow from fault to fault. The next compaction makes up for one that fails.
         drop(grpc::compact(members[grpc::leader(&members).await?], true).await);
-        let writers = self.load(&Grpc::new(&members, values), members.len()).await?;
+        let clients = match &self.balancer {
+            Some(balancer) => Clients::Balanced(balancer.grpc(&members, values, self.options.patience).await?),
+            None => self.load(&Grpc::new(&members, values), members.len()).await?,
+        };
         let leader = grpc::leader(&members).await?;
         let victim = Victim { fault, process: etcd.members()[leader].process(), cables: vec![cable(name, leader)] };
-        let outage = observe(writers, victim.strike(self.options.patience)).await?;
+        let outage = clients.observe(victim.strike(self.options.patience)).await?;
         if victim.release()? {
             etcd.restart(leader).await?;
         }
@@ -155,26 +171,39 @@ impl Trial<'_> {
         Ok(outage)
     }
 
-    async fn kill_zookeeper_leader(&self, writers: Writers, ensemble: &mut Ensemble) -> Result<Outage> {
+    async fn kill_zookeeper_leader(&self, clients: Clients, ensemble: &mut Ensemble) -> Result<Outage> {
         let leader = ensemble.wait_for_leader().await?;
-        let outage = observe(writers, async { Ok(ensemble.servers_mut()[leader].kill().await?) }).await?;
+        let outage = clients.observe(async { Ok(ensemble.servers_mut()[leader].kill().await?) }).await?;
         ensemble.restart_all().await?;
         ensemble.wait_for_leader().await?;
         Ok(outage)
     }
 
     /// Starts the writers, and returns when the fault is due.
-    async fn load(&self, target: &Arc<impl Target>, routes: usize) -> Result<Writers> {
+    async fn load(&self, target: &Arc<impl Target>, routes: usize) -> Result<Clients> {
         let writers = Writers::start(target, routes, self.options.writers, self.options.patience);
         writers.run_for(self.rest).await?;
-        Ok(writers)
+        Ok(Clients::Direct(writers))
     }
 }
 
-async fn observe(writers: Writers, fault: impl Future<Output = Result<()>>) -> Result<Outage> {
-    let mut window = Window::open(fault).await?;
-    window.extend(&writers, WATCH).await?;
-    Ok(Outage { downtime: writers.downtime(window).await?, before: writers.baseline(window, WATCH), succession: None })
+enum Clients {
+    Direct(Writers),
+    Balanced(Balanced),
+}
+
+impl Clients {
+    async fn observe(self, fault: impl Future<Output = Result<()>>) -> Result<Outage> {
+        let (mut window, mut outage) = (Window::open(fault).await?, Outage::default());
+        match self {
+            Self::Direct(writers) => {
+                window.extend(&writers, WATCH).await?;
+                (outage.downtime, outage.before) = (writers.downtime(window).await?, writers.baseline(window, WATCH));
+            }
+            Self::Balanced(clients) => outage.downtime = clients.downtime(window, WATCH).await?,
+        }
+        Ok(outage)
+    }
 }
 
 /// A leader of either system, and its fault.

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::{Contender, Row};
+use crate::load::balanced;
 use crate::options::name;
 use crate::report::{median, Bound, Report};
 
@@ -19,6 +20,8 @@ pub(super) enum Figure {
     Range,
     #[serde(rename = "downtime_ms")]
     Downtime,
+    #[serde(rename = "haproxy_downtime_ms")]
+    Balanced,
     #[serde(rename = "zookeeper_downtime_ms")]
     ZooKeeper,
     /// 1 if the term changed during the fault, or else 0.
@@ -35,6 +38,7 @@ impl Figure {
             Self::Put => ("put", "ms"),
             Self::Range => ("range", "ms"),
             Self::Downtime => ("downtime", "ms"),
+            Self::Balanced => (balanced::MEASURE, "ms"),
             Self::ZooKeeper => ("ZooKeeper's own", "ms"),
             Self::Failover => ("failovers per fault", ""),
             Self::Rate => ("puts", "1/s"),

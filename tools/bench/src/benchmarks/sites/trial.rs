@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::results::{Figure, Figures};
 use crate::deployment::disks::Disks;
 use crate::deployment::{poll, sites};
+use crate::load::balanced::{Balanced, Balancer};
 use crate::load::grpc::{self, Grpc};
 use crate::load::values::{Values, SMALL_BYTES};
 use crate::load::writers::{Window, Writers, WRITERS};
@@ -76,12 +77,18 @@ pub(super) struct Trial {
     /// The server in each of these sites.
     addresses: Vec<SocketAddr>,
     writers: Writers,
+    balanced: Option<Balanced>,
     values: Values,
 }
 
 impl Trial {
     /// Waits until every server has recovered from the previous fault, then writes for `rest`.
-    pub(super) async fn start(servers: &[(usize, SocketAddr)], values: &Values, rest: Duration) -> Result<Self> {
+    pub(super) async fn start(
+        servers: &[(usize, SocketAddr)],
+        values: &Values,
+        rest: Duration,
+        balancer: Option<&Balancer>,
+    ) -> Result<Self> {
         let (sites, addresses): (Vec<_>, Vec<_>) = servers.iter().copied().unzip();
         let client = Grpc::new(&addresses, values);
         for (route, address) in addresses.iter().enumerate() {
@@ -91,8 +98,12 @@ impl Trial {
             poll(&format!("a write at {address}"), TIMEOUT, write).await?;
         }
         let writers = Writers::start(&client, addresses.len(), WRITERS, TIMEOUT);
-        writers.run_for(rest).await?;
-        Ok(Self { sites, addresses, writers, values: values.clone() })
+        let (mut balanced, began) = (None, Instant::now());
+        if let Some(balancer) = balancer {
+            balanced = Some(balancer.grpc(&addresses, values, TIMEOUT).await?);
+        }
+        writers.run_for(rest.saturating_sub(began.elapsed())).await?;
+        Ok(Self { sites, addresses, writers, balanced, values: values.clone() })
     }
 
     /// Waits for a leader, in `wanted` if that is given, and returns its site.
@@ -145,6 +156,9 @@ impl Trial {
             figures.push((figure, probe.downtime(window).await?));
         }
         figures.push((Figure::Failover, f64::from(self.term(fault).await? > term)));
+        if let Some(balanced) = &self.balanced {
+            figures.push((Figure::Balanced, balanced.downtime(window, WATCH).await?));
+        }
         fault.end()?;
         Ok(figures)
     }
