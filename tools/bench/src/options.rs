@@ -29,7 +29,7 @@ pub(crate) struct Common {
     /// Directory with ZooKeeper's jars. Defaults to ZOOKEEPER_HOME, then to Debian's package.
     #[arg(long, value_name = "DIR")]
     pub(crate) zookeeper: Option<PathBuf>,
-    /// The etcd program; by default the one in PATH. The report's goals were set for version 3.5.
+    /// The etcd program; by default the one in PATH. The report's goals were set for version 3.5.16.
     #[arg(long, value_name = "FILE")]
     pub(crate) etcd: Option<PathBuf>,
     /// Starts ZooKeeper ensembles without examples/FastFailover.java.

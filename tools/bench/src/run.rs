@@ -14,6 +14,9 @@ use crate::machine::Machine;
 use crate::options::Common;
 use crate::report::{render, Report};
 
+/// The version that the published figures and the goals are based on.
+const ETCD_VERSION: &str = "3.5.16";
+
 /// The context of one benchmark.
 #[derive(Debug)]
 pub(crate) struct Run {
@@ -58,6 +61,9 @@ impl Run {
         let (zookeeper, etcd) = (self.versions.zookeeper.get(), self.versions.etcd.get());
         let [first, second] = [zookeeper, etcd].map(|version| version.map_or("not measured", String::as_str));
         report.about(format!("ZooKeeper {first}; etcd {second}"));
+        if etcd.is_some_and(|version| version != ETCD_VERSION) {
+            report.about(format!("the reference is etcd {ETCD_VERSION}: select it with --etcd for comparable figures"));
+        }
         report.about(zookeeper::server(&self.common).describe_shipped_ensemble());
         report.detail("versions", json!({ "zookeeper": zookeeper, "etcd": etcd }));
     }
