@@ -139,8 +139,8 @@ public final class FastFailover {
             // `bequest doctor` reads these from mntr.
             MetricsContext metrics = ServerMetrics.getMetrics().getMetricsProvider().getRootContext();
             metrics.registerGauge("silence_timeout_ms", this::silenceTimeoutMs);
-            metrics.registerGauge("host_probe_port", () -> watch != null && watch.isAlive() ? probePort : 0);
-            metrics.registerGauge("host_timeout_ms", () -> watch != null && watch.isAlive() ? watch.timeoutMs : 0);
+            metrics.registerGauge("host_probe_port", () -> watch != null && watch.isActive() ? probePort : 0);
+            metrics.registerGauge("host_timeout_ms", () -> watch != null && watch.isActive() ? watch.timeoutMs : 0);
             metrics.registerGauge("launcher_fallback", () -> hasFallenBack ? 1 : 0);
             super.start();
         }
@@ -227,9 +227,14 @@ public final class FastFailover {
     private static final class HostWatch extends Thread {
         private static final int STEP_MS = 10;
         private static final int ROUTINE_STEPS = 50;
-        /** Twelve probes: with 20 % packet loss in each direction, all of them fail once in 200,000 times. */
-        private static final int BURST_STEPS = 3;
-        private static final int PROBES_PER_STEP = 4;
+        /**
+         * The probes in each step of a burst. It starts small, in case a firewall limits their rate. With 20 % packet
+         * loss in each direction, all twelve fail once in 200,000 times.
+         */
+        private static final int[] BURST = {1, 4, 7};
+        private static final long SUSPENSION_NANOS = TimeUnit.HOURS.toNanos(1);
+        /** After a false alarm, this server relies on silenceLimit until then, whichever server leads. */
+        private static volatile long suspendedUntil = System.nanoTime();
 
         private final Socket socket;
         private final InetSocketAddress target;
@@ -242,6 +247,8 @@ public final class FastFailover {
         private final int[] roundTrips = new int[4];
         /** The silence that counts as a lost host, or 0 while the probes prove nothing. */
         private volatile int timeoutMs;
+        /** The first routine probe has had its time. */
+        private volatile boolean hasTestedRoute;
 
         HostWatch(Socket socket, InetSocketAddress target, int pingIntervalMs, int silenceTimeoutMs) {
             super("HostWatch");
@@ -264,29 +271,64 @@ public final class FastFailover {
             };
         }
 
+        boolean isActive() {
+            return isAlive() && hasTestedRoute && System.nanoTime() - suspendedUntil >= 0;
+        }
+
         @Override
         public void run() {
             try {
-                int silentSteps = 0;
-                for (long step = 0; !socket.isClosed(); step++) {
-                    boolean isUp = hasRead.getAndSet(false) | takeAnswer(burst) | checkRoute(step, silentSteps == 0);
-                    silentSteps = isUp || timeoutMs == 0 ? 0 : silentSteps + 1;
-                    if (silentSteps == 0) {
-                        closeAll(burst);
-                    } else if (silentSteps * STEP_MS >= timeoutMs) {
+                try {
+                    int silentMs = awaitLoss();
+                    if (silentMs > 0) {
                         System.err.println("FastFailover: the leader's host " + target + " has been silent for "
-                            + timeoutMs + " ms");
+                            + silentMs + " ms");
                         socket.close();
-                    } else if (silentSteps >= overdueSteps && burst.size() < BURST_STEPS * PROBES_PER_STEP
-                        && !dial(burst, PROBES_PER_STEP)) {
-                        silentSteps = 0;
+                        checkAlarm(silentMs);
                     }
-                    Thread.sleep(STEP_MS);
+                } finally {
+                    closeAll(burst);
+                    closeAll(routine);
                 }
-                closeAll(burst);
-                closeAll(routine);
             } catch (IOException | InterruptedException error) {
                 System.err.println("FastFailover: no longer watching the leader's host: " + error);
+            }
+        }
+
+        /** Returns the silence after which the host counts as lost, or 0 if the connection ends first. */
+        private int awaitLoss() throws IOException, InterruptedException {
+            int silentSteps = 0;
+            // Once a burst is answered, this silence is a pause of the JVM, and is left to silenceLimit.
+            boolean isPaused = false;
+            for (long step = 0; !socket.isClosed(); step++) {
+                boolean isHeard = hasRead.getAndSet(false);
+                isPaused = !isHeard && (isPaused || takeAnswer(burst));
+                boolean isUp = checkRoute(step, silentSteps == 0) || isHeard || isPaused;
+                silentSteps = isUp || timeoutMs == 0 ? 0 : silentSteps + 1;
+                int burstStep = silentSteps - overdueSteps;
+                if (silentSteps == 0) {
+                    closeAll(burst);
+                } else if (silentSteps * STEP_MS >= timeoutMs) {
+                    return silentSteps * STEP_MS;
+                } else if (burstStep >= 0 && burstStep < BURST.length && !dial(burst, BURST[burstStep])) {
+                    isPaused = true;
+                }
+                Thread.sleep(STEP_MS);
+            }
+            return 0;
+        }
+
+        /** A host that answers before silenceLimit was only behind a stall of the network, which may recur. */
+        private void checkAlarm(int silentMs) throws IOException, InterruptedException {
+            int end = Math.min(silenceTimeoutMs, ROUTINE_STEPS * STEP_MS);
+            for (int ms = silentMs; ms < end; ms += STEP_MS) {
+                dial(burst, 1);
+                Thread.sleep(STEP_MS);
+                if (takeAnswer(burst)) {
+                    suspendedUntil = System.nanoTime() + SUSPENSION_NANOS;
+                    System.err.println("FastFailover: that host is up after all; using only silenceLimit for an hour");
+                    return;
+                }
             }
         }
 
@@ -303,8 +345,9 @@ public final class FastFailover {
                 roundTrips[slot] = age;
             }
             int roundTrip = Math.max(1, Arrays.stream(roundTrips).max().getAsInt());
-            int timeout = (overdueSteps + BURST_STEPS + 2 * roundTrip) * STEP_MS;
-            boolean isProven = step >= ROUTINE_STEPS && roundTrip < ROUTINE_STEPS / 2;
+            int timeout = (overdueSteps + BURST.length + 2 * roundTrip) * STEP_MS;
+            hasTestedRoute = step >= ROUTINE_STEPS;
+            boolean isProven = isActive() && roundTrip < ROUTINE_STEPS / 2;
             timeoutMs = isProven && timeout < silenceTimeoutMs ? timeout : 0;
             return isAnswered;
         }
@@ -360,6 +403,8 @@ public final class FastFailover {
         private static final long FINAL_WAIT_MS = 200;
         private static final long SHORT_WAIT_MS = 2;
         private static final long REPEAT_MS = 40;
+        /** Each early repeat doubles ZooKeeper's own interval, by default up to a minute. */
+        private static final long LATE_REPEAT_MS = 1000;
 
         private final transient Peer peer;
         private final transient FastLeaderElection election;
@@ -409,7 +454,8 @@ public final class FastFailover {
          * until then.
          */
         private Notification pollOrRepeat(long waitMs) throws InterruptedException {
-            Notification vote = super.poll(earlyRepeats > 0 ? Math.min(waitMs, REPEAT_MS) : waitMs, MILLISECONDS);
+            long limitMs = earlyRepeats > 0 ? REPEAT_MS : LATE_REPEAT_MS;
+            Notification vote = super.poll(Math.min(waitMs, limitMs), MILLISECONDS);
             if (vote == null) {
                 earlyRepeats--;
             }
