@@ -137,7 +137,7 @@ pub(crate) fn builder(id: u64, url: &str, dir: PathBuf) -> Result<NodeBuilder> {
 }
 
 /// Creates groups of the nodes 1 and 2.
-pub(crate) async fn create_groups(url: &str, names: Vec<String>, limits: Limits) -> Result<()> {
+pub(crate) async fn init_groups(url: &str, names: Vec<String>, limits: Limits) -> Result<()> {
     let create = |(url, names, limits): (String, Arc<Vec<String>>, Limits), at| async move {
         let group = GroupBuilder::new(&names[at as usize], &[1, 2]).limits(limits).level(1);
         Admin::connect(&url).await?.create(group).await.map(drop).context("cannot create a group")

@@ -52,7 +52,7 @@ pub(super) async fn connect(server: SocketAddr) -> Result<[Transport; 2]> {
 
 /// Opens two nodes with the default settings in this process. The first leads both groups.
 pub(super) async fn embed(url: &str, dir: &Path) -> Result<Vec<(Node, [Group; 2])>> {
-    node::create_groups(url, GROUPS.map(str::to_owned).to_vec(), default_limits()).await?;
+    node::init_groups(url, GROUPS.map(str::to_owned).to_vec(), default_limits()).await?;
     let mut nodes = Vec::new();
     for (id, role) in [(1, ReplicaRole::Leader), (2, ReplicaRole::Follower)] {
         let node = node::builder(id, url, dir.join(format!("node-{id}")))?.open().await?;

@@ -44,7 +44,7 @@ pub(super) async fn measure(
 ) -> Result<Sustained> {
     let ensemble = deployment.zookeeper(1, warm_up::LIMIT).await?;
     let options = |id| node::Options { fast_failover, ..deployment.embedded(NAME, &ensemble, id) };
-    node::create_groups(&options(1).keeper, vec![GROUP.to_owned()], default_limits()).await?;
+    node::init_groups(&options(1).keeper, vec![GROUP.to_owned()], default_limits()).await?;
     let (_node, groups) = options(1).open().await?;
     node::wait_for(&groups, |status| status.role == ReplicaRole::Leader).await.context("the node does not lead")?;
     let follower = Worker::start(options(2)).await?;
