@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{ensure, Context, Result};
-use bequest_harness::{network, node_program, Authority, Cluster, Ensemble, Etcd, ZooKeeperServerBuilder};
+use bequest_harness::{network, Authority, Cluster, Ensemble, Etcd, ZooKeeperServerBuilder};
 
 use crate::run::Run;
 use disks::Disks;
@@ -111,10 +111,10 @@ impl<'a> Deployment<'a> {
     }
 
     /// Prepares two `bequest serve` processes, whose cluster and directory are called `name`.
-    pub(crate) fn nodes(&self, name: &str, ensemble: &Ensemble, program: Option<&Path>) -> Result<Nodes> {
+    pub(crate) fn nodes(&self, name: &str, ensemble: &Ensemble, program: &Path) -> Result<Nodes> {
         let (place, dir) = (format!("{}/{name}", ensemble.addresses()), self.dir.join(name));
         std::fs::create_dir_all(&dir)?;
-        let mut cluster = Cluster::new(&node_program(program)?, &format!("zk://{place}"), &dir)?;
+        let mut cluster = Cluster::new(program, &format!("zk://{place}"), &dir)?;
         for (at, node) in cluster.nodes.iter_mut().enumerate() {
             if let Some((ip, prefix)) =
                 self.host(&cable(name, at), sites::NODE_SITES[at], std::slice::from_ref(&node.data_dir))?

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bequest_harness::parse_duration_in;
+use bequest_harness::{node_program, parse_duration_in};
 use clap::{Args, ValueEnum};
 
 /// With its key, a value of this size fits into one proposal and one znode.
@@ -50,7 +50,13 @@ pub(crate) struct Common {
 pub(crate) struct Program {
     /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
     #[arg(long = "program", value_name = "FILE")]
-    pub(crate) path: Option<PathBuf>,
+    path: Option<PathBuf>,
+}
+
+impl Program {
+    pub(crate) fn find(&self) -> anyhow::Result<PathBuf> {
+        Ok(node_program(self.path.as_deref())?)
+    }
 }
 
 /// The given values or else the defaults, ascending and distinct.

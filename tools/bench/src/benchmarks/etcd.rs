@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bequest::limits::default_limits;
-use bequest_harness::Ensemble;
+use bequest_harness::{node_program, Ensemble};
 use clap::Args;
 
 use crate::deployment::warm_up::Compilers;
@@ -88,10 +88,11 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     report.about(format!("watch delivery: from sending a put to its event at each of {} watch streams", plan.watchers));
     report.about(format!("memory: the largest node after all other measurements, with {}", plan.occupancy));
 
+    let program = node_program(options.bequest.as_deref())?;
     let deployment = Deployment::new(run, Topology::Loopback)?;
     let etcd = deployment.etcd("etcd", settings).await?;
     let ensemble = deployment.zookeeper(3, Duration::ZERO).await?;
-    let mut nodes = deployment.nodes("bequest", &ensemble, options.bequest.as_deref())?;
+    let mut nodes = deployment.nodes("bequest", &ensemble, &program)?;
     nodes.launch(default_limits(), &["--api=etcd"]).await?;
     let values = Values::new(run.seed);
     let ours = nodes.cluster.nodes.iter().filter_map(|node| Some((node.http, node.pid()?))).collect();

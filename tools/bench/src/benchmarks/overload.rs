@@ -88,7 +88,7 @@ async fn measure(name: &'static str, options: &Options, deployment: &Deployment<
         let nodes = system::embed(&format!("zk://{}/overload", ensemble.addresses()), &deployment.dir).await?;
         return sweep.run(name, &System::Embedded(&nodes[0].1)).await;
     }
-    let mut nodes = deployment.nodes(name, &ensemble, options.program.path.as_deref())?;
+    let mut nodes = deployment.nodes(name, &ensemble, &options.program.find()?)?;
     nodes.launch(default_limits(), &["--api=etcd"]).await?;
     let processes = nodes.cluster.nodes.iter().filter_map(|node| node.process.as_ref()).collect();
     sweep.run(name, &System::Servers(nodes.cluster.addresses().to_vec(), processes)).await

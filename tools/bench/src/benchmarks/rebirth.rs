@@ -86,7 +86,7 @@ fn minutes(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Result<()> {
-    let (has, program) = (|part| selects(&options.only, &part), options.program.path.as_deref());
+    let (has, program) = (|part| selects(&options.only, &part), &options.program.find()?);
     let repeat = options.repeat.unwrap_or(run.quick_or(1, 5));
     let age = options.age.unwrap_or(Duration::from_secs(run.quick_or(1, 30)));
     let length = options.minutes.unwrap_or(Duration::from_secs(run.quick_or(3, 600)));

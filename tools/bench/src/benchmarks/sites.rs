@@ -218,7 +218,7 @@ impl Sweep<'_> {
     async fn bequest(&mut self, contenders: &[Contender], report: &mut Report) -> Result<()> {
         let Options { fill, program, .. } = self.options;
         let ensemble = self.deployment.zookeeper(SITES.len() as u32, Duration::ZERO).await?;
-        let mut nodes = self.deployment.nodes("sites", &ensemble, program.path.as_deref())?;
+        let mut nodes = self.deployment.nodes("sites", &ensemble, &program.find()?)?;
         let store = self.deployment.dir.join("store");
         std::fs::create_dir(&store)?;
         let store = format!("--snapshot-store=file://{}", store.canonicalize()?.display());

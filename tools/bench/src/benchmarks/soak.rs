@@ -75,13 +75,14 @@ impl Sample {
 
 pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Result<()> {
     let Options { cpu_quota, state, bytes, in_flight, .. } = *options;
+    let program = options.program.find()?;
     // Declared before the nodes, because a group can be deleted only after its process has exited.
     let quotas = cpu_quota.iter().flat_map(|cores| ["node1", "node2"].map(|name| ControlGroup::cpu(name, *cores)));
     let quotas: Vec<_> =
         quotas.collect::<Result<_, _>>().map_err(anyhow::Error::msg).context("cannot apply --cpu-quota")?;
     let deployment = Deployment::new(run, Topology::Loopback)?;
     let ensemble = deployment.zookeeper(3, warm_up::LIMIT).await?;
-    let mut nodes = deployment.nodes("soak", &ensemble, options.program.path.as_deref())?;
+    let mut nodes = deployment.nodes("soak", &ensemble, &program)?;
     nodes.launch(default_limits(), &[]).await?;
     for (quota, node) in quotas.iter().zip(&nodes.cluster.nodes) {
         quota.add(node.process()?.pid()).map_err(anyhow::Error::msg)?;

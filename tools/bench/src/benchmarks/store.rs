@@ -120,13 +120,13 @@ impl Plan<'_> {
         let (began, Deployment { run, dir, .. }, options) = (Instant::now(), deployment, self.options);
         let server =
             zookeeper::server(&run.common).heap_mb(ZOOKEEPER_HEAP_MIB).jvm_opts(["-XX:+ExitOnOutOfMemoryError"]);
-        let store_dir = dir.join("objects");
+        let (program, store_dir) = (options.program.find()?, dir.join("objects"));
         let (ensemble, store) = tokio::join!(
             deployment.zookeeper_with(server, 1, warm_up::LIMIT),
             TestStore::start_in(self.kind, &store_dir)
         );
         let (ensemble, store) = (ensemble?, store?);
-        let mut nodes = deployment.nodes("store", &ensemble, options.program.path.as_deref())?;
+        let mut nodes = deployment.nodes("store", &ensemble, &program)?;
         nodes.cluster.use_store(&store);
         nodes.timeout += TIMEOUT_PER_MIB * (state >> 20) as u32;
         // The margin is for the keys that probe for availability.

@@ -60,11 +60,8 @@ impl<'a> Systems<'a> {
             systems.bare = Some(Updates::connect(systems.ensemble.addresses(), &systems.values).await?);
         }
         if takes_part(Contender::Bequest) {
-            let nodes = systems.nodes.insert(deployment.nodes(
-                "bequest",
-                &systems.ensemble,
-                options.program.path.as_deref(),
-            )?);
+            let nodes =
+                systems.nodes.insert(deployment.nodes("bequest", &systems.ensemble, &options.program.find()?)?);
             nodes.add_options(if options.fast_failover { &["--fast-failover"] } else { &[] });
             nodes.launch(default_limits(), &[]).await?;
         }

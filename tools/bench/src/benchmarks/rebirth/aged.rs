@@ -37,7 +37,7 @@ pub(super) struct Aged {
 /// Runs one group under load for `age`, and for a tenth to a fifth of that before each of its rebirths.
 pub(super) async fn measure(
     deployment: &Deployment<'_>,
-    program: Option<&Path>,
+    program: &Path,
     age: Duration,
     repeat: u32,
 ) -> Result<Vec<Aged>> {

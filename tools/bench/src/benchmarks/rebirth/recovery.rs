@@ -155,7 +155,7 @@ pub(super) struct Series {
 
 pub(super) async fn measure(
     deployment: &Deployment<'_>,
-    program: Option<&Path>,
+    program: &Path,
     source: Source,
     repeat: usize,
 ) -> Result<Series> {
