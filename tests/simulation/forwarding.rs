@@ -113,7 +113,7 @@ impl World {
         match roll.random_range(0..10) {
             0 => _ = self.forward_read(group, pid, Some(acknowledged), timeout),
             1 if may_fail => {
-                _ = self.forward_read(group, pid, Some(acknowledged + 2), timeout.min(Duration::from_secs(1)))
+                _ = self.forward_read(group, pid, Some(acknowledged + 2), timeout.min(Duration::from_secs(1)));
             }
             1..5 => _ = self.forward_read(group, pid, None, timeout),
             _ => self.forward_write(group, pid, timeout),
