@@ -114,10 +114,11 @@ fn parse(body: &[u8]) -> Result<Value, RequestError> {
 }
 
 fn from_status(status: &Value) -> RequestError {
+    const DEADLINE_EXCEEDED: u64 = 4;
     const UNAVAILABLE: u64 = 14;
     match (status["code"].as_u64(), status["message"].as_str()) {
         (_, Some(message)) if REFUSALS.contains(&message) => RequestError::Unavailable,
-        (Some(UNAVAILABLE), Some(message)) => RequestError::Unknown(message.to_owned()),
+        (Some(DEADLINE_EXCEEDED | UNAVAILABLE), Some(message)) => RequestError::Unknown(message.to_owned()),
         (Some(_), Some(message)) => RequestError::Rejected(message.to_owned()),
         _ => RequestError::Unexpected(status.to_string()),
     }
