@@ -49,7 +49,20 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match Options::read().map(|options| run(options, &log)) {
+    let options = Options::read();
+    let is_node = options.as_ref().is_ok_and(|options| matches!(options.command, Command::Serve(_)));
+    let code = finish(options.map(|options| run(options, &log)), log);
+    if is_node {
+        // A node does not wait for a thread whose disk hangs. If that thread resumed while an ordinary exit runs
+        // RocksDB's static destructors, RocksDB would abort the process.
+        signal_hook::low_level::exit(i32::from(code != ExitCode::SUCCESS));
+    }
+    code
+}
+
+/// Reports how the command ended, and flushes the log.
+fn finish(ended: Result<Result<ExitCode>, clap::Error>, log: Log) -> ExitCode {
+    match ended {
         Ok(Ok(code)) => code,
         Ok(Err(error)) => {
             log.fail(&format!("bequest: {error:#}"));
