@@ -7,6 +7,7 @@ mod overload;
 mod rebirth;
 mod sites;
 mod soak;
+mod steady;
 mod store;
 mod throughput;
 
@@ -30,6 +31,8 @@ pub(crate) enum Benchmark {
     Sites(sites::Options),
     /// Ten minutes at full load with snapshots and no fault. Fails on any failover or ZooKeeper election.
     Soak(soak::Options),
+    /// Latency under an ordinary load on a large state, through several snapshots, compared with etcd.
+    Steady(steady::Options),
     /// Open-loop puts at up to three times the capacity, beside a quiet client, compared with etcd.
     Overload(overload::Options),
     /// Recovery time after losing both nodes and both disks, compared with a bare reader; and sustained writes.
@@ -59,6 +62,7 @@ impl Benchmark {
             Self::Failover(options) => ("failover", &options.common),
             Self::Sites(options) => ("sites", &options.common),
             Self::Soak(options) => ("soak", &options.common),
+            Self::Steady(options) => ("steady", &options.common),
             Self::Overload(options) => ("overload", &options.common),
             Self::Rebirth(options) => ("rebirth", &options.common),
             Self::Groups(options) => ("groups", &options.common),
@@ -75,6 +79,7 @@ impl Benchmark {
             Self::Failover(options) => Box::pin(failover::run(options, run, report)).await,
             Self::Sites(options) => Box::pin(sites::run(options, run, report)).await,
             Self::Soak(options) => Box::pin(soak::run(options, run, report)).await,
+            Self::Steady(options) => Box::pin(steady::run(options, run, report)).await,
             Self::Overload(options) => Box::pin(overload::run(options, run, report)).await,
             Self::Rebirth(options) => Box::pin(rebirth::run(options, run, report)).await,
             Self::Groups(options) => Box::pin(groups::run(options, run, report)).await,

@@ -12,6 +12,12 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct Counters(String);
 
+impl From<String> for Counters {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
 impl Counters {
     pub(crate) async fn of_zookeeper(server: SocketAddr) -> Result<Self> {
         Ok(Self(four_letter_word(server, "mntr").await?))

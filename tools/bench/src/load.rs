@@ -1,6 +1,7 @@
 //! The closed-loop load, and the clients that it runs through.
 //!
 //! Each client is a [`Target`]. A [`Load`] measures its throughput and latency, and [`writers`] measure its downtime.
+//! The open-loop load is in [`scheduled`].
 
 pub(crate) mod balanced;
 pub(crate) mod grpc;
@@ -8,6 +9,7 @@ pub(crate) mod http;
 pub(crate) mod library;
 mod measured;
 pub(crate) mod reader;
+pub(crate) mod scheduled;
 mod threads;
 pub(crate) mod values;
 pub(crate) mod writers;

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -146,6 +146,21 @@ pub(crate) async fn init_groups(url: &str, names: Vec<String>, limits: Limits) -
     // The first group also creates the cluster.
     create(state.clone(), 0).await?;
     parallel(&state, 1..count, JOINERS, create).await.map(drop)
+}
+
+/// Creates key-value groups, and opens two nodes with the default settings in this process. The first leads them all.
+pub(crate) async fn embed(url: &str, dir: &Path, names: &[&str]) -> Result<Vec<(Node, Vec<Group>)>> {
+    init_groups(url, names.iter().map(ToString::to_string).collect(), bequest::default_limits()).await?;
+    let mut nodes = Vec::new();
+    for (id, role) in [(1, ReplicaRole::Leader), (2, ReplicaRole::Follower)] {
+        let (node, mut groups) = (builder(id, url, dir.join(format!("node-{id}")))?.open().await?, Vec::new());
+        for name in names {
+            groups.push(node.join_key_value(name).await?);
+        }
+        wait_for(&groups, |status| status.role == role).await?;
+        nodes.push((node, groups));
+    }
+    Ok(nodes)
 }
 
 /// Waits for a status of every group.

@@ -317,12 +317,29 @@ async fn overload_offers_multiples_of_the_capacity_and_kills_each_served_leader(
 }
 
 #[tokio::test]
+async fn steady_reports_every_second_of_each_system_and_marks_the_snapshots() {
+    let systems = contenders(&["etcd", "bequest", "store", "embedded"]);
+    let load = ["--state", "4MiB", "--bytes", "65536", "--rate", "20", "--seconds", "8"];
+    let (only, program) = (systems.join(","), node_program());
+    let (output, json) = bench(&[&["steady", "--only", &only, "--program", &program], &load[..]].concat()).await;
+    let rows = json["measurements"].as_array().expect("measurements");
+    assert!(rows.iter().map(|row| &row["contender"]).eq(&systems), "{output}");
+    for row in rows {
+        let length = |name: &str| row[name].as_array().expect(name).len();
+        assert!(row["offered"] == 160 && (1..=8).contains(&length("slowest_ms")), "{row}");
+        assert!(row["contender"] != "etcd" || length("snapshots") == 0, "{row}");
+    }
+    assert!(rows.iter().any(|row| row["snapshots"][0].is_array()), "{output}");
+}
+
+#[tokio::test]
 async fn bad_arguments_are_refused_with_the_value_and_what_is_expected() {
     for (words, told) in [
         (&["failover", "--deaths", "0"][..], "0"),
         (&["failover", "--kinds", "earthquake"], "earthquake"),
         (&["rebirth", "--tails", "600MiB"], "expected a number of entries up to 1000000"),
         (&["rebirth", "--snapshots", "9GiB"], "expected 1B to 400 MiB"),
+        (&["steady", "--state", "9GiB"], "expected 1B to 400 MiB"),
         (&["sites", "--rows", "flood"], "flood"),
         (&["soak", "--cpu-quota", "0"], "expected 0.01 to 1024 cores"),
         (&["groups", "--groups", "100000"], "expected 1 to 4096"),

@@ -1,6 +1,5 @@
 //! `overload`: a busy client offers multiples of the capacity, beside a quiet client.
 
-mod caller;
 mod results;
 mod system;
 
@@ -13,12 +12,13 @@ use bequest_harness::{longest_gap, Process};
 use clap::Args;
 
 use crate::deployment::{etcd_addresses, etcd_settings, Deployment};
+use crate::load::scheduled::{Caller, Transport, TIMEOUT};
 use crate::load::values::{Values, SMALL_BYTES};
 use crate::load::{self, grpc, Case, Timing};
+use crate::node;
 use crate::options::{seconds, selects, within, Common, Program, VALUE_BYTES_MAX};
 use crate::report::{millis, Report};
 use crate::run::Run;
-use caller::{Caller, Transport, TIMEOUT};
 use results::Row;
 use system::System;
 
@@ -85,7 +85,9 @@ async fn measure(name: &'static str, options: &Options, deployment: &Deployment<
     }
     let ensemble = deployment.zookeeper(3, WARM_UP_MAX).await?;
     if name == "embedded" {
-        let nodes = system::embed(&format!("zk://{}/overload", ensemble.addresses()), &deployment.dir).await?;
+        let nodes =
+            node::embed(&format!("zk://{}/overload", ensemble.addresses()), &deployment.dir, &["busy", "quiet"])
+                .await?;
         return sweep.run(name, &System::Embedded(&nodes[0].1)).await;
     }
     let mut nodes = deployment.nodes(name, &ensemble, &options.program.find()?)?;
@@ -127,7 +129,8 @@ impl Sweep {
 
     /// Waits for a put of each client, so that no load starts behind the queue of the previous one.
     async fn callers(&self, transports: [Transport; 2]) -> Result<[Arc<Caller>; 2]> {
-        let callers = transports.map(|transport| Arc::new(Caller { transport, values: self.values.clone() }));
+        let callers = transports
+            .map(|transport| Arc::new(Caller { transport, values: self.values.clone(), scattered_keys: None }));
         for caller in &callers {
             load::fill(caller, 0..1, SMALL_BYTES, 1).await?;
         }

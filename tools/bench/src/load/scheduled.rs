@@ -10,23 +10,27 @@ use bequest_storage::KvCommand;
 use prost::Message;
 use tokio::task::JoinSet;
 
-use crate::load::grpc::{self, Connection};
-use crate::load::values::Values;
-use crate::load::{micros, Target};
+use super::grpc::{self, Connection};
+use super::values::Values;
+use super::{micros, Target};
 
-pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
 /// The memory for open calls, each of which counts as its value plus `CALL_BYTES`.
 const OPEN_BYTES_MAX: usize = 512 << 20;
 const CALL_BYTES: usize = 8 << 10;
+/// A prime above any number of keys, so that multiplying by it permutes them.
+const SCATTER: u64 = 2_654_435_761;
 
-pub(super) enum Transport {
+pub(crate) enum Transport {
     Grpc(Connection),
     Embedded(Client),
 }
 
-pub(super) struct Caller {
-    pub(super) transport: Transport,
-    pub(super) values: Values,
+pub(crate) struct Caller {
+    pub(crate) transport: Transport,
+    pub(crate) values: Values,
+    /// So many keys, which any as many consecutive requests write once each, far apart. Unset, [`Values::key`] decides.
+    pub(crate) scattered_keys: Option<u64>,
 }
 
 enum Failure {
@@ -36,18 +40,23 @@ enum Failure {
 
 /// The outcomes of scheduled calls. Latencies run from the time at which a call was due.
 #[derive(Default)]
-pub(super) struct Calls {
+pub(crate) struct Calls {
     /// When each successful call ended, since the start of the schedule, in ascending order.
-    pub(super) acknowledged: Vec<Duration>,
-    pub(super) sent: Latencies,
-    pub(super) refused: Latencies,
+    pub(crate) acknowledged: Vec<Duration>,
+    pub(crate) sent: Latencies,
+    pub(crate) refused: Latencies,
+    /// The slowest of the calls that were due in each second.
+    pub(crate) slowest_per_second: Vec<Duration>,
     /// Calls that were skipped because too many were open, or because the generator was a whole timeout behind.
-    pub(super) unsent: u64,
+    pub(crate) unsent: u64,
 }
 
 impl Calls {
     fn record(&mut self, (due, ended, result): (Duration, Duration, Result<(), Failure>)) {
-        let micros = micros(ended.saturating_sub(due));
+        let (latency, second) = (ended.saturating_sub(due), due.as_secs() as usize);
+        self.slowest_per_second.resize(self.slowest_per_second.len().max(second + 1), Duration::ZERO);
+        self.slowest_per_second[second] = self.slowest_per_second[second].max(latency);
+        let micros = micros(latency);
         self.sent.record(micros);
         match result {
             Ok(()) if ended <= due + TIMEOUT => self.acknowledged.push(ended),
@@ -59,7 +68,7 @@ impl Calls {
 
 impl Caller {
     /// Offers `rate` puts per second for `length`, and waits for their outcomes.
-    pub(super) async fn offer(self: Arc<Self>, rate: f64, bytes: usize, length: Duration) -> Result<Calls> {
+    pub(crate) async fn offer(self: Arc<Self>, rate: f64, bytes: usize, length: Duration) -> Result<Calls> {
         let (start, mut open, mut calls) = (Instant::now(), JoinSet::new(), Calls::default());
         for number in 0..(rate * length.as_secs_f64()).ceil() as u64 {
             let due = Duration::from_secs_f64(number as f64 / rate);
@@ -83,7 +92,10 @@ impl Caller {
     }
 
     async fn put(&self, number: u64, bytes: usize, timeout: Duration) -> Result<(), Failure> {
-        let put = grpc::put(&self.values, number, bytes);
+        let mut put = grpc::put(&self.values, number, bytes);
+        if let Some(keys) = self.scattered_keys {
+            put.key = format!("{:016}", number % keys * SCATTER % keys).into();
+        }
         match &self.transport {
             Transport::Grpc(connection) => match connection.ask_within(put, timeout).await {
                 Ok(_) => Ok(()),
