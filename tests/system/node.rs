@@ -20,6 +20,7 @@ mod offload;
 mod rate_cap;
 mod refusals;
 mod rejoin;
+mod snapshot_speed;
 mod spread;
 mod store_admin;
 mod store_status;

@@ -81,6 +81,8 @@ impl Turns {
 const UPLOADS_MAX: usize = 4;
 /// A snapshot of which nothing is heard for so long holds up no others. That of a leadership that ended is not heard of again.
 const UPLOAD_SILENCE: Duration = Duration::from_secs(5);
+/// A group that waits to start a snapshot asks again more often than this.
+const AWAITED_FOR: Duration = Duration::from_secs(1);
 
 /// A snapshot of up to this size takes no longer than a few full segments.
 const SMALL_UPLOAD_BYTES: u64 = 4 << 20;
@@ -89,34 +91,55 @@ const SMALL_UPLOAD_BYTES: u64 = 4 << 20;
 struct Upload {
     moved: Now,
     is_small: bool,
+    /// Its requests go one at a time, and are quick.
+    is_gentle: bool,
 }
 
 /// Snapshots on their way, and when they last got on.
 #[derive(Debug, Default)]
-pub(crate) struct Uploads(BTreeMap<GroupNumber, Upload>);
+pub(crate) struct Uploads {
+    running: BTreeMap<GroupNumber, Upload>,
+    /// When a group last had to wait for one of them.
+    refused_at: Option<Now>,
+}
 
 impl Uploads {
-    /// Whether a snapshot that may be large is being uploaded.
-    pub(crate) fn any_large(&self, now: Now) -> bool {
-        self.0.values().any(|upload| !upload.is_small && now.since(upload.moved) < UPLOAD_SILENCE)
+    /// Whether a snapshot is being uploaded that may delay heartbeats and liveness probes.
+    pub(crate) fn any_heavy(&self, now: Now) -> bool {
+        let is_heavy = |upload: &&Upload| !upload.is_small && !upload.is_gentle;
+        self.running.values().filter(is_heavy).any(|upload| now.since(upload.moved) < UPLOAD_SILENCE)
     }
 
     /// Whether the group may begin with one.
     pub(crate) fn allow(&mut self, group: GroupNumber, now: Now) -> bool {
-        self.0.retain(|_, upload| now.since(upload.moved) < UPLOAD_SILENCE);
-        self.0.len() < UPLOADS_MAX || self.0.contains_key(&group)
+        self.running.retain(|_, upload| now.since(upload.moved) < UPLOAD_SILENCE);
+        let is_allowed = self.running.len() < UPLOADS_MAX || self.running.contains_key(&group);
+        if !is_allowed {
+            self.refused_at = Some(now);
+        }
+        is_allowed
+    }
+
+    /// Whether another group's snapshot waits for one of those that run.
+    pub(crate) fn is_awaited(&self, now: Now) -> bool {
+        self.refused_at.is_some_and(|at| now.since(at) < AWAITED_FOR)
     }
 
     pub(crate) fn started(&mut self, group: GroupNumber, now: Now, expected_bytes: u64) {
-        self.0.insert(group, Upload { moved: now, is_small: expected_bytes <= SMALL_UPLOAD_BYTES });
+        let is_small = expected_bytes <= SMALL_UPLOAD_BYTES;
+        self.running.insert(group, Upload { moved: now, is_small, is_gentle: false });
     }
 
     pub(crate) fn moved(&mut self, group: GroupNumber, now: Now) {
-        self.0.entry(group).or_insert(Upload { moved: now, is_small: false }).moved = now;
+        self.running.entry(group).or_insert(Upload { moved: now, is_small: false, is_gentle: false }).moved = now;
+    }
+
+    pub(crate) fn set_gentle(&mut self, group: GroupNumber, is_gentle: bool) {
+        self.running.entry(group).and_modify(|upload| upload.is_gentle = is_gentle);
     }
 
     pub(crate) fn ended(&mut self, group: GroupNumber) {
-        self.0.remove(&group);
+        self.running.remove(&group);
     }
 }
 
@@ -132,6 +155,7 @@ mod tests {
             uploads.moved(GroupNumber(group), at(0));
         }
         assert!(!uploads.allow(GroupNumber(4), at(1)) && uploads.allow(GroupNumber(3), at(1)));
+        assert!(uploads.is_awaited(at(1)) && !uploads.is_awaited(at(3)));
         uploads.ended(GroupNumber(3));
         assert!(uploads.allow(GroupNumber(4), at(1)));
         uploads.moved(GroupNumber(4), at(4));
@@ -139,16 +163,19 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_counts_as_large_from_its_expected_size_until_it_ends() {
+    fn an_upload_counts_as_heavy_from_its_expected_size_until_it_is_gentle_or_ends() {
         let (mut uploads, at) = (Uploads::default(), |seconds| Now(Duration::from_secs(seconds)));
         uploads.started(GroupNumber(0), at(0), SMALL_UPLOAD_BYTES);
         uploads.moved(GroupNumber(0), at(1));
-        assert!(!uploads.any_large(at(1)));
+        assert!(!uploads.any_heavy(at(1)));
         uploads.started(GroupNumber(1), at(1), SMALL_UPLOAD_BYTES + 1);
         uploads.moved(GroupNumber(1), at(5));
-        assert!(uploads.any_large(at(9)));
+        for is_gentle in [true, false] {
+            uploads.set_gentle(GroupNumber(1), is_gentle);
+            assert_eq!(uploads.any_heavy(at(9)), !is_gentle);
+        }
         uploads.ended(GroupNumber(1));
-        assert!(!uploads.any_large(at(9)));
+        assert!(!uploads.any_heavy(at(9)));
     }
 
     #[test]

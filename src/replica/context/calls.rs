@@ -1,6 +1,7 @@
 //! ZooKeeper requests in flight, each tagged with its owner and purpose.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bequest_recovery::keeper::RequestId;
 
@@ -12,6 +13,9 @@ use super::memory::Memory;
 use super::store::{PackBudget, StoreCalls};
 use super::verification::VerificationBudget;
 use crate::replica::event::{GroupNumber, NodeId, Now};
+
+/// A node that has sent no append and no read check for this long has no callers.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// The component that receives a request's outcome.
 #[derive(Clone, Copy, Debug)]
@@ -150,6 +154,8 @@ pub(crate) enum RoleCall {
 pub(crate) struct Calls {
     last_id: u64,
     waiting: BTreeMap<RequestId, (Owner, Now)>,
+    /// When the last append or read check was sent.
+    called_at: Now,
     pub(crate) turns: Turns,
     pub(crate) cap: Cap,
     pub(crate) uploads: Uploads,
@@ -169,6 +175,11 @@ impl Calls {
         self.waiting.values().any(|(owner, _)| matches!(owner, Owner::Group(number, _) if *number == group))
     }
 
+    /// Whether none of the node's groups has callers that background work could delay.
+    pub(crate) fn has_no_callers(&self, now: Now) -> bool {
+        now.since(self.called_at) >= IDLE_AFTER
+    }
+
     /// Returns the group whose turn it is to take an early snapshot.
     pub(crate) fn call_early_snapshot(&mut self, now: Now) -> Option<GroupNumber> {
         self.early.call(now, |group| self.uploads.allow(group, now))
@@ -179,6 +190,9 @@ impl Calls {
         let id = RequestId(self.last_id);
         if owner.is_append() {
             self.turns.asked();
+        }
+        if owner.is_append() || owner.lane() == Lane::Checks {
+            self.called_at = now;
         }
         self.waiting.insert(id, (owner, now));
         id

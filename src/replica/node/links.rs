@@ -72,7 +72,7 @@ pub(super) fn send_heartbeats(env: &mut Environment, replicas: &mut Replicas, pl
     let (mut beat, facts) = (replicas.heartbeat(cx), cx.facts);
     // A needless failover would restart a large snapshot, and its chunks delay the answer to a challenge.
     // An upload that the rate cap paces takes long, but delays nothing.
-    let is_loaded = cx.calls.uploads.any_large(cx.now) && cx.calls.cap.reached().is_none();
+    let is_loaded = cx.calls.uploads.any_heavy(cx.now) && cx.calls.cap.reached().is_none();
     // A leader that is reconnecting to ZooKeeper cannot answer a challenge at all.
     let fast_timeout = facts.fast.timeout(cx.config, facts.groups).filter(|_| facts.connected && !is_loaded);
     beat.fast_timeout_micros = fast_timeout.map(|timeout| timeout.as_micros() as u64);

@@ -31,6 +31,8 @@ pub(crate) struct Replica {
     status: Option<GroupStatus>,
     pub(crate) applied: u64,
     pub(crate) snapshots: Vec<Now>,
+    /// The chunks of the current snapshot that wait for credit.
+    chunks: VecDeque<Bytes>,
     pub(crate) restores: usize,
     pub(crate) disk_compactions: usize,
 }
@@ -42,6 +44,15 @@ impl Replica {
 
     pub(crate) fn is(&self, role: Role) -> bool {
         self.status.as_ref().is_some_and(|status| status.role == role)
+    }
+
+    fn send_chunks(&mut self, upload: u64, credit: u32) -> Vec<MachineEvent> {
+        let chunks = self.chunks.drain(..self.chunks.len().min(credit as usize));
+        let mut events: Vec<_> = chunks.map(|chunk| MachineEvent::SnapshotChunk { upload, chunk }).collect();
+        if self.chunks.is_empty() && !events.is_empty() {
+            events.push(MachineEvent::SnapshotEnd { upload });
+        }
+        events
     }
 
     fn persist(&mut self, persist: Persist) {
@@ -83,8 +94,12 @@ pub(crate) struct Host {
     /// The groups whose state machine applies nothing.
     pub(crate) hung: BTreeSet<usize>,
     pub(crate) is_paused: bool,
-    /// The size of every snapshot, or `None` if they fail.
+    /// The size of every chunk, or `None` if snapshots fail.
     pub(crate) state_bytes: Option<usize>,
+    /// The chunks of a snapshot. A single one never changes, and several all differ from those of any other index.
+    pub(crate) state_chunks: usize,
+    /// When each chunk was sent to ZooKeeper.
+    pub(crate) chunk_writes: Vec<Now>,
     /// Snapshots begin, and then send nothing.
     pub(crate) snapshots_hang: bool,
     pub(crate) store_reads: usize,
@@ -120,6 +135,10 @@ impl Host {
                 Effect::Keeper { id, request, .. } => {
                     self.sent[0] += frame_bytes(&request, 0) as u64;
                     self.sent[1] += u64::from(matches!(request, Request::Multi(_)));
+                    let is_chunk = |op: &Op| matches!(op, Op::Create { path, .. } if path.contains("/chunks/"));
+                    if matches!(&request, Request::Multi(ops) if ops.iter().any(is_chunk)) {
+                        self.chunk_writes.push(now);
+                    }
                     zoo.submit(self.session, id, request);
                 }
                 Effect::Send { message, .. } => messages.push(message),
@@ -159,18 +178,25 @@ impl Host {
                     assert_eq!(apply.entry.index, *queued, "{group:?}");
                 }
             }
-            Effect::SnapshotTake { group, upload, .. } => {
+            Effect::SnapshotTake { group, upload, credit } => {
                 let replica = &mut groups[group.0 as usize];
                 replica.snapshots.push(now);
                 let events = match self.state_bytes {
                     _ if self.snapshots_hang => vec![MachineEvent::SnapshotTaken { upload, applied: replica.applied }],
                     None => vec![MachineEvent::SnapshotFailed { upload, message: "unsupported".to_owned() }],
-                    Some(bytes) => vec![
-                        MachineEvent::SnapshotTaken { upload, applied: replica.applied },
-                        MachineEvent::SnapshotChunk { upload, chunk: vec![1; bytes].into() },
-                        MachineEvent::SnapshotEnd { upload },
-                    ],
+                    Some(bytes) => {
+                        let (applied, count) = (replica.applied, self.state_chunks);
+                        let name = |at| if count > 1 { format!("{applied} {at}") } else { String::new() };
+                        replica.chunks =
+                            (0..count).map(|at| format!("{}{}", name(at), "-".repeat(bytes)).into()).collect();
+                        let taken = MachineEvent::SnapshotTaken { upload, applied };
+                        [taken].into_iter().chain(replica.send_chunks(upload, credit)).collect()
+                    }
                 };
+                inbox.extend(events.into_iter().map(|event| Event::Machine(group, event)));
+            }
+            Effect::SnapshotCredit { group, upload, credit } => {
+                let events = groups[group.0 as usize].send_chunks(upload, credit);
                 inbox.extend(events.into_iter().map(|event| Event::Machine(group, event)));
             }
             Effect::RestoreChunk { group, restore, .. } => {
@@ -204,6 +230,11 @@ impl Cores {
     /// Starts the first node, which leads every group.
     pub(crate) fn new(groups: usize, configure: impl FnOnce(&mut Options)) -> Self {
         Self::create(groups, configure, |name, uuid| found_group(name, uuid, &[1, 2], default_limits()))
+    }
+
+    /// Like [`Self::new`], for one group with these limits.
+    pub(crate) fn with_limits(limits: Limits, configure: impl FnOnce(&mut Options)) -> Self {
+        Self::create(1, configure, |name, uuid| found_group(name, uuid, &[1, 2], limits.clone()))
     }
 
     /// Like [`Self::new`], for one group with a snapshot store.
@@ -244,6 +275,8 @@ impl Cores {
             hung: BTreeSet::new(),
             is_paused: false,
             state_bytes: Some(100),
+            state_chunks: 1,
+            chunk_writes: Vec::new(),
             snapshots_hang: false,
             store_reads: 0,
             store_calls: VecDeque::new(),
@@ -276,10 +309,11 @@ impl Cores {
         (0..self.groups).all(|group| self.is_caught_up(group))
     }
 
-    /// Gives the first node `count` commands of `bytes` each.
+    /// Gives the first node that is not paused `count` commands of `bytes` each.
     pub(crate) fn propose(&mut self, group: usize, count: usize, bytes: usize) {
         let (group, data) = (GroupNumber(group as u32), Command::Plain(vec![7; bytes].into()).encode());
-        self.hosts[0].inbox.extend((0..count).map(|_| Event::Propose { group, token: Token(0), data: data.clone() }));
+        let host = self.hosts.iter_mut().find(|host| !host.is_paused).expect("a node runs");
+        host.inbox.extend((0..count).map(|_| Event::Propose { group, token: Token(0), data: data.clone() }));
     }
 
     /// Gives the first node a linearizable read.

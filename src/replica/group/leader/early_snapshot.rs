@@ -76,6 +76,11 @@ impl EarlySnapshot {
         (self.started_at, self.held_since, self.wake_at) = (Some(now), None, None);
     }
 
+    /// The interval between snapshots follows from the time that they work, without their pauses.
+    pub(super) fn paused(&mut self, time: Duration) {
+        self.started_at = self.started_at.map(|at| at + time);
+    }
+
     pub(super) fn make_required(&mut self) {
         self.is_optional = false;
     }

@@ -3,7 +3,7 @@
 //! All state of a leadership is in [`Leader`], so none of it can leak into the next one.
 
 mod append;
-mod chunk_window;
+mod archive_queue;
 mod clock;
 mod early_snapshot;
 mod exit;
@@ -19,6 +19,7 @@ mod replication;
 mod snapshot;
 mod snapshot_requests;
 mod snapshot_schedule;
+mod spread;
 mod store_failover;
 mod transfer;
 mod version;
@@ -148,10 +149,10 @@ impl Leader {
         let (term, oldest) = (self.failover.ballot().term, self.snapshotter.oldest_state(shared));
         if self.serving && cx.facts.usable() && divergence::lead(shared, cx, term, oldest) {
             self.snapshotter.advance(shared, cx, self.proposals.snapshot_index(shared))?;
-            self.snapshotter.send_capped(shared, cx);
             let unwritable = self.snapshotter.unwritable_bytes(shared, cx.now);
             self.store_failover.advance(shared, cx, self.failover.ballot().version, unwritable);
         }
+        self.snapshotter.send(shared, cx);
         match &mut self.transfer {
             Some(transfer) if self.proposals.are_drained(shared) => {
                 transfer.advance(shared, cx, self.failover.ballot())

@@ -2,19 +2,18 @@
 //!
 //! [`Archive`] implements the protocol. This file connects it to the state machine and to the [`Schedule`].
 //! In a group with a store, the [`Offloader`] uploads the data, and the archive only publishes manifests.
-//! [`Snapshotter::due`] is the policy.
+//! [`Snapshotter::due`] decides when a snapshot starts, and a [`Spread`] how fast it runs.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
-use bequest_recovery::keeper::{Outcome, Request, SessionNumber, Urgency};
+use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::store;
 
 use super::append::Appender;
-use super::chunk_window::ChunkWindow;
+use super::archive_queue::{ArchiveQueue, REQUESTS_MAX};
 use super::early_snapshot;
 use super::exit::Exit;
 use super::offload::Offloader;
@@ -22,7 +21,8 @@ use super::proposals::propose_no_op;
 use super::repair::ZnodeRepair;
 use super::snapshot_requests::SnapshotRequests;
 use super::snapshot_schedule::Schedule;
-use crate::replica::context::{Context, Lane, RoleCall, StorePurpose};
+use super::spread::{Demand, Spread, WalSize};
+use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::group::shared::{Report, Shared, VersionedBallot};
 use crate::replica::notice::{first_cause, Notice, SnapshotCause};
@@ -36,6 +36,8 @@ const OVERSIZE_PAUSE: Duration = Duration::from_secs(300);
 const SESSION_BYTES: u64 = 40 << 20;
 /// The time allowed for listing one group's snapshots and WALs.
 const LISTING_TIME: Duration = Duration::from_millis(3);
+/// Each byte of a new chunk moves twice: it is written, and then read back.
+const MOVES_PER_BYTE: u64 = 2;
 
 #[derive(Debug)]
 pub(super) struct Snapshotter {
@@ -44,9 +46,11 @@ pub(super) struct Snapshotter {
     offloader: Option<Box<Offloader>>,
     znode_repair: ZnodeRepair,
     requests: SnapshotRequests,
-    /// The archive's transactions that wait for the node's rate cap. To the archive, they are merely slow.
-    capped: VecDeque<Ask>,
-    window: ChunkWindow,
+    queue: ArchiveQueue,
+    /// Why the next snapshot is due, as of the last step.
+    next_cause: Option<SnapshotCause>,
+    /// A snapshot has been due ever since the election, so a failover may have cut the last attempt short.
+    is_overdue: bool,
     elected_at: Now,
     /// The state machine has been asked for a snapshot, and has not completed it.
     is_incomplete: bool,
@@ -62,15 +66,16 @@ impl Snapshotter {
         let archive = Archive::new(paths, uuid, ballot.version, ballot.wal(), wal_header(ballot), tail);
         let offloader = ballot.snapshot_store().map(|_| Box::new(Offloader::new(shared, cx.now, ballot)));
         let schedule = Schedule::new(bytes_since_snapshot(shared));
-        let (znode_repair, requests, capped, window) = Default::default();
+        let (znode_repair, requests, queue) = Default::default();
         Self {
             archive,
             schedule,
             offloader,
             znode_repair,
             requests,
-            capped,
-            window,
+            queue,
+            next_cause: None,
+            is_overdue: true,
             elected_at: cx.now,
             is_incomplete: false,
             chunk_bytes: 0,
@@ -180,7 +185,7 @@ impl Snapshotter {
 
     pub(super) fn wake_at(&self, cx: &Context<'_>) -> Option<Now> {
         let offloader = self.offloader.as_ref().and_then(|offloader| offloader.wake_at(cx.now));
-        self.schedule.wake_at(cx.now).into_iter().chain(offloader).min()
+        self.schedule.wake_at(cx.now).into_iter().chain(offloader).chain(self.queue.wake_at(cx.now)).min()
     }
 
     pub(super) fn wal_overflowed(&mut self) {
@@ -194,7 +199,9 @@ impl Snapshotter {
             self.archive.marked(appender.writer().previous());
         }
         for segment in &segments {
-            self.schedule.segment_appended(log.bytes_between(segment.first.max(log.base().index + 1), segment.last));
+            let bytes = log.bytes_between(segment.first.max(log.base().index + 1), segment.last);
+            self.schedule.segment_appended(bytes);
+            self.queue.wal_grew(WalSize { bytes, segments: 1 });
         }
         self.archive.acknowledged(segments);
     }
@@ -230,7 +237,9 @@ impl Snapshotter {
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
         let (group, is_full) = (shared.info.number(), self.schedule.wal_is_full(shared, &self.archive));
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
-        if let Some(cause) = self.due(shared, cx, index, is_early).filter(|_| self.may_start(cx)) {
+        self.next_cause = self.due(shared, cx, index, is_early);
+        self.is_overdue &= self.next_cause.is_some();
+        if let Some(cause) = self.next_cause.filter(|_| self.may_start(cx)) {
             let taken = shared.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
             let can_wait = matches!(cause, SnapshotCause::WalGrowth | SnapshotCause::Early);
             if index > taken && (is_full || cx.calls.uploads.allow(group, cx.now)) {
@@ -254,16 +263,44 @@ impl Snapshotter {
         self.handle(shared, cx, output)
     }
 
-    /// Sends the next transaction that waits for the rate cap, if it is this group's turn.
-    pub(super) fn send_capped(&mut self, shared: &Shared, cx: &mut Context<'_>) {
-        let group = shared.info.number();
-        while !self.capped.is_empty() && cx.calls.cap.take_turn(group, Lane::Snapshots) {
-            self.capped.pop_front().into_iter().for_each(|ask| send(shared, cx, ask));
+    /// Sends those of the archive's requests that may go now.
+    pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        if self.queue.is_empty() {
+            return;
         }
-        // Waiting for the cap is no stall.
-        if !self.capped.is_empty() && self.schedule.is_taking() {
+        let (group, mut demand) = (shared.info.number(), self.demand(shared, cx));
+        // The next snapshot cannot start before the last one's sweep has ended.
+        demand.is_hurried |= !self.schedule.is_taking() && self.next_cause.is_some();
+        let paused = self.queue.send(shared, cx, demand);
+        self.schedule.paused(paused);
+        // Waiting for the queue is no stall.
+        if self.queue.is_held() && self.schedule.is_taking() {
             self.schedule.progressed(cx.now);
             cx.calls.uploads.moved(group, cx.now);
+        }
+        cx.calls.uploads.set_gentle(group, self.queue.is_gentle());
+    }
+
+    fn demand(&self, shared: &Shared, cx: &Context<'_>) -> Demand {
+        let is_awaited = self.schedule.wal_is_full(shared, &self.archive)
+            || self.requests.floor().is_some()
+            || self.corruption().is_some()
+            || shared.notes.get().snapshot_floor > self.oldest_state(shared)
+            || cx.calls.uploads.is_awaited(cx.now);
+        Demand {
+            now: cx.now,
+            appended: self.schedule.appended(),
+            is_hurried: is_awaited || cx.calls.has_no_callers(cx.now),
+            has_waiting_proposals: !shared.batch.is_empty(),
+        }
+    }
+
+    /// The speed of a snapshot for ZooKeeper that starts now. `bytes_max` assumes that all the log has become state.
+    fn spread(&self, shared: &Shared, cx: &Context<'_>, cause: SnapshotCause, bytes_max: u64) -> Spread {
+        let bytes = bytes_max.max(shared.apply.state_bytes());
+        match self.schedule.snapshot_room(shared, &self.archive, cause).filter(|_| !self.is_overdue) {
+            Some(room) => Spread::new(self.demand(shared, cx), room, Some(bytes.saturating_mul(MOVES_PER_BYTE))),
+            None => Spread::default(),
         }
     }
 
@@ -274,30 +311,35 @@ impl Snapshotter {
             self.schedule.started(cx.now);
             return self.schedule.failed(cx.now, &error);
         }
+        let (demand, bytes_max) = (self.demand(shared, cx), self.archive.newest_bytes() + bytes_since_snapshot(shared));
         if let Some(offloader) = &mut self.offloader {
-            if !offloader.begin(shared, cx, &self.archive, index) {
+            if !offloader.begin(shared, cx, &self.archive, index, demand) {
                 return;
             }
+            // Only a manifest goes to ZooKeeper.
+            self.queue.set_spread(None);
         } else {
+            self.queue.set_spread(Some(self.spread(shared, cx, cause, bytes_max)));
             self.started = Some((cause, cx.now));
             cx.push(Effect::SnapshotTake {
                 group,
                 upload: shared.snapshots.next_upload_id(),
-                credit: self.window.begin(),
+                credit: REQUESTS_MAX as u32,
             });
         }
-        cx.calls.uploads.started(group, cx.now, self.archive.newest_bytes() + bytes_since_snapshot(shared));
+        cx.calls.uploads.started(group, cx.now, bytes_max);
         self.schedule.started(cx.now);
     }
 
     /// Continues the uploads to the store, and publishes them when they are complete.
     fn offload(&mut self, shared: &mut Shared, cx: &mut Context<'_>, is_full: bool) -> Result<(), Exit> {
+        let demand = self.demand(shared, cx);
         let Some(offloader) = &mut self.offloader else { return Ok(()) };
         // Only a probe tells a store that hangs from uploads that are slow.
         if is_full {
             shared.store_probe.expedite();
         }
-        offloader.advance(shared, cx, &self.archive);
+        offloader.advance(shared, cx, &self.archive, demand);
         if !self.schedule.is_taking() || !self.archive.idle() {
             return Ok(());
         }
@@ -317,6 +359,7 @@ impl Snapshotter {
         session: SessionNumber,
         outcome: Outcome,
     ) -> Result<(), Exit> {
+        self.queue.completed(cx.now, tag, &outcome);
         let output = self.archive.take(tag, session, outcome);
         self.handle(shared, cx, output)
     }
@@ -373,8 +416,11 @@ impl Snapshotter {
             }
             MachineEvent::SnapshotChunk { upload, chunk } if upload == current => match fits {
                 Ok(()) => {
-                    self.window.sent(cx.now);
-                    archive.chunk(chunk)
+                    let (bytes, (asks, events)) = (chunk.len() as u64, archive.chunk(chunk));
+                    // A chunk that exists needs at most a read.
+                    let moves = asks.first().map_or(0, |ask| 1 + u64::from(matches!(ask.request, Request::Multi(_))));
+                    self.queue.skipped(bytes * (MOVES_PER_BYTE - moves));
+                    (asks, events)
                 }
                 Err(_) if !self.schedule.is_taking() => return Ok(()),
                 Err(cause) => {
@@ -399,17 +445,10 @@ impl Snapshotter {
         (asks, events): (Vec<Ask>, Vec<ArchiveEvent>),
     ) -> Result<(), Exit> {
         let group = shared.info.number();
-        for ask in asks {
-            if cx.calls.cap.is_on() && matches!(ask.request, Request::Multi(_)) {
-                self.capped.push_back(ask);
-            } else {
-                send(shared, cx, ask);
-            }
-        }
+        self.queue.extend(asks);
         for event in events {
             match event {
-                ArchiveEvent::Credit(chunks) => {
-                    let credit = (0..chunks).map(|_| self.window.stored(cx.now)).sum();
+                ArchiveEvent::Credit(credit) => {
                     self.schedule.progressed(cx.now);
                     cx.calls.uploads.moved(group, cx.now);
                     cx.push(Effect::SnapshotCredit { group, upload: shared.snapshots.upload_id(), credit });
@@ -417,7 +456,10 @@ impl Snapshotter {
                 ArchiveEvent::Published(pointer) => {
                     cx.calls.uploads.ended(group);
                     shared.snapshots.published(pointer);
+                    let was_overdue = std::mem::take(&mut self.is_overdue);
                     self.schedule.published(bytes_since_snapshot(shared));
+                    let room = self.schedule.sweep_room(shared, &self.archive);
+                    self.queue.set_spread((!was_overdue).then(|| Spread::new(self.demand(shared, cx), room, None)));
                     self.offloader.iter_mut().for_each(|offloader| offloader.published(shared, cx));
                     if let Some((cause, at)) = self.started.take() {
                         let (index, bytes) = (self.newest_state(shared), self.archive.newest_bytes());
@@ -433,6 +475,7 @@ impl Snapshotter {
                 ArchiveEvent::Failed(cause) => {
                     cx.calls.uploads.ended(group);
                     self.schedule.failed(cx.now, &cause);
+                    self.queue.set_spread(None);
                     match &mut self.offloader {
                         Some(offloader) => offloader.publication_failed(),
                         None => {
@@ -447,10 +490,6 @@ impl Snapshotter {
         }
         Ok(())
     }
-}
-
-fn send(shared: &Shared, cx: &mut Context<'_>, ask: Ask) {
-    shared.info.call(cx, Urgency::Normal, RoleCall::Archive(ask.tag), ask.request);
 }
 
 /// Tells the state machine to stop sending chunks, if it is sending any.

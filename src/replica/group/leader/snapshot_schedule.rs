@@ -1,4 +1,4 @@
-//! Decides when the leader takes a snapshot.
+//! Decides when the leader takes a snapshot, and how far the WAL may grow while it runs.
 
 use std::time::Duration;
 
@@ -6,9 +6,11 @@ use bequest_recovery::archive::Archive;
 use bequest_recovery::backoff::Backoff;
 
 use super::early_snapshot::{EarlySnapshot, Growth};
+use super::spread::WalSize;
 use crate::replica::context::Context;
 use crate::replica::event::Now;
-use crate::replica::group::shared::Shared;
+use crate::replica::group::shared::{Shared, SMALL_WRITES_DIVISOR};
+use crate::replica::notice::SnapshotCause;
 
 /// A snapshot is due when the WAL has grown by its limit divided by this.
 const GROWTH_DIVISOR: u64 = 3;
@@ -25,6 +27,8 @@ pub(super) struct Schedule {
     // Growth of the WAL since the newest snapshot.
     grown_bytes: u64,
     grown_segments: u64,
+    /// All that this leader has appended.
+    appended: WalSize,
     /// Segments appended since the current snapshot started.
     segments_since_start: u64,
     /// Until this leader has published a snapshot, the segments of earlier terms count as growth.
@@ -48,6 +52,34 @@ impl Schedule {
         self.grown_bytes
     }
 
+    pub(super) fn appended(&self) -> WalSize {
+        self.appended
+    }
+
+    /// How far the WAL may grow during a snapshot that starts now, or `None` if somebody waits for it.
+    pub(super) fn snapshot_room(&self, shared: &Shared, archive: &Archive, cause: SnapshotCause) -> Option<WalSize> {
+        // A rebirth during the snapshot replays the tail, and an early snapshot is meant to keep that short.
+        let tail_growth = match cause {
+            SnapshotCause::WalGrowth => u64::MAX,
+            SnapshotCause::Early => self.grown_bytes / 2,
+            _ => return None,
+        };
+        let (free, interval) = (free_space(shared, archive), interval(shared));
+        let bytes = free.bytes.min(interval.bytes).min(tail_growth);
+        Some(WalSize { bytes, segments: free.segments.min(interval.segments) })
+    }
+
+    /// How far the WAL may grow during the sweep after a publication. Call it before the log is compacted.
+    ///
+    /// What is not yet deleted still fills ZooKeeper's heap, which is sized for a full WAL. The sweep must also end
+    /// before the next snapshot is due. Its size is unknown, so it pauses only during a small part of that growth.
+    pub(super) fn sweep_room(&self, shared: &Shared, archive: &Archive) -> WalSize {
+        let until_due = interval(shared).minus(WalSize { bytes: self.grown_bytes, segments: self.grown_segments });
+        let free = free_space(shared, archive);
+        WalSize { bytes: free.bytes.min(until_due.bytes), segments: free.segments.min(until_due.segments) }
+            .divided_by(4)
+    }
+
     /// Whether a snapshot is urgent.
     pub(super) fn wal_is_full(&self, shared: &Shared, archive: &Archive) -> bool {
         let limits = shared.info.limits();
@@ -58,11 +90,11 @@ impl Schedule {
 
     /// Whether a routine snapshot is due.
     pub(super) fn wal_has_grown(&self, shared: &Shared, archive: &Archive) -> bool {
-        let limits = shared.info.limits();
+        let interval = interval(shared);
         let wals_max = WALS_MAX + shared.info.number().0 as usize % WALS_SPREAD;
         (!self.has_published && archive.wals() > wals_max)
-            || self.grown_bytes >= limits.wal_bytes / GROWTH_DIVISOR
-            || self.segments(archive) >= (limits.wal_segments / GROWTH_DIVISOR).max(1)
+            || self.grown_bytes >= interval.bytes
+            || self.segments(archive) >= interval.segments.max(1)
     }
 
     /// Whether an early snapshot at `index` must start now. Call it in every step: it also notices that one has ended.
@@ -114,6 +146,7 @@ impl Schedule {
     }
 
     pub(super) fn segment_appended(&mut self, bytes: u64) {
+        self.appended = self.appended.plus(WalSize { bytes, segments: 1 });
         self.grown_bytes += bytes;
         self.grown_segments += 1;
         self.segments_since_start += 1;
@@ -135,15 +168,20 @@ impl Schedule {
         self.early.started(now);
     }
 
+    /// The current snapshot has paused for this long.
+    pub(super) fn paused(&mut self, time: Duration) {
+        self.early.paused(time);
+    }
+
     pub(super) fn progressed(&mut self, now: Now) {
         self.progressed_at = self.progressed_at.and(Some(now));
     }
 
     /// `grown_bytes` is the size of the log after the new snapshot.
     pub(super) fn published(&mut self, grown_bytes: u64) {
-        let Self { segments_since_start, not_before, .. } = *self;
+        let Self { appended, segments_since_start, not_before, .. } = *self;
         let (grown_segments, early) = (segments_since_start, std::mem::take(&mut self.early));
-        let fresh = Self::new(grown_bytes);
+        let fresh = Self { appended, ..Self::new(grown_bytes) };
         *self = Self { grown_segments, segments_since_start, not_before, early, has_published: true, ..fresh };
     }
 
@@ -161,6 +199,20 @@ impl Schedule {
         self.not_before = self.not_before.max(now + delay);
         self.last_error = Some(format!("snapshot failed: {cause}"));
     }
+}
+
+/// The growth of the WAL between two routine snapshots.
+fn interval(shared: &Shared) -> WalSize {
+    let limits = shared.info.limits();
+    WalSize { bytes: limits.wal_bytes, segments: limits.wal_segments }.divided_by(GROWTH_DIVISOR)
+}
+
+/// How far the WAL can grow before it refuses writes.
+fn free_space(shared: &Shared, archive: &Archive) -> WalSize {
+    let limits = shared.info.limits();
+    let bytes = limits.wal_bytes - limits.wal_bytes / SMALL_WRITES_DIVISOR;
+    let used = WalSize { bytes: shared.log.engine().log().bytes(), segments: archive.segments() };
+    WalSize { bytes, segments: limits.wal_segments }.minus(used)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use bequest_recovery::catalog::Extent;
 use bequest_recovery::entry::{Entry, Position};
 use bequest_recovery::pack::{LogPack, Pack, UploadId};
 
-use super::packs::Packs;
+use super::packs::{Packs, WINDOW};
 use crate::replica::context::Context;
 use crate::replica::group::shared::Shared;
 
@@ -43,7 +43,7 @@ impl LogUpload {
 
     /// Fills at most one pack, which keeps the step short.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        if self.filling.is_none() && self.packed.index < self.last && self.packs.reserve(shared, cx) {
+        if self.filling.is_none() && self.packed.index < self.last && self.packs.reserve(shared, cx, WINDOW) {
             let log = shared.log.engine().log();
             let last = log.reach(self.packed.index + 1, self.last, cx.facts.store.pack_bytes);
             self.filling = log.position(last).map(|end| Filling { entries: Vec::new(), end });

@@ -22,6 +22,7 @@ use bequest_recovery::pack::{ObjectName, UploadId};
 use bequest_recovery::planted;
 use bequest_recovery::store::Reply;
 
+use super::spread::{Demand, Spread, WalSize};
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, Now};
 use crate::replica::group::shared::{BadObject, Shared, VersionedBallot};
@@ -129,7 +130,14 @@ impl Offloader {
     /// Starts the uploads for a manifest at `index` or later. Returns whether they will lead to one.
     ///
     /// The archive must be idle, and `index` applied and above every published or attempted manifest.
-    pub(super) fn begin(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, index: u64) -> bool {
+    pub(super) fn begin(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        archive: &Archive,
+        index: u64,
+        demand: Demand,
+    ) -> bool {
         let catalog = basis(shared, archive);
         let unpacked = |catalog: &Catalog| shared.log.engine().log().bytes_behind(catalog.end().index);
         let has_grown = catalog.is_none_or(|old| policy::snapshot_is_due(old, unpacked(old)));
@@ -139,7 +147,8 @@ impl Offloader {
                 return false;
             }
             let id = self.open_upload();
-            self.snapshot = Some(SnapshotUpload::start(shared, cx, id, cause));
+            self.snapshot =
+                Some(SnapshotUpload::start(shared, cx, id, cause, self.spread(shared, catalog, cause, demand)));
         }
         let Some(catalog) = catalog else { return self.snapshot.is_some() };
         // A full catalog waits for the snapshot that will shorten it.
@@ -154,6 +163,15 @@ impl Offloader {
         true
     }
 
+    /// The speed of a snapshot that starts now. The WAL does not wait for it, since the log is offloaded meanwhile.
+    fn spread(&self, shared: &Shared, catalog: Option<&Catalog>, cause: SnapshotCause, demand: Demand) -> Spread {
+        // One that is due at this leader's first manifest may have been cut short by the failover.
+        let can_wait = matches!(cause, SnapshotCause::Offload | SnapshotCause::Early) && self.attempted > 0;
+        let Some(catalog) = catalog.filter(|_| can_wait) else { return Spread::default() };
+        let bytes = catalog.snapshot().bytes.max(shared.apply.state_bytes());
+        Spread::new(demand, WalSize { bytes: policy::snapshot_room(bytes), segments: u64::MAX }, Some(bytes))
+    }
+
     /// The catalog's last extent, if the next packs should be added to it.
     fn take_open_log(&mut self, shared: &Shared, catalog: &Catalog) -> Option<Extent> {
         let open = if planted!(AnyExtentIsContinued) { catalog.logs.last().copied() } else { self.open_log.take() }?;
@@ -165,7 +183,7 @@ impl Offloader {
     }
 
     /// Continues the uploads, the verification and the collection.
-    pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive) {
+    pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, archive: &Archive, demand: Demand) {
         let held = self.log.iter().map(LogUpload::held).chain(self.snapshot.iter().map(SnapshotUpload::held));
         shared.hold_packs(cx, held.sum::<usize>() + self.verifier.held());
         if self.upload_problem().is_some() {
@@ -173,7 +191,7 @@ impl Offloader {
         }
         // The log goes first, because writes wait for it.
         self.log.iter_mut().for_each(|log| log.advance(shared, cx));
-        self.snapshot.iter_mut().for_each(|snapshot| snapshot.advance(shared, cx));
+        self.snapshot.iter_mut().for_each(|snapshot| snapshot.advance(shared, cx, demand));
         archive.catalog().into_iter().for_each(|catalog| self.verifier.advance(shared, cx, catalog));
         if archive.idle() && self.collector.is_due(cx.now) {
             let published = archive.catalog().into_iter().flat_map(Catalog::extents).copied().collect();
@@ -288,7 +306,8 @@ impl Offloader {
     }
 
     pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
-        self.verifier.due_at().into_iter().chain(self.due_at).filter(|at| *at > now).min()
+        let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.wake_at(now));
+        self.verifier.due_at().into_iter().chain(self.due_at).chain(snapshot).filter(|at| *at > now).min()
     }
 
     pub(super) fn collection_outcome(&mut self, shared: &Shared, cx: &mut Context<'_>, outcome: &Outcome) {

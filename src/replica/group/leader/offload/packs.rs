@@ -14,8 +14,8 @@ use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;
 
-/// The packs of one upload that may be in flight.
-const WINDOW: usize = 3;
+/// The packs of one upload that may be in flight at full speed.
+pub(super) const WINDOW: usize = 3;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 /// A failed pack waits for a successful probe, which costs far less to repeat, but no longer than this.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -60,9 +60,13 @@ impl Packs {
         self.pending.len()
     }
 
-    /// Takes the memory for one more pack, if the window and the node's budget allow it.
-    pub(super) fn reserve(&self, shared: &Shared, cx: &mut Context<'_>) -> bool {
-        self.pending.len() < WINDOW && shared.acquire_pack(cx)
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.bytes - self.pending.values().map(|pending| pending.pack.bytes()).sum::<u64>()
+    }
+
+    /// Takes the memory for one more pack, if `window` and the node's budget allow it.
+    pub(super) fn reserve(&self, shared: &Shared, cx: &mut Context<'_>, window: usize) -> bool {
+        self.pending.len() < window && shared.acquire_pack(cx)
     }
 
     pub(super) fn push(&mut self, pack: Pack) {

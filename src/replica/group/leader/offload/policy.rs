@@ -21,6 +21,11 @@ pub(super) fn has_room(catalog: &Catalog, last: &Extent, wal_bytes: u64) -> bool
     last.bytes < wal_bytes / EXTENT_DIVISOR && (last.packs as usize) < catalog.logs.len()
 }
 
+/// How far the log may grow during the snapshot of a state of this size: half of the way to the next one.
+pub(super) fn snapshot_room(state_bytes: u64) -> u64 {
+    (state_bytes as f64 * LOG_SHARE / 2.0) as u64
+}
+
 /// Whether a snapshot is due. `unpacked_bytes` is the size of the log after the catalog's end.
 pub(super) fn snapshot_is_due(catalog: &Catalog, unpacked_bytes: u64) -> bool {
     // The first snapshot has no fallback.

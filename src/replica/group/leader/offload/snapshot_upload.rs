@@ -1,4 +1,4 @@
-//! Collects the state machine's chunks into packs, and grants it credit as fast as they are stored.
+//! Collects the state machine's chunks into packs, and grants it credit for one pack after the other.
 
 use std::time::Duration;
 
@@ -7,9 +7,10 @@ use bequest_recovery::entry::Position;
 use bequest_recovery::pack::{Pack, UploadId};
 use bytes::Bytes;
 
-use super::packs::Packs;
+use super::packs::{Packs, WINDOW};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, Now};
+use crate::replica::group::leader::spread::{Demand, Spread};
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::SnapshotCause;
 
@@ -33,6 +34,11 @@ pub(super) struct SnapshotUpload {
     filling_bytes: u64,
     /// The node's budget includes the pack that is being filled.
     is_reserved: bool,
+    /// When the newest pack was begun.
+    reserved_at: Now,
+    spread: Spread,
+    /// The stored bytes that `spread` knows of.
+    counted_bytes: u64,
     /// Credit that the state machine has used up.
     spent: u32,
     has_ended: bool,
@@ -41,7 +47,13 @@ pub(super) struct SnapshotUpload {
 
 impl SnapshotUpload {
     /// Asks the state machine for a snapshot. The caller has acquired the first pack.
-    pub(super) fn start(shared: &mut Shared, cx: &mut Context<'_>, id: UploadId, cause: SnapshotCause) -> Self {
+    pub(super) fn start(
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        id: UploadId,
+        cause: SnapshotCause,
+        spread: Spread,
+    ) -> Self {
         let number = shared.snapshots.next_upload_id();
         cx.push(Effect::SnapshotTake { group: shared.info.number(), upload: number, credit: CREDIT });
         Self {
@@ -53,6 +65,9 @@ impl SnapshotUpload {
             filling: Vec::new(),
             filling_bytes: 0,
             is_reserved: true,
+            reserved_at: cx.now,
+            spread,
+            counted_bytes: 0,
             spent: 0,
             has_ended: false,
             progressed_at: cx.now,
@@ -94,18 +109,29 @@ impl SnapshotUpload {
     }
 
     /// A pack that has its memory can always be completed, so uploads cannot deadlock on the node's budget.
-    pub(super) fn advance(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+    pub(super) fn advance(&mut self, shared: &Shared, cx: &mut Context<'_>, demand: Demand) {
         self.packs.send(shared, cx);
         if self.has_ended {
             return;
         }
-        self.is_reserved = self.is_reserved || self.packs.reserve(shared, cx);
+        let stored = self.packs.stored_bytes();
+        if stored > self.counted_bytes {
+            self.spread.completed(cx.now, cx.now.since(self.reserved_at), stored - self.counted_bytes);
+            self.counted_bytes = stored;
+        }
+        if !self.is_reserved && self.packs.reserve(shared, cx, self.spread.window(demand, WINDOW)) {
+            (self.is_reserved, self.reserved_at) = (true, cx.now);
+        }
         if !self.is_reserved {
             self.progressed_at = cx.now;
         } else if self.spent > 0 {
             let credit = std::mem::take(&mut self.spent);
             cx.push(Effect::SnapshotCredit { group: shared.info.number(), upload: self.number, credit });
         }
+    }
+
+    pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
+        self.spread.wake_at(now).filter(|_| !self.has_ended)
     }
 
     /// The packs that this upload has in memory.

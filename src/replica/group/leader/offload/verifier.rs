@@ -9,6 +9,7 @@ use bequest_recovery::store::{Reply, Request};
 
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::Now;
+use crate::replica::group::leader::spread::Spread;
 use crate::replica::group::shared::{BadObject, ObjectFailures, Shared};
 
 /// The pause before each round.
@@ -34,6 +35,7 @@ struct Check {
     name: ObjectName,
     /// When to send the request. `None` while it is in flight.
     send_at: Option<Now>,
+    sent_at: Now,
     tries: u32,
     failures: ObjectFailures,
 }
@@ -69,6 +71,7 @@ impl Verifier {
                 self.state = State::Checking(Check {
                     name,
                     send_at: Some(cx.now),
+                    sent_at: cx.now,
                     tries: 0,
                     failures: ObjectFailures::default(),
                 });
@@ -76,7 +79,7 @@ impl Verifier {
         }
         let State::Checking(check) = &mut self.state else { return };
         if check.send_at.is_some_and(|at| at <= cx.now) && shared.acquire_pack(cx) {
-            check.send_at = None;
+            (check.send_at, check.sent_at) = (None, cx.now);
             shared.call_store(cx, StorePurpose::Verify, Request::Get(check.name));
         }
     }
@@ -130,7 +133,8 @@ impl Verifier {
                 return false;
             }
             _ => {
-                self.rest(now);
+                let pause = if self.left == 0 { ROUND_PAUSE } else { Spread::pause(now.since(check.sent_at)) };
+                self.state = State::Resting(now + pause);
                 return false;
             }
         };
@@ -142,10 +146,6 @@ impl Verifier {
             (self.state, self.left) = (State::Resting(now), 0);
         }
         is_bad
-    }
-
-    fn rest(&mut self, now: Now) {
-        self.state = State::Resting(if self.left == 0 { now + ROUND_PAUSE } else { now });
     }
 
     pub(super) fn due_at(&self) -> Option<Now> {

@@ -1,0 +1,139 @@
+//! Holds the archive's requests until their [`Spread`] and the node's rate cap let them go, in order.
+//!
+//! To the archive, a request that waits here is merely slow.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bequest_recovery::keeper::{Op, Outcome, Reply, Request, Urgency};
+use bequest_recovery::reader::Ask;
+
+use super::spread::{Demand, Spread, WalSize};
+use crate::replica::context::{Context, Lane, RoleCall};
+use crate::replica::event::Now;
+use crate::replica::group::shared::Shared;
+
+/// The requests in flight at full speed.
+pub(super) const REQUESTS_MAX: usize = 8;
+/// Full speed has fewer requests in flight while they take longer than this, as on a slow link. It is above the latency
+/// at which callers' writes back off, so that they cannot starve the snapshot that trims their WAL.
+const SLOW: Duration = Duration::from_millis(150);
+/// A request that takes less than this delays heartbeats and liveness probes by less than fast timers tolerate.
+const QUICK: Duration = Duration::from_millis(100);
+/// So many quick requests in a row, each alone in flight, show that the next will be harmless too.
+const QUICK_REQUESTS_MIN: u32 = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct ArchiveQueue {
+    waiting: VecDeque<Ask>,
+    /// By tag: when each request was sent, and the data that it creates.
+    in_flight: BTreeMap<u64, (Now, u64)>,
+    /// Unset while the archive only lists or cleans up, which is not limited.
+    spread: Option<Spread>,
+    /// What slow requests have taken off `REQUESTS_MAX`. It lasts from one job to the next.
+    withheld: usize,
+    quick_requests: u32,
+    paused_since: Option<Now>,
+}
+
+impl ArchiveQueue {
+    pub(super) fn set_spread(&mut self, spread: Option<Spread>) {
+        (self.spread, self.quick_requests) = (spread, 0);
+    }
+
+    pub(super) fn extend(&mut self, asks: Vec<Ask>) {
+        self.waiting.extend(asks);
+    }
+
+    /// See [`Spread::skipped`].
+    pub(super) fn skipped(&mut self, bytes: u64) {
+        self.spread.iter_mut().for_each(|spread| spread.skipped(bytes));
+    }
+
+    pub(super) fn wal_grew(&mut self, growth: WalSize) {
+        if self.waiting.is_empty() && self.in_flight.is_empty() {
+            self.spread.iter_mut().for_each(|spread| spread.lose_room(growth));
+        }
+    }
+
+    /// Sends what may go now. Returns the length of the pause that this ends.
+    pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>, demand: Demand) -> Duration {
+        let max = REQUESTS_MAX - self.withheld;
+        let window = self.spread.as_ref().map_or(usize::MAX, |spread| spread.window(demand, max));
+        if window == 0 && self.is_held() {
+            self.paused_since.get_or_insert(cx.now);
+            return Duration::ZERO;
+        }
+        while let Some(next) = self.waiting.front().filter(|_| self.in_flight.len() < window) {
+            let is_transaction = matches!(next.request, Request::Multi(_));
+            if is_transaction && !cx.calls.cap.take_turn(shared.info.number(), Lane::Snapshots) {
+                break;
+            }
+            let Ask { tag, request } = self.waiting.pop_front().expect("there is a next request");
+            self.in_flight.insert(tag, (cx.now, created_bytes(&request)));
+            shared.info.call(cx, Urgency::Normal, RoleCall::Archive(tag), request);
+        }
+        if self.in_flight.len() > 1 {
+            self.quick_requests = 0;
+        }
+        self.paused_since.take().map_or(Duration::ZERO, |since| cx.now.since(since))
+    }
+
+    pub(super) fn completed(&mut self, now: Now, tag: u64, outcome: &Outcome) {
+        let (Some((sent_at, sent)), Some(spread)) = (self.in_flight.remove(&tag), &mut self.spread) else { return };
+        let took = now.since(sent_at);
+        let moved = match outcome {
+            Outcome::Ok(Reply::Data(Some((data, _)))) => data.len() as u64,
+            Outcome::Ok(_) => sent,
+            _ => 0,
+        };
+        spread.completed(now, took, moved);
+        self.quick_requests = if took < QUICK { self.quick_requests + 1 } else { 0 };
+        if took < QUICK {
+            self.withheld = self.withheld.saturating_sub(1);
+        } else if took > SLOW {
+            self.withheld = (self.withheld + 1).min(REQUESTS_MAX - 1);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Whether the archive waits for this queue, and not for ZooKeeper.
+    pub(super) fn is_held(&self) -> bool {
+        !self.waiting.is_empty() && self.in_flight.is_empty()
+    }
+
+    /// Whether the current job has shown that it cannot make this node look dead.
+    pub(super) fn is_gentle(&self) -> bool {
+        self.quick_requests >= QUICK_REQUESTS_MIN
+    }
+
+    pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
+        self.spread.as_ref().filter(|_| self.is_held())?.wake_at(now)
+    }
+}
+
+fn created_bytes(request: &Request) -> u64 {
+    let Request::Multi(ops) = request else { return 0 };
+    ops.iter().map(|op| if let Op::Create { data, .. } = op { data.len() as u64 } else { 0 }).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_requests_narrow_full_speed_to_one_and_quick_ones_restore_it() {
+        let mut queue = ArchiveQueue::default();
+        queue.set_spread(Some(Spread::default()));
+        for (took, expected) in [(SLOW * 2, (1, false)), (Duration::ZERO, (REQUESTS_MAX, true))] {
+            for tag in 0..20 {
+                queue.in_flight.insert(tag, (Now::default(), 0));
+                queue.completed(Now(took), tag, &Outcome::Ok(Reply::Done));
+            }
+            assert_eq!((REQUESTS_MAX - queue.withheld, queue.is_gentle()), expected);
+        }
+    }
+}
