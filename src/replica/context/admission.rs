@@ -113,7 +113,12 @@ impl Uploads {
     /// Whether the group may begin with one.
     pub(crate) fn allow(&mut self, group: GroupNumber, now: Now) -> bool {
         self.running.retain(|_, upload| now.since(upload.moved) < UPLOAD_SILENCE);
-        let is_allowed = self.running.len() < UPLOADS_MAX || self.running.contains_key(&group);
+        self.running.len() < UPLOADS_MAX || self.running.contains_key(&group)
+    }
+
+    /// Like [`Self::allow`], for a snapshot that is required. If it has to wait, the others hurry.
+    pub(crate) fn request(&mut self, group: GroupNumber, now: Now) -> bool {
+        let is_allowed = self.allow(group, now);
         if !is_allowed {
             self.refused_at = Some(now);
         }
@@ -155,6 +160,7 @@ mod tests {
             uploads.moved(GroupNumber(group), at(0));
         }
         assert!(!uploads.allow(GroupNumber(4), at(1)) && uploads.allow(GroupNumber(3), at(1)));
+        assert!(!uploads.is_awaited(at(1)) && !uploads.request(GroupNumber(4), at(1)));
         assert!(uploads.is_awaited(at(1)) && !uploads.is_awaited(at(3)));
         uploads.ended(GroupNumber(3));
         assert!(uploads.allow(GroupNumber(4), at(1)));

@@ -76,6 +76,13 @@ impl EarlyTurns {
         false
     }
 
+    /// The pauses of a group's snapshot do not use up its turn.
+    pub(crate) fn paused(&mut self, group: GroupNumber, time: Duration) {
+        if self.running == Some(group) {
+            self.not_before = self.not_before + time;
+        }
+    }
+
     /// A snapshot of the group has been published or has failed.
     pub(crate) fn ended(&mut self, group: GroupNumber, now: Now, took: Duration) {
         if let (Some(rule), Some(_)) = (self.rule, self.running.take_if(|running| *running == group)) {

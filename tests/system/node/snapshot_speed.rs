@@ -20,7 +20,7 @@ fn configure(options: &mut Options) {
     (options.early_snapshot_interval, options.fast_timeout) = (None, Some(Duration::from_millis(60)));
 }
 
-/// A group under a light load whose third snapshot has just begun, so that the WAL holds two thirds of its limit.
+/// A group under a light load whose third snapshot has just begun, so that the WAL holds two intervals.
 fn taking_a_snapshot(chunk_bytes: usize) -> Cores {
     let mut cores = Cores::with_limits(Limits { wal_bytes: WAL_BYTES, ..default_limits() }, configure);
     cores.start_follower(configure);
@@ -62,6 +62,17 @@ fn a_load_that_jumps_more_than_tenfold_during_a_snapshot_meets_no_full_wal() {
         load(&mut cores, LIGHT, SECOND * tenths / 10);
         load(&mut cores, HEAVY, 3 * SECOND);
         assert!(cores.hosts[0].groups[0].snapshots.len() > 5);
+        assert_eq!(cores.hosts[0].refusals, [], "after {tenths} tenths of a second");
+    }
+}
+
+#[test]
+fn a_burst_of_a_quarter_of_the_wal_fits_at_any_time_of_a_snapshot() {
+    for tenths in [0, 10, 20, 25, 30, 32, 34] {
+        let mut cores = taking_a_snapshot(8 << 10);
+        load(&mut cores, LIGHT, SECOND * tenths / 10);
+        cores.propose(0, 96, WAL_BYTES as usize / 4 / 96);
+        cores.run(SECOND);
         assert_eq!(cores.hosts[0].refusals, [], "after {tenths} tenths of a second");
     }
 }

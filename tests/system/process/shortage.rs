@@ -330,7 +330,7 @@ async fn a_snapshot_for_which_there_is_no_thread_is_made_once_there_is_one() {
     as_stranger(&mut cluster.nodes[0], &dir, LIMIT);
     cluster.start_nodes().await;
     let shortage = Shortage::of_threads(&cluster.nodes[0]);
-    // More than the third of the limit at which a snapshot is due.
+    // More than the share of the limit at which a snapshot is due.
     cluster.write(10, 20_000).await;
     cluster.nodes[0].wait_for_reason(|reason| reason.contains("start the thread of a snapshot")).await;
     assert_eq!(cluster.nodes[0].status().await["snapshot"], 0);

@@ -8,7 +8,7 @@ use bequest_recovery::record::{open, Manifest, Pointer, SnapshotName};
 use crate::support::processes::{damaged, Member, Operator, ProcessCluster, SMALL};
 use crate::support::wait::{eventually, require};
 
-/// Bytes of a value, and how many at a time: a snapshot is due after about a third of the WAL's limit.
+/// Bytes of a value, and how many at a time: a snapshot is due after about a quarter of the WAL's limit.
 const VALUE: usize = 8_000;
 
 fn below_group(path: &str) -> String {
@@ -153,7 +153,7 @@ async fn an_inherited_tail_is_replaced_by_a_snapshot_unless_that_is_turned_off()
     cluster.add_options(&["--early-snapshots=false"]);
     cluster.start_nodes().await;
     let operator = cluster.operator().await;
-    // Far below a third of the default WAL limit.
+    // Far below a quarter of the default WAL limit.
     cluster.write(12, 300_000).await;
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     assert_eq!(pointer(&operator).await.newest, None);

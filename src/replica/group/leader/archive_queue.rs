@@ -18,10 +18,11 @@ pub(super) const REQUESTS_MAX: usize = 8;
 /// Full speed has fewer requests in flight while they take longer than this, as on a slow link. It is above the latency
 /// at which callers' writes back off, so that they cannot starve the snapshot that trims their WAL.
 const SLOW: Duration = Duration::from_millis(150);
-/// A request that takes less than this delays heartbeats and liveness probes by less than fast timers tolerate.
+/// Full speed recovers while requests take less than this.
 const QUICK: Duration = Duration::from_millis(100);
-/// So many quick requests in a row, each alone in flight, show that the next will be harmless too.
-const QUICK_REQUESTS_MIN: u32 = 4;
+/// So many gentle requests in a row show that the next will be gentle too. Such a request is alone in flight, and delays
+/// heartbeats and liveness probes by less than fast timers tolerate.
+const GENTLE_REQUESTS_MIN: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct ArchiveQueue {
@@ -32,13 +33,15 @@ pub(super) struct ArchiveQueue {
     spread: Option<Spread>,
     /// What slow requests have taken off `REQUESTS_MAX`. It lasts from one job to the next.
     withheld: usize,
-    quick_requests: u32,
+    gentle_requests: u32,
+    /// Until then, a follower may rely on fast timers because this job was gentle.
+    gentle_until: Now,
     paused_since: Option<Now>,
 }
 
 impl ArchiveQueue {
     pub(super) fn set_spread(&mut self, spread: Option<Spread>) {
-        (self.spread, self.quick_requests) = (spread, 0);
+        (self.spread, self.gentle_requests) = (spread, 0);
     }
 
     pub(super) fn extend(&mut self, asks: Vec<Ask>) {
@@ -59,7 +62,15 @@ impl ArchiveQueue {
     /// Sends what may go now. Returns the length of the pause that this ends.
     pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>, demand: Demand) -> Duration {
         let max = REQUESTS_MAX - self.withheld;
-        let window = self.spread.as_ref().map_or(usize::MAX, |spread| spread.window(demand, max));
+        let mut window = self.spread.as_ref().map_or(usize::MAX, |spread| spread.window(demand, max));
+        if window > 1 {
+            // A heartbeat must withdraw the fast timers before a burst of chunks can delay it.
+            if self.is_gentle() {
+                self.gentle_until = cx.now + cx.config.beat * 2;
+            }
+            self.gentle_requests = 0;
+            window = if cx.now < self.gentle_until { 1 } else { window };
+        }
         if window == 0 && self.is_held() {
             self.paused_since.get_or_insert(cx.now);
             return Duration::ZERO;
@@ -73,13 +84,11 @@ impl ArchiveQueue {
             self.in_flight.insert(tag, (cx.now, created_bytes(&request)));
             shared.info.call(cx, Urgency::Normal, RoleCall::Archive(tag), request);
         }
-        if self.in_flight.len() > 1 {
-            self.quick_requests = 0;
-        }
         self.paused_since.take().map_or(Duration::ZERO, |since| cx.now.since(since))
     }
 
-    pub(super) fn completed(&mut self, now: Now, tag: u64, outcome: &Outcome) {
+    /// `fast_timeout` is the node's, if it has one.
+    pub(super) fn completed(&mut self, now: Now, tag: u64, outcome: &Outcome, fast_timeout: Option<Duration>) {
         let (Some((sent_at, sent)), Some(spread)) = (self.in_flight.remove(&tag), &mut self.spread) else { return };
         let took = now.since(sent_at);
         let moved = match outcome {
@@ -88,7 +97,9 @@ impl ArchiveQueue {
             _ => 0,
         };
         spread.completed(now, took, moved);
-        self.quick_requests = if took < QUICK { self.quick_requests + 1 } else { 0 };
+        // A follower waits two fast timeouts before it seals.
+        let is_gentle = self.in_flight.is_empty() && fast_timeout.is_some_and(|timeout| took < timeout * 3 / 2);
+        self.gentle_requests = if is_gentle { self.gentle_requests + 1 } else { 0 };
         if took < QUICK {
             self.withheld = self.withheld.saturating_sub(1);
         } else if took > SLOW {
@@ -107,7 +118,7 @@ impl ArchiveQueue {
 
     /// Whether the current job has shown that it cannot make this node look dead.
     pub(super) fn is_gentle(&self) -> bool {
-        self.quick_requests >= QUICK_REQUESTS_MIN
+        self.gentle_requests >= GENTLE_REQUESTS_MIN
     }
 
     pub(super) fn wake_at(&self, now: Now) -> Option<Now> {
@@ -131,7 +142,7 @@ mod tests {
         for (took, expected) in [(SLOW * 2, (1, false)), (Duration::ZERO, (REQUESTS_MAX, true))] {
             for tag in 0..20 {
                 queue.in_flight.insert(tag, (Now::default(), 0));
-                queue.completed(Now(took), tag, &Outcome::Ok(Reply::Done));
+                queue.completed(Now(took), tag, &Outcome::Ok(Reply::Done), Some(QUICK));
             }
             assert_eq!((REQUESTS_MAX - queue.withheld, queue.is_gentle()), expected);
         }

@@ -242,7 +242,7 @@ impl Snapshotter {
         if let Some(cause) = self.next_cause.filter(|_| self.may_start(cx)) {
             let taken = shared.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
             let can_wait = matches!(cause, SnapshotCause::WalGrowth | SnapshotCause::Early);
-            if index > taken && (is_full || cx.calls.uploads.allow(group, cx.now)) {
+            if index > taken && (is_full || cx.calls.uploads.request(group, cx.now)) {
                 self.start(shared, cx, index, cause);
             } else if !can_wait && shared.log.last_index() == taken && self.archive.deletes() {
                 // The WAL is trimmed up to the previous snapshot, so it takes one more, which needs a new index.
@@ -273,6 +273,7 @@ impl Snapshotter {
         demand.is_hurried |= !self.schedule.is_taking() && self.next_cause.is_some();
         let paused = self.queue.send(shared, cx, demand);
         self.schedule.paused(paused);
+        cx.calls.early.paused(group, paused);
         // Waiting for the queue is no stall.
         if self.queue.is_held() && self.schedule.is_taking() {
             self.schedule.progressed(cx.now);
@@ -359,7 +360,7 @@ impl Snapshotter {
         session: SessionNumber,
         outcome: Outcome,
     ) -> Result<(), Exit> {
-        self.queue.completed(cx.now, tag, &outcome);
+        self.queue.completed(cx.now, tag, &outcome, cx.facts.fast.timeout(cx.config, cx.facts.groups));
         let output = self.archive.take(tag, session, outcome);
         self.handle(shared, cx, output)
     }

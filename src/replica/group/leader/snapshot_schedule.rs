@@ -9,11 +9,14 @@ use super::early_snapshot::{EarlySnapshot, Growth};
 use super::spread::WalSize;
 use crate::replica::context::Context;
 use crate::replica::event::Now;
-use crate::replica::group::shared::{Shared, SMALL_WRITES_DIVISOR};
+use crate::replica::group::shared::Shared;
 use crate::replica::notice::SnapshotCause;
 
-/// A snapshot is due when the WAL has grown by its limit divided by this.
-const GROWTH_DIVISOR: u64 = 3;
+/// A snapshot is due when the WAL has grown by so many fifteenths of its limit. The WAL then holds two such intervals.
+const INTERVAL: u64 = 4;
+/// A snapshot that is on schedule ends when the WAL holds so many fifteenths. The last third stays free for a burst of
+/// writes, or for a new leader that has to repeat the snapshot.
+const PLANNED_PEAK: u64 = 10;
 /// A snapshot is also due with this many WALs of earlier terms, because every new leader lists them all.
 const WALS_MAX: usize = 32;
 /// Staggers that threshold for groups that fail over together.
@@ -64,20 +67,19 @@ impl Schedule {
             SnapshotCause::Early => self.grown_bytes / 2,
             _ => return None,
         };
-        let (free, interval) = (free_space(shared, archive), interval(shared));
-        let bytes = free.bytes.min(interval.bytes).min(tail_growth);
-        Some(WalSize { bytes, segments: free.segments.min(interval.segments) })
+        // A job aims at the first half of its room.
+        let planned = space_below(PLANNED_PEAK, shared, archive);
+        let room = planned.plus(planned).min(fifteenths(INTERVAL, shared));
+        Some(room.min(WalSize { bytes: tail_growth, segments: u64::MAX }))
     }
 
     /// How far the WAL may grow during the sweep after a publication. Call it before the log is compacted.
     ///
     /// What is not yet deleted still fills ZooKeeper's heap, which is sized for a full WAL. The sweep must also end
-    /// before the next snapshot is due. Its size is unknown, so it pauses only during a small part of that growth.
+    /// before the next snapshot is due. Its size is unknown, so it pauses only during a quarter of that growth.
     pub(super) fn sweep_room(&self, shared: &Shared, archive: &Archive) -> WalSize {
-        let until_due = interval(shared).minus(WalSize { bytes: self.grown_bytes, segments: self.grown_segments });
-        let free = free_space(shared, archive);
-        WalSize { bytes: free.bytes.min(until_due.bytes), segments: free.segments.min(until_due.segments) }
-            .divided_by(4)
+        let grown = WalSize { bytes: self.grown_bytes, segments: self.grown_segments };
+        fifteenths(INTERVAL, shared).minus(grown).min(space_below(15, shared, archive)).scaled(1, 4)
     }
 
     /// Whether a snapshot is urgent.
@@ -90,7 +92,7 @@ impl Schedule {
 
     /// Whether a routine snapshot is due.
     pub(super) fn wal_has_grown(&self, shared: &Shared, archive: &Archive) -> bool {
-        let interval = interval(shared);
+        let interval = fifteenths(INTERVAL, shared);
         let wals_max = WALS_MAX + shared.info.number().0 as usize % WALS_SPREAD;
         (!self.has_published && archive.wals() > wals_max)
             || self.grown_bytes >= interval.bytes
@@ -201,18 +203,15 @@ impl Schedule {
     }
 }
 
-/// The growth of the WAL between two routine snapshots.
-fn interval(shared: &Shared) -> WalSize {
+/// A share of the WAL's limits.
+fn fifteenths(count: u64, shared: &Shared) -> WalSize {
     let limits = shared.info.limits();
-    WalSize { bytes: limits.wal_bytes, segments: limits.wal_segments }.divided_by(GROWTH_DIVISOR)
+    WalSize { bytes: limits.wal_bytes, segments: limits.wal_segments }.scaled(count, 15)
 }
 
-/// How far the WAL can grow before it refuses writes.
-fn free_space(shared: &Shared, archive: &Archive) -> WalSize {
-    let limits = shared.info.limits();
-    let bytes = limits.wal_bytes - limits.wal_bytes / SMALL_WRITES_DIVISOR;
-    let used = WalSize { bytes: shared.log.engine().log().bytes(), segments: archive.segments() };
-    WalSize { bytes, segments: limits.wal_segments }.minus(used)
+/// How far the WAL can grow until it holds so many fifteenths of its limits.
+fn space_below(count: u64, shared: &Shared, archive: &Archive) -> WalSize {
+    fifteenths(count, shared).minus(WalSize { bytes: shared.log.engine().log().bytes(), segments: archive.segments() })
 }
 
 #[cfg(test)]

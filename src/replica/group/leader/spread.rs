@@ -4,7 +4,7 @@
 //! sends one request at a time and pauses after each, so that the callers' queue drains in between.
 //!
 //! The WAL grows meanwhile, so each job has a *room*: the growth that it may let happen. It is on schedule if it will
-//! end within half of the room. The other half lets a new leader repeat it after a failover.
+//! end within half of the room.
 //!
 //! | The job's progress | Requests in flight |
 //! |---|---|
@@ -44,15 +44,21 @@ pub(super) struct WalSize {
 
 impl WalSize {
     pub(super) fn plus(self, other: Self) -> Self {
-        Self { bytes: self.bytes + other.bytes, segments: self.segments + other.segments }
+        Self { bytes: self.bytes.saturating_add(other.bytes), segments: self.segments.saturating_add(other.segments) }
     }
 
     pub(super) fn minus(self, other: Self) -> Self {
         Self { bytes: self.bytes.saturating_sub(other.bytes), segments: self.segments.saturating_sub(other.segments) }
     }
 
-    pub(super) fn divided_by(self, divisor: u64) -> Self {
-        Self { bytes: self.bytes / divisor, segments: self.segments / divisor }
+    pub(super) fn min(self, other: Self) -> Self {
+        Self { bytes: self.bytes.min(other.bytes), segments: self.segments.min(other.segments) }
+    }
+
+    /// The fraction must not exceed one.
+    pub(super) fn scaled(self, numerator: u64, denominator: u64) -> Self {
+        let scale = |amount: u64| amount / denominator * numerator + amount % denominator * numerator / denominator;
+        Self { bytes: scale(self.bytes), segments: scale(self.segments) }
     }
 }
 

@@ -16,7 +16,7 @@ use crate::replica::event::{Effect, Token, ENTRY_MEMORY, ENTRY_OVERHEAD};
 /// The part of the WAL that snapshots cannot free, because they need internal entries.
 const WAL_RESERVED_BYTES: u64 = 256;
 /// Large writes leave the WAL limit divided by this to small ones, such as lease renewals.
-pub(crate) const SMALL_WRITES_DIVISOR: u64 = 16;
+const SMALL_WRITES_DIVISOR: u64 = 16;
 
 /// Returns the size of the largest encoded command that a group accepts on every node, in bytes.
 pub fn proposal_bytes_max(level: u32, wal_bytes: u64) -> usize {

@@ -45,7 +45,7 @@ use ballot::BallotView;
 pub(super) use ballot::{BallotNews, VersionedBallot};
 pub use batch::proposal_bytes_max;
 use batch::ProposalBatch;
-pub(super) use batch::{Caller, InFlight, SMALL_WRITES_DIVISOR};
+pub(super) use batch::{Caller, InFlight};
 pub(super) use condition::{Cause, Condition, Stall};
 pub(super) use detector::Decision;
 use detector::FailureDetector;

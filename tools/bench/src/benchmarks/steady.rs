@@ -9,7 +9,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::counters::Counters;
-use crate::deployment::{etcd_addresses, etcd_settings, warm_up, Deployment};
+use crate::deployment::{etcd_addresses, etcd_settings, Deployment};
 use crate::load::grpc::{self, Connection};
 use crate::load::scheduled::{Caller, Transport, TIMEOUT};
 use crate::load::values::Values;
@@ -27,6 +27,8 @@ const FILL_IN_FLIGHT: usize = 32;
 /// The fill's request numbers begin here, so that the load never writes the value that a key already has.
 const FILL_FIRST: u64 = 1 << 32;
 const METRICS_INTERVAL: Duration = Duration::from_millis(500);
+/// The fill continues the warm-up of ZooKeeper.
+const WARM_UP_MAX: Duration = Duration::from_secs(8);
 const MEASURES: [Measure<Row>; 8] = [
     ("fill", "MiB/s", |row| row.fill_mib_per_second),
     ("p50", "ms", |row| row.p50_ms),
@@ -122,7 +124,7 @@ impl Trial<'_> {
             let leader = Connection::open(addresses[grpc::leader(&addresses).await?]).await?;
             return self.measure(Transport::Grpc(leader), seed, async || Ok(None)).await;
         }
-        let ensemble = deployment.zookeeper(3, warm_up::LIMIT).await?;
+        let ensemble = deployment.zookeeper(3, WARM_UP_MAX).await?;
         if self.contender == "embedded" {
             let nodes = node::embed(&format!("zk://{}/steady", ensemble.addresses()), &deployment.dir, &["kv"]).await?;
             let (monitor, client) = (nodes[0].0.monitor(), nodes[0].1[0].client());

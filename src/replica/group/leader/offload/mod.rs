@@ -166,7 +166,7 @@ impl Offloader {
     /// The speed of a snapshot that starts now. The WAL does not wait for it, since the log is offloaded meanwhile.
     fn spread(&self, shared: &Shared, catalog: Option<&Catalog>, cause: SnapshotCause, demand: Demand) -> Spread {
         // One that is due at this leader's first manifest may have been cut short by the failover.
-        let can_wait = matches!(cause, SnapshotCause::Offload | SnapshotCause::Early) && self.attempted > 0;
+        let can_wait = cause == SnapshotCause::Offload && self.attempted > 0;
         let Some(catalog) = catalog.filter(|_| can_wait) else { return Spread::default() };
         let bytes = catalog.snapshot().bytes.max(shared.apply.state_bytes());
         Spread::new(demand, WalSize { bytes: policy::snapshot_room(bytes), segments: u64::MAX }, Some(bytes))

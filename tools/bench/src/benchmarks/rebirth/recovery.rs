@@ -26,7 +26,7 @@ const TAIL_KEYS: u64 = 4096;
 const FILL_IN_FLIGHT: usize = 64;
 /// Writes between two checks for a snapshot.
 const OVERWRITES: u64 = 256;
-/// A snapshot is taken at a third of the WAL's limit. A limit of this many tails therefore prevents one.
+/// A snapshot is taken at just over a quarter of the WAL's limit. A limit of this many tails therefore prevents one.
 const LIMIT_IN_TAILS: u64 = 4;
 const WAL_BYTES_MIN: u64 = 6 << 20;
 const TAIL_BYTES_MAX: u64 = 512 << 20;
@@ -238,9 +238,9 @@ mod tests {
     #[test]
     fn a_tail_is_too_short_for_a_snapshot_and_a_state_is_not() {
         let bytes = 256 << 20;
-        assert!(Source::Tail(Tail::Bytes(bytes)).limits().wal_bytes / 3 > bytes);
-        assert!(Source::Tail(Tail::Entries(90_000)).limits().wal_segments / 3 > 90_000);
-        assert!(Source::Snapshot(bytes).limits().wal_bytes / 3 < bytes);
+        assert!(Source::Tail(Tail::Bytes(bytes)).limits().wal_bytes * 4 / 15 > bytes);
+        assert!(Source::Tail(Tail::Entries(90_000)).limits().wal_segments * 4 / 15 > 90_000);
+        assert!(Source::Snapshot(bytes).limits().wal_bytes * 4 / 15 < bytes);
     }
 
     #[test]
