@@ -2,9 +2,8 @@
 //!
 //! Every refusal is a [`Busy`]. The released errors can hold only a text, so one table converts in both directions.
 
-use crate::error::{ProposeError, ReadError};
-
-/// Why a call was refused as busy. See [`ProposeError::busy_cause`] and [`ReadError::busy_cause`].
+/// Why a call was refused as busy. See [`ProposeError::busy_cause`](crate::ProposeError::busy_cause) and
+/// [`ReadError::busy_cause`](crate::ReadError::busy_cause).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum BusyCause {
@@ -121,31 +120,9 @@ impl Busy {
     pub(crate) fn cause(self) -> BusyCause {
         TABLE[self as usize].1
     }
-}
 
-impl From<Busy> for ProposeError {
-    fn from(busy: Busy) -> Self {
-        Self::Busy { reason: TABLE[busy as usize].0 }
-    }
-}
-
-impl From<Busy> for ReadError {
-    fn from(busy: Busy) -> Self {
-        Self::Busy { reason: TABLE[busy as usize].0 }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_cause_survives_the_public_errors() {
-        for busy in (0..100).filter_map(|number: i32| Busy::try_from(number).ok()) {
-            let causes = [ProposeError::from(busy).busy_cause(), ReadError::from(busy).busy_cause()];
-            assert_eq!(causes, [Some(busy.cause()); 2]);
-        }
-        assert_eq!(ProposeError::Busy { reason: "overloaded" }.busy_cause(), Some(BusyCause::Overloaded));
-        assert_eq!(ProposeError::Unknown.busy_cause(), None);
+    /// The text that the public errors hold.
+    pub(crate) fn reason(self) -> &'static str {
+        TABLE[self as usize].0
     }
 }

@@ -2,7 +2,7 @@
 
 use bequest_recovery::record::{Addresses, Uuid};
 
-use crate::busy::BusyCause;
+use crate::busy::{Busy, BusyCause};
 use crate::node_id::NodeId;
 
 /// The id and addresses of a group's leader.
@@ -148,6 +148,18 @@ impl ReadError {
     pub fn busy_cause(&self) -> Option<BusyCause> {
         let Self::Busy { reason } = self else { return None };
         Some(BusyCause::of(reason))
+    }
+}
+
+impl From<Busy> for ProposeError {
+    fn from(busy: Busy) -> Self {
+        Self::Busy { reason: busy.reason() }
+    }
+}
+
+impl From<Busy> for ReadError {
+    fn from(busy: Busy) -> Self {
+        Self::Busy { reason: busy.reason() }
     }
 }
 
@@ -408,4 +420,19 @@ pub enum NodeError {
 
 pub(crate) fn named(leader: Option<&Leader>) -> String {
     leader.map_or_else(|| "none known".to_owned(), |leader| leader.node.0.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_cause_survives_the_public_errors() {
+        for busy in (0..100).filter_map(|number: i32| Busy::try_from(number).ok()) {
+            let causes = [ProposeError::from(busy).busy_cause(), ReadError::from(busy).busy_cause()];
+            assert_eq!(causes, [Some(busy.cause()); 2]);
+        }
+        assert_eq!(ProposeError::Busy { reason: "overloaded" }.busy_cause(), Some(BusyCause::Overloaded));
+        assert_eq!(ProposeError::Unknown.busy_cause(), None);
+    }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
 
-use super::admission::{Flow, Refusal, Request, Waiting};
+use super::admission::{Flow, Refusal, Request, Waiting, DEFAULT_TIMEOUT};
 use super::group::Group;
 use crate::busy::Busy;
 use crate::command::{Command, Control};
@@ -19,7 +19,6 @@ use crate::driver::runtime;
 use crate::error::{ProposeError, ReadError};
 use crate::state_machine::applier::Answer;
 
-pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer timeouts are cut to this, so that a deadline cannot overflow.
 pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Time after the deadline for the core's error to arrive. Only the core can tell that a write had no effect.

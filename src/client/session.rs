@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::admission::Flow;
+use super::admission::{Flow, DEFAULT_TIMEOUT};
 use super::forward::{self, Caller, Committed};
 use super::group::Group;
 use super::messages::{decode_answer, Messages, TypedError};
@@ -72,7 +72,7 @@ impl Session {
     }
 
     fn caller(&self) -> Caller {
-        Caller::of(Flow::Session(self.id), self.forward_timeout.unwrap_or(forward::DEFAULT_TIMEOUT))
+        Caller::of(Flow::Session(self.id), self.forward_timeout.unwrap_or(DEFAULT_TIMEOUT))
     }
 
     fn numbers(&self) -> MutexGuard<'_, Sequences> {

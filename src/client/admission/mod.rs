@@ -25,8 +25,8 @@ pub(crate) use flow::Flow;
 #[cfg(feature = "etcd")]
 pub(crate) use flow::Lane;
 pub(crate) use load::Load;
-pub(super) use policy::Request;
 use policy::{Arrival, Policy, Turn};
+pub(super) use policy::{Request, DEFAULT_TIMEOUT};
 use queue::Place;
 
 /// Why a call has not started, as far as admission can tell.

@@ -9,9 +9,10 @@ use super::flow::Flow;
 use super::load::{is_small, Load};
 use super::queue::{FairQueue, Place};
 use super::window::{Window, QUEUEING};
-use crate::client::forward::DEFAULT_TIMEOUT;
 use crate::driver::ticket::{Admitted, Served};
 
+/// The timeout of a caller that has set none. A call that has no timeout at all is queued as if it had this one.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// This many calls fit the window whatever their size. Fewer could not show whether the load adds to their latency.
 const CALLS_MIN: usize = 3;
 

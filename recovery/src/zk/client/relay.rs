@@ -14,6 +14,7 @@
 //! The relay must see plaintext, so TLS starts on the server side of [`Link::open`]. So does [`sasl`].
 
 mod frame;
+mod greeted;
 #[cfg(feature = "kerberos")]
 mod gssapi;
 mod link;

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::super::diagnostics::Diagnostics;
 use super::super::fault::Fault;
 use super::super::transport::{is_rejection, rejected, Reader, Target, Writer};
-use super::link::Greeted;
+use super::greeted::Greeted;
 use super::principal::{on_host, Principal};
 use super::sasl::exchange;
 

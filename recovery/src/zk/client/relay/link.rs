@@ -10,8 +10,9 @@ use futures::{AsyncReadExt, AsyncWriteExt, FutureExt};
 
 use super::super::diagnostics::Diagnostics;
 use super::super::security::Security;
-use super::super::transport::{self, explain, send, Reader, Target, Writer};
+use super::super::transport::{send, Reader, Target, Writer};
 use super::frame::{self, PREFIX};
+use super::greeted::Greeted;
 use super::listener::Verified;
 use super::rewrite::use_plain_create;
 use super::sasl;
@@ -19,8 +20,6 @@ use crate::zk::address::Credentials;
 
 /// Initial buffer size per direction. The request buffer grows to the largest request.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// Position of the session timeout in a connect response, after the protocol version.
-const TIMEOUT_OFFSET: usize = 4;
 
 /// How the relay secures its connections to the servers.
 #[derive(Clone, Default)]
@@ -66,29 +65,6 @@ impl Upstream {
             sasl::authenticate(&mut greeted.reader, &mut greeted.writer, credentials).await?;
         }
         Ok(greeted)
-    }
-}
-
-/// A connection on which the server has answered the connect request.
-pub(super) struct Greeted {
-    pub(super) reader: Reader,
-    pub(super) writer: Writer,
-    response: Vec<u8>,
-    pub(super) session_timeout: Duration,
-}
-
-impl Greeted {
-    async fn open(server: &Target, tls: Option<&ClientTls>, request: &[u8]) -> io::Result<Self> {
-        let (mut reader, mut writer) = transport::dial(server, tls).await?;
-        send(&mut writer, request).await?;
-        let response = frame::read_handshake(&mut reader).await.map_err(explain)?;
-        let timeout_ms = u32::from_be_bytes(frame::field(&response, TIMEOUT_OFFSET)?);
-        Ok(Self { reader, writer, response, session_timeout: Duration::from_millis(timeout_ms.into()) })
-    }
-
-    /// The server closes the connection of an expired session, so it cannot be authenticated.
-    pub(super) fn is_expired(&self) -> bool {
-        self.session_timeout.is_zero()
     }
 }
 

@@ -12,7 +12,8 @@ use super::super::diagnostics::Diagnostics;
 use super::super::security::Security;
 use super::super::transport::{send, Target};
 use super::frame::{self, PREFIX};
-use super::link::{Greeted, Upstream};
+use super::greeted::Greeted;
+use super::link::Upstream;
 use crate::zk::address::{Address, Server};
 
 /// Also limits the whole test, unless the server grants less.
