@@ -220,7 +220,7 @@ pub enum GroupError {
         /// The group's members.
         members: Vec<u64>,
     },
-    /// The group has been deleted. The node erases its copy when it is next shut down or opened, or joins the name again.
+    /// The group has been deleted. A running node erases its copy within seconds, and any other after it is opened.
     #[error("group was deleted: name={name} uuid={uuid}; to reuse the name, run `bequest init` and restart this node or join again")]
     Deleted {
         /// The group's name.

@@ -9,7 +9,7 @@ use crate::ids::{hex, GroupUuid, Identity};
 #[non_exhaustive]
 pub enum StorageError {
     /// Another process, or another part of this one, holds the directory.
-    #[error("data directory is in use by another process: dir={}; stop that process or choose another directory", dir.display())]
+    #[error("data directory is in use by another process or by a node of this one: dir={}; stop that node or choose another directory", dir.display())]
     InUse {
         /// The directory.
         dir: PathBuf,
