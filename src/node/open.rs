@@ -19,9 +19,10 @@ use super::local_store::{check_identity, open_store};
 use super::settings::Settings;
 use super::threads::Threads;
 use crate::driver::apply::Machines;
-use crate::driver::disk::Disk;
+use crate::driver::disk::{Disk, DiskSync};
 use crate::driver::event_loop::inputs::{channels, Calls};
-use crate::driver::event_loop::raft::{CloseSession, Driver, NodeState};
+use crate::driver::event_loop::raft::{CloseSession, Driver};
+use crate::driver::event_loop::state::NodeState;
 use crate::driver::event_loop::thread::RaftThread;
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::monitor::store::StoreStatistics;
@@ -36,7 +37,7 @@ use crate::error::NodeError;
 use crate::ops::bootstrap::{check_legacy_path, warn_if_unprotected};
 use crate::ops::monitor::handle::Monitor;
 use crate::replica::event::{Config, Event, NodeId};
-use crate::replica::RateCap;
+use crate::replica::{Options as CoreOptions, RateCap};
 
 /// Maximum segments in flight across all groups. More would not speed ZooKeeper up, and groups that wait form larger
 /// batches.
@@ -117,14 +118,8 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
     let monitor = Monitor::new(settings.id, &address, statistics.clone(), counters.clone(), store_statistics.clone());
     let driver = Driver {
         config: core_config(settings, peer_address.clone(), nonce, cluster),
-        fast_timeout: settings.fast_failover,
-        lead_near_zookeeper: settings.lead_near_zookeeper,
-        spread_leaders: settings.spread_leaders,
+        options: core_options(settings, &address, disk.sync),
         compare_digests: settings.compare_digests,
-        takeover_bound: settings.takeover_bound,
-        early_snapshots: settings.early_snapshots,
-        log_memory: settings.log_memory(),
-        rate_cap: RateCap { chroot_bytes: address.chroot.len(), ..settings.rate_cap },
         inbox: receiver,
         keeper,
         sandbox: settings.sandbox.clone(),
@@ -254,5 +249,20 @@ fn core_config(settings: &Settings, peer: String, nonce: u64, cluster: Option<Uu
         proposals_in_flight: settings.proposals_in_flight,
         reads_in_flight: settings.reads_in_flight,
         log_cache_bytes: settings.log_cache_bytes,
+    }
+}
+
+fn core_options(settings: &Settings, address: &Address, sync: DiskSync) -> CoreOptions {
+    let standard = CoreOptions::standard();
+    CoreOptions {
+        fast_timeout: settings.fast_failover,
+        lead_near_zookeeper: settings.lead_near_zookeeper,
+        spread_leaders: settings.spread_leaders,
+        takeover_bound: settings.takeover_bound,
+        applies_ahead_of_disk: sync == DiskSync::Background,
+        early_snapshot_interval: standard.early_snapshot_interval.filter(|_| settings.early_snapshots),
+        log_memory: Some(settings.log_memory()),
+        rate_cap: RateCap { chroot_bytes: address.chroot.len(), ..settings.rate_cap },
+        ..standard
     }
 }

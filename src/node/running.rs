@@ -35,7 +35,7 @@ use crate::command::LARGE_PROPOSAL_BYTES_MAX;
 use crate::driver::apply::{Machine, Machines, Recovery, Safekeeping, Started};
 use crate::driver::event_loop::call::{Call, Join};
 use crate::driver::event_loop::inputs::Calls;
-use crate::driver::event_loop::raft::NodeState;
+use crate::driver::event_loop::state::NodeState;
 use crate::driver::inbox::Inbox;
 use crate::driver::monitor::publisher::Publisher;
 use crate::driver::monitor::status::ReplicaRole;

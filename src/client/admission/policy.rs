@@ -11,7 +11,7 @@ use super::queue::{FairQueue, Place};
 use super::window::{Window, QUEUEING};
 use crate::driver::ticket::{Admitted, Served};
 
-/// The timeout of a caller that has set none. A call that has no timeout at all is queued as if it had this one.
+/// The timeout of a caller that has set none. The window also assumes it for a call that cannot time out.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// This many calls fit the window whatever their size. Fewer could not show whether the load adds to their latency.
 const CALLS_MIN: usize = 3;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::handle::Monitor;
 use super::replica_report::absent;
-use crate::driver::event_loop::raft::NodeState;
+use crate::driver::event_loop::state::NodeState;
 use crate::driver::requester::Requester;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
