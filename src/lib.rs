@@ -165,9 +165,7 @@ pub use compat::*;
 pub use state_machine::{applier as apply, sessions};
 #[cfg(feature = "node-lite")]
 #[doc(hidden)]
-pub use {
-    bequest_recovery::keeper::Reason, bequest_recovery::record::RecordError, node::listen, node::settings::endpoint,
-};
+pub use {bequest_recovery::keeper::Reason, bequest_recovery::record::RecordError, node::settings::endpoint};
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub use {
@@ -175,3 +173,11 @@ pub use {
     ops::http::operator_routes,
     port::PortServer,
 };
+
+/// What the programs need from the library. It may change in any release.
+#[cfg(feature = "node-lite")]
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::node::listen;
+    pub use crate::ops::monitor::doctor::members::add_missing_links;
+}

@@ -67,3 +67,10 @@ pub use wal::{reader, writer};
 #[cfg(feature = "zookeeper")]
 pub use zk::client as zookeeper;
 pub use zk::{address, bundle, keeper, model, queue};
+
+/// What the other crates of bequest need from this one. It may change in any release.
+#[doc(hidden)]
+pub mod unstable {
+    #[cfg(feature = "zookeeper")]
+    pub use crate::zk::client::relay::accepts_request;
+}

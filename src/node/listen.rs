@@ -8,6 +8,7 @@ use rustix::io::Errno;
 use rustix::net::sockopt::set_ipv6_v6only;
 use tokio::net::{TcpListener, TcpSocket};
 
+use super::settings::endpoint::{host, Host};
 use crate::driver::monitor::log_relay;
 
 const BACKLOG: u32 = 1024;
@@ -114,13 +115,17 @@ fn misses_port(advertised: &[SocketAddr], bound: SocketAddr, is_local: impl Fn(I
 /// A host's own name may resolve to a loopback address only there, so that counts only with a loopback listener.
 fn is_host_only(advertised: &str, addresses: &[SocketAddr], bound: SocketAddr) -> bool {
     let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
-    let is_same_everywhere =
-        super::settings::endpoint::host_name(advertised).is_none_or(|name| name.eq_ignore_ascii_case("localhost"));
+    let is_same_everywhere = host_name(advertised).is_none_or(|name| name.eq_ignore_ascii_case("localhost"));
     is_loopback(&bound) || (is_same_everywhere && addresses.iter().any(is_loopback))
 }
 
 fn is_local(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
+}
+
+/// Returns the host of a `host:port`, if it is a name and not an IP address.
+pub fn host_name(text: &str) -> Option<&str> {
+    matches!(host(text), Ok(Host::Name)).then(|| text.rsplit_once(':').map(|(host, _)| host)).flatten()
 }
 
 #[cfg(test)]

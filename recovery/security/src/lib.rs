@@ -18,8 +18,6 @@ compile_error!("bequest needs a Unix system such as Linux; on Windows, build and
 mod cause;
 mod certificate;
 mod client;
-#[doc(hidden)]
-pub mod dial;
 mod error;
 mod explain;
 mod files;
@@ -32,6 +30,12 @@ mod refusal;
 mod reload;
 mod server;
 mod tokens;
+
+/// What the other crates of bequest need from this one. It may change in any release.
+#[doc(hidden)]
+pub mod unstable {
+    pub mod dial;
+}
 
 pub use cause::Cause;
 pub use client::{ClientCredentials, ClientTls, Stream};

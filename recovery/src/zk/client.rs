@@ -29,7 +29,7 @@ mod log_limit;
 mod names;
 mod reconfig;
 mod refusals;
-mod relay;
+pub(crate) mod relay;
 mod request;
 mod search;
 mod secure;
@@ -58,8 +58,6 @@ pub use credentials::Identities;
 #[doc(hidden)]
 pub use fault::Fault;
 pub use kerberos::KerberosError;
-#[doc(hidden)]
-pub use relay::accepts_request;
 pub use request::{frame_bytes, FRAME_BYTES_MAX};
 pub use secure::{secure, secure_with, SecureError, Secured};
 pub use security::Security;

@@ -74,7 +74,7 @@ async fn ask_nodes(zk: &str, security: &ClientSecurity, diagnosis: &mut Diagnosi
             }
         }
         diagnosis.add_node_latencies(&group, leader, &latencies);
-        diagnosis.add_missing_links(&group, &all, &unlinked);
+        bequest::unstable::add_missing_links(diagnosis, &group, &all, &unlinked);
     }
     diagnosis.add_nodes_without_routes(&without_routes);
     Ok(())

@@ -10,7 +10,8 @@ use anyhow::{anyhow, ensure, Context, Result};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::{endpoint, Group, GroupError, JoinError, Node, Operator, PortServer};
+use bequest::unstable::listen;
+use bequest::{Group, GroupError, JoinError, Node, Operator, PortServer};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
 
@@ -84,13 +85,13 @@ async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
         http_advertise.is_some() || !address.ip().to_canonical().is_unspecified(),
         "clients cannot be redirected to a wildcard address: --http {http}; set --http-advertise HOST:PORT"
     );
-    let listener = bequest::listen::bind(address).await.map_err(|error| {
-        anyhow!("cannot listen for HTTP: address={address} cause={error}; {} (--http)", bequest::listen::remedy(&error))
+    let listener = listen::bind(address).await.map_err(|error| {
+        anyhow!("cannot listen for HTTP: address={address} cause={error}; {} (--http)", listen::remedy(&error))
     })?;
     // The system chooses the port if it was given as 0.
     let bound = listener.local_addr().context("cannot listen for HTTP")?;
     // A name stays a name, because the certificate may list no IP address.
-    let named = || endpoint::host_name(http).map(|name| format!("{name}:{}", bound.port()));
+    let named = || listen::host_name(http).map(|name| format!("{name}:{}", bound.port()));
     let advertised = http_advertise.clone().or_else(named).unwrap_or_else(|| bound.to_string());
     let peer = options.advertise.as_ref().unwrap_or(&options.listen);
     ensure!(advertised != *peer, "peers and HTTP clients cannot share an address: address={peer}; use two ports");
@@ -102,7 +103,7 @@ async fn listen(options: &Serve) -> Result<(TcpListener, String)> {
         );
     }
     if let Some(advertised) = http_advertise {
-        bequest::listen::check_advertised("--http or --http-advertise", advertised, bound, Vec::new());
+        listen::check_advertised("--http or --http-advertise", advertised, bound, Vec::new());
     }
     Ok((listener, advertised))
 }

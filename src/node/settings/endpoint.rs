@@ -51,17 +51,12 @@ pub fn is_wildcard(text: &str) -> bool {
     matches!(host(clean(text)), Ok(Host::Ip(ip)) if ip.is_unspecified())
 }
 
-/// Returns the host of a `host:port`, if it is a name and not an IP address.
-pub fn host_name(text: &str) -> Option<&str> {
-    matches!(host(text), Ok(Host::Name)).then(|| text.rsplit_once(':').map(|(host, _)| host)).flatten()
-}
-
-enum Host {
+pub(in crate::node) enum Host {
     Ip(IpAddr),
     Name,
 }
 
-fn host(text: &str) -> Result<Host, &'static str> {
+pub(in crate::node) fn host(text: &str) -> Result<Host, &'static str> {
     if text.contains(['/', '@']) {
         return Err("host:port, without a scheme, credentials or a path");
     }

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 
 use async_net::TcpStream;
-use bequest_security::dial::race;
+use bequest_security::unstable::dial::race;
 use bequest_security::{ClientTls, Refusal};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use futures_rustls::pki_types::ServerName;

@@ -31,27 +31,23 @@ pub(super) fn check(group: &str, members: &[MemberInfo]) -> Vec<Finding> {
     findings
 }
 
-impl Diagnosis {
-    /// Adds a warning for each pair of running members that `unlinked` lists in either order.
-    #[doc(hidden)]
-    pub fn add_missing_links(&mut self, group: &str, members: &[MemberInfo], unlinked: &[[u64; 2]]) {
-        let running = members.iter().filter(|member| member.is_running());
-        let running: Vec<_> =
-            running.filter_map(|member| Some((member.node, &member.addresses.as_ref()?.peer))).collect();
-        for (position, &(one, one_address)) in running.iter().enumerate() {
-            for &(other, other_address) in &running[position + 1..] {
-                if unlinked.contains(&[one, other]) || unlinked.contains(&[other, one]) {
-                    let message = format!("nodes {one} and {other} are running, but have no link to each other");
-                    let remedy = format!(
-                        "check that they can reach each other at {one_address} and {other_address}: the network, the \
+/// Adds a warning for each pair of running members that `unlinked` lists in either order.
+pub fn add_missing_links(diagnosis: &mut Diagnosis, group: &str, members: &[MemberInfo], unlinked: &[[u64; 2]]) {
+    let running = members.iter().filter(|member| member.is_running());
+    let running: Vec<_> = running.filter_map(|member| Some((member.node, &member.addresses.as_ref()?.peer))).collect();
+    for (position, &(one, one_address)) in running.iter().enumerate() {
+        for &(other, other_address) in &running[position + 1..] {
+            if unlinked.contains(&[one, other]) || unlinked.contains(&[other, one]) {
+                let message = format!("nodes {one} and {other} are running, but have no link to each other");
+                let remedy = format!(
+                    "check that they can reach each other at {one_address} and {other_address}: the network, the \
                          firewall, --listen, --advertise and peer TLS. Their logs name the cause"
-                    );
-                    self.findings.push(Check::new("links").group(group).warning(message, remedy));
-                }
+                );
+                diagnosis.findings.push(Check::new("links").group(group).warning(message, remedy));
             }
         }
-        self.sort();
     }
+    diagnosis.sort();
 }
 
 /// Returns a finding for each stopped replica. They are errors if no replica is left.

@@ -6,7 +6,7 @@
 mod cluster;
 mod data;
 mod facts;
-mod members;
+pub(crate) mod members;
 mod owner;
 mod placement;
 mod rebirth;

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use bequest_recovery::address::{Address, Server};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::segment::ENTRY_BYTES_MAX;
-use bequest_recovery::zookeeper::{accepts_request, four_letter_word_with, Fault, Security, FRAME_BYTES_MAX};
+use bequest_recovery::unstable::accepts_request;
+use bequest_recovery::zookeeper::{four_letter_word_with, Fault, Security, FRAME_BYTES_MAX};
 use bytes::Bytes;
 use tokio::time::timeout;
 
