@@ -20,7 +20,6 @@ mod namespaces;
 mod network;
 mod object_store;
 mod peer_port;
-mod proposal;
 mod recreated;
 mod replacement;
 mod shortage;

@@ -1,5 +1,6 @@
 //! What `bequest serve` answers over HTTP.
 
+use bequest::limits::PROPOSAL_BYTES_MAX;
 use futures::future::join_all;
 use serde_json::{json, Value};
 
@@ -78,8 +79,10 @@ async fn a_follower_points_to_the_leader_and_both_say_how_they_are() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_that_make_no_sense_are_refused_by_name() {
-    let pair = ProcessCluster::pair(&[], &[]).await;
+    let mut pair = ProcessCluster::start(&[]).await;
+    pair.write(3, 10).await;
     let (leader, _) = pair.settled().await;
+    let term = pair.nodes[leader].status().await["term"].clone();
     let cases: [(&str, &str, usize, u16, &str); 11] = [
         ("PUT", "/kv/x?expect=1&expect-absent=true", 1, 400, "bad_request"),
         ("PUT", "/kv/x?expected=1", 1, 400, "bad_request"),
@@ -93,7 +96,7 @@ async fn requests_that_make_no_sense_are_refused_by_name() {
         ("POST", "/kv/x", 1, 405, "wrong_method"),
         ("PUT", "/kv/large", 512 * 1024 + 1, 413, "too_large"),
         // Fits as a body and not as a proposal.
-        ("PUT", "/kv/large", bequest::PROPOSAL_BYTES_MAX, 413, "too_large"),
+        ("PUT", "/kv/large", PROPOSAL_BYTES_MAX, 413, "too_large"),
     ];
     for (method, path, bytes, status, error) in cases {
         let answer = pair.ask(leader, method, path, &vec![b'x'; bytes]).await;
@@ -104,7 +107,9 @@ async fn requests_that_make_no_sense_are_refused_by_name() {
             answer.text()
         );
         if status == 413 {
-            assert!(answer.json()["limit"].as_u64() > Some(0), "{}", answer.text());
+            let [size, limit] = ["size", "limit"].map(|field| answer.json()[field].as_u64());
+            assert!(limit >= Some(PROPOSAL_BYTES_MAX as u64), "{}", answer.text());
+            assert!(bytes > PROPOSAL_BYTES_MAX || size > limit, "{}", answer.text());
         }
     }
     let listed = pair.ask(leader, "GET", "/kv?prefix=&after=&limit=", b"").await;
@@ -112,8 +117,11 @@ async fn requests_that_make_no_sense_are_refused_by_name() {
     let long = pair.ask(leader, "PUT", &format!("/kv/{}", "k".repeat(5000)), b"v").await;
     assert_eq!(long.status, 400, "{long:?}");
     assert!(long.json()["reason"].as_str().is_some_and(|reason| reason.contains("4 KiB")), "{}", long.text());
-    assert_eq!(pair.ask(leader, "PUT", "/kv/fits", &vec![b'x'; 400 * 1024]).await.status, 200);
+    assert_eq!(pair.ask(leader, "PUT", "/kv/fits", &vec![b'x'; PROPOSAL_BYTES_MAX - 64]).await.status, 200);
     assert_eq!(pair.ask(leader, "GET", "/kv/large", b"").await.json(), json!({ "error": "not_found" }));
+    pair.write(3, 10).await;
+    assert_eq!(pair.nodes[leader].status().await["term"], term, "a refusal ended the leadership");
+    pair.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,12 +16,12 @@ use bequest::{
     default_limits_with_store, limits_for_zookeeper_heap, ChangesError, ConfigError, StoreLocation, StoreSettings,
     CHUNK_BYTES_MAX, LARGE_PROPOSAL_BYTES_MAX,
 };
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::embedded::{group_of, within, Cluster, GROUP};
 use crate::support::stalls::block_raft_thread;
 use crate::support::sum::Sum;
-use crate::support::wait::{eventually, require, TIMEOUT};
+use crate::support::wait::{eventually, TIMEOUT};
 use crate::support::TestResult;
 
 async fn await_health(group: &Group, code: ReasonCode) -> Health {
@@ -212,9 +212,13 @@ async fn a_group_reports_its_size_and_store_and_a_node_its_bad_frames() -> TestR
     assert_eq!((&store.url, group.level()), (&url, 2));
     assert_eq!(node.monitor().overview().groups.remove(0).health.store.map(|store| store.url), Some(url));
 
-    let mut stranger = tokio::net::TcpStream::connect(node.peer_address()).await?;
-    stranger.write_all(&[0xff; 4096]).await?;
-    eventually("a bad frame", async || require(node.peer_counters().bad_frames, |count| *count == 1)).await;
+    for bytes in [b"GET / HTTP/1.1\r\n\r\n".as_slice(), &[0xff; 4096], &[0; 4096]] {
+        let mut stranger = tokio::net::TcpStream::connect(node.peer_address()).await?;
+        stranger.write_all(bytes).await?;
+        let closed = within(stranger.read(&mut [0; 16])).await;
+        assert!(matches!(closed, Ok(0) | Err(_)), "{closed:?}");
+    }
+    assert_eq!((node.peer_counters().bad_frames, node.monitor().overview().peers.bad_frames), (3, 3));
     node.shutdown().await?;
     assert_eq!((group.health().reason_code, group.status().role), (ReasonCode::Stopped, Role::Stopped));
     Ok(())

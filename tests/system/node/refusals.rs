@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use bequest::limits::PROPOSAL_BYTES_MAX;
-use bequest::{GroupError, JoinError, Node, NodeError, OpenError, ProposeError};
+use bequest::{JoinError, Node, NodeError, OpenError, ProposeError};
 use bequest_harness::ZooKeeperServer;
 use bequest_storage::{KvCommand, StorageError};
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::embedded::{await_status, group_of, leads, Cluster};
 use crate::support::leader::{get, put};
@@ -26,65 +25,6 @@ async fn a_server_with_a_smaller_request_limit_is_found_at_the_start() -> TestRe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_id_does_not_run_twice() -> TestResult {
-    let cluster = Cluster::start().await?;
-    let (one, client) = cluster.lead(1).await?;
-    let error = cluster.open(1).await.expect_err("same directory");
-    assert!(matches!(error, OpenError::Storage(StorageError::InUse { .. })), "{error}");
-    let error = cluster.on_new_host(1).open().await.expect_err("it runs");
-    assert!(matches!(error, OpenError::Node(NodeError::NodeAlreadyRunning { id: 1, .. })), "{error}");
-    put(&client, "k", "still leading").await?;
-    one.shutdown().await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_serves_only_the_node_and_cluster_it_belongs_to() -> TestResult {
-    let cluster = Cluster::start().await?;
-    let (one, client) = cluster.lead(1).await?;
-    drop(client);
-    one.shutdown().await?;
-
-    let error = cluster.builder(2).data_dir(cluster.dir(1)).open().await.expect_err("node 1's");
-    assert!(matches!(error, OpenError::Storage(StorageError::IdentityMismatch { .. })), "{error}");
-
-    let other = Cluster::start().await?;
-    let error = cluster.builder(1).zookeeper(&other.url).open().await.expect_err("another cluster's");
-    assert!(matches!(error, OpenError::Node(NodeError::OtherCluster { .. })), "{error}");
-
-    std::fs::create_dir(cluster.dir(7))?;
-    std::fs::write(cluster.dir(7).join("thesis.tex"), "precious")?;
-    let error = cluster.builder(1).data_dir(cluster.dir(7)).open().await.expect_err("not ours");
-    assert!(matches!(error, OpenError::Storage(StorageError::ForeignDirectory { .. })), "{error}");
-
-    let (one, _) = cluster.lead(1).await?;
-    one.shutdown().await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_port_in_use_is_named() -> TestResult {
-    let cluster = Cluster::empty().await;
-    let _taken = std::net::TcpListener::bind(cluster.peer_address(1))?;
-    let error = cluster.open(1).await.expect_err("the port is taken");
-    assert!(
-        matches!(&error, OpenError::Listen { address, .. } if *address == cluster.peer_address(1).to_string()),
-        "{error}"
-    );
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_no_voter_does_not_take_part() -> TestResult {
-    let cluster = Cluster::start_with(group_of(&[1])).await?;
-    let node = cluster.open(2).await?;
-    let error = node.join_key_value("orders").await.expect_err("the genesis names 1 alone");
-    assert_eq!(error, JoinError::Group(GroupError::NotAVoter { node: 2, voters: vec![1] }));
-    node.shutdown().await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_proposal_too_large_for_zookeeper_is_refused_and_the_largest_passes() -> TestResult {
     let cluster = Cluster::start().await?;
     let (one, client) = cluster.lead(1).await?;
@@ -99,22 +39,6 @@ async fn a_proposal_too_large_for_zookeeper_is_refused_and_the_largest_passes() 
     let value = vec![b'x'; PROPOSAL_BYTES_MAX - 100];
     client.group().propose(KvCommand::put("k", value.clone()).encode_to_vec()).await?;
     assert_eq!(get(&client, "k").await?.map(|found| found.len()), Some(value.len()));
-    one.shutdown().await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn strangers_on_the_peer_port_are_counted_and_harm_nothing() -> TestResult {
-    let cluster = Cluster::start().await?;
-    let (one, client) = cluster.lead(1).await?;
-    for bytes in [b"GET / HTTP/1.1\r\n\r\n".as_slice(), &[0xff; 4096], &[0; 4096]] {
-        let mut stream = tokio::net::TcpStream::connect(cluster.peer_address(1)).await?;
-        stream.write_all(bytes).await?;
-        let closed = tokio::time::timeout(TIMEOUT, stream.read(&mut [0; 16])).await?;
-        assert!(matches!(closed, Ok(0) | Err(_)), "{closed:?}");
-    }
-    assert_eq!(one.monitor().overview().peers.bad_frames, 3);
-    put(&client, "k", "v").await?;
     one.shutdown().await?;
     Ok(())
 }
@@ -220,6 +144,9 @@ async fn a_node_that_is_refused_while_it_joins_says_so_and_not_that_the_group_is
     leads(&client).await;
     let joined = tokio::time::timeout(TIMEOUT, twin.join_key_value("orders")).await?;
     assert!(matches!(joined, Err(JoinError::Node(NodeError::NodeAlreadyRunning { id: 1, .. }))), "{joined:?}");
+    let error = cluster.open(1).await.expect_err("the same directory");
+    assert!(matches!(error, OpenError::Storage(StorageError::InUse { .. })), "{error}");
+    assert!(error.to_string().contains("or by a node of this one"), "{error}");
     put(&client, "k", "still leading").await?;
     one.shutdown().await?;
     Ok(())

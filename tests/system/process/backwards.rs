@@ -35,7 +35,7 @@ async fn everything_is_back_on(cluster: &mut ProcessCluster, copy: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_zookeeper_rolled_back_between_two_lives_is_refused_with_what_was_seen_and_local_data_is_kept() {
+async fn a_zookeeper_rolled_back_or_wiped_between_two_lives_is_refused_and_local_data_is_kept() {
     let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
     cluster.write(5, 10).await;
     cluster.kill_nodes().await;
@@ -53,6 +53,20 @@ async fn a_zookeeper_rolled_back_between_two_lives_is_refused_with_what_was_seen
         let error = written.lines().rfind(|line| line.contains("zookeeper went backwards")).unwrap_or(&written);
         assert!(error.contains("seen=") && error.contains("found="), "{written}");
         assert!(error.contains("local data is kept"), "{written}");
+    }
+
+    cluster.zookeeper.server_mut().stop().await.expect("it ends");
+    cluster.zookeeper.server_mut().wipe().await.expect("it can be wiped");
+    cluster.zookeeper.server_mut().restart().await.expect("it starts empty");
+    for node in &cluster.nodes {
+        let written = node.refused().await;
+        assert!(written.contains("no such cluster"), "{written}");
+    }
+    // Created anew it is another cluster, and the old one's data is not mixed with it.
+    cluster.init(&[]).await;
+    for node in &cluster.nodes {
+        let written = node.refused().await;
+        assert!(written.contains("other cluster: local uuid="), "{written}");
     }
     everything_is_back_on(&mut cluster, &newer).await;
 }
@@ -75,28 +89,6 @@ async fn a_zookeeper_rolled_back_under_running_nodes_acknowledges_nothing_and_is
         assert!(why.contains("zookeeper went backwards"), "{why}");
     }
     everything_is_back_on(&mut cluster, &newer).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_zookeeper_wiped_between_two_lives_is_refused_and_local_data_is_kept() {
-    let mut cluster = ProcessCluster::start_on(ZooKeeper::own().await, &[]).await;
-    cluster.write(5, 10).await;
-    cluster.nothing_is_lost().await;
-    cluster.kill_nodes().await;
-    let kept = stop_and_copy(&mut cluster, "kept").await;
-    cluster.zookeeper.server_mut().wipe().await.expect("it can be wiped");
-    cluster.zookeeper.server_mut().restart().await.expect("it starts empty");
-    for node in &cluster.nodes {
-        let written = node.refused().await;
-        assert!(written.contains("no such cluster"), "{written}");
-    }
-    // Created anew it is another cluster, and the old one's data is not mixed with it.
-    cluster.init(&[]).await;
-    for node in &cluster.nodes {
-        let written = node.refused().await;
-        assert!(written.contains("other cluster: local uuid="), "{written}");
-    }
-    everything_is_back_on(&mut cluster, &kept).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,29 +1,30 @@
 //! Who a node is: one process, one directory, one cluster.
 
+use bequest::storage::StorageError;
+use bequest::{NodeError, OpenError};
+
 use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{check, init, no_defect, refused};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_process_on_the_same_directory_is_refused_by_its_lock() {
-    let mut cluster = ProcessCluster::start(&[]).await;
-    let mut twin = Member::new(1, &cluster.zk, cluster.dir());
-    twin.data_dir.clone_from(&cluster.nodes[0].data_dir);
-    let written = twin.refused().await;
-    assert!(written.contains("in use") && written.contains(&twin.data_dir.display().to_string()), "{written}");
-    cluster.write(3, 10).await;
-    cluster.nothing_is_lost().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_second_process_with_the_same_id_is_refused_while_the_first_answers() {
     let mut cluster = ProcessCluster::start(&[]).await;
-    let (leader, follower) = cluster.settled().await;
-    for at in [leader, follower] {
-        let twin = Member::new(cluster.nodes[at].id, &cluster.zk, &cluster.dir().join("twin"));
+    for first in &cluster.nodes {
+        let mut twin = Member::new(first.id, &cluster.zk, &cluster.dir().join("twin"));
         let written = twin.refused().await;
-        let told = format!("node already running: id={} address={}", cluster.nodes[at].id, cluster.nodes[at].listen);
-        assert!(written.contains(&told), "{written}");
-        twin.wipe();
+        assert!(
+            written.contains(&format!("node already running: id={} address={}", first.id, first.listen)),
+            "{written}"
+        );
+        let error = twin.open().await.expect_err("the first one runs");
+        assert!(
+            matches!(error, OpenError::Node(NodeError::NodeAlreadyRunning { id, .. }) if id == first.id),
+            "{error}"
+        );
+
+        twin.data_dir.clone_from(&first.data_dir);
+        let written = twin.refused().await;
+        assert!(written.contains("in use") && written.contains(&twin.data_dir.display().to_string()), "{written}");
     }
     cluster.write(3, 10).await;
     cluster.nothing_is_lost().await;
@@ -47,55 +48,43 @@ async fn a_process_that_was_replaced_stops_as_superseded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_another_node_is_refused_and_left_as_it_is() {
+async fn a_directory_of_another_node_cluster_or_program_is_refused_and_left_as_it_is() {
     let mut cluster = ProcessCluster::start(&[]).await;
     cluster.write(3, 10).await;
     let (leader, follower) = cluster.settled().await;
     cluster.nodes[follower].kill().await;
-    let mut mistaken = Member::new(cluster.nodes[follower].id + 7, &cluster.zk, cluster.dir());
-    mistaken.data_dir.clone_from(&cluster.nodes[follower].data_dir);
-    let written = mistaken.refused().await;
-    let (found, given) = (cluster.nodes[follower].id, mistaken.id);
-    assert!(written.contains(&found.to_string()) && written.contains(&given.to_string()), "{written}");
-    assert!(written.contains("belongs to"), "{written}");
+    let (id, own) = (cluster.nodes[follower].id, cluster.nodes[follower].data_dir.clone());
+    let mistaken = async |id, zk: &str, dir: &std::path::PathBuf| {
+        let mut node = Member::new(id, zk, cluster.dir());
+        node.data_dir.clone_from(dir);
+        (node.refused().await, node.open().await.expect_err("not its directory"))
+    };
+
+    let (written, error) = mistaken(id + 7, &cluster.zk, &own).await;
+    assert!(
+        [&id.to_string(), &(id + 7).to_string(), "belongs to"].iter().all(|part| written.contains(part)),
+        "{written}"
+    );
+    assert!(matches!(error, OpenError::Storage(StorageError::IdentityMismatch { .. })), "{error}");
+
+    let other = format!("{}-other", cluster.zk);
+    check(init(&other, "1,2"), 0, "").await;
+    let (written, error) = mistaken(id, &other, &own).await;
+    assert!(written.contains("other cluster: local uuid="), "{written}");
+    assert!(matches!(error, OpenError::Node(NodeError::OtherCluster { .. })), "{error}");
+
+    let photos = cluster.dir().join("photos");
+    std::fs::create_dir(&photos).expect("it can be made");
+    let photo = cluster.file("photos/photo.jpg", "not a database");
+    let (written, error) = mistaken(id, &cluster.zk, &photos).await;
+    assert!(written.contains(&photos.display().to_string()), "{written}");
+    assert!(matches!(error, OpenError::Storage(StorageError::ForeignDirectory { .. })), "{error}");
+    assert_eq!(std::fs::read(photo).expect("it is there"), b"not a database");
+
     cluster.nodes[follower].start();
     cluster.write(3, 10).await;
     cluster.nothing_is_lost().await;
     assert_eq!(cluster.settled().await, (leader, follower), "nothing moved");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_something_else_is_refused_and_left_as_it_is() {
-    let mut cluster = ProcessCluster::start(&[]).await;
-    cluster.write(3, 10).await;
-    let (_, follower) = cluster.settled().await;
-    cluster.nodes[follower].kill().await;
-    let photos = cluster.dir().join("photos");
-    let mine = std::mem::replace(&mut cluster.nodes[follower].data_dir, photos);
-    std::fs::create_dir(&cluster.nodes[follower].data_dir).expect("it can be made");
-    let photo = cluster.nodes[follower].data_dir.join("photo.jpg");
-    std::fs::write(&photo, b"not a database").expect("it can be written");
-    let written = cluster.nodes[follower].refused().await;
-    assert!(written.contains(&cluster.nodes[follower].data_dir.display().to_string()), "{written}");
-    assert_eq!(std::fs::read(&photo).expect("it is there"), b"not a database");
-    cluster.nodes[follower].data_dir = mine;
-    cluster.nodes[follower].start();
-    cluster.nothing_is_lost().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_another_cluster_is_refused_and_kept() {
-    let mut cluster = ProcessCluster::start(&[]).await;
-    cluster.write(3, 10).await;
-    cluster.kill_nodes().await;
-    let other = format!("{}-other", cluster.zk);
-    check(init(&other, "1,2"), 0, "").await;
-    let zk = std::mem::replace(&mut cluster.nodes[0].zk, other);
-    let written = cluster.nodes[0].refused().await;
-    assert!(written.contains("other cluster: local uuid="), "{written}");
-    cluster.nodes[0].zk = zk;
-    cluster.start_nodes().await;
-    cluster.nothing_is_lost().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

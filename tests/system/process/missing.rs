@@ -1,25 +1,32 @@
 //! ZooKeeper absent, or there without cluster or group.
 
+use bequest::{GroupError, JoinError};
+
 use crate::support::processes::{Member, ProcessCluster};
-use crate::support::program::{check, init, run};
+use crate::support::program::{check, init};
 use crate::support::zookeeper::ZooKeeper;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_starts_without_zookeeper_waits_and_says_why_and_serves_once_it_is_there() {
     let mut cluster = ProcessCluster::prepare_on(ZooKeeper::own().await, &[]).await;
     cluster.zookeeper.server_mut().kill().await.expect("it runs");
-    for node in &mut cluster.nodes {
-        node.start();
-    }
+    cluster.nodes[1].set("LOG_FORMAT", "json");
+    cluster.nodes.iter_mut().for_each(Member::start);
     for node in &cluster.nodes {
         let status = node.wait_for("mode", "no-keeper").await;
+        assert_eq!(status["role"], "birth", "{status}");
         let reason = status["reason"].as_str().unwrap_or_default();
         assert!(reason.contains("zookeeper") && reason.contains(&cluster.zookeeper.address().to_string()), "{status}");
         let health = node.ask("GET", "/health", b"").await.expect("an answer");
         assert_eq!(health.status, 503, "{health:?}");
         let write = node.ask("PUT", "/kv/x", b"1").await.expect("an answer");
-        assert_eq!(write.status, 503, "{write:?}");
+        assert_eq!((write.status, write.json()["error"].as_str()), (503, Some("starting")));
     }
+    cluster.nodes[1].shut_down().await.expect("a waiting node exits with success on SIGTERM");
+    let log = cluster.nodes[1].log();
+    let is_json = |line| serde_json::from_str::<serde_json::Value>(line).is_ok_and(|line| line["level"].is_string());
+    assert!(!log.is_empty() && log.lines().all(is_json), "every line of the log is JSON: {log}");
+    cluster.nodes[1].start();
     cluster.zookeeper.server_mut().restart().await.expect("it starts");
     cluster.write(3, 10).await;
     cluster.nothing_is_lost().await;
@@ -53,7 +60,8 @@ async fn a_missing_chroot_is_named_and_never_created() {
 
     // Neither a new node, nor one that knows another place.
     let fresh = Member::new(1, &mistyped, &cluster.dir().join("fresh")).refused().await;
-    assert!(fresh.contains("no such cluster") && fresh.contains("bequest init"), "{fresh}");
+    let error = format!("cannot join group=kv at {mistyped}: no such cluster");
+    assert!(["no cluster at this address yet", &error, "bequest init"].iter().all(|it| fresh.contains(it)), "{fresh}");
     let zk = std::mem::replace(&mut cluster.nodes[0].zk, mistyped);
     let known = cluster.nodes[0].refused().await;
     assert!(known.contains("no such cluster"), "{known}");
@@ -95,18 +103,17 @@ async fn what_is_in_the_way_of_a_new_cluster_is_named_and_left_alone() {
 async fn a_group_is_not_created_again_with_other_voters_and_serves_only_its_own() {
     let mut cluster = ProcessCluster::start(&[]).await;
     cluster.write(3, 10).await;
-    let (code, written) = run(init(&cluster.zk, "1,3")).await;
-    assert!(
-        code == Some(1) && written.contains("group has other voters: name=kv given=[1, 3] found=[1, 2]"),
-        "{written}"
-    );
+    check(init(&cluster.zk, "1,3"), 1, "group has other voters: name=kv given=[1, 3] found=[1, 2]").await;
+    for voters in ["1,2", "2,1"] {
+        check(init(&cluster.zk, voters), 0, "is there already").await;
+    }
+    check(init(&format!("{}-deep/below/once", cluster.zk), "1,3"), 0, "group kv is created").await;
 
-    let stranger = Member::new(3, &cluster.zk, cluster.dir()).refused().await;
-    assert!(stranger.contains("not a voter: node=3 voters=[1, 2]"), "{stranger}");
+    let stranger = Member::new(3, &cluster.zk, cluster.dir());
+    let written = stranger.refused().await;
+    assert!(written.contains("not a voter: node=3 voters=[1, 2]"), "{written}");
+    let joined = stranger.open().await.expect("any node may register").join_key_value("kv").await;
+    assert_eq!(joined.err(), Some(JoinError::Group(GroupError::NotAVoter { node: 3, voters: vec![1, 2] })));
     cluster.write(3, 10).await;
-    cluster.nothing_is_lost().await;
-
-    // The same again changes nothing.
-    cluster.init(&[]).await;
     cluster.nothing_is_lost().await;
 }

@@ -3,6 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
+use bequest::OpenError;
 use bequest_harness::client::Client;
 use bequest_harness::{Node, Process};
 use serde_json::Value;
@@ -60,6 +61,12 @@ impl Member {
     /// Runs the node until it exits with an error, and returns the output of that run.
     pub(crate) async fn refused(&self) -> String {
         refused(self.command()).await
+    }
+
+    /// Opens this node in the test's own process, to see a refusal as a user of the library does.
+    pub(crate) async fn open(&self) -> Result<bequest::Node, OpenError> {
+        let builder = bequest::Node::builder(self.id).zookeeper(&self.zk).listen(self.listen.to_string());
+        Box::pin(builder.data_dir(&self.data_dir).open()).await
     }
 
     pub(crate) fn process(&self) -> &Process {
