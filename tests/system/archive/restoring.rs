@@ -17,31 +17,6 @@ fn small() -> Limits {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_key_comes_back_after_both_disks_are_lost() -> TestResult {
-    let cluster = start(small()).await?;
-    let one = cluster.reborn(1).await?;
-    leads(&one.client).await;
-    let mut rounds = 0;
-    // Until the WAL's beginning is gone: without the snapshot the key's state could not be told.
-    while one.client.status().snapshot_index == 0 || Znodes::read(&cluster).await?.first() <= Some(2) {
-        rounds += 1;
-        put(&one.client, "k", noise(rounds, 4096)).await?;
-        assert!(rounds < 10_000, "never trimmed: {:#?}", one.client.status());
-    }
-    let before = contents(&one.client).await?;
-    assert_eq!(before.0, 1);
-    drop(one);
-    let two = cluster.reborn(2).await?;
-    leads(&two.client).await;
-    assert_eq!(get(&two.client, "k").await?, Some(noise(rounds, 4096).into()));
-    assert_eq!(contents(&two.client).await?, before);
-    let one = cluster.reborn(1).await?;
-    caught_up(&one.client, &two.client).await;
-    assert_eq!(contents(&one.client).await?, before, "also on the node that follows");
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_state_of_32_mib_larger_than_the_wal_comes_back_after_both_disks_are_lost() -> TestResult {
     comes_back(32).await
 }
@@ -114,7 +89,7 @@ async fn a_large_state_is_restored_while_snapshots_follow_each_other_quickly() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_s_first_answer_survives_the_loss_of_both_disks() -> TestResult {
+async fn a_key_and_a_session_s_first_answer_survive_the_loss_of_both_disks() -> TestResult {
     let cluster = start(small()).await?;
     let one = cluster.reborn(1).await?;
     leads(&one.client).await;
@@ -125,12 +100,14 @@ async fn a_session_s_first_answer_survives_the_loss_of_both_disks() -> TestResul
     // Until the request's own entry is gone from the WAL: only the snapshot can know it.
     let asked = one.client.status().applied_index;
     let mut rounds = 0;
-    while Znodes::read(&cluster).await?.first() <= Some(asked) {
+    while one.client.status().snapshot_index == 0 || Znodes::read(&cluster).await?.first() <= Some(asked) {
         rounds += 1;
         put(&one.client, "other", noise(rounds, 4096)).await?;
         assert!(rounds < 10_000, "never trimmed: {:#?}", one.client.status());
     }
     apply(&one.client, KvCommand::delete("counter")).await?;
+    let before = contents(&one.client).await?;
+    assert_eq!(before.0, 1);
     drop(one);
 
     let two = cluster.reborn(2).await?;
@@ -139,5 +116,10 @@ async fn a_session_s_first_answer_survives_the_loss_of_both_disks() -> TestResul
     assert_eq!(get(&two.client, "counter").await?, None, "and no second effect, though it would succeed now");
     let never = two.client.resume_session(session.id() + 1, 1).propose("").await.expect_err("never opened");
     assert_eq!(never, ProposeError::SessionGone { session: session.id() + 1 });
+    assert_eq!(get(&two.client, "other").await?, Some(noise(rounds, 4096).into()));
+    assert_eq!(contents(&two.client).await?, before);
+    let one = cluster.reborn(1).await?;
+    caught_up(&one.client, &two.client).await;
+    assert_eq!(contents(&one.client).await?, before, "also on the node that follows");
     Ok(())
 }

@@ -69,18 +69,18 @@ async fn a_replay_applies_each_write_under_the_state_limit_of_its_time() -> Test
     admin.create(group_of(&[1, 2]).limits(limits(5))).await?;
     let (first, client) = cluster.join(1).await?;
     let store = KvClient::new(client.clone());
-    assert_eq!(store.put("a", "value").await, Err(KvClientError::StateFull { bytes: 0, limit: 5 }));
+    for (key, limit, full_at) in [("a", 5, Some(0)), ("b", 100, None), ("c", 5, Some(6)), ("d", 50, None)] {
+        admin.set_limits("orders", limits(limit)).await?;
+        assert_eq!(store.put(key, "value").await.err(), full_at.map(|bytes| KvClientError::StateFull { bytes, limit }));
+        assert_eq!((client.status().limits, client.status().state_bytes_limit), (limits(limit), limit));
+    }
     assert_eq!(client.proposal_bytes_max(), PROPOSAL_BYTES_MAX, "the key-value store keeps its limit at level 2");
-    admin.set_limits("orders", limits(100)).await?;
-    store.put("b", "value").await?;
-    admin.set_limits("orders", limits(5)).await?;
-    assert_eq!(store.put("c", "value").await, Err(KvClientError::StateFull { bytes: 6, limit: 5 }));
     admin.set_limits("orders", limits(200)).await?;
     drop(first);
 
     let (_second, client) = cluster.join(2).await?;
     let page = KvClient::new(client.clone()).scan("", None, 0).await?;
-    assert_eq!(page.pairs.into_iter().map(|pair| pair.key).collect::<Vec<_>>(), ["b"]);
+    assert_eq!(page.pairs.into_iter().map(|pair| pair.key).collect::<Vec<_>>(), ["b", "d"]);
     assert_eq!(client.status().state_bytes_limit, 200);
     Ok(())
 }

@@ -125,25 +125,6 @@ async fn a_removed_leader_cannot_write_or_rejoin_until_it_is_added_again() -> Te
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replay_applies_each_write_under_the_state_limit_of_its_time() -> TestResult {
-    let limits = |state_bytes| Limits { state_bytes, ..default_limits() };
-    let (cluster, admin) = start(&[1, 2], limits(1000)).await?;
-    let (node, client) = cluster.join(1).await?;
-    let steps = [("low", 1000, false), ("raised", 100_000, true), ("lowered", 1000, false), ("again", 9000, true)];
-    for (key, limit, fits) in steps {
-        admin.set_limits(GROUP, limits(limit)).await?;
-        assert_eq!(put(&client, key, 2000).await, fits, "{key}");
-        assert_eq!((client.status().limits, client.status().state_bytes_limit), (limits(limit), limit));
-    }
-    drop(node);
-    let (_node, client) = cluster.join(2).await?;
-    for (key, _, fits) in steps {
-        assert_eq!(has(&client, key).await, fits, "{key}");
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn writes_continue_after_the_wal_limit_is_lowered_below_the_size_of_the_wal() -> TestResult {
     let (cluster, admin) = start(&[1], default_limits()).await?;
     let (_node, client) = cluster.join(1).await?;
