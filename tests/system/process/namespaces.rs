@@ -2,9 +2,14 @@
 //!
 //! ZooKeeper's network is a bridge in its namespace. The peers have a cable of their own between them, and the test one
 //! to each node. Cutting a cable takes the carrier away on both sides: nobody is told, packets vanish.
+//!
+//! The switch and the cables of [`network`] are not used. They have fixed names and take a whole subnet, which needs a
+//! private network, whereas the tests of one binary share theirs.
 
-use std::process::{Command, Output};
+use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use bequest_harness::{confine, network};
 
 use crate::support::skipped;
 
@@ -39,14 +44,13 @@ impl Hosts {
         let serial = NEXT.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("bequest-{}-{serial}", std::process::id());
         let names = ["a", "b", "z"].map(|host| format!("{prefix}-{host}"));
-        if let Err(refusal) = ip(&["netns", "add", &names[0]]) {
+        if let Err(refusal) = network::add_host(&names[A]) {
             skipped(&format!("network namespaces cannot be made: {refusal}"));
             return None;
         }
         // From here on everything is deleted again if something fails.
         let mut hosts = Self { names, number: 0 };
-        must(&["netns", "add", &hosts.names[B]]);
-        must(&["netns", "add", &hosts.names[Z]]);
+        hosts.names[B..].iter().try_for_each(|host| network::add_host(host)).expect("more namespaces");
         hosts.number = hosts.take_number();
         hosts.wire();
         Some(hosts)
@@ -68,9 +72,6 @@ impl Hosts {
 
     fn wire(&self) {
         let number = self.number;
-        for host in &self.names {
-            must(&["-n", host, "link", "set", "lo", "up"]);
-        }
         let z = &self.names[Z];
         must(&["-n", z, "link", "add", "bridge", "type", "bridge"]);
         must(&["-n", z, "addr", "add", &format!("{}/24", self.keeper_address(Z)), "dev", "bridge"]);
@@ -105,7 +106,7 @@ impl Hosts {
 
     /// Starts a program on a node's host (0 or 1) or on ZooKeeper's.
     pub(crate) fn prefix(&self, host: usize) -> Vec<String> {
-        ["ip", "netns", "exec", &self.names[host]].map(str::to_owned).to_vec()
+        network::on_host(&self.names[host])
     }
 
     /// ZooKeeper's host.
@@ -181,13 +182,9 @@ fn sweep() {
 }
 
 fn must(args: &[&str]) {
-    ip(args).unwrap_or_else(|refusal| panic!("ip {}: {refusal}", args.join(" ")));
+    ip(args).unwrap_or_else(|refusal| panic!("{refusal}"));
 }
 
 fn ip(args: &[&str]) -> Result<(), String> {
-    match Command::new("ip").args(args).output() {
-        Ok(Output { status, .. }) if status.success() => Ok(()),
-        Ok(Output { stderr, .. }) => Err(String::from_utf8_lossy(&stderr).trim().to_owned()),
-        Err(error) => Err(format!("cannot run ip: {error}; run `apt-get install iproute2`")),
-    }
+    confine::run("ip", args)
 }
