@@ -1,5 +1,6 @@
 //! Runs the typed examples as processes on a real ZooKeeper.
 
+mod append_log;
 mod embed;
 
 use std::process::Stdio;

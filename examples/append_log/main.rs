@@ -1,0 +1,34 @@
+//! An append-only log of binary records, with its state in one file. `docs/guides/embedding.md` explains it.
+//!
+//! ```sh
+//! bequest init --zk $ZK --group log --api append-log --voters 1,2
+//! append_log $ZK 1 127.0.0.1:8301 &
+//! append_log $ZK 2 127.0.0.1:8302 &
+//! curl --data-binary @FILE 127.0.0.1:8301/producers/camera/0
+//! curl 127.0.0.1:8302/records/0
+//! ```
+//!
+//! The log is never trimmed, so create the group with a state limit that is large enough.
+
+mod service;
+mod store;
+
+use bequest::{durable, Node};
+
+use store::Log;
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [zk, id, http] = &arguments[..] else { return Err("usage: append_log ZK ID HTTP".into()) };
+
+    let node = Node::builder(id.parse()?).zookeeper(zk).listen("127.0.0.1:0").data_dir(format!("node-{id}"));
+    let node = node.open().await?;
+    let log = durable::join(&node, "log", "append-log", |context| Log::open(&context.dir().join("log"))).await?;
+
+    let listener = tokio::net::TcpListener::bind(http).await?;
+    tokio::select! {
+        served = axum::serve(listener, service::routes(log.clone())) => Ok(served?),
+        Some(cause) = log.client().ended() => Err(cause.into()),
+    }
+}
