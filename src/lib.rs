@@ -3,30 +3,53 @@
 //! Either node can serve alone, and both can be rebuilt from ZooKeeper after losing their disks. An acknowledged write is
 //! never lost as long as ZooKeeper and the group's object store, if it has one, keep their data.
 //!
-//! There are three types to learn. An [`Admin`] creates a group. A [`Node`] joins it with your [`StateMachine`] or
-//! [`TypedStateMachine`]. A [`Client`] writes and reads, on either node and through failovers.
+//! Implement [`TypedStateMachine`] for a serde type, and the library replicates it. An [`Admin`] creates a group, a
+//! [`Node`] joins that group with your initial state, and the [`TypedClient`] that the join returns writes and reads, on
+//! either node and through failovers.
 //!
 //! ```no_run
 //! # #[cfg(feature = "node-lite")]
-//! # async fn example(machine: impl bequest::StateMachine) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use bequest::admin::GroupBuilder;
-//! use bequest::{Admin, Node};
+//! use bequest::{Admin, Node, TypedStateMachine};
+//!
+//! #[derive(Clone, serde::Serialize, serde::Deserialize)]
+//! struct Counter(i64);
+//!
+//! impl TypedStateMachine for Counter {
+//!     type Command = i64;
+//!     type Answer = i64;
+//!     type Query = ();
+//!     type QueryAnswer = i64;
+//!
+//!     fn apply(&mut self, amount: i64) -> i64 {
+//!         self.0 = self.0.saturating_add(amount);
+//!         self.0
+//!     }
+//!
+//!     fn query(&self, (): ()) -> i64 {
+//!         self.0
+//!     }
+//! }
 //!
 //! let zk = "zk://zoo1:2181,zoo2:2181,zoo3:2181/shop";
 //!
 //! // Once, at installation. Joining never creates a group.
-//! Admin::connect(zk).await?.create(GroupBuilder::new("orders", &[1, 2])).await?;
+//! Admin::connect(zk).await?.create(GroupBuilder::new("counter", &[1, 2])).await?;
 //!
 //! // On each node, at every start.
 //! let node = Node::builder(1).zookeeper(zk).listen("10.0.0.1:7001").data_dir("/var/lib/shop").open().await?;
-//! let client = node.join("orders", machine).await?.client();
+//! let counter = node.join_typed("counter", Counter(0)).await?;
 //!
-//! let written = client.propose("a command").await?;
-//! println!("applied at index {}: {:?}", written.index, written.answer);
-//! println!("{:?}", client.read("a query").await?);
+//! let written = counter.propose(5).await?;
+//! println!("the sum was {} at index {}", written.answer, written.index);
+//! println!("the sum is now {}", counter.read(()).await?);
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! A typed state lives in memory. To keep the state on disk, implement [`durable::DurableStateMachine`] instead. To choose
+//! the encoding and the snapshot format yourself, implement [`StateMachine`], whose [`Client`] exchanges bytes.
 //!
 //! # Errors and retries
 //!
