@@ -21,6 +21,7 @@ mod placement;
 mod quota;
 mod rate_cap;
 mod recipes;
+mod reference;
 mod refusals;
 mod runbook;
 mod security;
