@@ -6,13 +6,7 @@ use bequest_harness::Process;
 use crate::support::http::put;
 use crate::support::processes::Member;
 use crate::support::program::{address, bequest, check, init, run, BEQUEST};
-use crate::support::zookeeper::ZooKeeper;
-
-/// Returns a ZooKeeper address at which nothing responds, and the socket that reserves it.
-fn unresponsive() -> (String, std::net::TcpListener) {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port");
-    (format!("zk://{}/x", listener.local_addr().expect("an address")), listener)
-}
+use crate::support::zookeeper::{unresponsive, ZooKeeper};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_port_is_named_with_what_to_do() {

@@ -22,6 +22,7 @@ use crate::support::embedded::{group_of, within, Cluster, GROUP};
 use crate::support::stalls::block_raft_thread;
 use crate::support::sum::Sum;
 use crate::support::wait::{eventually, TIMEOUT};
+use crate::support::zookeeper::unresponsive;
 use crate::support::TestResult;
 
 async fn await_health(group: &Group, code: ReasonCode) -> Health {
@@ -161,8 +162,7 @@ async fn limits_that_no_group_could_live_with_are_refused() {
         (Limits { state_bytes: 8 << 30, ..usual() }, "state_bytes=8589934592; 1 to 1073741824"),
     ] {
         // No ZooKeeper is asked.
-        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port");
-        let url = format!("zk://{}/none", silent.local_addr().expect("an address"));
+        let (url, _reserved) = unresponsive();
         let error = bequest::bootstrap(&url, "orders", &[1, 2], limits).await.expect_err("refused");
         assert!(error.to_string().contains(told), "{error}");
     }

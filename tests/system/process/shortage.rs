@@ -14,19 +14,12 @@ use crate::support::processes::{Member, ProcessCluster, SMALL};
 use crate::support::program::{init, no_defect, refused};
 use crate::support::skipped;
 use crate::support::wait::{eventually, TIMEOUT};
-use crate::support::zookeeper::ZooKeeper;
+use crate::support::zookeeper::{unresponsive, ZooKeeper};
 
 /// A name that no resolver knows, ever.
 const NOWHERE: &str = "nowhere.invalid";
 /// What a process may have that lacks nothing.
 const LIMIT: u64 = 256;
-
-/// A port that never answers, and its URL, for programs that must exit before they connect.
-fn silent_server() -> (std::net::TcpListener, String) {
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port");
-    let url = format!("zk://{}/none", silent.local_addr().expect("an address"));
-    (silent, url)
-}
 
 /// Copies the libraries that `program` loads from a prebuilt RocksDB, whose directory may be private.
 fn copy_libraries(program: &Path, to: &Path) {
@@ -262,7 +255,7 @@ async fn however_many_clients_connect_a_node_keeps_the_descriptors_it_needs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_may_open_too_few_files_is_refused_with_the_limit() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
-    let (_server, url) = silent_server();
+    let (url, _reserved) = unresponsive();
     let mut node = Member::new(1, &url, dir.path());
     // With so few not even the runtime begins; with more, RocksDB does not.
     for limit in [5, 12, 20] {
@@ -311,7 +304,7 @@ async fn a_node_that_may_start_too_few_threads_is_refused_with_what_it_needs() {
     let dir = tempfile::tempdir().expect("temporary folders can be made");
     // With so few the runtime does not begin; with more, RocksDB does not.
     for threads in [1, 2, 4, 12, 20] {
-        let (_server, url) = silent_server();
+        let (url, _reserved) = unresponsive();
         let mut node = Member::new(1, &url, dir.path());
         as_stranger(&mut node, dir.path(), threads);
         let written = node.refused().await;

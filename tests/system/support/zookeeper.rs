@@ -9,6 +9,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bequest_harness::{ZooKeeperServer, ZooKeeperServerBuilder};
 use tokio::sync::OnceCell;
 
+/// Returns a ZooKeeper address at which nothing responds, and the socket that reserves it.
+pub(crate) fn unresponsive() -> (String, std::net::TcpListener) {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port");
+    (format!("zk://{}/x", listener.local_addr().expect("an address")), listener)
+}
+
 pub(crate) struct ZooKeeper {
     address: SocketAddr,
     chroot: String,
