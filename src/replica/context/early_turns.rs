@@ -76,8 +76,8 @@ impl EarlyTurns {
         false
     }
 
-    /// The pauses of a group's snapshot do not use up its turn.
-    pub(crate) fn paused(&mut self, group: GroupNumber, time: Duration) {
+    /// The time that a group's snapshot takes beyond one at full speed does not use up its turn.
+    pub(crate) fn delayed(&mut self, group: GroupNumber, time: Duration) {
         if self.running == Some(group) {
             self.not_before = self.not_before + time;
         }

@@ -179,6 +179,10 @@ impl Facts {
         self.write_latency * 4
     }
 
+    pub(crate) fn write_latency(&self) -> Duration {
+        self.write_latency
+    }
+
     /// How often this group's watches are doubled by plain reads: more rarely where there are more than a hundred groups. They are
     /// only for when a watch gets lost, and a thousand groups would keep ZooKeeper busy with them.
     ///

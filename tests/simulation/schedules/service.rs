@@ -113,7 +113,7 @@ pub fn a_divergence_outlives_restores_restarts_and_wiped_disks() {
             stage.play("propose n1; until answered; pass 10ms");
             snapshots.insert(stage.status(1).snapshot);
         }
-        stage.play("kill n1; start n2");
+        stage.play("pass 300ms; kill n1; start n2");
         stage.until("node 2 restores", |stage| stage.process(2).replicas[0].host.restoring());
         assert!(stage.details(2).divergence.is_some(), "the driver must know that it has to save the state");
         stage.play("start n1; pass 3s");

@@ -150,7 +150,7 @@ pub(crate) async fn init_groups(url: &str, names: Vec<String>, limits: Limits) -
 
 /// Creates key-value groups, and opens two nodes with the default settings in this process. The first leads them all.
 pub(crate) async fn embed(url: &str, dir: &Path, names: &[&str]) -> Result<Vec<(Node, Vec<Group>)>> {
-    init_groups(url, names.iter().map(ToString::to_string).collect(), bequest::default_limits()).await?;
+    init_groups(url, names.iter().map(ToString::to_string).collect(), bequest::limits::default_limits()).await?;
     let mut nodes = Vec::new();
     for (id, role) in [(1, ReplicaRole::Leader), (2, ReplicaRole::Follower)] {
         let (node, mut groups) = (builder(id, url, dir.join(format!("node-{id}")))?.open().await?, Vec::new());

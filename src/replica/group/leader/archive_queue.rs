@@ -33,10 +33,14 @@ pub(super) struct ArchiveQueue {
     spread: Option<Spread>,
     /// What slow requests have taken off `REQUESTS_MAX`. It lasts from one job to the next.
     withheld: usize,
+    /// The requests go one at a time.
+    is_serial: bool,
     gentle_requests: u32,
     /// Until then, a follower may rely on fast timers because this job was gentle.
     gentle_until: Now,
     paused_since: Option<Now>,
+    /// The time that full speed would have saved, since it was last taken.
+    delay: Duration,
 }
 
 impl ArchiveQueue {
@@ -59,8 +63,8 @@ impl ArchiveQueue {
         }
     }
 
-    /// Sends what may go now. Returns the length of the pause that this ends.
-    pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>, demand: Demand) -> Duration {
+    /// Sends what may go now.
+    pub(super) fn send(&mut self, shared: &Shared, cx: &mut Context<'_>, demand: Demand) {
         let max = REQUESTS_MAX - self.withheld;
         let mut window = self.spread.as_ref().map_or(usize::MAX, |spread| spread.window(demand, max));
         if window > 1 {
@@ -71,9 +75,10 @@ impl ArchiveQueue {
             self.gentle_requests = 0;
             window = if cx.now < self.gentle_until { 1 } else { window };
         }
+        self.is_serial = window <= 1;
         if window == 0 && self.is_held() {
             self.paused_since.get_or_insert(cx.now);
-            return Duration::ZERO;
+            return;
         }
         while let Some(next) = self.waiting.front().filter(|_| self.in_flight.len() < window) {
             let is_transaction = matches!(next.request, Request::Multi(_));
@@ -84,11 +89,18 @@ impl ArchiveQueue {
             self.in_flight.insert(tag, (cx.now, created_bytes(&request)));
             shared.info.call(cx, Urgency::Normal, RoleCall::Archive(tag), request);
         }
-        self.paused_since.take().map_or(Duration::ZERO, |since| cx.now.since(since))
+        self.delay += self.paused_since.take().map_or(Duration::ZERO, |since| cx.now.since(since));
     }
 
-    /// `fast_timeout` is the node's, if it has one.
-    pub(super) fn completed(&mut self, now: Now, tag: u64, outcome: &Outcome, fast_timeout: Option<Duration>) {
+    /// `latency` is that of a small write, and `fast_timeout` is the node's, if it has one.
+    pub(super) fn completed(
+        &mut self,
+        now: Now,
+        tag: u64,
+        outcome: &Outcome,
+        latency: Duration,
+        fast_timeout: Option<Duration>,
+    ) {
         let (Some((sent_at, sent)), Some(spread)) = (self.in_flight.remove(&tag), &mut self.spread) else { return };
         let took = now.since(sent_at);
         let moved = match outcome {
@@ -97,14 +109,23 @@ impl ArchiveQueue {
             _ => 0,
         };
         spread.completed(now, took, moved);
+        // Full speed would have overlapped this round trip with those of the requests that wait.
+        if self.is_serial && self.withheld == 0 && !self.waiting.is_empty() {
+            self.delay += latency.min(took - took / REQUESTS_MAX as u32);
+        }
         // A follower waits two fast timeouts before it seals.
-        let is_gentle = self.in_flight.is_empty() && fast_timeout.is_some_and(|timeout| took < timeout * 3 / 2);
+        let is_gentle = self.is_serial && fast_timeout.is_some_and(|timeout| took < timeout * 3 / 2);
         self.gentle_requests = if is_gentle { self.gentle_requests + 1 } else { 0 };
         if took < QUICK {
             self.withheld = self.withheld.saturating_sub(1);
         } else if took > SLOW {
             self.withheld = (self.withheld + 1).min(REQUESTS_MAX - 1);
         }
+    }
+
+    /// The time by which the job has fallen behind one at full speed, since the last call.
+    pub(super) fn take_delay(&mut self) -> Duration {
+        std::mem::take(&mut self.delay)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -137,12 +158,12 @@ mod tests {
 
     #[test]
     fn slow_requests_narrow_full_speed_to_one_and_quick_ones_restore_it() {
-        let mut queue = ArchiveQueue::default();
+        let mut queue = ArchiveQueue { is_serial: true, ..ArchiveQueue::default() };
         queue.set_spread(Some(Spread::default()));
         for (took, expected) in [(SLOW * 2, (1, false)), (Duration::ZERO, (REQUESTS_MAX, true))] {
             for tag in 0..20 {
                 queue.in_flight.insert(tag, (Now::default(), 0));
-                queue.completed(Now(took), tag, &Outcome::Ok(Reply::Done), Some(QUICK));
+                queue.completed(Now(took), tag, &Outcome::Ok(Reply::Done), Duration::ZERO, Some(QUICK));
             }
             assert_eq!((REQUESTS_MAX - queue.withheld, queue.is_gentle()), expected);
         }

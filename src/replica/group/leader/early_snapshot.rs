@@ -56,6 +56,8 @@ pub(super) struct EarlySnapshot {
     not_before: Option<Now>,
     /// When the current snapshot started, whatever triggered it.
     started_at: Option<Now>,
+    /// How much longer than at full speed it has taken. That must not make the next one later, or tails would grow.
+    delay: Duration,
     /// Only this rule asked for the current snapshot.
     is_optional: bool,
     has_failed: bool,
@@ -74,11 +76,11 @@ impl EarlySnapshot {
 
     pub(super) fn started(&mut self, now: Now) {
         (self.started_at, self.held_since, self.wake_at) = (Some(now), None, None);
+        self.delay = Duration::ZERO;
     }
 
-    /// The interval between snapshots follows from the time that they work, without their pauses.
-    pub(super) fn paused(&mut self, time: Duration) {
-        self.started_at = self.started_at.map(|at| at + time);
+    pub(super) fn delayed(&mut self, time: Duration) {
+        self.delay += time;
     }
 
     pub(super) fn make_required(&mut self) {
@@ -129,10 +131,11 @@ impl EarlySnapshot {
             self.followers = shared.info.peers(cx.config.node).map(|peer| (peer, shared.log.last_index())).collect();
         }
         if let Some(started_at) = self.started_at.take() {
-            let took = cx.now.since(started_at);
+            let took = cx.now.since(started_at).saturating_sub(self.delay);
             cx.calls.early.ended(shared.info.number(), cx.now, took);
             let has_failed = std::mem::take(&mut self.has_failed);
-            self.not_before = Some(cx.now + if has_failed { rule.pause_max() } else { rule.group_pause(took) });
+            let pause = if has_failed { rule.pause_max() } else { rule.group_pause(took).saturating_sub(self.delay) };
+            self.not_before = Some(cx.now + pause);
         }
         *self.not_before.get_or_insert(cx.now + rule.interval)
     }

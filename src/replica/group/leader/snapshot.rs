@@ -271,9 +271,10 @@ impl Snapshotter {
         let (group, mut demand) = (shared.info.number(), self.demand(shared, cx));
         // The next snapshot cannot start before the last one's sweep has ended.
         demand.is_hurried |= !self.schedule.is_taking() && self.next_cause.is_some();
-        let paused = self.queue.send(shared, cx, demand);
-        self.schedule.paused(paused);
-        cx.calls.early.paused(group, paused);
+        self.queue.send(shared, cx, demand);
+        let delay = self.queue.take_delay();
+        self.schedule.delayed(delay);
+        cx.calls.early.delayed(group, delay);
         // Waiting for the queue is no stall.
         if self.queue.is_held() && self.schedule.is_taking() {
             self.schedule.progressed(cx.now);
@@ -298,7 +299,11 @@ impl Snapshotter {
 
     /// The speed of a snapshot for ZooKeeper that starts now. `bytes_max` assumes that all the log has become state.
     fn spread(&self, shared: &Shared, cx: &Context<'_>, cause: SnapshotCause, bytes_max: u64) -> Spread {
-        let bytes = bytes_max.max(shared.apply.state_bytes());
+        // A snapshot may be larger than the size that the state machine reports, but hardly by half.
+        let bytes = match shared.apply.state_bytes() {
+            0 => bytes_max,
+            reported => bytes_max.min((reported.max(self.archive.newest_bytes()) / 2).saturating_mul(3)).max(reported),
+        };
         match self.schedule.snapshot_room(shared, &self.archive, cause).filter(|_| !self.is_overdue) {
             Some(room) => Spread::new(self.demand(shared, cx), room, Some(bytes.saturating_mul(MOVES_PER_BYTE))),
             None => Spread::default(),
@@ -360,7 +365,8 @@ impl Snapshotter {
         session: SessionNumber,
         outcome: Outcome,
     ) -> Result<(), Exit> {
-        self.queue.completed(cx.now, tag, &outcome, cx.facts.fast.timeout(cx.config, cx.facts.groups));
+        let fast_timeout = cx.facts.fast.timeout(cx.config, cx.facts.groups);
+        self.queue.completed(cx.now, tag, &outcome, cx.facts.write_latency(), fast_timeout);
         let output = self.archive.take(tag, session, outcome);
         self.handle(shared, cx, output)
     }

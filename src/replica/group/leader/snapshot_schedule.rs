@@ -96,7 +96,7 @@ impl Schedule {
         let wals_max = WALS_MAX + shared.info.number().0 as usize % WALS_SPREAD;
         (!self.has_published && archive.wals() > wals_max)
             || self.grown_bytes >= interval.bytes
-            || self.segments(archive) >= interval.segments.max(1)
+            || self.segments(archive) >= interval.segments
     }
 
     /// Whether an early snapshot at `index` must start now. Call it in every step: it also notices that one has ended.
@@ -170,9 +170,9 @@ impl Schedule {
         self.early.started(now);
     }
 
-    /// The current snapshot has paused for this long.
-    pub(super) fn paused(&mut self, time: Duration) {
-        self.early.paused(time);
+    /// The current snapshot has fallen so much further behind one at full speed.
+    pub(super) fn delayed(&mut self, time: Duration) {
+        self.early.delayed(time);
     }
 
     pub(super) fn progressed(&mut self, now: Now) {

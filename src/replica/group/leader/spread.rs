@@ -55,9 +55,10 @@ impl WalSize {
         Self { bytes: self.bytes.min(other.bytes), segments: self.segments.min(other.segments) }
     }
 
-    /// The fraction must not exceed one.
+    /// Rounds up. The fraction must not exceed one.
     pub(super) fn scaled(self, numerator: u64, denominator: u64) -> Self {
-        let scale = |amount: u64| amount / denominator * numerator + amount % denominator * numerator / denominator;
+        let scale =
+            |amount: u64| amount / denominator * numerator + (amount % denominator * numerator).div_ceil(denominator);
         Self { bytes: scale(self.bytes), segments: scale(self.segments) }
     }
 }
