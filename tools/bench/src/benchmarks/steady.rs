@@ -37,7 +37,7 @@ const MEASURES: [Measure<Row>; 8] = [
     ("max", "ms", |row| row.slowest_ms.iter().copied().fold(0.0, f64::max)),
     ("failed", "", |row| row.failed as f64),
     ("snapshots", "", |row| row.snapshots.len() as f64),
-    ("in snapshots", "s", |row| row.snapshots.iter().map(|(start, end)| end - start.max(0.0)).sum()),
+    ("in snapshots", "s", |row| row.snapshots.iter().fold(0.0_f64, |sum, (start, end)| sum + end - start.max(0.0))),
 ];
 
 #[derive(Debug, Args)]
