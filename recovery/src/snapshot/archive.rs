@@ -1,4 +1,4 @@
-//! The snapshot store: the leader publishes snapshots and deletes obsolete data.
+//! The archive of snapshots: the leader publishes snapshots and deletes obsolete data.
 //!
 //! One activity at a time: list what is there, upload a snapshot, or sweep. An upload goes chunks, manifest, pointer;
 //! only the pointer makes a snapshot one that may be restored, and it moves once every chunk of it was read by this

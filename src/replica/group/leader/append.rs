@@ -36,7 +36,7 @@ pub(super) struct Appender {
     retry_at: Option<Now>,
     /// When the WAL last made progress, or got work after being idle.
     progressed_at: Now,
-    /// A new leader skips the admission queue, because a node's death can leave a thousand groups without a leader.
+    /// A new leader skips the append queue, because a node's death can leave a thousand groups without a leader.
     takes_turns: bool,
 }
 
@@ -55,7 +55,7 @@ impl Appender {
         }
     }
 
-    /// Cuts new entries into segments and sends them, or joins the admission queue.
+    /// Cuts new entries into segments and sends them, or joins the append queue.
     pub(super) fn append(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         let log = shared.log.engine().log();
         let (last, mut asks) = (log.last().index, Vec::new());
@@ -165,7 +165,7 @@ impl Appender {
         self.has_room(cx, unsent + shared.batch.entry_bytes() >= cx.config.segment_bytes as u64)
     }
 
-    /// Whether a batch from the backlog would wait for nothing but the node's admission queue.
+    /// Whether a batch from the backlog would wait for nothing but the node's append queue.
     pub(super) fn has_room_for_backlog(&self, shared: &Shared, cx: &Context<'_>) -> bool {
         let is_full = shared.backlog.size().bytes >= cx.config.segment_bytes;
         let is_sent = shared.batch.is_empty() && self.writer.end().index == shared.log.last_index();
