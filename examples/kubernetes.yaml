@@ -73,7 +73,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: bequest
-          image: registry.example/bequest:0.1.3
+          image: registry.example/bequest:0.1.4
           args:
             - serve
             - --node=$(POD_INDEX)
