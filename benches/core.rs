@@ -53,7 +53,7 @@ impl Rig {
             let outcome = zoo.execute(session, &request);
             assert!(matches!(outcome, Outcome::Ok(_)), "founding was refused: {outcome:?}");
         }
-        let core = Core::with_options(config(), &Options::default());
+        let core = Core::with_options(config(), &Options::standard());
         let mut rig = Self { core, zoo, session, now: Now::default(), leads: false, tokens: 0, applied: 0 };
         rig.turn(vec![Event::Keeper(KeeperEvent::Connected { session: SESSION, timeout_ms: 6000 })]);
         rig.turn(vec![Event::Join { group: GROUP, name: NAME.to_owned(), local: None, applied: 0 }]);

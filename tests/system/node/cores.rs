@@ -264,7 +264,7 @@ impl Cores {
 
     /// Starts the next node with an empty disk.
     pub(crate) fn start_node(&mut self, configure: impl FnOnce(&mut Options)) {
-        let mut options = Options::default();
+        let mut options = Options::standard();
         configure(&mut options);
         let core = Core::with_options(config(self.hosts.len() as u64 + 1), &options);
         let join = |at| Event::Join { group: GroupNumber(at as u32), name: format!("g{at}"), local: None, applied: 0 };
