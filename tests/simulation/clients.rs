@@ -158,6 +158,16 @@ impl World {
         (self.ask(group, pid, Purpose::Write { value }), Command::Plain(command(key, value, bytes)).encode())
     }
 
+    /// Proposes a transfer with this much padding. Unlike a write to a list, it does not make the state larger.
+    pub fn propose_transfer(&mut self, group: usize, pid: Pid, padding: usize) {
+        let (_, value) = self.new_value(group);
+        let key = transfer(value as usize % ACCOUNTS, (value as usize + 1) % ACCOUNTS);
+        self.groups[group].history.attempt(key, value);
+        let token = self.ask(group, pid, Purpose::Write { value });
+        let data = Command::Plain(command(key, value, padding)).encode();
+        self.tell(pid, Event::Propose { group: number(group), token, data });
+    }
+
     fn new_value(&mut self, group: usize) -> (u64, u64) {
         let mut roll = self.roll(Part::Keys(group));
         let key = roll.random_range(0..KEYS);

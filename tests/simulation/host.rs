@@ -14,6 +14,9 @@ use crate::machine::{self, Lists, State, Took, Window};
 use crate::service::VERSION_MAX;
 use crate::timeline::Advance;
 
+/// Begins a chunk that only adds to a snapshot's size.
+const BALLAST: &str = "ballast";
+
 /// Work for the machine.
 #[derive(Debug)]
 pub enum Job {
@@ -62,6 +65,10 @@ pub struct Host {
     version: u32,
     /// Copies of the state fail verification, until it is replaced.
     pub is_corrupt: bool,
+    /// The sizes of chunks that are added to each snapshot, as if the state were large. No two have equal contents.
+    pub ballast: Vec<usize>,
+    /// Snapshots begin, and then send nothing.
+    pub snapshots_hang: bool,
 }
 
 impl Host {
@@ -82,6 +89,8 @@ impl Host {
             time_to_deadline: None,
             version,
             is_corrupt: false,
+            ballast: Vec::new(),
+            snapshots_hang: false,
         }
     }
 
@@ -268,7 +277,10 @@ impl Host {
             Ok(())
         });
         written.expect("the machine writes its view");
-        self.upload = Some(Upload { number: upload, credit, chunks });
+        for (place, bytes) in self.ballast.iter().enumerate() {
+            chunks.push_back(format!("{BALLAST} {applied} {place}{}", "-".repeat(*bytes)).into());
+        }
+        self.upload = (!self.snapshots_hang).then_some(Upload { number: upload, credit, chunks });
         let mut output = vec![Output::Event(MachineEvent::SnapshotTaken { upload, applied })];
         output.append(&mut self.send_chunks());
         output
@@ -296,7 +308,8 @@ impl Host {
             return Vec::new();
         };
         let result = self.applier.restore().map_err(|error| error.to_string()).and_then(|mut restoring| {
-            chunks.into_iter().try_for_each(|chunk| restoring.write(chunk)).map_err(|error| error.to_string())?;
+            let mut chunks = chunks.into_iter().filter(|chunk| !chunk.starts_with(BALLAST.as_bytes()));
+            chunks.try_for_each(|chunk| restoring.write(chunk)).map_err(|error| error.to_string())?;
             restoring.finish(applied).map_err(|error| error.to_string())
         });
         match result {

@@ -37,6 +37,7 @@ mod keeper;
 mod ledger;
 mod lifecycle;
 mod machine;
+mod meter;
 mod mix;
 mod network;
 mod nightly;

@@ -3,6 +3,9 @@
 mod fault;
 mod kinds;
 
+use bequest::replica::event::Config;
+use bequest::replica::Options;
+
 pub use fault::Fault;
 use kinds::{CAPS, EXTENSIONS, SITES, STORES, SURGES};
 pub use kinds::{FAST_TIMEOUT, MIXES, OPERATED, QUIET, SPREADS};
@@ -242,6 +245,8 @@ pub struct Mix {
     pub rate_cap: Option<(u64, u64)>,
     /// If set, leaders take early snapshots at this interval, after a few entries instead of the default size.
     pub early_snapshots: Option<Micros>,
+    /// Changes those settings of a core that have no field here.
+    pub adjust: fn(&mut Config, &mut Options),
 }
 
 impl Mix {

@@ -22,6 +22,7 @@ use crate::genesis;
 use crate::host::{Host, Job};
 use crate::keeper::Client;
 use crate::lifecycle::{renumber, Lifecycle};
+use crate::meter::Meter;
 use crate::mix::{Micros, MILLI, SECOND};
 use crate::network::Ends;
 use crate::pairs::strike::Verdict;
@@ -52,6 +53,7 @@ pub struct Process {
     pub core: Core,
     pub inbox: Vec<Input>,
     pub calls: CallChecker,
+    pub meter: Meter,
     /// The revision of group 0 when the process started.
     pub first_revision: u64,
     pub step_due: bool,
@@ -123,7 +125,9 @@ impl World {
         let disk = self.disks.entry(place).or_default().clone();
         let life = self.next_life(place);
         let mut roll = self.roll(Part::Births(place));
-        let config = self.config(&mut roll, place, disk.written.identity);
+        let mut config = self.config(&mut roll, place, disk.written.identity);
+        let mut options = self.options(place.node);
+        (self.mix.adjust)(&mut config, &mut options);
         let nonce = config.nonce;
         let host = |group| {
             Host::new(self.durable, self.mix.uses_time, self.installed_release(place.node), &disk.group(group).machine)
@@ -132,7 +136,7 @@ impl World {
             (0..self.groups.len()).map(|group| Replica::new(number(group), host(group))).collect();
         let window = [4, 16, 128][roll.random_range(0..3)];
         let create = if self.mix.uses_released_calls { compat::create } else { Core::with_options };
-        let core = create(config, &self.options(place.node));
+        let core = create(config, &options);
         let process = Process {
             pid,
             place,
@@ -143,6 +147,7 @@ impl World {
             core,
             inbox: Vec::new(),
             calls: CallChecker::default(),
+            meter: Meter::default(),
             first_revision: self.groups[0].mirror.configurations.current().revision,
             step_due: false,
             wake_serial: 0,
@@ -295,16 +300,17 @@ impl World {
         }
         let process = self.processes.get_mut(&pid).expect("still there");
         process.calls.before_step(now, &inputs);
-        let Output { effects, store_calls, groups, rebuilds, wake_at, forgotten_peers, .. } =
-            if self.mix.uses_released_calls {
-                compat::handle(&mut process.core, now, inputs, self.groups.len())
-            } else {
-                // A store's state and the version change without a status.
-                let inspected = process.replicas.iter().filter(|_| self.mix.store.is_some() || self.mix.has_releases);
-                let inputs = inputs.into_iter().chain(inspected.map(|replica| Input::Inspect(replica.number)));
-                // The driver's timer may ask for this in any step.
-                process.core.handle(now, inputs.chain((!self.mix.is_legacy).then_some(Input::ForgetPeers)))
-            };
+        let output = if self.mix.uses_released_calls {
+            compat::handle(&mut process.core, now, inputs, self.groups.len())
+        } else {
+            // A store's state and the version change without a status.
+            let inspected = process.replicas.iter().filter(|_| self.mix.store.is_some() || self.mix.has_releases);
+            let inputs = inputs.into_iter().chain(inspected.map(|replica| Input::Inspect(replica.number)));
+            // The driver's timer may ask for this in any step.
+            process.core.handle(now, inputs.chain((!self.mix.is_legacy).then_some(Input::ForgetPeers)))
+        };
+        process.meter.record(self.now, &output);
+        let Output { effects, store_calls, groups, rebuilds, wake_at, forgotten_peers, .. } = output;
         for (group, details) in groups {
             process.replicas[group_of(group)].details = details;
         }

@@ -14,6 +14,7 @@ mod forwarding;
 mod large;
 mod lifecycle;
 mod lives;
+mod load;
 mod membership;
 mod passes;
 mod placement;
@@ -28,8 +29,6 @@ mod standby;
 mod store;
 mod store_failover;
 mod time;
-
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 
 use bequest::replica::output::GroupDetails;
 use bequest::{GroupStatus, Role};
@@ -208,21 +207,26 @@ schedules! {
     store_failover::a_refused_pack_is_rarely_repeated,
 }
 
-/// A world without chance or faults of its own, as golden scripts have it, in which a stop is a failure.
 fn stage(mix: &'static Mix, play: impl FnOnce(&mut Stage)) {
-    let mut world = World::empty(Dice::even(), mix, setting("BEQUEST_TRACE") == Some(1));
-    world.by_hand = true;
-    let mut stage = Stage(world);
-    let played = catch_unwind(AssertUnwindSafe(|| play(&mut stage)));
-    stage.0.trace.lines().for_each(|line| eprintln!("{line}"));
-    if let Err(payload) = played {
-        resume_unwind(payload);
+    play(&mut Stage::new(mix));
+}
+
+/// A world without chance or faults of its own, as golden scripts have it, in which a stop is a failure.
+struct Stage(World);
+
+impl Drop for Stage {
+    fn drop(&mut self) {
+        self.0.trace.lines().for_each(|line| eprintln!("{line}"));
     }
 }
 
-struct Stage(World);
-
 impl Stage {
+    fn new(mix: &'static Mix) -> Self {
+        let mut world = World::empty(Dice::even(), mix, setting("BEQUEST_TRACE") == Some(1));
+        world.by_hand = true;
+        Self(world)
+    }
+
     /// Does what these commands of golden scripts say.
     fn play(&mut self, commands: &str) {
         for command in commands.split(';').map(str::trim) {

@@ -136,6 +136,7 @@ const TWO: Mix = Mix {
     log_memory: None,
     rate_cap: None,
     early_snapshots: Some(SECOND),
+    adjust: |_, _| {},
 };
 
 /// ZooKeeper goes back to an older state, after what is usual before it.

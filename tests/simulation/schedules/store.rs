@@ -14,7 +14,7 @@ use crate::golden::stage::CALM;
 use crate::mix::{delay, Mix, StoreMix, MILLI};
 use crate::store::{Damage, Outage, URL};
 
-const RELIABLE: StoreMix = StoreMix {
+pub(super) const RELIABLE: StoreMix = StoreMix {
     pack_bytes: 200,
     snapshot_slowdown: 1,
     delay: delay(2 * MILLI, 2 * MILLI),
