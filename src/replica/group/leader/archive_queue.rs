@@ -33,8 +33,8 @@ pub(super) struct ArchiveQueue {
     spread: Option<Spread>,
     /// What slow requests have taken off `REQUESTS_MAX`. It lasts from one job to the next.
     withheld: usize,
-    /// The requests go one at a time.
-    is_serial: bool,
+    /// How many requests may be in flight, apart from pauses.
+    width: u32,
     gentle_requests: u32,
     /// Until then, a follower may rely on fast timers because this job was gentle.
     gentle_until: Now,
@@ -75,7 +75,7 @@ impl ArchiveQueue {
             self.gentle_requests = 0;
             window = if cx.now < self.gentle_until { 1 } else { window };
         }
-        self.is_serial = window <= 1;
+        self.width = window.clamp(1, REQUESTS_MAX) as u32;
         if window == 0 && self.is_held() {
             self.paused_since.get_or_insert(cx.now);
             return;
@@ -109,12 +109,13 @@ impl ArchiveQueue {
             _ => 0,
         };
         spread.completed(now, took, moved);
-        // Full speed would have overlapped this round trip with those of the requests that wait.
-        if self.is_serial && self.withheld == 0 && !self.waiting.is_empty() {
-            self.delay += latency.min(took - took / REQUESTS_MAX as u32);
+        // Full speed would have overlapped this round trip with those of the requests that wait. The requests in flight
+        // share that delay.
+        if self.withheld == 0 && !self.waiting.is_empty() {
+            self.delay += latency.min(took - took / REQUESTS_MAX as u32 * self.width) / self.width;
         }
         // A follower waits two fast timeouts before it seals.
-        let is_gentle = self.is_serial && fast_timeout.is_some_and(|timeout| took < timeout * 3 / 2);
+        let is_gentle = self.width == 1 && fast_timeout.is_some_and(|timeout| took < timeout * 3 / 2);
         self.gentle_requests = if is_gentle { self.gentle_requests + 1 } else { 0 };
         if took < QUICK {
             self.withheld = self.withheld.saturating_sub(1);
@@ -158,7 +159,7 @@ mod tests {
 
     #[test]
     fn slow_requests_narrow_full_speed_to_one_and_quick_ones_restore_it() {
-        let mut queue = ArchiveQueue { is_serial: true, ..ArchiveQueue::default() };
+        let mut queue = ArchiveQueue { width: 1, ..ArchiveQueue::default() };
         queue.set_spread(Some(Spread::default()));
         for (took, expected) in [(SLOW * 2, (1, false)), (Duration::ZERO, (REQUESTS_MAX, true))] {
             for tag in 0..20 {

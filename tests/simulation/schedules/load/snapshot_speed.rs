@@ -84,19 +84,23 @@ fn a_burst_of_a_quarter_of_the_wal_fits_at_any_time_of_a_snapshot() {
 }
 
 #[test]
-fn early_snapshots_are_as_frequent_as_they_would_be_at_full_speed() {
-    // More chunks would need several requests in flight, and the leader does not deduct the delay of those.
-    const CHUNKS: usize = 32;
-    let mut stage = Stage::pair(&LOADED);
-    stage.host(1).ballast = vec![32 << 10; CHUNKS - STATE_CHUNKS];
-    while stage.meter(1).snapshots.len() < 4 {
-        stage.propose(0, 20, 1);
-        stage.pass(ROUND_TRIP);
+fn early_snapshots_are_about_as_frequent_as_they_would_be_at_full_speed() {
+    // The smallest snapshot has one request in flight throughout. The others run late, and then have several.
+    for chunks in [32, 64, 96] {
+        let mut stage = Stage::pair(&LOADED);
+        stage.host(1).ballast = vec![32 << 10; chunks - STATE_CHUNKS];
+        while stage.meter(1).snapshots.len() < 4 {
+            stage.propose(0, 20, 1);
+            stage.pass(ROUND_TRIP);
+        }
+        let bursts = bursts(&mut stage).count();
+        assert!(bursts > 2 * chunks, "{chunks} chunks are not spread out: {bursts}");
+        let intervals: Vec<_> = stage.meter(1).snapshots.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        // The first snapshot runs at full speed. The pause multiplies the error in the others' delay by 19.
+        let (first, max) = (intervals[0], 20 * time_at_full_speed(chunks));
+        assert!((max * 3 / 4..max).contains(&first), "{chunks} chunks: {intervals:?}");
+        assert!(intervals.iter().all(|time| time.abs_diff(first) < first / 5), "{chunks} chunks: {intervals:?}");
     }
-    let bursts = bursts(&mut stage).count();
-    assert!(bursts > 2 * CHUNKS, "they are not spread out: {bursts}");
-    let (starts, interval) = (&stage.meter(1).snapshots, 20 * time_at_full_speed(CHUNKS));
-    assert!(starts.windows(2).all(|pair| (interval * 3 / 4..interval).contains(&(pair[1] - pair[0]))), "{starts:?}");
 }
 
 #[test]
