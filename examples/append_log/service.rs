@@ -1,7 +1,8 @@
 //! The HTTP routes, which work on either node.
 //!
 //! `POST /producers/NAME/SEQUENCE` cuts its body into records, and appends them in order under the producer's numbers
-//! from `SEQUENCE` on. It is always safe to repeat. `GET /records/OFFSET` returns one record.
+//! from `SEQUENCE` on. It is safe to repeat with the same body. A record under a number that the producer has used is
+//! ignored even if it differs, so the producer must keep count. `GET /records/OFFSET` returns one record.
 
 use axum::extract::{Path, State};
 use axum::http::{header::RETRY_AFTER, StatusCode};
@@ -49,7 +50,7 @@ async fn append(
             }
         }
     }
-    format!("next sequence={}\n", first.saturating_add(stored as u64)).into_response()
+    format!("records={stored}\n").into_response()
 }
 
 async fn read(State(log): State<DurableClient<Log>>, Path(offset): Path<usize>) -> Response {

@@ -44,7 +44,7 @@ async fn records_keep_their_order_through_a_failover_and_a_rebirth() -> TestResu
     let post = async |node, path| send(node, "POST", path, &[], &data).await;
     let upload = async |node| {
         let attempt = async || require(post(node, "/producers/a/0").await, |response| response.status == 200);
-        assert_eq!(eventually("the upload", attempt).await.text(), "next sequence=192\n");
+        assert_eq!(eventually("the upload", attempt).await.text(), "records=192\n");
     };
     let assert_has_data = async |node| {
         for (offset, record) in data.chunks(RECORD_BYTES).enumerate() {
