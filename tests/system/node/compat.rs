@@ -219,6 +219,7 @@ async fn a_group_reports_its_size_and_store_and_a_node_its_bad_frames() -> TestR
         assert!(matches!(closed, Ok(0) | Err(_)), "{closed:?}");
     }
     assert_eq!((node.peer_counters().bad_frames, node.monitor().overview().peers.bad_frames), (3, 3));
+    group.client().propose(KvCommand::put("key", "later")).await?;
     node.shutdown().await?;
     assert_eq!((group.health().reason_code, group.status().role), (ReasonCode::Stopped, Role::Stopped));
     Ok(())
