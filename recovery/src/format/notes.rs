@@ -195,10 +195,15 @@ impl Notes {
 
     /// Records that `node` has restored a snapshot.
     pub fn restored(&mut self, node: u64, snapshot: SnapshotName, is_requested: bool) {
-        if self.rebuilt.get(&node) < Some(&snapshot.index) && (is_requested || !self.divergences.is_empty()) {
+        if self.rebuilt.get(&node) >= Some(&snapshot.index) || (!is_requested && self.divergences.is_empty()) {
+            return;
+        }
+        self.rebuilt.insert(node, snapshot.index);
+        // The record of a rebuild can arrive after that of a later divergence. That rebuild has chosen no side, and the
+        // node has applied the differing entry itself.
+        if !is_requested || self.divergence().is_some_and(|first| first.index <= snapshot.index) {
             self.restoring(node, snapshot.term, is_requested);
             self.sides.extend(self.terms.get(&snapshot.term).map(|side| (node, *side)));
-            self.rebuilt.insert(node, snapshot.index);
         }
     }
 
@@ -364,6 +369,17 @@ mod tests {
             notes.resolve(&[1, 2, 3], 6, 55);
             assert_eq!(notes.divergence().is_none(), others.contains(&3));
         }
+    }
+
+    #[test]
+    fn a_rebuild_that_is_recorded_after_a_later_divergence_chooses_nothing() {
+        let snapshot = SnapshotName { index: 9, term: 5 };
+        let (mut late, mut in_order) = (diverged(&[2]), Notes::default());
+        late.restored(2, snapshot, true);
+        in_order.restored(2, snapshot, true);
+        in_order.diverged([1, 2], 10, false);
+        in_order.led(1, 5);
+        assert_eq!((trusted(&late), late), (vec![], in_order));
     }
 
     #[test]
