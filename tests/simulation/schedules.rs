@@ -144,6 +144,7 @@ schedules! {
     service::the_version_waits_for_a_stopped_replica,
     service::both_snapshots_follow_a_rise_whenever_the_leader_dies,
     readiness::a_healthy_node_serves_whatever_is_wrong_with_the_link,
+    readiness::a_link_that_keeps_resetting_does_not_recover,
     readiness::a_healthy_node_serves_whichever_part_of_a_node_hangs,
     readiness::a_fault_that_all_nodes_share_leaves_the_leader_healthy,
     readiness::a_deposed_leader_is_unhealthy_before_it_reads_the_ballot,

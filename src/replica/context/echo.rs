@@ -46,6 +46,11 @@ impl Echo {
         self.is_stalled() != was_stalled
     }
 
+    /// Restarts the recovery from a stall, because short connections can each return a heartbeat and nothing else.
+    pub(crate) fn relinked(&mut self, sent: Duration) {
+        self.stalled_until = self.stalled_until.map(|_| sent + RECOVERY);
+    }
+
     /// The number to repeat to the peer.
     pub(crate) fn received(&self) -> Option<u64> {
         self.received

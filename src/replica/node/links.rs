@@ -98,6 +98,7 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     state.link = Some(incarnation);
     state.heard = env.now;
     state.pace.begin(env.now);
+    state.echo.relinked(env.facts.heartbeat_number);
     state.armed = true;
     state.features = None;
     env.facts.fast.relinked(peer);

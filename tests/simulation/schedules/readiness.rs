@@ -38,6 +38,10 @@ impl Stage {
 
     /// Checks I13 under a fault that has just begun, while `writer` sends large writes.
     fn healthy_nodes_serve(&mut self, fault: &str, writer: u64) {
+        self.healthy_nodes_serve_in_rounds(fault, writer, "250ms");
+    }
+
+    fn healthy_nodes_serve_in_rounds(&mut self, fault: &str, writer: u64, length: &str) {
         let (mut probes, mut last_healthy) = (Vec::new(), [0; 3]);
         for round in 0..BOUND + CHECKED + 2 * BOUND {
             for node in Vec::from_iter([1, 2].into_iter().filter(|node| self.is_healthy(*node))) {
@@ -50,7 +54,7 @@ impl Stage {
                 }
             }
             self.submit(writer, 4_000);
-            self.play("pass 250ms");
+            self.play(&format!("pass {length}"));
         }
         assert!(probes.len() > 50, "{fault}: the node without the fault is not healthy: {}", self.0.situation());
         for (node, token, round) in probes {
@@ -87,6 +91,17 @@ pub fn a_healthy_node_serves_whatever_is_wrong_with_the_link() {
                 stage.healthy_nodes_serve(fault, writer);
             });
         }
+    }
+}
+
+/// Whether a short connection returns a heartbeat depends on the interval between the large writes.
+pub fn a_link_that_keeps_resetting_does_not_recover() {
+    for length in ["260ms", "270ms"] {
+        stage(&ROOMY, |stage| {
+            stage.play(START);
+            stage.0.network.flaws.insert((1, 2), Flaw::ResetsAtLarge);
+            stage.healthy_nodes_serve_in_rounds(&format!("resets in rounds of {length}"), 2, length);
+        });
     }
 }
 
