@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
 use tokio::sync::oneshot::{self, error::RecvError};
-use tokio::sync::{watch, Semaphore};
+use tokio::sync::{watch, Notify, Semaphore};
 
 use super::admission::{Admission, Flow, Refusal, Request, Waiting};
 use super::gate::Gate;
@@ -19,7 +19,6 @@ use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::ReplicaRole;
-use crate::driver::runtime;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::event::GroupNumber;
@@ -31,8 +30,6 @@ use crate::state_machine::version::FIRST_VERSION;
 const STALE_READS_MAX: usize = 4096;
 /// A leader-only write has no timeout, and a full queue could take minutes at a low rate cap.
 const CAPPED_WAIT: Duration = Duration::from_millis(2_500);
-/// How often a leader-only write that waits for admission checks that this node still leads.
-const ROLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// This node's replica of a group, as a join returns it. Most callers need only its [`client`](Self::client).
 ///
@@ -63,6 +60,7 @@ pub(crate) struct Shared {
     pub(crate) command_bytes_max: usize,
     pub(crate) stale_reads: Arc<Semaphore>,
     pub(crate) status: watch::Receiver<Observations>,
+    pub(crate) role_changed: Arc<Notify>,
 }
 
 /// One replica's way to the event loop.
@@ -181,10 +179,18 @@ impl Group {
         mut waiting: Waiting<'_>,
         mut answered: oneshot::Receiver<ProposeResult>,
     ) -> Result<Answer, ProposeError> {
-        let mut result = None;
-        while result.is_none() && self.not_leading().is_none() {
-            result = runtime::timeout(ROLE_CHECK_INTERVAL, &mut answered).await.ok();
-        }
+        let result = loop {
+            // Created before the check, so that a change between the two is not missed.
+            let role_changed = self.shared.role_changed.notified();
+            if self.not_leading().is_some() {
+                break None;
+            }
+            tokio::select! {
+                biased;
+                result = &mut answered => break Some(result),
+                () = role_changed => {}
+            }
+        };
         match (waiting.give_up(), result) {
             (Some(refusal), _) => Err(self.leader_only_refusal(refusal)),
             (None, Some(result)) => outcome(result),

@@ -290,7 +290,7 @@ impl Node {
             limits,
             ..backup::Metadata::default()
         };
-        let status = publisher.subscribe();
+        let (status, role_changed) = (publisher.subscribe(), publisher.role_changed());
         reserved.replica_started(status.clone());
         lock(&self.cleaner.stored).insert(name.clone(), uuid.0);
         if let Some(loaded) = loaded {
@@ -344,6 +344,7 @@ impl Node {
             command_bytes_max,
             stale_reads: Group::stale_reads(),
             status,
+            role_changed,
         });
         self.monitor.add_handle(&group);
         Ok(group)

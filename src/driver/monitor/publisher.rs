@@ -3,11 +3,11 @@
 //! Logging never happens under the channel's lock, so a blocked subscriber cannot block readers of the status.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::Histogram;
-use tokio::sync::watch;
+use tokio::sync::{watch, Notify};
 
 use super::health::Observations;
 use super::notice_log::NoticeLog;
@@ -30,6 +30,7 @@ pub(crate) struct Publisher {
     /// Shared with the observations, so that a write need not lock them.
     commit_latency: Histogram,
     sender: watch::Sender<Observations>,
+    role_changed: Arc<Notify>,
 }
 
 impl Publisher {
@@ -42,6 +43,7 @@ impl Publisher {
             overload: Mutex::default(),
             commit_latency: observations.statistics.commit_latency.clone(),
             sender: watch::Sender::new(observations),
+            role_changed: Arc::default(),
         }
     }
 
@@ -49,11 +51,18 @@ impl Publisher {
         self.sender.subscribe()
     }
 
+    /// Wakes its waiters when the role changes. Thousands of writes may wait for that, and the status changes too often
+    /// for each of them to watch it.
+    pub(crate) fn role_changed(&self) -> Arc<Notify> {
+        self.role_changed.clone()
+    }
+
     /// Publishes a status from the core.
     pub(crate) fn set_status(&self, status: GroupStatus, code: ReasonCode) {
         let previous = self.sender.borrow().reported.clone();
         let group = self.name.as_str();
-        if previous.role != ReplicaRole::of(status.role) {
+        let has_new_role = previous.role != ReplicaRole::of(status.role);
+        if has_new_role {
             log_role(group, &status);
         }
         match (degradation(&previous.reason, previous.reason_code), degradation(&status.reason, code)) {
@@ -65,6 +74,9 @@ impl Publisher {
             _ => {}
         }
         self.sender.send_modify(|current| current.reported.update(status, code));
+        if has_new_role {
+            self.role_changed.notify_waiters();
+        }
     }
 
     /// Records the failover or snapshot that a status shows. Call it before [`Self::set_status`].
@@ -160,6 +172,7 @@ impl Publisher {
             reported.store = reported.store.take().map(|store| StoreStatus { url: store.url, ..Default::default() });
             describe(reported);
         });
+        self.role_changed.notify_waiters();
     }
 
     /// Publishes the size of the state. Does not wake watches: the size is not part of [`GroupStatus`].

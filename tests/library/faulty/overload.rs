@@ -1,13 +1,15 @@
 //! Admission beside a slow or hung state machine.
 
 use std::collections::HashSet;
+use std::pin::pin;
 
 use bequest::durable::Result;
 use bequest::limits::BusyCause;
 use bequest::{ProposeError, TypedError};
-use futures::future::join_all;
+use futures::future::{join, join_all};
+use tokio::time::timeout;
 
-use super::{Pair, SECOND};
+use super::{Pair, SECOND, TIMEOUT};
 
 #[tokio::test]
 async fn a_quiet_caller_overtakes_a_surge_whose_excess_has_no_effect() -> Result<()> {
@@ -82,10 +84,26 @@ async fn a_call_that_is_dropped_while_it_waits_has_no_effect_and_is_no_refusal()
     pair.host(1).hangs = true;
     let client = pair.client(1);
     let abandoned = join_all((1..=300).map(|number| client.propose((number, String::new()))));
-    assert!(tokio::time::timeout(SECOND, abandoned).await.is_err());
+    assert!(timeout(SECOND, abandoned).await.is_err());
     pair.host(1).hangs = false;
     pair.push(1, 0).await?;
     assert!(!pair.read(1).await?.ok_or("corrupt")?.contains(&300));
     assert_eq!(pair.status(1).proposals_busy, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_leader_only_write_stops_waiting_when_the_node_stops_leading() -> Result<()> {
+    let pair = Pair::start().await?;
+    pair.host(1).hangs = true;
+    let (client, successor) = (pair.client(1), pair.client(2));
+    let mut window = pin!(join_all((1..=300).map(|number| client.propose((number, String::new())))));
+    assert!(timeout(SECOND, &mut window).await.is_err());
+    let (group, election) = (client.client().group(), successor.client().election());
+    let (leader_only, transfer) =
+        join(timeout(TIMEOUT / 2, group.propose("never applied")), election.transfer_to(2)).await;
+    pair.host(1).hangs = false;
+    transfer?;
+    assert!(matches!(leader_only, Ok(Err(ProposeError::NotLeader { .. }))), "{leader_only:?}");
     Ok(())
 }
