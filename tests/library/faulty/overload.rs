@@ -96,10 +96,10 @@ async fn a_call_that_is_dropped_while_it_waits_has_no_effect_and_is_no_refusal()
 async fn a_leader_only_write_stops_waiting_when_the_node_stops_leading() -> Result<()> {
     let pair = Pair::start().await?;
     pair.host(1).hangs = true;
-    let (client, successor) = (pair.client(1), pair.client(2));
+    let client = pair.client(1);
     let mut window = pin!(join_all((1..=300).map(|number| client.propose((number, String::new())))));
     assert!(timeout(SECOND, &mut window).await.is_err());
-    let (group, election) = (client.client().group(), successor.client().election());
+    let (group, election) = (client.client().group(), client.client().election());
     let (leader_only, transfer) =
         join(timeout(TIMEOUT / 2, group.propose("never applied")), election.transfer_to(2)).await;
     pair.host(1).hangs = false;
