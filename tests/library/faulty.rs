@@ -36,6 +36,8 @@ struct Host {
     /// A copy grows for this many seconds.
     copy_seconds: usize,
     cannot_copy: bool,
+    /// A copy is this many bytes longer than the state.
+    padding: usize,
     /// The next number is not stored.
     drops_next: bool,
     /// The next command corrupts the state.
@@ -136,7 +138,7 @@ impl DurableStateMachine for List {
             if host.cannot_copy {
                 Err("no space left".into())
             } else {
-                Ok(fs::write(to, view)?)
+                Ok(fs::write(to, [view, vec![0; host.padding]].concat())?)
             }
         }))
     }

@@ -105,6 +105,7 @@ async fn a_state_far_above_its_limit_is_not_uploaded_until_the_limit_is_raised()
     let mut pair = Pair::start().await?;
     let (admin, limits) = (pair.cluster.admin(), pair.status(1).limits);
     admin.set_limits("test", Limits { state_bytes: 1 << 20, ..limits.clone() }).await?;
+    [1, 2].into_iter().for_each(|node| pair.host(node).padding = 5 << 20);
     pair.push(1, 20 << 20).await?;
     let is_reported = async || {
         pair.stored().await.is_ok_and(|found| {
@@ -123,6 +124,26 @@ async fn a_state_far_above_its_limit_is_not_uploaded_until_the_limit_is_raised()
     };
     tokio::try_join!(pair.fill(1), raise)?;
     assert_eq!(pair.rebirth().await?, Some(vec![20 << 20]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn snapshots_resume_once_they_are_small_whatever_size_the_state_reports() -> Result<()> {
+    for (reported, padding) in [(20 << 20, 5 << 20), (1, 45 << 20)] {
+        let mut pair = Pair::start().await?;
+        pair.cluster.admin().set_limits("test", Limits { state_bytes: 1 << 20, ..pair.status(1).limits }).await?;
+        pair.until("the limit applies", async || [1, 2].iter().all(|id| pair.status(*id).state_bytes_limit == 1 << 20))
+            .await;
+        [1, 2].into_iter().for_each(|node| pair.host(node).padding = padding);
+        pair.push(1, reported).await?;
+        let is_refused = async || [1, 2].iter().any(|id| pair.status(*id).reason.contains("too large"));
+        pair.until("the size is known", async || pair.status(1).state_bytes == Some(reported)).await;
+        pair.client(1).propose((0, "x".repeat(20_000))).await?;
+        pair.until("it is refused", is_refused).await;
+        [1, 2].into_iter().for_each(|node| pair.host(node).padding = 0);
+        pair.fill(1).await?;
+        assert_eq!(pair.rebirth().await?, Some(vec![reported]));
+    }
     Ok(())
 }
 

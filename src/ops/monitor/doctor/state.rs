@@ -46,7 +46,14 @@ fn size(check: &Check, view: &GroupView, members: &[MemberInfo], snapshot_bytes:
     let stored = snapshot_bytes.saturating_sub(limits.wal_bytes);
     let (bytes, limit) =
         (reports.filter_map(|report| report.oversize_bytes).fold(stored, u64::max), limits.state_bytes);
-    let judge = if bytes / 2 > limit && view.snapshot_store().is_none() { Check::error } else { Check::warning };
+    // A reported size may include free space, so it does not show that snapshots are refused.
+    let is_failing =
+        members.iter().filter_map(|member| member.replica.as_ref()).any(|it| it.snapshot_problem.is_some());
+    let judge = if (if is_failing { bytes } else { stored }) / 2 > limit && view.snapshot_store().is_none() {
+        Check::error
+    } else {
+        Check::warning
+    };
     (bytes > limit)
         .then(|| judge(check, format!("the state exceeds its limit: bytes={bytes} limit={limit}"), OVERSIZE_REMEDY))
 }

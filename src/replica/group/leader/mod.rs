@@ -19,6 +19,7 @@ mod replication;
 mod snapshot;
 mod snapshot_requests;
 mod snapshot_schedule;
+mod snapshot_size;
 mod spread;
 mod store_failover;
 mod transfer;

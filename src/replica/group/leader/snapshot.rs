@@ -21,6 +21,7 @@ use super::proposals::propose_no_op;
 use super::repair::ZnodeRepair;
 use super::snapshot_requests::SnapshotRequests;
 use super::snapshot_schedule::Schedule;
+use super::snapshot_size::SnapshotSize;
 use super::spread::{Demand, Spread, WalSize};
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
@@ -28,12 +29,6 @@ use crate::replica::group::shared::{Report, Shared, VersionedBallot};
 use crate::replica::notice::{first_cause, Notice, SnapshotCause};
 use crate::replica::status::{StoreContents, StoreStatus};
 
-/// A smaller snapshot does no harm, whatever the limit.
-const OVERSIZE_MIN: u64 = 4 << 20;
-/// A state of unknown size is found to be too large only by uploading it, so that is rarely repeated.
-const OVERSIZE_PAUSE: Duration = Duration::from_secs(300);
-/// The most that client sessions add to a snapshot.
-const SESSION_BYTES: u64 = 40 << 20;
 /// The time allowed for listing one group's snapshots and WALs.
 const LISTING_TIME: Duration = Duration::from_millis(3);
 /// Each byte of a new chunk moves twice: it is written, and then read back.
@@ -54,8 +49,7 @@ pub(super) struct Snapshotter {
     elected_at: Now,
     /// The state machine has been asked for a snapshot, and has not completed it.
     is_incomplete: bool,
-    /// The size of the current snapshot so far.
-    chunk_bytes: u64,
+    size: SnapshotSize,
     /// Why and when the last snapshot for ZooKeeper was started.
     started: Option<(SnapshotCause, Now)>,
 }
@@ -78,7 +72,7 @@ impl Snapshotter {
             is_overdue: true,
             elected_at: cx.now,
             is_incomplete: false,
-            chunk_bytes: 0,
+            size: SnapshotSize::default(),
             started: None,
         }
     }
@@ -102,21 +96,6 @@ impl Snapshotter {
     pub(super) fn progressed(&mut self, now: Now) {
         self.schedule.progressed(now);
         self.offloader.iter_mut().for_each(|offloader| offloader.snapshot_progressed(now));
-    }
-
-    /// Refuses a snapshot for which ZooKeeper's heap was not sized. One that is no larger than the last is allowed, so
-    /// that a state can shrink to a lowered limit.
-    fn check_size(&self, shared: &Shared, bytes: u64) -> Result<(), String> {
-        let limit = shared.info.limits().state_bytes;
-        if self.offloader.is_some()
-            || bytes <= limit.saturating_mul(2).max(OVERSIZE_MIN).max(self.archive.newest_bytes())
-        {
-            return Ok(());
-        }
-        Err(format!(
-            "the state is too large for zookeeper: bytes={bytes} limit={limit}; raise the limit with \
-             `bequest group limits`, or add a snapshot store"
-        ))
     }
 
     pub(super) fn store_problem(&self) -> Option<&str> {
@@ -239,7 +218,7 @@ impl Snapshotter {
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
         self.next_cause = self.due(shared, cx, index, is_early);
         self.is_overdue &= self.next_cause.is_some();
-        if let Some(cause) = self.next_cause.filter(|_| self.may_start(cx)) {
+        if let Some(cause) = self.next_cause.filter(|_| self.may_start(cx) && !self.size.has_refused(index)) {
             let taken = shared.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
             let can_wait = matches!(cause, SnapshotCause::WalGrowth | SnapshotCause::Early);
             if index > taken && (is_full || cx.calls.uploads.request(group, cx.now)) {
@@ -312,11 +291,6 @@ impl Snapshotter {
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64, cause: SnapshotCause) {
         let group = shared.info.number();
-        if let Err(error) = self.check_size(shared, shared.apply.state_bytes()) {
-            self.is_incomplete = false;
-            self.schedule.started(cx.now);
-            return self.schedule.failed(cx.now, &error);
-        }
         let (demand, bytes_max) = (self.demand(shared, cx), self.archive.newest_bytes() + bytes_since_snapshot(shared));
         if let Some(offloader) = &mut self.offloader {
             if !offloader.begin(shared, cx, &self.archive, index, demand) {
@@ -327,11 +301,8 @@ impl Snapshotter {
         } else {
             self.queue.set_spread(Some(self.spread(shared, cx, cause, bytes_max)));
             self.started = Some((cause, cx.now));
-            cx.push(Effect::SnapshotTake {
-                group,
-                upload: shared.snapshots.next_upload_id(),
-                credit: REQUESTS_MAX as u32,
-            });
+            self.size.begin(shared, &self.archive, index);
+            request_snapshot(shared, cx);
         }
         cx.calls.uploads.started(group, cx.now, bytes_max);
         self.schedule.started(cx.now);
@@ -398,8 +369,7 @@ impl Snapshotter {
         event: MachineEvent,
     ) -> Result<(), Exit> {
         match &event {
-            MachineEvent::SnapshotTaken { .. } => (self.is_incomplete, self.chunk_bytes) = (true, 0),
-            MachineEvent::SnapshotChunk { chunk, .. } => self.chunk_bytes += chunk.len() as u64,
+            MachineEvent::SnapshotTaken { .. } => self.is_incomplete = true,
             MachineEvent::SnapshotEnd { .. } => self.is_incomplete = false,
             _ => {}
         }
@@ -409,11 +379,12 @@ impl Snapshotter {
             offloader.machine_event(shared, cx, event);
             return Ok(());
         }
-        // A state machine need not report its size.
-        let fits = self.check_size(shared, self.chunk_bytes.saturating_sub(SESSION_BYTES));
+        if !self.schedule.is_taking() {
+            return Ok(());
+        }
         let (archive, current) = (&mut self.archive, shared.snapshots.upload_id());
         let output = match event {
-            MachineEvent::SnapshotTaken { upload, applied } if upload == current && self.schedule.is_taking() => {
+            MachineEvent::SnapshotTaken { upload, applied } if upload == current && !self.size.is_dry_run() => {
                 let is_new = archive.pointer().newest.is_none_or(|newest| newest.index < applied);
                 if let Some(base) = shared.log.engine().log().position(applied).filter(|_| is_new && archive.idle()) {
                     archive.begin(base, voters(shared));
@@ -421,20 +392,28 @@ impl Snapshotter {
                 }
                 archive.abandon(format!("no snapshot can be made of index {applied}"))
             }
-            MachineEvent::SnapshotChunk { upload, chunk } if upload == current => match fits {
-                Ok(()) => {
-                    let (bytes, (asks, events)) = (chunk.len() as u64, archive.chunk(chunk));
-                    // A chunk that exists needs at most a read.
-                    let moves = asks.first().map_or(0, |ask| 1 + u64::from(matches!(ask.request, Request::Multi(_))));
-                    self.queue.skipped(bytes * (MOVES_PER_BYTE - moves));
-                    (asks, events)
+            MachineEvent::SnapshotChunk { upload, chunk } if upload == current => {
+                match self.size.add(shared, archive, chunk.len()) {
+                    Ok(()) if self.size.is_dry_run() => (Vec::new(), vec![ArchiveEvent::Credit(1)]),
+                    Ok(()) => {
+                        let (bytes, (asks, events)) = (chunk.len() as u64, archive.chunk(chunk));
+                        // A chunk that exists needs at most a read.
+                        let moves =
+                            asks.first().map_or(0, |ask| 1 + u64::from(matches!(ask.request, Request::Multi(_))));
+                        self.queue.skipped(bytes * (MOVES_PER_BYTE - moves));
+                        (asks, events)
+                    }
+                    Err(cause) => {
+                        self.schedule.make_required();
+                        archive.abandon(cause)
+                    }
                 }
-                Err(_) if !self.schedule.is_taking() => return Ok(()),
-                Err(cause) => {
-                    self.schedule.pause(cx.now + OVERSIZE_PAUSE);
-                    archive.abandon(cause)
-                }
-            },
+            }
+            MachineEvent::SnapshotEnd { upload } if upload == current && self.size.is_dry_run() => {
+                self.size.dry_run_succeeded(shared);
+                request_snapshot(shared, cx);
+                Default::default()
+            }
             MachineEvent::SnapshotEnd { upload } if upload == current => archive.end(),
             MachineEvent::SnapshotFailed { upload, message } if upload == current => archive.abandon(message),
             _ => return Ok(()),
@@ -497,6 +476,11 @@ impl Snapshotter {
         }
         Ok(())
     }
+}
+
+fn request_snapshot(shared: &mut Shared, cx: &mut Context<'_>) {
+    let (group, upload) = (shared.info.number(), shared.snapshots.next_upload_id());
+    cx.push(Effect::SnapshotTake { group, upload, credit: REQUESTS_MAX as u32 });
 }
 
 /// Tells the state machine to stop sending chunks, if it is sending any.

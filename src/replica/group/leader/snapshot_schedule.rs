@@ -155,8 +155,7 @@ impl Schedule {
     }
 
     /// The current snapshot is about to fail for a lasting cause, which is reported even if it was optional.
-    pub(super) fn pause(&mut self, until: Now) {
-        self.not_before = until;
+    pub(super) fn make_required(&mut self) {
         self.early.make_required();
     }
 
