@@ -329,7 +329,7 @@ pub enum GroupError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebuildError {
-    /// No other member is running and linked to this node. The call had no effect.
+    /// No other member is running, linked to this node and free of a corruption report. The call had no effect.
     #[error("no other working member to rebuild from; start one, wait until it is healthy, and try again")]
     NoPeer,
     /// The replica is not a settled leader or follower. The call had no effect.

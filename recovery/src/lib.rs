@@ -71,6 +71,9 @@ pub use zk::{address, bundle, keeper, model, queue};
 /// What the other crates of bequest need from this one. It may change in any release.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::format::notes::corruption::{
+        add_corruption, is_corruption_accepted, remove_corruption, reported_corruption,
+    };
     #[cfg(feature = "zookeeper")]
     pub use crate::zk::client::relay::accepts_request;
 }

@@ -119,6 +119,7 @@ mod chosen {
         DiscardedStateReturns: "a state from before a rebuild continues after a restart",
         DivergenceIgnoresSnapshots: "a divergence ends while a snapshot still holds the other side",
         RebuildNeedsNoEvidence: "a replica replaces its state without checking that it is corrupt",
+        ReportedStateIsPublished: "a leader takes snapshots of a state that its application has reported as corrupt",
         NotesStayInMemory: "a divergence or a failure is not written to ZooKeeper",
         RiseNeedsNoSnapshot: "the snapshots of an older version are kept after a rise",
         DivergedStateIsRepaired: "a replica that has diverged rebuilds its state without an operator",

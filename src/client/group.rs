@@ -19,6 +19,7 @@ use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::ReplicaRole;
+use crate::driver::report_file::ReportFile;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::event::GroupNumber;
@@ -61,6 +62,7 @@ pub(crate) struct Shared {
     pub(crate) stale_reads: Arc<Semaphore>,
     pub(crate) status: watch::Receiver<Observations>,
     pub(crate) role_changed: Arc<Notify>,
+    pub(crate) report_file: ReportFile,
 }
 
 /// One replica's way to the event loop.
@@ -140,6 +142,7 @@ impl Group {
     }
 
     pub(super) fn report_corruption(&self, cause: String) {
+        self.shared.report_file.create(&cause);
         self.shared.calls.send(Call::ReportCorruption { group: self.shared.number, cause });
     }
 

@@ -240,8 +240,13 @@ impl Client {
 
     /// Reports that this node's state is corrupt, as found by code that reads it outside the state machine.
     ///
-    /// The node fails `/readyz` and is rebuilt as soon as another node can lead, unless the group has diverged. Report
-    /// only what the engine's integrity check confirms: an error that a query can provoke would rebuild sound replicas.
+    /// The library does not check the report. The node fails `/readyz`, publishes no snapshot of this state, and is
+    /// rebuilt as soon as a member without a report can lead, unless the group has diverged. Until then it still answers
+    /// calls, and leads if no other node can. Writes stop when the WAL of such a leader is full.
+    ///
+    /// The report survives a restart, for which the first call blocks to sync a small file. Only a rebuild, a start with
+    /// an empty state or [`Admin::accept_state`](crate::Admin::accept_state) ends it. So report only what a checksum or
+    /// the engine's integrity check confirms, and never an error that a request can provoke.
     pub fn report_corruption(&self, cause: impl std::fmt::Display) {
         self.group.report_corruption(cause.to_string());
     }

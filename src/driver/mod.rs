@@ -19,6 +19,7 @@ pub(crate) mod inbox;
 pub(crate) mod monitor;
 pub(crate) mod net;
 mod queue;
+pub(crate) mod report_file;
 pub(crate) mod requester;
 pub(crate) mod runtime;
 pub(crate) mod sandbox;

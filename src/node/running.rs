@@ -297,6 +297,8 @@ impl Node {
             loaded.release_when_applied(status.clone());
         }
         self.monitor.add_group(&name, status.clone());
+        let safekeeping = Safekeeping::new(&self.settings.data_dir, self.id(), description);
+        let report_file = safekeeping.report_file();
         let join = Join {
             group: number,
             uuid,
@@ -306,7 +308,8 @@ impl Node {
             audit,
             machine: machine.clone(),
             status: publisher,
-            safekeeping: Safekeeping::new(&self.settings.data_dir, self.id(), description),
+            safekeeping,
+            report: report_file.recover(applied),
             is_candidate: self.settings.is_candidate,
             uses_time,
         };
@@ -345,6 +348,7 @@ impl Node {
             stale_reads: Group::stale_reads(),
             status,
             role_changed,
+            report_file,
         });
         self.monitor.add_handle(&group);
         Ok(group)

@@ -268,6 +268,8 @@ impl Admin {
     /// removed, if snapshots have replaced the states, or after the restore of a diverged group's backup. It changes no
     /// state: the divergence ends once the members that may have another one are rebuilt.
     ///
+    /// It also ends that member's [corruption report](crate::Client::report_corruption), so its state is published again.
+    ///
     /// # Errors
     /// If the node is no member, or the group has been deleted.
     pub async fn accept_state(&self, name: &str, node: u64) -> Result<bool, AdminError> {

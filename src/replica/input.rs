@@ -58,6 +58,8 @@ pub enum MachineReport {
     SnapshotProgress,
     /// A snapshot has shown that the state is corrupt, for this reason.
     Corrupt(String),
+    /// The application has found the state corrupt, for this reason. A copy of it may still pass verification.
+    ReportedCorrupt(String),
 }
 
 /// A request to a snapshot store. It must be answered exactly once, by [`Input::Store`].

@@ -63,6 +63,10 @@ pub struct GroupDetails {
     pub(crate) rate_caps: [Option<u64>; 2],
     /// What a copy of the state must carry, once the notes have been read.
     pub(crate) marks: Option<Marks>,
+    /// The application has reported this replica's state as corrupt.
+    pub(crate) is_reported: bool,
+    /// The index at which another member's state was reported as corrupt, while that report lasts.
+    pub(crate) peer_reported_at: Option<u64>,
     /// The state of the group's snapshot store, if it has one.
     pub store: Option<StoreStatus>,
     /// The members, once the group's metadata has been read. It is `None` with a status in which only counters changed.

@@ -3,6 +3,7 @@
 mod adoption;
 mod nemesis;
 mod overload;
+mod reported;
 mod standby;
 mod state;
 
@@ -42,6 +43,8 @@ struct Host {
     drops_next: bool,
     /// The next command corrupts the state.
     corrupts_next: bool,
+    /// The next number is stored as 0, which neither an answer nor a check of a copy shows.
+    garbles_next: bool,
     /// The releases since the first, and the versions that they have dropped.
     upgrades: u32,
     dropped_versions: u32,
@@ -99,7 +102,8 @@ impl DurableStateMachine for List {
         }
         let mut host = self.host.lock().expect("no panic");
         self.contents.is_corrupt |= std::mem::take(&mut host.corrupts_next);
-        self.contents.numbers.extend((number > 0 && !std::mem::take(&mut host.drops_next)).then_some(number));
+        let stored = if std::mem::take(&mut host.garbles_next) { 0 } else { number };
+        self.contents.numbers.extend((number > 0 && !std::mem::take(&mut host.drops_next)).then_some(stored));
         Ok(self.contents.numbers.len())
     }
 

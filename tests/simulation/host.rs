@@ -134,6 +134,11 @@ impl Host {
         self.window.lock().unwrap_or_else(PoisonError::into_inner).next_side = Some(side);
     }
 
+    /// Makes the next command leave a state that only the application can tell from a sound one.
+    pub fn rot(&mut self) {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).next_side = Some(machine::ROTTEN);
+    }
+
     pub fn side(&self) -> u64 {
         self.list(machine::SIDE)[0]
     }

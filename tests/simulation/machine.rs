@@ -22,6 +22,8 @@ const LEASES: u64 = u64::MAX - 1;
 const UPGRADES: u64 = u64::MAX - 2;
 /// Where a key is expected in a snapshot or a query: the side.
 pub const SIDE: u64 = u64::MAX - 3;
+/// The side of a state that is corrupt, although its answers, its digest and its copies pass every check.
+pub const ROTTEN: u64 = 1_000;
 
 /// Expiries in group time, by the value that granted them.
 type Leases = BTreeMap<u64, Duration>;

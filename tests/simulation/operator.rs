@@ -1,6 +1,6 @@
-//! Random operator actions on groups of up to three members, between divergences, crashes and lost disks.
+//! Random operator actions on groups of up to three members, between divergences, corrupt states, crashes and lost disks.
 //!
-//! I11 is checked after every step, and I12 is one of the actions. The operator knows which state is right, and never
+//! I11 and I14 are checked after every step, and I12 is one of the actions. The operator knows which state is right, and never
 //! rebuilds a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`.
 //!
 //! `BEQUEST_FIRST_SEED` and `BEQUEST_SEEDS` select the runs, and `BEQUEST_TRACE=1` traces them.
@@ -9,12 +9,13 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::time::Duration;
 
 use bequest::replica::event::NodeId;
-use bequest::replica::input::GroupInput;
+use bequest::replica::input::{GroupInput, MachineReport};
 use bequest::{ReasonCode, Role};
 use bequest_recovery::admin::{accept_state, Change};
 use bequest_recovery::notes::Notes;
 use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::Pointer;
+use bequest_recovery::unstable::reported_corruption;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -24,13 +25,15 @@ use crate::counts::Counts;
 use crate::death::Death;
 use crate::dice::Dice;
 use crate::host::Host;
+use crate::machine::ROTTEN;
 use crate::mix::{Micros, MILLI, OPERATED, SECOND};
 use crate::process::Replica;
 use crate::world::{Happening, Pid, Place, World};
 use crate::{genesis, quietly, said, setting, store};
 
 const SEEDS: u64 = 90;
-const ROUNDS: u64 = 2;
+/// The last round begins with corrupt states, and most others with a divergence.
+const ROUNDS: u64 = 3;
 /// Longer than a poll, so every member has the current notes and reports.
 const SETTLES_WITHIN: Micros = 1_500 * MILLI;
 const TIMEOUT: Micros = 120 * SECOND;
@@ -76,6 +79,8 @@ struct Operator {
     is_resolved: bool,
     /// The sides of the stored snapshots, cached for this pointer.
     stored: (Pointer, Vec<u64>),
+    /// The members whose next command corrupts their state.
+    unreported: Vec<u64>,
 }
 
 fn place(node: u64) -> Place {
@@ -98,6 +103,7 @@ impl Operator {
             accepts_any: false,
             is_resolved: true,
             stored: Default::default(),
+            unreported: Vec::new(),
         }
     }
 
@@ -111,7 +117,9 @@ impl Operator {
         }
         self.recover();
         for round in 1..=ROUNDS {
-            if self.random.random_bool(0.8) {
+            if round == ROUNDS {
+                self.corrupt();
+            } else if self.random.random_bool(0.8) {
                 self.diverge(round);
             }
             for _ in 0..self.random.random_range(3..16) {
@@ -195,6 +203,53 @@ impl Operator {
         self.act(Action::Write, wrong);
     }
 
+    /// Corrupts one state or more, whose applications report that at once. A snapshot may be in progress.
+    fn corrupt(&mut self) {
+        let (members, writes) = (self.members(), self.random.random_range(0..12));
+        (0..writes).for_each(|_| self.write(members[0]));
+        self.diverged_at = None;
+        let count = self.random.random_range(1..=members.len());
+        let victims = Vec::from_iter(members.choose_multiple(&mut self.random, count).copied());
+        for node in &victims {
+            self.log("Corrupt", *node);
+            self.world.replica_mut(self.pid(*node).expect("it runs"), 0).host.rot();
+        }
+        self.unreported.clone_from(&victims);
+        while !self.unreported.is_empty() {
+            self.write(members[0]);
+        }
+        // Until then, it is the driver that carries a report across a crash.
+        let is_noted = |this: &Self, node: u64| this.is_reported(node) || !this.is_rotten(node);
+        self.until("the reports are stored", |this| victims.iter().all(|node| is_noted(this, *node)));
+    }
+
+    fn is_rotten(&self, node: u64) -> bool {
+        self.replica(node).is_some_and(|it| it.host.side() == ROTTEN)
+    }
+
+    fn is_reported(&self, node: u64) -> bool {
+        reported_corruption(&self.notes(), node).is_some()
+    }
+
+    fn notes(&self) -> Notes {
+        let znode = self.world.zoo.head().get(&GroupPaths::new(&genesis::name(0)).notes());
+        znode.map(|it| Notes::decode_for(&it.data, genesis::uuid(0)).expect("they are intact")).unwrap_or_default()
+    }
+
+    /// I14: no snapshot holds a state that was reported as soon as it became corrupt.
+    fn check_reports(&mut self) {
+        while let Some(found) = self.unreported.iter().position(|node| self.is_rotten(*node)) {
+            let node = self.unreported.remove(found);
+            self.report(node);
+        }
+        assert!(!self.stored_sides().contains(&ROTTEN), "I14: a reported state was published");
+    }
+
+    fn report(&mut self, node: u64) {
+        let report = MachineReport::ReportedCorrupt("bad checksum".to_owned());
+        self.world.report_machine(self.pid(node).expect("it runs"), 0, report);
+    }
+
     /// Brings at least two members back, and resolves a divergence by accepting one and rebuilding the others.
     fn recover(&mut self) {
         self.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
@@ -206,8 +261,12 @@ impl Operator {
             self.tell(node, GroupInput::SetCandidate(true));
         }
         self.until("the members catch up", Self::has_caught_up);
+        self.pass(SETTLES_WITHIN);
+        if self.members().iter().all(|node| self.is_reported(*node)) {
+            self.log("NoSoundState", 0);
+            self.act(Action::Wipe, self.members()[0]);
+        }
         if self.reports_divergence() {
-            self.pass(SETTLES_WITHIN);
             let members = self.members();
             let source = members.iter().copied().find(|node| self.has_chosen_side(*node)).unwrap_or(members[0]);
             self.log("Choose", source);
@@ -223,6 +282,7 @@ impl Operator {
             }
         }
         self.until("all members report ok", |this| this.replicas().all(is_ok));
+        assert!(!(1..=3).any(|node| self.is_rotten(node)), "I14: ok is reported with a corrupt state");
         let side = self.replicas().next().expect("members run").host.side();
         (self.chosen, self.accepts_any, self.is_resolved) = (side, false, true);
     }
@@ -334,6 +394,7 @@ impl Operator {
         self.world.after(time, Happening::Moment);
         while self.world.run(1, end, |_| false) {
             self.check();
+            self.check_reports();
         }
     }
 
@@ -384,15 +445,13 @@ fn operator_actions_keep_the_invariants() {
         counts.merge(&operator.world.counts);
         if let Err(payload) = result {
             operator.log("End", 0);
-            if let Some(notes) = operator.world.zoo.head().get(&GroupPaths::new(&genesis::name(0)).notes()) {
-                operator.actions.push(format!("{:?}", Notes::decode_for(&notes.data, genesis::uuid(0))));
-            }
+            operator.actions.push(format!("{:?}", operator.notes()));
             println!("seed {seed}: {}\n  {}", said(&*payload), operator.actions.join("\n  "));
             failed.push(seed);
         }
     }
     assert!(failed.is_empty(), "replay with BEQUEST_SEEDS=1 and one of these as BEQUEST_FIRST_SEED: {failed:?}");
-    let outcomes = ["Choose", "rebuild completed", "ready standby took over"].map(String::from);
+    let outcomes = ["Choose", "NoSoundState", "rebuild completed", "ready standby took over"].map(String::from);
     for what in ACTIONS.iter().map(|action| format!("{action:?}")).chain(outcomes) {
         assert!(seeds < SEEDS || counts.get(&what) > 0, "never reached: {what}");
     }

@@ -100,6 +100,7 @@ fn by(bug: Bug) -> By {
         DiscardedStateReturns => By::Schedule("a_discarded_state_does_not_return_from_an_old_disk"),
         DivergenceIgnoresSnapshots => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildNeedsNoEvidence => By::Schedule("a_failure_is_stored_and_a_repeated_one_replaces_only_a_corrupt_state"),
+        ReportedStateIsPublished => By::Schedule("a_reported_state_is_not_published_whenever_the_report_arrives"),
         NotesStayInMemory => By::Schedule("a_divergence_outlives_restores_restarts_and_wiped_disks"),
         DivergedStateIsRepaired => By::Schedule("a_diverged_replica_never_rebuilds_itself"),
         HungStandbyIsAwaited => By::Schedule("a_bound_waits_only_briefly_for_a_hung_or_frozen_standby"),

@@ -54,6 +54,21 @@ pub struct Notes {
     /// The last divergence ended with snapshots at this index or later.
     #[prost(uint64, tag = "11")]
     pub resolved: u64,
+    /// By node: its application's report that its state is corrupt.
+    #[prost(btree_map = "uint64, message", tag = "12")]
+    corruptions: BTreeMap<u64, Corruption>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+struct Corruption {
+    #[prost(string, tag = "1")]
+    cause: String,
+    /// The node's applied index at the time of the report.
+    #[prost(uint64, tag = "2")]
+    index: u64,
+    /// An operator has overruled the report. Removing it would not say that, since older releases drop the field too.
+    #[prost(bool, tag = "3")]
+    is_accepted: bool,
 }
 
 /// An entry after which two replicas differ.
@@ -121,6 +136,7 @@ impl Notes {
     pub fn decode_for(bytes: &Bytes, group: Uuid) -> Result<Self, RecordError> {
         let mut notes: Self = record::open(bytes, Some(group))?;
         notes.failures.values_mut().for_each(|failure| failure.cause = failure.cause.replace(char::is_control, " "));
+        notes.corruptions.values_mut().for_each(|report| report.cause = report.cause.replace(char::is_control, " "));
         Ok(Self { format: 0, uuid: Bytes::new(), ..notes })
     }
 
@@ -217,8 +233,9 @@ impl Notes {
         }
     }
 
-    /// Chooses the side that `node` has now, whatever its origin.
+    /// Chooses the side that `node` has now, whatever its origin, and overrules a report that its state is corrupt.
     pub fn accept(&mut self, node: u64) {
+        self.corruptions.entry(node).and_modify(|report| report.is_accepted = true);
         if !self.is_trusted(node) {
             self.chosen = Some(self.name_side(node));
         }
@@ -317,6 +334,33 @@ impl Notes {
     }
 }
 
+/// The applications' reports of corrupt states.
+pub(crate) mod corruption {
+    use super::{Corruption, Notes};
+
+    /// The cause and the index of the report against `node`, unless there is none or an operator has overruled it.
+    pub fn reported_corruption(notes: &Notes, node: u64) -> Option<(&str, u64)> {
+        notes.corruptions.get(&node).filter(|report| !report.is_accepted).map(|report| (&*report.cause, report.index))
+    }
+
+    /// Whether an operator has overruled a report, and `node` has yet to remove it.
+    pub fn is_corruption_accepted(notes: &Notes, node: u64) -> bool {
+        notes.corruptions.get(&node).is_some_and(|report| report.is_accepted)
+    }
+
+    /// Adds a report, unless `node` has one.
+    pub fn add_corruption(notes: &mut Notes, node: u64, cause: &str, index: u64) {
+        notes.corruptions.entry(node).or_insert_with(|| Corruption { cause: cause.into(), index, is_accepted: false });
+    }
+
+    /// Removes a report. If a snapshot has replaced the state, its index becomes the node's [`Notes::state_floor`].
+    pub fn remove_corruption(notes: &mut Notes, node: u64, snapshot: Option<u64>) {
+        notes.corruptions.remove(&node);
+        let floor = snapshot.max(notes.rebuilt.get(&node).copied());
+        notes.rebuilt.extend(floor.map(|floor| (node, floor)));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -405,6 +449,17 @@ mod tests {
         assert!(trusted(&notes).is_empty());
         rebuild(&mut notes, 2, 1, 6);
         assert_eq!(trusted(&notes), [1, 2]);
+    }
+
+    #[test]
+    fn stored_corruption_reports_open() {
+        let mut notes = Notes::default();
+        (1..=2).for_each(|node| corruption::add_corruption(&mut notes, node, "bad page", 7));
+        notes.accept(2);
+        let fixture: &[u8] = include_bytes!("fixtures/notes-1-corruptions.bin");
+        assert_eq!(notes.encode_for(GROUP), fixture);
+        assert_eq!([1, 2].map(|node| corruption::reported_corruption(&notes, node)), [Some(("bad page", 7)), None]);
+        assert_eq!(Notes::decode_for(&fixture.into(), GROUP), Ok(notes));
     }
 
     #[test]

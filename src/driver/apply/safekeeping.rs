@@ -1,4 +1,4 @@
-//! Saves the state of a diverged replica as a backup file, because it may be the only right one.
+//! Saves a replica's state as a backup file if it may be the only right one: in a divergence, or after a corruption report.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter};
@@ -10,6 +10,7 @@ use bequest_recovery::record::Uuid;
 use prost::Message;
 
 use crate::driver::disk::DiskJob;
+use crate::driver::report_file::ReportFile;
 use crate::replica::output::GroupDetails;
 use crate::state_machine::applier::{Applier, SnapshotStream};
 use crate::state_machine::traits::MachineError;
@@ -23,6 +24,8 @@ pub(crate) enum Occasion {
     Stopped,
     /// A snapshot is about to replace the state.
     Replaced,
+    /// The same, for a state that is reported as corrupt. Its replacement may be corrupt in another place.
+    Reported,
 }
 
 /// Where a replica's copies go, and the group that they describe.
@@ -33,11 +36,38 @@ pub(crate) struct Safekeeping {
     metadata: Metadata,
     diverged_at: Option<u64>,
     marks: Option<Marks>,
+    is_reported: bool,
+    peer_reported_at: Option<u64>,
 }
 
 impl Safekeeping {
     pub(crate) fn new(data_dir: &Path, node: u64, metadata: Metadata) -> Self {
-        Self { dir: data_dir.join("diverged"), node, metadata, diverged_at: None, marks: None }
+        Self {
+            dir: data_dir.join("diverged"),
+            node,
+            metadata,
+            diverged_at: None,
+            marks: None,
+            is_reported: false,
+            peer_reported_at: None,
+        }
+    }
+
+    fn path(&self, suffix: &str) -> PathBuf {
+        // A name can be reused by another group, whose indexes begin again.
+        let uuid = String::from_iter(self.metadata.uuid.iter().take(4).map(|byte| format!("{byte:02x}")));
+        self.dir.join(format!("{}.{uuid}.{suffix}", self.metadata.name))
+    }
+
+    pub(crate) fn report_file(&self) -> ReportFile {
+        ReportFile(self.path("report"))
+    }
+
+    /// Returns the job that removes the [`ReportFile`], if the details show that the report has ended.
+    pub(crate) fn track_reports(&mut self, details: &GroupDetails) -> Option<DiskJob> {
+        self.peer_reported_at = details.peer_reported_at;
+        let was_reported = std::mem::replace(&mut self.is_reported, details.is_reported);
+        (was_reported && !self.is_reported).then(|| DiskJob::EndReport(self.report_file()))
     }
 
     /// Returns whether the details show a new divergence.
@@ -62,17 +92,19 @@ impl Safekeeping {
         self.metadata.last_term = self.metadata.last_term.max(term);
     }
 
-    /// Describes a copy, if the replica has diverged.
+    /// Describes a copy, if this occasion needs one.
     pub(crate) fn copy(&self, occasion: Occasion) -> Option<Box<StateCopy>> {
-        let (diverged_at, metadata) = (self.diverged_at?, self.metadata.clone());
-        // A name can be reused by another group, whose indexes begin again.
-        let uuid = String::from_iter(metadata.uuid.iter().take(4).map(|byte| format!("{byte:02x}")));
-        let suffix = match occasion {
-            Occasion::Found => "found",
-            Occasion::Stopped => "stopped",
-            Occasion::Replaced => "replaced",
+        let is_reported = occasion == Occasion::Replaced && self.is_reported && self.diverged_at.is_none();
+        let occasion = if is_reported { Occasion::Reported } else { occasion };
+        let name = match occasion {
+            Occasion::Found => format!("{}.found", self.diverged_at?),
+            Occasion::Stopped => format!("{}.stopped", self.diverged_at?),
+            // The reported peer may have published that snapshot before its application found the fault.
+            Occasion::Replaced => format!("{}.replaced", self.diverged_at.or(self.peer_reported_at)?),
+            // There is one name, so that repeated reports neither fill the disk nor overwrite the first copy.
+            Occasion::Reported => "reported".to_owned(),
         };
-        let path = self.dir.join(format!("{}.{uuid}.{diverged_at}.{suffix}.backup", metadata.name));
+        let (path, metadata) = (self.path(&format!("{name}.backup")), self.metadata.clone());
         // An operator who restores one node's copy has chosen that side.
         let mut marks = self.marks.unwrap_or_default();
         marks.divergence = None;
@@ -103,13 +135,17 @@ impl StateCopy {
             let (group, path, partial) =
                 (&self.metadata.name, self.path.display(), self.path.with_extension("partial"));
             let Err(error) = view.and_then(|view| self.write(view, &partial)) else {
-                tracing::warn!(group, %path, "saved a copy of the diverged state; delete it once that is resolved");
+                tracing::warn!(group, %path, "saved a copy of the state; delete it once the group's data is known to be right");
                 return Ok(());
             };
             drop(fs::remove_file(&partial));
-            tracing::error!(group, %path, %error, "cannot save a copy of the diverged state");
+            tracing::error!(group, %path, %error, "cannot save a copy of the state");
+            // Such a state may be too corrupt to copy.
+            if self.occasion == Occasion::Reported {
+                return Ok(());
+            }
             Err(format!(
-                "cannot save the diverged state before it is replaced: path={path} cause={error}; make room there, or \
+                "cannot save the state before it is replaced: path={path} cause={error}; make room there, or \
                  move this replica's state away"
             ))
         })

@@ -53,6 +53,7 @@ pub(crate) enum DiskJob {
     Identity(Uuid),
     /// What a rescue of this group must know of its notes.
     Marks(Uuid, Vec<u8>),
+    EndReport(super::report_file::ReportFile),
     Persist(GroupNumber, Box<Persist>),
     Fetch {
         group: GroupNumber,
@@ -148,6 +149,7 @@ impl Writer {
                 DiskJob::Identity(cluster) => {
                     self.store.set_identity(Identity { cluster: cluster.0, node: self.node })?;
                 }
+                DiskJob::EndReport(file) => file.remove(),
                 DiskJob::Marks(group, bytes) => self.store.set_marks(group.0, &bytes)?,
                 DiskJob::Persist(group, persist) => next = self.write(group, persist, jobs)?,
                 DiskJob::Fetch { group, low, high } => self.fetch(group, low, high)?,

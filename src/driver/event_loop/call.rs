@@ -91,6 +91,8 @@ pub(crate) struct Join {
     pub(crate) machine: Machine,
     pub(crate) status: Publisher,
     pub(crate) safekeeping: Safekeeping,
+    /// The cause of a corruption report from before this join.
+    pub(crate) report: Option<String>,
     pub(crate) is_candidate: bool,
     pub(crate) uses_time: bool,
 }

@@ -55,12 +55,25 @@ impl Groups {
 
     /// Hosts a group, and adds the inputs that introduce it to the core. Returns the publisher of its status.
     pub(super) fn join(&mut self, join: Join, inputs: &mut Vec<Input>) -> Arc<Publisher> {
-        let Join { group, uuid, name, local, applied, audit, machine, status, safekeeping, is_candidate, uses_time } =
-            join;
+        let Join {
+            group,
+            uuid,
+            name,
+            local,
+            applied,
+            audit,
+            machine,
+            status,
+            safekeeping,
+            report,
+            is_candidate,
+            uses_time,
+        } = join;
         // The state machine reports only after `Joined`, so the core learns of the group first.
         inputs.push(Event::Join { group, name, local, applied }.into());
         inputs.push(Input::Group(group, GroupInput::Expect(uuid)));
         inputs.push(Input::Machine(group, MachineReport::Supports(machine.declared().versions.clone())));
+        inputs.extend(report.map(|cause| Input::Machine(group, MachineReport::ReportedCorrupt(cause))));
         if uses_time {
             inputs.push(Input::Group(group, GroupInput::UseTime));
         }
@@ -113,6 +126,7 @@ impl Groups {
         for (number, details) in details {
             let Some(group) = self.groups.get_mut(number) else { continue };
             writes.extend(group.safekeeping.store_marks(details));
+            writes.extend(group.safekeeping.track_reports(details));
             if group.safekeeping.observe(details) {
                 group.save(Occasion::Found);
             }
@@ -238,7 +252,7 @@ impl Group {
         self.mark_if_caught_up();
     }
 
-    /// Has the state saved, if the replica has diverged.
+    /// Has the state saved, if it may be the only right one.
     fn save(&self, occasion: Occasion) {
         self.safekeeping.copy(occasion).into_iter().for_each(|copy| self.machine.submit(MachineJob::Save(copy)));
     }

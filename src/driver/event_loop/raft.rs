@@ -320,7 +320,7 @@ impl EventLoop<'_> {
                 self.inputs.push(CoreInput::Group(group, GroupInput::Rebuild(token)));
             }
             Call::ReportCorruption { group, cause } => {
-                self.inputs.push(CoreInput::Machine(group, MachineReport::Corrupt(cause)));
+                self.inputs.push(CoreInput::Machine(group, MachineReport::ReportedCorrupt(cause)));
             }
             Call::Join(join) => {
                 self.writes.extend(join.local.as_ref().map(|local| DiskJob::Attach(join.group, local.uuid)));

@@ -3,6 +3,7 @@
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 
+use super::reported_state;
 use super::shared::{Change, Shared};
 use crate::replica::context::Context;
 
@@ -20,7 +21,10 @@ pub(super) fn restored(shared: &mut Shared, cx: &mut Context<'_>, snapshot: Snap
     let is_requested = shared.rebuild.is_requested();
     shared.apply.restored(snapshot);
     shared.note(cx, Change::Restored { snapshot, is_requested });
-    if shared.rebuild.restored(cx, snapshot.index) && !is_requested {
+    let is_rebuilt = shared.rebuild.restored(cx, snapshot.index);
+    if is_rebuilt && shared.rebuild.report().is_some() {
+        reported_state::rebuilt(shared, cx, snapshot.index);
+    } else if is_rebuilt && !is_requested {
         // The fallback snapshot may be what this replica failed on.
         shared.note(cx, Change::ReplaceSnapshotsBelow(snapshot.index));
     }

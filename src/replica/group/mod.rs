@@ -17,6 +17,7 @@ mod leader_watch;
 mod operations;
 mod peers;
 mod rebuilding;
+mod reported_state;
 mod resigning;
 mod role;
 mod self_repair;
@@ -185,6 +186,7 @@ impl Replica {
         let Shared { notes, info, .. } = &mut self.shared;
         let (were_known, is_refused) = (notes.are_known(cx), matches!(outcome, Outcome::Refused(_)));
         notes.outcome(cx, info, call, outcome);
+        self_repair::note_report(&mut self.shared, cx);
         self.run(cx, |role, shared, cx| match shared.notes.are_known(cx) {
             false if is_refused => Break(Transition::Fail(GroupError::Denied { path: shared.info.paths().notes() })),
             false => role.ballot_unreadable(shared, cx, false),
@@ -269,7 +271,7 @@ impl Replica {
                 self.shared.reports_mut().snapshot_taken(applied);
                 self.shared.apply.clear_work();
             }
-            MachineEvent::SnapshotEnd { .. } => self.shared.rebuild.state_is_sound(),
+            MachineEvent::SnapshotEnd { .. } => self.shared.rebuild.copy_is_sound(),
             _ => {}
         }
         self.run(cx, |role, shared, cx| match event {
@@ -290,6 +292,10 @@ impl Replica {
                 self.shared.reports.progressed();
             }
             MachineReport::SnapshotProgress => self.role.snapshot_progressed(cx.now),
+            MachineReport::ReportedCorrupt(cause) => {
+                reported_state::report(&mut self.shared, cx, &cause);
+                self_repair::note_report(&mut self.shared, cx);
+            }
             MachineReport::Corrupt(cause) => self_repair::state_is_corrupt(&mut self.shared, cx, &cause),
         }
     }
@@ -559,6 +565,8 @@ impl Replica {
             bottleneck: reports.bottleneck(&env.facts).map(Into::into),
             rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
             marks: notes.marks(),
+            is_reported: self.shared.rebuild.report().is_some(),
+            peer_reported_at: reported_state::of_peers(&self.shared, env.config.node),
             store: self.store_status(),
             members: None,
         }

@@ -7,9 +7,9 @@
 use std::ops::ControlFlow::Break;
 
 use super::role::{RoleState, Step, Transition, STAY};
-use super::self_repair;
 use super::shared::Shared;
 use super::transitions::CurrentRole;
+use super::{reported_state, self_repair};
 use crate::error::{GroupError, RebuildError};
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Token};
@@ -95,6 +95,7 @@ fn source(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Result<Nod
             let best = engine.most_caught_up(peers().filter(|peer| is_any || repairs(peer)));
             best.filter(|(_, sent)| *sent > 0).map(|(peer, _)| peer)
         }
+        Role::Follower if reported_state::leader_is_reported(shared, cx) => None,
         Role::Follower => {
             shared.ballot.other_leader(cx).and_then(|it| shared.running_peers(cx).find(|peer| *peer == it.node))
         }

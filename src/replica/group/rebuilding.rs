@@ -3,16 +3,17 @@
 //! It takes no entries meanwhile. The snapshot is therefore ahead of its state, whose index never goes back (I5). It
 //! still watches the leader, and takes over with its old state if that fails.
 //!
-//! A state is discarded without an operator only if a copy of it fails verification now. An earlier fault may have passed.
+//! A state is discarded without an operator only if the application has reported it, or if a copy of it fails verification
+//! now. An earlier fault of a copy may have passed.
 
 use std::ops::ControlFlow::Break;
 use std::time::Duration;
 
 use bequest_recovery::planted;
 
-use super::leader_watch;
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Shared};
+use super::{leader_watch, reported_state};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::message::{ForwardBody, FreshSnapshot};
@@ -37,9 +38,10 @@ impl Rebuilding {
         Self { nonce: cx.random.next(), request_at: cx.now, problem: None, check: None }
     }
 
-    /// Like [`new`](Self::new), but keeps a state that is sound, unless an operator has decided against it.
+    /// Like [`new`](Self::new), but keeps a state that is sound, unless an operator or the application has decided against it.
     pub(super) fn checked(shared: &mut Shared, cx: &mut Context<'_>) -> Self {
-        let is_at_risk = shared.apply.applied() > 0 && !shared.rebuild.is_requested();
+        let is_at_risk =
+            shared.apply.applied() > 0 && !shared.rebuild.is_requested() && shared.rebuild.report().is_none();
         let check = (is_at_risk && !planted!(RebuildNeedsNoEvidence)).then(|| shared.snapshots.next_upload_id());
         if let Some(upload) = check {
             cx.push(Effect::SnapshotTake { group: shared.info.number(), upload, credit: 1 });
@@ -109,6 +111,9 @@ impl RoleState for Rebuilding {
 
     fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         self.check_leader(shared, cx)?;
+        if reported_state::leader_is_reported(shared, cx) {
+            return give_up(shared, cx, "the leader's state is corrupt");
+        }
         if shared.rebuild.is_overdue(cx) {
             let silent = "the leader does not answer the request for a snapshot, or runs an older release";
             return give_up(shared, cx, self.problem.as_deref().unwrap_or(silent));

@@ -7,6 +7,7 @@
 use bequest_recovery::notes::Failure;
 use bequest_recovery::planted;
 
+use super::reported_state;
 use super::shared::{Change, Shared, CAUSE_CHARS_MAX};
 use crate::error::GroupError;
 use crate::replica::context::Context;
@@ -27,9 +28,8 @@ pub(super) fn note_stop(shared: &mut Shared, cx: &mut Context<'_>, error: &Group
     {
         return false;
     }
-    // Whatever is wrong with this state may also be in the snapshots that were taken of it.
-    if let Some(taken) = shared.reports.last_taken().filter(|_| is_local && shared.divergence(cx).is_none()) {
-        shared.note(cx, Change::ReplaceSnapshotsBelow(taken + 1));
+    if is_local {
+        replace_own_snapshots(shared, cx);
     }
     // A first failure on its own state is more likely a full disk, which needs no check. Nor does a state that
     // this process has built from the log alone.
@@ -39,7 +39,22 @@ pub(super) fn note_stop(shared: &mut Shared, cx: &mut Context<'_>, error: &Group
     true
 }
 
-/// A copy of the state has failed the state machine's check, or the application has reported corruption.
+/// Whatever is wrong with this state may also be in the snapshots that were taken of it.
+fn replace_own_snapshots(shared: &mut Shared, cx: &mut Context<'_>) {
+    if let Some(taken) = shared.reports.last_taken().filter(|_| shared.divergence(cx).is_none()) {
+        shared.note(cx, Change::ReplaceSnapshotsBelow(taken + 1));
+    }
+}
+
+/// Keeps the application's report in the notes. It also counts as a failure, so that a start asks for a fresh snapshot.
+pub(super) fn note_report(shared: &mut Shared, cx: &mut Context<'_>) {
+    if let Some(cause) = reported_state::reconcile(shared, cx) {
+        note_failure(shared, cx, &format!("the state is corrupt: {cause}"), true);
+        replace_own_snapshots(shared, cx);
+    }
+}
+
+/// A copy of the state has failed the state machine's check.
 pub(super) fn state_is_corrupt(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
     let cause = format!("the state is corrupt: {cause:.CAUSE_CHARS_MAX$}");
     note_failure(shared, cx, &cause, true);
@@ -71,7 +86,8 @@ pub(super) fn is_allowed(shared: &Shared, cx: &Context<'_>) -> bool {
 pub(super) fn begin_once(shared: &mut Shared, cx: &Context<'_>) -> bool {
     let term = shared.ballot.current().term;
     let tried = failure(shared, cx).map_or(0, |failure| failure.rebuild_term).max(shared.rebuild.automatic_term());
-    let begins = is_allowed(shared, cx) && tried < term && shared.ballot.other_leader(cx).is_some();
+    let has_source = shared.ballot.other_leader(cx).is_some() && !reported_state::leader_is_reported(shared, cx);
+    let begins = is_allowed(shared, cx) && tried < term && has_source;
     if begins {
         shared.rebuild.begin_automatic(cx, term);
         shared.detector.start_listening(cx);

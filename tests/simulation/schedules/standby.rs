@@ -43,6 +43,10 @@ impl Stage {
         self.0.report_machine(self.pid(node), 0, MachineReport::Corrupt("bad page".to_owned()));
     }
 
+    fn report_corrupt(&mut self, node: u64) {
+        self.0.report_machine(self.pid(node), 0, MachineReport::ReportedCorrupt("bad checksum".to_owned()));
+    }
+
     fn restores(&self) -> u64 {
         self.0.counts.get("restore finished")
     }
@@ -120,12 +124,45 @@ pub fn a_corrupt_state_is_rebuilt_whenever_its_node_restarts() {
     }
 }
 
+pub fn a_reported_state_is_not_published_whenever_the_report_arrives() {
+    for delay in 0..12 {
+        stage(&PLAIN, |stage| {
+            stage.play(&format!("{START}; kill n2"));
+            // It takes two snapshots to reach this floor.
+            stage.0.report_machine(stage.pid(1), 0, MachineReport::SnapshotFloor(2));
+            (0..delay).for_each(|_| stage.play("pass 1ms"));
+            stage.report_corrupt(1);
+            stage.play("pass 2ms");
+            let pointer = stage.0.groups[0].mirror.pointer.clone();
+            stage.play("propose n1; until answered; pass 20s");
+            assert_eq!(stage.0.groups[0].mirror.pointer, pointer, "I14: delay={delay}");
+            stage.play("start n2; pass 3s");
+            assert_eq!((stage.role(2), stage.codes()), (Role::Leader, [ReasonCode::Ok; 2]));
+            stage.must_recover();
+        });
+    }
+}
+
+pub fn repeated_reports_cause_ever_fewer_rebuilds() {
+    stage(&PLAIN, |stage| {
+        stage.play(START);
+        for _ in 0..200 {
+            stage.report_corrupt(2);
+            stage.play("pass 250ms");
+        }
+        assert_eq!(stage.restores(), 6);
+        stage.play("pass 20s");
+        assert_eq!(stage.codes(), [ReasonCode::Ok; 2]);
+    });
+}
+
 pub fn a_diverged_replica_never_rebuilds_itself() {
     stage(&PLAIN, |stage| {
         stage.play(START);
         stage.diverge(1);
         stage.play("pass 100ms");
         stage.find_corrupt(2);
+        stage.report_corrupt(1);
         stage.play("pass 3s; kill n2; start n2; pass 3s");
         assert_eq!(stage.restores(), 0);
     });

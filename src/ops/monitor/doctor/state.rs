@@ -1,6 +1,7 @@
 //! Checks a group's state: whether its replicas agree, why they have failed, and whether it fits its limit.
 
 use bequest_recovery::admin::{self, AdminError, GroupView, MemberInfo};
+use bequest_recovery::unstable::reported_corruption;
 
 use super::report::{Check, Finding};
 use super::server::Reached;
@@ -9,6 +10,8 @@ use crate::ops::monitor::inspect::{divergences, failures};
 
 const OVERSIZE_REMEDY: &str = "raise the limit with `bequest group limits`, with a snapshot store if necessary, or \
     delete data while writes still succeed";
+const REPORTED_REMEDY: &str = "run it beside a member with a sound state, from which it is rebuilt. If there is none, \
+    move its state away and restart it, or keep that state with `bequest group accept ID`";
 
 pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberInfo]) -> Vec<Finding> {
     let (check, zk) = (|name| Check::new(name).group(&view.name), server.connection.operation());
@@ -29,7 +32,8 @@ pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberI
     let is_served = members.iter().any(|member| member.is_running() && !notes.failures.contains_key(&member.node));
     for (node, cause) in failures(&notes, members) {
         let judge = if is_served { Check::warning } else { Check::error };
-        findings.push(judge(&check("members"), format!("node {node} has failed: {cause}"), STOPPED_REMEDY));
+        let remedy = if reported_corruption(&notes, node).is_some() { REPORTED_REMEDY } else { STOPPED_REMEDY };
+        findings.push(judge(&check("members"), format!("node {node} has failed: {cause}"), remedy));
     }
     let held = |hold| check("group_version").ok(format!("an operator has forbidden a rise above version {hold}"));
     findings.extend(notes.version_hold.map(held));

@@ -96,6 +96,10 @@ impl CatchUp {
             self.give_up_rebuild(shared, cx, "the leader's snapshot is unreadable");
             return Ok(None);
         }
+        if shared.rebuild.is_running() && super::reported_state::leader_is_reported(shared, cx) {
+            self.give_up_rebuild(shared, cx, "the leader's state is corrupt");
+            return Ok(None);
+        }
         if tail.snapshot.is_none() {
             return Ok(Some(tail));
         }

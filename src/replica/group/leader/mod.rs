@@ -146,6 +146,7 @@ impl Leader {
             shared.serve_forwarded_reads(cx);
         }
         self.snapshotter.count_segments(shared, &mut self.appender);
+        self.snapshotter.withhold_reported_state(shared, cx)?;
         // I1: nothing is trimmed before the first append has proved that this leader read the whole WAL.
         let (term, oldest) = (self.failover.ballot().term, self.snapshotter.oldest_state(shared));
         if self.serving && cx.facts.usable() && divergence::lead(shared, cx, term, oldest) {

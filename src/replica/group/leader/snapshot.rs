@@ -10,7 +10,7 @@ use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::reader::{Ask, Tail};
-use bequest_recovery::store;
+use bequest_recovery::{planted, store};
 
 use super::append::Appender;
 use super::archive_queue::{ArchiveQueue, REQUESTS_MAX};
@@ -50,6 +50,8 @@ pub(super) struct Snapshotter {
     /// The state machine has been asked for a snapshot, and has not completed it.
     is_incomplete: bool,
     size: SnapshotSize,
+    /// The application has reported the state as corrupt.
+    is_withheld: bool,
     /// Why and when the last snapshot for ZooKeeper was started.
     started: Option<(SnapshotCause, Now)>,
 }
@@ -73,6 +75,7 @@ impl Snapshotter {
             elected_at: cx.now,
             is_incomplete: false,
             size: SnapshotSize::default(),
+            is_withheld: false,
             started: None,
         }
     }
@@ -185,6 +188,23 @@ impl Snapshotter {
         self.archive.acknowledged(segments);
     }
 
+    /// I14: abandons the snapshot of a state that has been reported as corrupt, and allows no other while that lasts.
+    pub(super) fn withhold_reported_state(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
+        if planted!(ReportedStateIsPublished) {
+            return Ok(());
+        }
+        self.is_withheld = shared.rebuild.report().is_some();
+        let is_affected = match &mut self.offloader {
+            Some(offloader) => offloader.withhold_snapshots(shared, cx, self.is_withheld),
+            None => self.is_withheld,
+        };
+        if !is_affected || !self.schedule.is_taking() {
+            return Ok(());
+        }
+        let output = self.archive.abandon("the state is corrupt".to_owned());
+        self.handle(shared, cx, output)
+    }
+
     /// Why a snapshot at `index` is due. With a store, that is a manifest, which may add only log.
     ///
     /// Three causes are floors: snapshots are taken until a stored index reaches them.
@@ -203,6 +223,8 @@ impl Snapshotter {
             let is_costly = is_early && early_snapshot::is_costly(shared, &self.archive);
             offloader.require_snapshot(wanted.or(is_costly.then_some(Early)));
             wanted = offloader.wants_publication(cx.now).then_some(Offload);
+        } else if self.is_withheld {
+            return None;
         }
         wanted.or(first_cause([
             (self.znode_repair.floor().is_some_and(|floor| is_below(shared.snapshots.previous_index(), floor)), Repair),

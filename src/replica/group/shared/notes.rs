@@ -7,6 +7,7 @@ use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::notes::{Failure, Notes};
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
+use bequest_recovery::unstable::{add_corruption, remove_corruption};
 
 use super::info::GroupInfo;
 use crate::replica::context::{Context, NotesCall};
@@ -25,6 +26,8 @@ pub(crate) enum Change {
     ReplaceSnapshotsBelow(u64),
     Failed(Failure),
     Recovered,
+    Reported { cause: String, index: u64 },
+    ReportEnded { snapshot: Option<u64> },
 }
 
 impl Change {
@@ -39,6 +42,8 @@ impl Change {
             Self::Resolve { members, term, floor } => notes.resolve(members, *term, *floor),
             Self::ReplaceSnapshotsBelow(index) => notes.snapshot_floor = notes.snapshot_floor.max(*index),
             Self::Failed(failure) => drop(notes.failures.insert(own.0, failure.clone())),
+            Self::Reported { cause, index } => add_corruption(notes, own.0, cause, *index),
+            Self::ReportEnded { snapshot } => remove_corruption(notes, own.0, *snapshot),
             Self::Recovered => drop(notes.failures.remove(&own.0)),
         }
     }

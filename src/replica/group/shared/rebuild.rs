@@ -10,6 +10,8 @@
 
 use std::time::Duration;
 
+use bequest_recovery::backoff::Backoff;
+
 use super::repair_wait::RepairWait;
 use crate::error::RebuildError;
 use crate::replica::context::Context;
@@ -17,6 +19,8 @@ use crate::replica::event::{Now, Token};
 
 /// How long a rebuild waits for a leader or a snapshot store that does not work.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The pause after a corrupt state has been replaced. It grows, in case the application finds every state corrupt.
+const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 #[derive(Debug)]
 struct Attempt {
@@ -36,6 +40,10 @@ pub(crate) struct Rebuild {
     automatic_term: u64,
     /// Why the state must be replaced, and when to try again.
     corruption: Option<(String, RepairWait)>,
+    /// The cause that the application has reported. No check of a copy can refute it.
+    report: Option<String>,
+    /// When a corrupt state was last replaced, and the pause after that.
+    pause: Option<(Now, Duration)>,
 }
 
 impl Rebuild {
@@ -53,7 +61,8 @@ impl Rebuild {
     }
 
     pub(crate) fn state_is_corrupt(&mut self, cx: &Context<'_>, cause: String) {
-        self.corruption.get_or_insert((cause, RepairWait::due(cx.now)));
+        let due = self.pause.map_or(cx.now, |(since, pause)| since + pause);
+        self.corruption.get_or_insert((cause, RepairWait::due(due)));
         self.attempt.iter_mut().for_each(|attempt| attempt.has_evidence = true);
     }
 
@@ -61,9 +70,23 @@ impl Rebuild {
         self.attempt.as_ref().is_some_and(|attempt| attempt.has_evidence)
     }
 
-    /// The state has passed its check after all.
-    pub(crate) fn state_is_sound(&mut self) {
-        self.corruption = None;
+    /// Takes the application's report. `status` describes it with its remedy.
+    pub(crate) fn reported(&mut self, cx: &Context<'_>, cause: String, status: String) {
+        (self.report, self.corruption) = (Some(cause), None);
+        self.state_is_corrupt(cx, status);
+    }
+
+    pub(crate) fn report(&self) -> Option<&str> {
+        self.report.as_deref()
+    }
+
+    pub(crate) fn end_report(&mut self) {
+        (self.report, self.corruption) = (None, None);
+    }
+
+    /// A copy of the state has passed its check.
+    pub(crate) fn copy_is_sound(&mut self) {
+        self.corruption.take_if(|_| self.report.is_none());
     }
 
     pub(crate) fn corruption(&self) -> Option<&str> {
@@ -103,7 +126,11 @@ impl Rebuild {
 
     /// The state machine has installed the snapshot of this index. Returns whether that ends a rebuild.
     pub(crate) fn restored(&mut self, cx: &mut Context<'_>, index: u64) -> bool {
-        self.corruption = None;
+        if self.corruption.is_some() {
+            let recent = self.pause.filter(|(since, _)| cx.now.since(*since) < 2 * PAUSE.max);
+            self.pause = Some((cx.now, recent.map_or(PAUSE.min, |(_, pause)| PAUSE.after(pause))));
+        }
+        self.copy_is_sound();
         self.floor().inspect(|_| self.end(cx, Ok(index))).is_some()
     }
 

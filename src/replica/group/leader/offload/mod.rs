@@ -58,6 +58,7 @@ pub(super) struct Offloader {
     /// When and why the last snapshot failed, until one is published.
     snapshot_failure: Option<(Now, String)>,
     snapshot_failures: u32,
+    withholds_snapshots: bool,
     /// The uploads of manifests that may have been published, or may still be, since the pointer last moved.
     in_doubt: BTreeSet<UploadId>,
     /// The highest index of such a manifest. A late request could replace another manifest of the same index.
@@ -92,6 +93,7 @@ impl Offloader {
             snapshot: None,
             snapshot_failure: None,
             snapshot_failures: 0,
+            withholds_snapshots: false,
             in_doubt: BTreeSet::new(),
             attempted: 0,
             collector: Collector::new(),
@@ -125,6 +127,17 @@ impl Offloader {
     /// A cause makes a snapshot due until the next publication, however little log there is.
     pub(super) fn require_snapshot(&mut self, cause: Option<SnapshotCause>) {
         self.needs.snapshot = cause.or(self.needs.snapshot);
+    }
+
+    /// Sets whether only the log is offloaded. Returns whether that has dropped a snapshot.
+    pub(super) fn withhold_snapshots(&mut self, shared: &Shared, cx: &mut Context<'_>, withholds: bool) -> bool {
+        self.withholds_snapshots = withholds;
+        let drops = withholds && self.snapshot.is_some();
+        if drops {
+            self.drop_snapshot(shared, cx);
+            self.is_stale = true;
+        }
+        drops
     }
 
     /// Starts the uploads for a manifest at `index` or later. Returns whether they will lead to one.
@@ -407,7 +420,8 @@ impl Offloader {
     }
 
     fn may_retry_snapshot(&self, now: Now) -> bool {
-        self.snapshot_failure.as_ref().is_none_or(|(at, _)| now.since(*at) >= SNAPSHOT_RETRY_DELAY)
+        !self.withholds_snapshots
+            && self.snapshot_failure.as_ref().is_none_or(|(at, _)| now.since(*at) >= SNAPSHOT_RETRY_DELAY)
     }
 
     fn snapshot_failed(&mut self, shared: &Shared, cx: &mut Context<'_>, cause: &str) {

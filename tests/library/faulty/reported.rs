@@ -1,0 +1,116 @@
+//! Corruption that only the application can see.
+
+use std::path::PathBuf;
+
+use bequest::admin::RebuildError;
+use bequest::durable::Result;
+use bequest::ReasonCode;
+
+use super::{Pair, SECOND};
+
+/// Starts a pair whose state should be `[7]`, and is `[0]` on the given nodes.
+async fn garbled(nodes: &[u64]) -> Result<Pair> {
+    let pair = Pair::start().await?;
+    nodes.iter().for_each(|node| pair.host(*node).garbles_next = true);
+    pair.push(1, 7).await?;
+    pair.read(2).await?;
+    Ok(pair)
+}
+
+fn report(pair: &Pair, node: u64) {
+    pair.client(node).client().report_corruption("bad\nchecksum");
+}
+
+async fn is_reported(pair: &Pair, node: u64) {
+    pair.until("the report shows", async || pair.status(node).reason.contains("bad checksum")).await;
+}
+
+async fn both_hold(pair: &Pair, number: u64) {
+    for node in [1, 2] {
+        pair.until("the rebuild", async || pair.read(node).await.is_ok_and(|state| state == Some(vec![number]))).await;
+    }
+    pair.codes_become([ReasonCode::Ok; 2]).await;
+}
+
+fn saved(pair: &Pair, node: u64, suffix: &str) -> Option<PathBuf> {
+    let entries = pair.host(node).dir.join("../node/diverged").read_dir().ok()?;
+    entries.flatten().map(|entry| entry.path()).find(|path| path.to_string_lossy().ends_with(suffix))
+}
+
+#[tokio::test]
+async fn a_reported_leader_or_follower_is_rebuilt_even_if_its_state_cannot_be_saved() -> Result<()> {
+    for (node, cannot_copy) in [(1, false), (2, true)] {
+        let mut pair = garbled(&[node]).await?;
+        pair.host(node).cannot_copy = cannot_copy;
+        report(&pair, node);
+        both_hold(&pair, 7).await;
+        pair.host(node).cannot_copy = false;
+        pair.until("the report is removed", async || saved(&pair, node, ".report").is_none()).await;
+        assert_eq!(saved(&pair, node, ".reported.backup").is_none(), cannot_copy);
+        assert_eq!(pair.rebirth().await?, Some(vec![7]));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_report_that_never_reached_zookeeper_keeps_a_lone_node_from_publishing() -> Result<()> {
+    let mut pair = garbled(&[2]).await?;
+    pair.cluster.partition_from_zookeeper(2);
+    report(&pair, 2);
+    // The file's format is the cause alone.
+    assert_eq!(std::fs::read(saved(&pair, 2, ".report").ok_or("no file")?)?, b"bad\nchecksum");
+    pair.cluster.kill(2).await;
+    pair.cluster.kill(1).await;
+    pair.cluster.heal();
+    pair.cluster.restart(2).await?;
+    is_reported(&pair, 2).await;
+    let hasty = pair.client(2).with_timeout(3 * SECOND);
+    let is_full = async || hasty.propose((0, "x".repeat(8000))).await.is_err() && pair.status(2).wal_bytes > 48 << 10;
+    pair.until("the WAL is full", is_full).await;
+    assert_eq!(pair.stored().await?.snapshots, []);
+    pair.cluster.restart(1).await?;
+    both_hold(&pair, 7).await;
+    pair.fill(2).await
+}
+
+#[tokio::test]
+async fn two_reported_states_stay_until_one_is_accepted_or_moved_away() -> Result<()> {
+    for accepts in [true, false] {
+        let mut pair = garbled(&[1, 2]).await?;
+        [1, 2].into_iter().for_each(|node| pair.cluster.partition_from_zookeeper(node));
+        [1, 2].into_iter().for_each(|node| report(&pair, node));
+        pair.cluster.heal();
+        for node in [1, 2] {
+            pair.cluster.restart(node).await?;
+            is_reported(&pair, node).await;
+        }
+        for node in [1, 2] {
+            let is_refused = async || pair.client(node).client().rebuild().await == Err(RebuildError::NoPeer);
+            pair.until("a rebuild is refused", is_refused).await;
+        }
+        assert_eq!(pair.stored().await?.snapshots, []);
+        if accepts {
+            assert!(pair.cluster.admin().accept_state("test", 2).await?);
+        } else {
+            pair.cluster.kill(2).await;
+            std::fs::remove_file(pair.host(2).dir.join("list"))?;
+            pair.cluster.restart(2).await?;
+        }
+        both_hold(&pair, if accepts { 0 } else { 7 }).await;
+        pair.fill(1).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_sound_state_is_saved_before_a_snapshot_from_before_the_report_replaces_it() -> Result<()> {
+    let mut pair = garbled(&[1]).await?;
+    pair.cluster.kill(2).await;
+    pair.fill(1).await?;
+    report(&pair, 1);
+    pair.until("it is stored", async || pair.stored().await.is_ok_and(|found| !found.failures.is_empty())).await;
+    pair.cluster.restart(2).await?;
+    let backup = saved(&pair, 2, ".replaced.backup").ok_or("no copy")?;
+    assert_eq!(pair.restore(&backup).await?, Some(vec![7]));
+    Ok(())
+}
