@@ -15,12 +15,15 @@ impl StateMachine for Counter {
         self.0 = self.0.wrapping_add(String::from_utf8_lossy(command).parse().unwrap_or(0));
         self.0.to_string().into()
     }
+
     fn query(&self, _query: &[u8]) -> Result<Bytes, MachineError> {
         Ok(self.0.to_string().into())
     }
+
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
         Ok(Box::new(self.clone()))
     }
+
     fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
         Ok(Box::new(Restored(self, 0)))
     }
@@ -39,6 +42,7 @@ impl Restore for Restored<'_> {
         self.1 = String::from_utf8_lossy(&chunk).parse().map_err(|_| MachineError::new("not a number"))?;
         Ok(())
     }
+
     fn finish(self: Box<Self>, _applied: u64, _rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
         self.0 .0 = self.1;
         Ok(())

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bequest::{Node, TypedClient, TypedStateMachine};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{signal, SignalKind};
 use tokio::task::JoinSet;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -32,6 +33,7 @@ impl TypedStateMachine for Registry {
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [zk, id, peer, listen, dir] = &arguments[..] else { return Err("usage: master ZK ID PEER LISTEN DIR".into()) };
     let listener = TcpListener::bind(listen).await?;
@@ -39,6 +41,17 @@ async fn main() -> Result<(), Error> {
     // Agents learn this address from ZooKeeper.
     let node = builder.client_address(listener.local_addr()?.to_string()).open().await?;
     let registry = node.join_typed("masters", Registry::default()).await?;
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    tokio::select! {
+        result = stand_by(listener, registry) => result?,
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    Ok(node.shutdown().await?)
+}
+
+/// Serves whenever this node leads. Returns an error if its replica stops.
+async fn stand_by(listener: TcpListener, registry: TypedClient<Registry>) -> Result<(), Error> {
     loop {
         println!("standby");
         let leadership = registry.client().election().leadership().await?;

@@ -1,56 +1,121 @@
-//! A durable store of append-only objects. On any node, `POST /NAME` appends and `GET /NAME` reads.
-//! Create the group once with `bequest init --zk ZK --group objects --voters 1,2`.
-use axum::extract::{Path, State};
-use axum::{body::Bytes, http::StatusCode, routing::get, Router};
+//! A store of append-only objects. On any node, `POST /NAME` appends and `GET /NAME` reads.
+//!
+//! Create the group once with `bequest init --zk ZK --group objects --voters 1,2`. To make retries safe, open a session
+//! with `POST /`, and add `?session=ID&sequence=N` to each append. `docs/guides/embedding.md` has a client.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::extract::{DefaultBodyLimit, Path, Query, State};
+use axum::routing::{get, post};
+use axum::{body::Bytes, http::StatusCode, Router};
+use bequest::limits::LARGE_PROPOSAL_BYTES_MAX;
+use bequest::session::SessionRequest;
 use bequest::{Node, ProposeError, TypedClient, TypedError, TypedStateMachine};
+use serde_bytes::ByteBuf;
+use tokio::signal::unix::{signal, SignalKind};
+
+/// The default state limit of a group. It must be the same on every node.
+const STATE_BYTES_MAX: usize = 512 << 20;
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-struct Objects(std::collections::BTreeMap<String, Vec<u8>>);
+#[serde(transparent)]
+struct Objects {
+    by_name: BTreeMap<String, ByteBuf>,
+    /// The size of all names and data. It is counted again after a restore.
+    #[serde(skip)]
+    bytes: Option<usize>,
+}
 
 impl TypedStateMachine for Objects {
-    type Command = (String, Vec<u8>);
-    type Answer = ();
+    type Command = (String, ByteBuf);
+    /// Why the append was rejected, if it was.
+    type Answer = Option<String>;
     type Query = String;
-    type QueryAnswer = Option<Vec<u8>>;
-    fn apply(&mut self, (name, data): Self::Command) {
-        self.0.entry(name).or_default().extend(data);
+    type QueryAnswer = Option<ByteBuf>;
+
+    fn apply(&mut self, (name, data): Self::Command) -> Option<String> {
+        let count = || self.by_name.iter().map(|(name, data)| name.len() + data.len()).sum();
+        let bytes = self.bytes.get_or_insert_with(count);
+        let growth = data.len() + if self.by_name.contains_key(&name) { 0 } else { name.len() };
+        if *bytes + growth > STATE_BYTES_MAX {
+            return Some(format!("the store is full: bytes={bytes} limit={STATE_BYTES_MAX}"));
+        }
+        *bytes += growth;
+        self.by_name.entry(name).or_default().extend_from_slice(&data);
+        None
     }
-    fn query(&self, name: String) -> Option<Vec<u8>> {
-        self.0.get(&name).cloned()
+
+    fn query(&self, name: String) -> Option<ByteBuf> {
+        self.by_name.get(&name).cloned()
     }
 }
 
 type Handle = State<TypedClient<Objects>>;
 type Failure = (StatusCode, String);
 
-async fn append(objects: Handle, Path(name): Path<String>, data: Bytes) -> Result<String, Failure> {
-    Ok(objects.propose((name, data.into())).await.map_err(failure)?.index.to_string())
+#[derive(serde::Deserialize)]
+struct Numbers {
+    session: Option<u64>,
+    sequence: Option<u64>,
+}
+
+async fn open_session(objects: Handle) -> Result<String, Failure> {
+    Ok(objects.open_session().await.map_err(failure)?.id().to_string())
+}
+
+async fn append(objects: Handle, name: Path<String>, numbers: Query<Numbers>, data: Bytes) -> Result<String, Failure> {
+    let command = (name.0, ByteBuf::from(data));
+    let written = match (numbers.session, numbers.sequence) {
+        (Some(session), Some(sequence)) => {
+            objects.propose_in_session(SessionRequest { session, sequence, lowest_open: sequence }, command).await
+        }
+        (None, None) => objects.propose(command).await,
+        _ => return Err((StatusCode::BAD_REQUEST, "give both session and sequence".into())),
+    };
+    let written = written.map_err(failure)?;
+    written.answer.map_or(Ok(written.index.to_string()), |cause| Err((StatusCode::INSUFFICIENT_STORAGE, cause)))
 }
 
 async fn read(objects: Handle, Path(name): Path<String>) -> Result<Vec<u8>, Failure> {
-    objects.read(name).await.map_err(failure)?.ok_or((StatusCode::NOT_FOUND, "no such object".into()))
+    let object = objects.read(name).await.map_err(failure)?;
+    object.map(ByteBuf::into_vec).ok_or((StatusCode::NOT_FOUND, "no such object".into()))
 }
 
 fn failure(error: TypedError) -> Failure {
+    use ProposeError::{BadSessionRequest, ProposalTooLarge, SequenceReused, SessionGone, Superseded, Unknown};
     let status = match error {
-        TypedError::Propose(ProposeError::Unknown) => StatusCode::GATEWAY_TIMEOUT, // It may still take effect.
-        TypedError::Propose(ProposeError::ProposalTooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
+        TypedError::Propose(Unknown) => StatusCode::GATEWAY_TIMEOUT,
+        TypedError::Propose(SessionGone { .. } | Superseded { .. } | SequenceReused { .. }) => StatusCode::CONFLICT,
+        TypedError::Propose(BadSessionRequest { .. }) => StatusCode::BAD_REQUEST,
+        TypedError::Propose(ProposalTooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
+        TypedError::Propose(_) | TypedError::Read(_) => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
     (status, error.to_string())
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [zk, id, peer, http, dir] = &arguments[..] else { return Err("usage: storage ZK ID PEER HTTP DIR".into()) };
+
     let listener = tokio::net::TcpListener::bind(http).await?;
-    let node = Node::builder(id.parse()?).zookeeper(zk).listen(peer).data_dir(dir).open().await?;
+    let builder = Node::builder(id.parse()?).zookeeper(zk).listen(peer).data_dir(dir);
+    let node = builder.fast_failover(Duration::from_millis(60)).open().await?;
     let objects = node.join_typed("objects", Objects::default()).await?;
     println!("listening on {}", listener.local_addr()?);
-    let routes = Router::new().route("/{name}", get(read).post(append)).with_state(objects.clone());
+
+    let routes = Router::new().route("/", post(open_session)).route("/{name}", get(read).post(append));
+    let routes = routes.layer(DefaultBodyLimit::max(LARGE_PROPOSAL_BYTES_MAX)).with_state(objects.clone());
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = async move {
+        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+    };
     tokio::select! {
-        served = axum::serve(listener, routes) => Ok(served?),
-        Some(cause) = objects.client().ended() => Err(cause.into()),
+        served = axum::serve(listener, routes).with_graceful_shutdown(stop) => served?,
+        Some(cause) = objects.client().ended() => return Err(cause.into()),
     }
+    Ok(node.shutdown().await?)
 }

@@ -3,7 +3,8 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Path, State};
 use axum::{http::StatusCode, routing::get, Router};
-use bequest::{Node, TypedClient, TypedError, TypedStateMachine};
+use bequest::{Node, ProposeError, TypedClient, TypedError, TypedStateMachine};
+use tokio::signal::unix::{signal, SignalKind};
 
 /// The holder of each reserved seat.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -34,17 +35,22 @@ impl TypedStateMachine for Seats {
 type Reply = Result<String, (StatusCode, String)>;
 
 async fn reserve(State(seats): State<TypedClient<Seats>>, Path(seat): Path<String>, guest: String) -> Reply {
-    let holder = seats.propose(Reserve { seat, guest }).await.map_err(unavailable)?.answer;
+    let holder = seats.propose(Reserve { seat, guest }).await.map_err(failure)?.answer;
     Ok(format!("reserved for {holder}\n"))
 }
 
 async fn look_up(State(seats): State<TypedClient<Seats>>, Path(seat): Path<String>) -> Reply {
-    let holder = seats.read(seat).await.map_err(unavailable)?;
+    let holder = seats.read(seat).await.map_err(failure)?;
     Ok(holder.map_or("free\n".to_owned(), |holder| format!("reserved for {holder}\n")))
 }
 
-fn unavailable(error: TypedError) -> (StatusCode, String) {
-    (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
+fn failure(error: TypedError) -> (StatusCode, String) {
+    let status = match error {
+        TypedError::Propose(ProposeError::Unknown) => StatusCode::GATEWAY_TIMEOUT,
+        TypedError::Propose(ProposeError::ProposalTooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    (status, format!("{error}\n"))
 }
 
 #[tokio::main]
@@ -58,8 +64,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let routes = Router::new().route("/{seat}", get(look_up).put(reserve)).with_state(seats.clone());
     let listener = tokio::net::TcpListener::bind(http).await?;
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let stop = async move {
+        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+    };
     tokio::select! {
-        served = axum::serve(listener, routes) => Ok(served?),
-        Some(cause) = seats.client().ended() => Err(cause.into()),
+        served = axum::serve(listener, routes).with_graceful_shutdown(stop) => served?,
+        Some(cause) = seats.client().ended() => return Err(cause.into()),
     }
+    Ok(node.shutdown().await?)
 }

@@ -8,16 +8,17 @@
 //! curl 127.0.0.1:8302/records/0
 //! ```
 //!
-//! The example neither trims the log nor enforces the group's state limit. At twice that size its snapshots fail, and
-//! writes stop once the WAL is full, until you raise the limit with `bequest group limits`. It also serves no routes for
-//! operators, so commands that call a node, such as `bequest drill`, do not work.
+//! The log is never trimmed. At the group's state limit, it refuses appends until you raise that limit.
 
 mod service;
 mod store;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
+use bequest::config::HttpPort;
 use bequest::{durable, Node};
+use tokio::signal::unix::{signal, SignalKind};
 
 use store::Log;
 
@@ -33,13 +34,20 @@ async fn serve() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [zk, id, http] = &arguments[..] else { return Err("usage: append_log ZK ID HTTP".into()) };
 
+    let replica = service::Replica::default();
+    let routes = service::routes(replica.clone());
+    let port = HttpPort::new(http).routes(move |operator| operator.merge(routes.clone()));
     let node = Node::builder(id.parse()?).zookeeper(zk).listen("127.0.0.1:0").data_dir(format!("node-{id}"));
-    let node = node.open().await?;
+    let node = node.http(port).fast_failover(Duration::from_millis(60)).open().await?;
     let log = durable::join(&node, "log", "append-log", |context| Log::open(&context.dir().join("log"))).await?;
 
-    let listener = tokio::net::TcpListener::bind(http).await?;
+    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let log = replica.get_or_init(|| log);
     tokio::select! {
-        served = axum::serve(listener, service::routes(log.clone())) => Ok(served?),
-        Some(cause) = log.client().ended() => Err(cause.into()),
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+        Some(cause) = log.client().ended() => return Err(cause.into()),
     }
+    // This finishes the open requests, and transfers the leadership.
+    Ok(node.shutdown().await?)
 }

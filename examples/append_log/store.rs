@@ -95,7 +95,8 @@ impl DurableStateMachine for Log {
     type Answer = Outcome;
     /// The offset of a record, counted from 0 over all producers.
     type Query = usize;
-    type QueryAnswer = Option<ByteBuf>;
+    /// The error describes a wrong checksum. The method's own error is a failed read, which proves no corruption.
+    type QueryAnswer = Option<Result<ByteBuf, String>>;
 
     fn apply(&mut self, _index: u64, append: Append, _stamp: Stamp) -> durable::Result<Outcome> {
         let expected = self.next_sequences.get(&append.producer).copied().unwrap_or(0);
@@ -129,10 +130,10 @@ impl DurableStateMachine for Log {
         Ok(Some(!self.places.is_empty()))
     }
 
-    fn query(&self, offset: usize) -> durable::Result<Option<ByteBuf>> {
+    fn query(&self, offset: usize) -> durable::Result<Self::QueryAnswer> {
         let Some(&(position, place)) = self.places.get(offset) else { return Ok(None) };
-        let (mut batch, _) = read_frame(&self.file, position)?.ok_or_else(|| corrupt(position))?;
-        Ok(Some(batch.appends.swap_remove(place).record))
+        let frame = read_frame(&self.file, position)?.ok_or_else(|| corrupt(position));
+        Ok(Some(frame.map(|(mut batch, _)| batch.appends.swap_remove(place).record)))
     }
 
     fn snapshot(&mut self, to: PathBuf) -> durable::Result<CopyJob> {
@@ -183,5 +184,5 @@ fn read_frame(file: &File, position: u64) -> durable::Result<Option<(Batch, u64)
 }
 
 fn corrupt(position: u64) -> String {
-    format!("corrupt frame in the log's file: position={position}; restart the node to rebuild the file from there")
+    format!("corrupt frame in the log's file: position={position}")
 }

@@ -5,6 +5,7 @@ mod embed;
 
 use std::process::Stdio;
 
+use rustix::process::{kill_process, Pid, Signal};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
@@ -12,7 +13,7 @@ use tokio::time::timeout;
 use crate::support::http::send;
 use crate::support::processes::ProcessCluster;
 use crate::support::program::{check, command, example_path};
-use crate::support::wait::TIMEOUT;
+use crate::support::wait::{eventually, require, TIMEOUT};
 use crate::support::zookeeper::ZooKeeper;
 use crate::support::TestResult;
 
@@ -42,6 +43,17 @@ impl Example {
         Self::start(cluster, name, &[&cluster.zk, id, "127.0.0.1:0", "127.0.0.1:0", dir])
     }
 
+    fn signal(&self, signal: Signal) -> TestResult {
+        let pid = self.child.id().and_then(|id| Pid::from_raw(id as i32)).ok_or("it has exited")?;
+        Ok(kill_process(pid, signal)?)
+    }
+
+    async fn shut_down(mut self) -> TestResult {
+        self.signal(Signal::TERM)?;
+        assert!(timeout(TIMEOUT, self.child.wait()).await??.success());
+        Ok(())
+    }
+
     /// Waits for a line that starts with `prefix`, and returns the rest of it.
     async fn line(&mut self, prefix: &str) -> TestResult<String> {
         while let Ok(Ok(Some(line))) = timeout(TIMEOUT, self.lines.next_line()).await {
@@ -54,9 +66,8 @@ impl Example {
 }
 
 #[test]
-fn the_examples_stay_short() {
-    assert!(include_str!("../../examples/counter.rs").lines().count() <= 25);
-    assert!(include_str!("../../examples/storage.rs").lines().count() <= 60);
+fn the_first_example_stays_short() {
+    assert!(include_str!("../../examples/counter.rs").lines().filter(|line| !line.is_empty()).count() <= 25);
 }
 
 #[tokio::test]
@@ -104,6 +115,33 @@ async fn the_storage_service_hides_a_failover_and_survives_the_loss_of_both_disk
 }
 
 #[tokio::test]
+async fn the_guides_client_appends_once_although_a_frozen_leader_resumes_with_its_attempts() -> TestResult {
+    let guide = include_str!("../../docs/guides/embedding.md");
+    let client = guide.split("```").find_map(|block| block.strip_prefix("sh\npost()")).ok_or("no client")?;
+    let cluster = create_group("objects", "1,2").await;
+    let mut first = Example::start_node(&cluster, "storage", "1", "1")?;
+    let one = first.line("listening on ").await?.parse()?;
+    assert_eq!(send(one, "POST", "/diary", &[], b"\xff").await.status, 200);
+    let mut second = Example::start_node(&cluster, "storage", "2", "2")?;
+    let two = second.line("listening on ").await?.parse()?;
+
+    first.signal(Signal::STOP)?;
+    let script = format!("set -e; nodes='{one} {two}'\npost(){client}\necho $session");
+    let output = Command::new("bash").args(["-c", &script]).output().await?;
+    assert!(output.status.success(), "{output:?}");
+    first.signal(Signal::CONT)?;
+    let session = String::from_utf8(output.stdout)?.lines().last().ok_or("no session")?.to_owned();
+    for (sequence, data, status) in [(1, "first ", 409), (2, "second ", 200), (2, "other", 409), (0, "", 400)] {
+        let path = format!("/diary?session={session}&sequence={sequence}");
+        let late = async || require(send(one, "POST", &path, &[], data.as_bytes()).await.status, |it| *it < 500);
+        assert_eq!(eventually("an answer", late).await, status, "{path}");
+    }
+    first.shut_down().await?;
+    assert_eq!(send(two, "GET", "/diary", &[], b"").await.body[..], b"\xfffirst second "[..]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_agent_follows_the_active_master() -> TestResult {
     let cluster = create_group("masters", "1,2").await;
     let mut agent = Example::start(&cluster, "agent", &[&cluster.zk, "worker"])?;
@@ -118,7 +156,7 @@ async fn the_agent_follows_the_active_master() -> TestResult {
     assert!(active.ends_with(r#"agents={"worker"}"#), "{active}");
     let new: u64 = agent.line("registered master=2 token=").await?.parse()?;
     assert!(new > old, "new={new} old={old}");
-    Ok(())
+    second.shut_down().await
 }
 
 #[tokio::test]

@@ -32,7 +32,9 @@ fn append(sequence: u64) -> Append {
 async fn serve(log: DurableClient<Log>, timeout: Duration) -> TestResult<SocketAddr> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    tokio::spawn(async move { axum::serve(listener, service::routes(log.with_timeout(timeout))).await });
+    tokio::spawn(async move {
+        axum::serve(listener, service::routes(std::sync::Arc::new(log.with_timeout(timeout).into()))).await
+    });
     Ok(address)
 }
 
@@ -58,7 +60,7 @@ async fn records_keep_their_order_through_a_failover_and_a_rebirth() -> TestResu
     let log = cluster.durable_client(3 - leader)?;
     let survivor = serve(log.clone(), TIMEOUT).await?;
     tokio::join!(upload(survivor), async {
-        eventually("the first record", async || log.read(0).await.ok().flatten().ok_or("none")).await;
+        eventually("the first record", async || log.read(0).await.ok().flatten().map(drop).ok_or("none")).await;
         cluster.kill(leader).await;
     });
     assert_has_data(survivor).await;
@@ -77,6 +79,34 @@ async fn records_keep_their_order_through_a_failover_and_a_rebirth() -> TestResu
     let refused = async || require(post(hasty, "/producers/b/0").await, |response| response.status == 429);
     assert_eq!(eventually("a refusal", refused).await.header("retry-after"), Some("1"));
     assert_has_data(reborn).await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_routes_keep_the_limits_report_corruption_and_tell_an_unknown_outcome() -> TestResult {
+    let (dirs, limits) = (tempfile::tempdir()?, Limits { state_bytes: 4 << 20, ..default_limits() });
+    let [one, two] = [1, 2].map(|node| dirs.path().join(node.to_string()));
+    [&one, &two].into_iter().try_for_each(std::fs::create_dir)?;
+    let file = one.join("log");
+    let cluster =
+        Cluster::builder(move |node, _| open(if node == 1 { &one } else { &two })).limits(limits).start().await?;
+    let (log, photo) = (cluster.durable_client(1)?, vec![7; 3 << 20]);
+    let node = serve(log.clone(), TIMEOUT).await?;
+    assert_eq!(send(node, "POST", "/producers/a/0", &[], &photo).await.status, 200);
+    log.client().wait_for_status(|status| status.state_bytes > Some(3 << 20)).await;
+    assert_eq!(send(node, "POST", "/producers/b/0", &[], &photo).await.status, 507);
+
+    let mut bytes = std::fs::read(&file)?;
+    let first = bytes.windows(100).position(|window| window == [7; 100]).ok_or("no record")?;
+    bytes[first] = 0;
+    std::os::unix::fs::FileExt::write_all_at(&std::fs::File::options().write(true).open(file)?, &bytes, 0)?;
+    let read = async || send(node, "GET", "/records/0", &[], b"").await;
+    assert!(read().await.text().contains("corrupt frame"));
+    eventually("the rebuild", async || require(read().await.body, |body| body[..] == photo[..RECORD_BYTES])).await;
+
+    let hasty = serve(log, Duration::from_millis(1)).await?;
+    let post = async || send(hasty, "POST", "/producers/c/0", &[], &photo[..64 * RECORD_BYTES]).await.status;
+    eventually("an unknown outcome", async || require(post().await, |status| *status == 504)).await;
     Ok(())
 }
 
