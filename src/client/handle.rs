@@ -49,7 +49,7 @@ impl Group {
 }
 
 impl Client {
-    /// Sets the time limit of each call. The default is 10 s.
+    /// Sets the time limit of each write, barrier and read, except [`read_stale`](Self::read_stale). The default is 10 s.
     ///
     /// It covers all waiting. If the state machine or the Raft thread is stalled, a call returns 100 ms after it.
     #[must_use]
@@ -169,10 +169,11 @@ impl Client {
 
     /// Queries this node's state at once, so the result may be stale. Returns the applied index and the result.
     ///
-    /// Works without a leader and without ZooKeeper.
+    /// Works without a leader and without ZooKeeper. It has no timeout, and waits for the jobs that the state machine has
+    /// queued.
     ///
     /// # Errors
-    /// If the state machine rejects the query or is restoring a snapshot, or the replica has stopped.
+    /// If the state machine rejects the query or is restoring a snapshot, the replica has stopped, or 4,096 such reads wait.
     pub async fn read_stale(&self, query: impl Into<Bytes>) -> Result<(u64, Bytes), ReadError> {
         self.read_locally(query.into()).await.inspect_err(|error| self.group.read_failed(error))
     }

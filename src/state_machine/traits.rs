@@ -27,7 +27,10 @@ impl MachineError {
     }
 
     /// Creates the error for a valid [query](StateMachine::query) whose state cannot be read. The caller receives
-    /// [`ReadError::Unreadable`](crate::ReadError::Unreadable) and may try another node.
+    /// [`ReadError::Unreadable`](crate::ReadError::Unreadable) and may try another node. That causes no rebuild.
+    ///
+    /// From [`StateMachine::snapshot`] or [`Snapshot::write_to`], this error says that the state is corrupt. If a second
+    /// snapshot fails in the same way, the state is rebuilt from another node.
     pub fn unreadable(message: impl Into<String>) -> Self {
         Self { message: message.into(), unreadable: true }
     }
@@ -168,6 +171,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Sets the group time to `now`. Must handle every deadline at or before `now`, deterministically.
+    /// The time runs only if [`uses_time`](Self::uses_time).
     ///
     /// Group time is part of the log. It starts at zero, never decreases, and never runs faster than the leaders' clocks.
     /// A deadline of `now + ttl` set by a command is therefore reached at least `ttl` after that command was proposed.
@@ -186,8 +190,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Returns the earliest group time at which [`advance_time`](Self::advance_time) has work to do.
     ///
-    /// While there is one, the leader keeps the time running. Called after each batch, recovery and restore, so it must
-    /// be cheap.
+    /// While there is one, the leader keeps the time running, provided that [`uses_time`](Self::uses_time). Called after
+    /// each batch, recovery and restore, so it must be cheap.
     fn next_deadline(&self) -> Option<Duration> {
         None
     }
@@ -226,7 +230,8 @@ pub trait StateMachine: Send + 'static {
 
     /// Returns whether this node may become leader. A current leader remains one until it transfers leadership.
     ///
-    /// Called after each batch and ten times per second, so it must be cheap.
+    /// Called after each batch and ten times per second, so it must be cheap. While it returns `false` on every running
+    /// node, the group has no leader, so it must not wait for a write or a linearizable read.
     fn ready_to_lead(&self) -> bool {
         true
     }
@@ -239,7 +244,8 @@ pub trait StateMachine: Send + 'static {
     /// Returns the size of the state in bytes, if known. Called after each batch, so it must be cheap.
     ///
     /// The group's health reports it beside the `state_bytes` limit, and the node logs a warning at 80% of that limit.
-    /// Enforcing the limit is up to the state machine.
+    /// Enforcing the limit is up to the state machine. The leader also paces snapshots by this size, but refuses one only
+    /// for its real size. A rescue fails unless it is given a limit of at least this size, or the state has its own.
     fn state_size_bytes(&self) -> Option<u64> {
         None
     }

@@ -53,6 +53,9 @@ impl StateMachine for Register {
     }
 
     fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
+        if self.value == "rotten" {
+            return Err(MachineError::unreadable("bad page"));
+        }
         Ok(Box::new(self.clone()))
     }
 
@@ -295,6 +298,15 @@ fn answers_come_in_order_and_after_the_batch_is_committed() {
     assert_eq!(bench.query(), Ok(Bytes::from_static(b"b")));
     drop(bench.apply(3, b"c"));
     assert_eq!(bench.query(), Ok(Bytes::from_static(b"c")), "the caller's absence changes nothing");
+}
+
+#[test]
+fn a_state_that_gives_no_view_because_it_is_unreadable_is_reported_as_corrupt() {
+    let bench = Bench::joined();
+    drop(bench.apply(1, b"rotten"));
+    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1 });
+    let mut inputs = std::iter::from_fn(|| bench.inputs.recv_timeout(LIMIT).ok());
+    assert!(inputs.any(|input| matches!(input, Input::Machine(_, crate::replica::input::MachineReport::Corrupt(_)))));
 }
 
 #[test]

@@ -332,7 +332,7 @@ impl Worker {
         *lock(&self.shared.upload) = None;
         let stream = match applier.snapshot() {
             Ok(stream) => stream,
-            Err(error) => return self.report(MachineEvent::SnapshotFailed { upload, message: error.to_string() }),
+            Err(error) => return snapshot_failed(&self.inbox, self.group, upload, &error),
         };
         self.report(MachineEvent::SnapshotTaken { upload, applied: stream.applied() });
         self.activity.watch_snapshot(stream.progress());
@@ -565,11 +565,13 @@ fn send_chunks(stream: SnapshotStream, upload: u64, group: GroupNumber, inbox: &
     match written {
         Ok(()) => report(MachineEvent::SnapshotEnd { upload }),
         Err(_) if abandoned => {}
-        Err(error) => {
-            if error.is_unreadable() {
-                inbox.put(Input::Machine(group, MachineReport::Corrupt(error.to_string())));
-            }
-            report(MachineEvent::SnapshotFailed { upload, message: error.to_string() });
-        }
+        Err(error) => snapshot_failed(inbox, group, upload, &error),
     }
+}
+
+fn snapshot_failed(inbox: &Inbox, group: GroupNumber, upload: u64, error: &MachineError) {
+    if error.is_unreadable() {
+        inbox.put(Input::Machine(group, MachineReport::Corrupt(error.to_string())));
+    }
+    inbox.event(Event::Machine(group, MachineEvent::SnapshotFailed { upload, message: error.to_string() }));
 }

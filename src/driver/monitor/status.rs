@@ -193,7 +193,7 @@ impl Status {
         self.mode == Mode::Full
     }
 
-    /// Returns whether the state has reached 80% of its limit.
+    /// Returns whether the state machine reports a size, and that has reached 80% of the limit.
     pub fn is_state_nearly_full(&self) -> bool {
         self.state_bytes.is_some_and(|bytes| is_nearly_full(bytes, self.state_bytes_limit))
     }

@@ -83,7 +83,8 @@ fn write(
     let unwritable = |error| MachineError::new(in_scratch(error).to_string());
     let file = NamedTempFile::with_prefix("bequest-state-").map_err(unwritable)?;
     let mut writer = FileWriter::new(BufWriter::new(file.as_file()), 1).map_err(unwritable)?;
-    let mut add = |chunk: Bytes| match reported.unwrap_or(writer.bytes() + chunk.len() as u64) {
+    // The reported size may include free space, and a snapshot has some overhead, so both must exceed the limit.
+    let mut add = |chunk: Bytes| match reported.unwrap_or(u64::MAX).min(writer.bytes() + chunk.len() as u64) {
         bytes if bytes > limit => Err(MachineError::new(format!(
             "it is too large: bytes={bytes} or more, limit={limit}; raise the state limit, or use a snapshot store"
         ))),

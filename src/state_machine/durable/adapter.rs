@@ -16,6 +16,9 @@ use crate::state_machine::files::{describe, machine_error, Staging};
 use crate::state_machine::typed::{codec, TYPE_QUERY};
 use crate::{CodecError, MachineError, Recovered, Restore, RowChange, Snapshot, Stamp, StateMachine};
 
+/// Keeps a node in a crash loop from filling its disk with copies of a state that has no rows.
+const FOUND_COPIES_MAX: usize = 4;
+
 /// Adapts a [`DurableStateMachine`] to [`StateMachine`], for example for the [test kit](crate::testkit).
 ///
 /// Its associated functions convert values as those of [`Typed`](crate::Typed) do.
@@ -107,7 +110,13 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
                      group with `admin::create_from`, as `bequest-sqlite init --from FILE` does",
                 ));
             }
-            None if !kept.exists() => {
+            None => {
+                // An earlier join may have found another state, such as an empty one.
+                let later = (1..FOUND_COPIES_MAX).map(|number| kept.with_extension(number.to_string()));
+                let Some(kept) = [kept.clone()].into_iter().chain(later).find(|path| !path.exists()) else {
+                    tracing::warn!(path = %kept.display(), "the first state is not copied; delete the earlier copies, or implement has_data");
+                    return Ok(true);
+                };
                 // Some state machines cannot take a snapshot before their first commit, and have nothing to keep.
                 let staging = self.staging()?;
                 let keep = AssertUnwindSafe(|| staging.keep(|to| self.machine.snapshot(to), &kept));
@@ -115,7 +124,7 @@ impl<M: DurableStateMachine> StateMachine for Durable<M> {
                     tracing::warn!(%error, "cannot copy the first state, so any data in it is unsafe; implement has_data");
                 }
             }
-            _ => {}
+            Some(false) => {}
         }
         Ok(kept.exists())
     }

@@ -61,7 +61,7 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     ///
     /// It is called at a join if nothing has been committed yet. Such data is in no log, so `Some(true)` fails the
     /// join: use [`create_from`](crate::admin::create_from) instead. After `None`, the library keeps a copy of the state
-    /// in `bequest-found` beside its temporary files, and a new group takes its first snapshots at once.
+    /// in one of four `bequest-found*` beside its temporary files, and a new group takes its first snapshots at once.
     ///
     /// # Errors
     /// The join fails.
@@ -88,12 +88,15 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// Checks a closed copy for corruption, such as by the engine's integrity check, and leaves it as it was.
     ///
     /// It is called before a snapshot is published, on that snapshot's thread, and before a received one is installed.
-    /// Without it, a bad page on the leader's disk reaches every later snapshot, and no corrupt state is rebuilt.
+    /// Without it, a bad page on the leader's disk reaches every later snapshot, until you
+    /// [report](crate::Client::report_corruption) it.
     ///
     /// # Errors
-    /// A leader publishes nothing, transfers its leadership and is rebuilt from the next leader. A replica that has
-    /// received the copy keeps its state, and asks the leader for a new snapshot. An [`io::Error`](std::io::Error) of the
-    /// host, such as a full disk, only fails the snapshot.
+    /// A leader publishes nothing, so its WAL fills. It is rebuilt once another node can lead, unless the group has
+    /// diverged. There, an [`io::Error`](std::io::Error) of the host, such as a full disk, only fails the snapshot.
+    ///
+    /// A replica that has received the copy keeps its state, and asks the leader once for a new snapshot. It stops if that
+    /// fails too, if no other node leads, or if the group has diverged.
     fn verify_copy(path: &Path) -> Result<()> {
         let _ = path;
         Ok(())

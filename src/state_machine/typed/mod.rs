@@ -24,7 +24,8 @@ pub(crate) const TYPE_QUERY: &[u8] = b"\xc1type";
 ///
 /// Pass the initial state, which must be the same on every node, to [`Node::join_typed`](crate::Node::join_typed). The
 /// state lives in memory and is rebuilt from a snapshot and the log at every start. A snapshot clones it, so keep large
-/// values in [`Bytes`] or `Arc`. The group's state limit is not enforced.
+/// values in [`Bytes`] or `Arc`. Bound its size in [`apply`](Self::apply): nothing warns of the group's state limit, and
+/// without a snapshot store, snapshots and then writes fail once it exceeds twice that limit by 40 MiB.
 ///
 /// # Encoding
 ///

@@ -29,7 +29,12 @@ async fn a_group_is_created_from_a_state_once_and_survives_a_rebirth() -> Result
         pair.fill(1).await?;
         assert_eq!(pair.rebirth().await?, Some(vec![7, 8]));
     }
-    let refused = [(state(9), "never overwritten"), (state(1 << 40), "too large")];
+    let large =
+        List::open(dir.path(), &Arc::new(Mutex::new(Host { padding: 2 << 20, ..with_data(&[1 << 40], false) })));
+    let small_group = group.clone().limits(bequest::Limits { state_bytes: 1 << 20, ..pair.status(1).limits });
+    assert!(create_from(&admin, small_group, large).await.is_err_and(|error| error.to_string().contains("too large")));
+    // The size that a state reports does not refuse it.
+    let refused = [(state(9), "never overwritten"), (state(1 << 40), "never overwritten")];
     state(9).commit(5, &[])?;
     for (state, cause) in refused.into_iter().chain([(state(9), "belongs to a group")]) {
         let error = create_from(&admin, group.clone(), state).await.expect_err(cause).to_string();
@@ -58,5 +63,10 @@ async fn other_data_reaches_the_first_snapshots_or_is_kept_as_a_copy() -> Result
     pair.host(2).found = vec![9];
     assert_eq!(pair.rebirth().await?, Some(vec![7, 8]));
     assert_eq!(Contents::read(&pair.host(2).dir.join("bequest-found"))?.numbers, [9]);
+    pair.cluster.kill(2).await;
+    std::fs::remove_file(pair.host(2).dir.join("list"))?;
+    pair.host(2).found = vec![10];
+    pair.cluster.restart(2).await?;
+    assert_eq!(Contents::read(&pair.host(2).dir.join("bequest-found.1"))?.numbers, [10]);
     Ok(())
 }

@@ -79,11 +79,17 @@ async fn records_keep_their_order_through_a_failover_and_a_rebirth() -> TestResu
     let refused = async || require(post(hasty, "/producers/b/0").await, |response| response.status == 429);
     assert_eq!(eventually("a refusal", refused).await.header("retry-after"), Some("1"));
     assert_has_data(reborn).await;
+
+    // Without snapshots, the WAL fills in the middle of a request.
+    let log = cluster.durable_client(leader)?;
+    log.client().wait_for_status(|status| status.wal_bytes < 200 << 10).await;
+    log.client().report_corruption("a test");
+    assert_eq!(post(serve(log, Duration::from_secs(5)).await?, "/producers/b/0").await.status, 504);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_routes_keep_the_limits_report_corruption_and_tell_an_unknown_outcome() -> TestResult {
+async fn the_routes_keep_the_limits_and_report_corruption() -> TestResult {
     let (dirs, limits) = (tempfile::tempdir()?, Limits { state_bytes: 4 << 20, ..default_limits() });
     let [one, two] = [1, 2].map(|node| dirs.path().join(node.to_string()));
     [&one, &two].into_iter().try_for_each(std::fs::create_dir)?;
@@ -103,10 +109,6 @@ async fn the_routes_keep_the_limits_report_corruption_and_tell_an_unknown_outcom
     let read = async || send(node, "GET", "/records/0", &[], b"").await;
     assert!(read().await.text().contains("corrupt frame"));
     eventually("the rebuild", async || require(read().await.body, |body| body[..] == photo[..RECORD_BYTES])).await;
-
-    let hasty = serve(log, Duration::from_millis(1)).await?;
-    let post = async || send(hasty, "POST", "/producers/c/0", &[], &photo[..64 * RECORD_BYTES]).await.status;
-    eventually("an unknown outcome", async || require(post().await, |status| *status == 504)).await;
     Ok(())
 }
 
