@@ -104,9 +104,7 @@ impl<T> Policy<T> {
             let has_passed = is_small(admitted.bytes) && large_ended < admitted.large_started;
             let size = self.window.size();
             self.window.measure(now, admitted, served, self.in_flight, self.has_waiting());
-            if let (true, Some(size)) = (has_passed, size) {
-                self.window.limit(size);
-            }
+            self.window.limit(size.filter(|_| has_passed).unwrap_or(usize::MAX));
             self.latency = self.window.latency().min(admitted.previous_latency);
         }
         self.in_flight.remove(admitted.bytes);

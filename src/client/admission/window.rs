@@ -130,13 +130,10 @@ impl Window {
         self.latency = latency;
         self.track_base(&sample, now.duration_since(previous.max(admitted.at)), is_alone);
         if let Some(probe) = self.probe {
-            self.continue_probe(now, probe, sample, is_alone);
-        } else {
-            self.resize(now, sample, has_waiting);
-            if has_waiting {
-                self.probe = self.probe_if_due(previous, now, sample);
-            }
+            return self.continue_probe(now, probe, sample, is_alone);
         }
+        self.resize(now, sample, has_waiting);
+        self.probe = if has_waiting { self.probe_if_due(previous, now, sample) } else { None };
     }
 
     /// `silence` is the last part of the call's latency, in which no other call was served.
@@ -175,7 +172,9 @@ impl Window {
         let multiple = (sample.latency * latencies).div_duration_f64(PROBE_INTERVAL_MIN).ceil() as u32;
         let interval = PROBE_INTERVAL_MIN * multiple.next_power_of_two();
         let due = self.origin + interval * now.duration_since(self.origin).div_duration_f64(interval) as u32;
-        let until = if due > previous && !(self.is_opening && self.is_unloaded(&sample)) {
+        // The calls that a stall of a quick group has left waiting are no surge, and a probe would prolong their wait.
+        let is_stall = self.batch_time > QUEUEING && sample.admitted.previous_latency < QUEUEING;
+        let until = if due > previous && !is_stall && !(self.is_opening && self.is_unloaded(&sample)) {
             // By then, the others' calls have ended too.
             due + sample.latency.mul_f64(1.75)
         } else {
@@ -194,7 +193,9 @@ impl Window {
             let fastest = probe.fastest.filter(|fastest| fastest.latency < sample.latency).unwrap_or(sample);
             self.probe = (now < probe.until).then_some(Probe { fastest: Some(fastest), ..probe });
             (self.base, self.commit_time) = (fastest.latency, fastest.commit_time);
-            (self.size, self.sized_at) = (self.supported(&probe.peak).min(probe.peak.load), now);
+            // The peak may be the first call of a burst, which began beside no load and so supports next to none.
+            let floor = if probe.peak.latency <= self.base * ROUND_TRIPS { INITIAL } else { 0 };
+            (self.size, self.sized_at) = (self.supported(&probe.peak).max(floor).min(probe.peak.load), now);
         }
     }
 

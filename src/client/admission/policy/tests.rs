@@ -181,6 +181,34 @@ fn calls_wait_through_an_outage_of_most_of_their_timeout() {
 }
 
 #[test]
+fn the_backlog_of_a_stall_is_served_at_once_whenever_the_stall_ends() {
+    for length in [0.3, 0.7, 2.0] {
+        for end in [16.001, 16.05, 16.25, 17.05, 19.55] {
+            let outages = vec![end - length..end];
+            let group = Group { per_batch: 0.005, batch_max: 10.0, outages, ..link(10) };
+            let calls =
+                run(&group, &[Caller { timeout: 10.0, ..Caller::new(Pace::Open(1, 0.001), 100, 13.0..end + 1.0) }]);
+            let last = calls.iter().filter(|call| call.arrived < end).map(|call| call.ended).fold(0.0, f64::max);
+            assert!(failed(&calls) == 0 && last - end < 0.25, "length={length} end={end} last={last}");
+        }
+    }
+}
+
+/// Cheap reads meet this when they begin to wait behind slow commands.
+#[test]
+fn a_probe_that_finds_the_group_slow_without_load_restores_the_window() {
+    for delay in [0.6, 0.9, 1.2] {
+        for from in (0..32).map(|step| 1.0 + f64::from(step) / 2.0) {
+            let group = Group { delay, slowness: vec![(from - 0.1, 0.002), (from - 0.09, 1.0)], ..Group::default() };
+            let fast = Caller::new(Pace::Open(1, 1.0), 10, from - 0.2..from);
+            let calls =
+                run(&group, &[fast, Caller { timeout: 10.0, ..Caller::new(Pace::Closed(200), 10, from..from + 12.0) }]);
+            assert_eq!(failed(&calls), 0, "delay={delay} from={from}");
+        }
+    }
+}
+
+#[test]
 fn a_few_round_trips_after_any_load_the_policy_behaves_like_a_new_one() {
     let differing = Vec::from_iter(draws().take(SEEDS as usize / 2).filter_map(|(seed, mut draw)| {
         let (group, mut before, seconds) = draw.workload();
