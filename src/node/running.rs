@@ -19,7 +19,7 @@ use super::replicas::{Replicas, Reserved};
 use super::settings::Settings;
 use super::threads::Threads;
 use super::{cluster, history, local_store, standby};
-use crate::client::admission::{Admission, Load};
+use crate::client::admission::{common_origin, Admission, Load};
 use crate::client::gate::Gate;
 use crate::client::group::{Group, ReplicaCalls, Shared};
 use crate::client::quota::Quota;
@@ -329,7 +329,8 @@ impl Node {
         }
         reserved.joined();
         let bytes = self.settings.proposal_bytes_in_flight;
-        let admission = |calls| Admission::new(self.calls.clone(), status.clone(), Load { calls, bytes });
+        let admission =
+            |calls, origin| Admission::new(self.calls.clone(), status.clone(), Load { calls, bytes }, origin);
         let group = Group::new(Shared {
             name,
             uuid,
@@ -337,8 +338,9 @@ impl Node {
             calls: ReplicaCalls::new(self.calls.clone(), status.clone()),
             gate: self.gate.clone(),
             // These equal the core's limits, so the core has room for every admitted call.
-            writes: admission(self.settings.proposals_in_flight),
-            reads: admission(self.settings.reads_in_flight),
+            writes: admission(self.settings.proposals_in_flight, Some(common_origin())),
+            // Queries load only this node, so their probes need no schedule that all nodes share.
+            reads: admission(self.settings.reads_in_flight, None),
             reads_at: Quota::new(self.settings.reads_in_flight, bytes),
             has_rate_cap: self.settings.rate_cap.is_on(),
             election_timeout: self.settings.election_timeout,

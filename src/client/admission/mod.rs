@@ -72,14 +72,20 @@ impl Drop for Reading {
 
 /// A time on which all nodes with synchronized clocks agree, modulo any interval of probes.
 #[expect(clippy::disallowed_methods, reason = "a wrong clock only raises the latency under overload")]
-fn common_origin() -> Instant {
+pub(crate) fn common_origin() -> Instant {
     let (now, wall) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
     now.checked_sub(Duration::new(wall.as_secs() % 256 + 256, wall.subsec_nanos())).unwrap_or(now)
 }
 
 impl Admission {
-    pub(crate) fn new(calls: Calls, status: watch::Receiver<Observations>, max: Load) -> Arc<Self> {
-        let state = State { policy: Policy::new(common_origin(), max), late: HashSet::new(), is_draining: false };
+    pub(crate) fn new(
+        calls: Calls,
+        status: watch::Receiver<Observations>,
+        max: Load,
+        origin: Option<Instant>,
+    ) -> Arc<Self> {
+        let state =
+            State { policy: Policy::new(origin, Instant::now(), max), late: HashSet::new(), is_draining: false };
         Arc::new(Self { calls, status, state: Mutex::new(state) })
     }
 

@@ -53,9 +53,9 @@ pub(super) struct Policy<T> {
 
 impl<T> Policy<T> {
     /// Policies that share a bottleneck should have the same `origin`, so that they probe together.
-    pub(super) fn new(origin: Instant, max: Load) -> Self {
+    pub(super) fn new(origin: Option<Instant>, now: Instant, max: Load) -> Self {
         let (in_flight, small_in_flight, large_started, latency) = Default::default();
-        let (window, queue) = (Window::new(origin, origin), FairQueue::new());
+        let (window, queue) = (Window::new(origin, now), FairQueue::new());
         Self { max, in_flight, small_in_flight, large_started, window, queue, latency }
     }
 

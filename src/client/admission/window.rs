@@ -51,8 +51,8 @@ struct Probe {
 
 #[derive(Debug)]
 pub(super) struct Window {
-    /// Regular probes begin at multiples of their interval after this time.
-    origin: Instant,
+    /// Regular probes begin at multiples of their interval after this time. Without it, there are none.
+    origin: Option<Instant>,
     size: usize,
     sized_at: Instant,
     base: Duration,
@@ -70,7 +70,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(origin: Instant, now: Instant) -> Self {
+    pub(super) fn new(origin: Option<Instant>, now: Instant) -> Self {
         Self {
             origin,
             size: INITIAL,
@@ -171,7 +171,7 @@ impl Window {
         let latencies = if sample.latency > sample.latency_max() { 1 } else { PROBE_INTERVAL_LATENCIES };
         let multiple = (sample.latency * latencies).div_duration_f64(PROBE_INTERVAL_MIN).ceil() as u32;
         let interval = PROBE_INTERVAL_MIN * multiple.next_power_of_two();
-        let due = self.origin + interval * now.duration_since(self.origin).div_duration_f64(interval) as u32;
+        let due = self.origin.map_or(previous, |from| from + interval * (now - from).div_duration_f64(interval) as u32);
         // The calls that a stall of a quick group has left waiting are no surge, and a probe would prolong their wait.
         let is_stall = self.batch_time > QUEUEING && sample.admitted.previous_latency < QUEUEING;
         let until = if due > previous && !is_stall && !(self.is_opening && self.is_unloaded(&sample)) {

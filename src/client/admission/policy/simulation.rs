@@ -146,7 +146,7 @@ impl<'a> World<'a> {
         Self {
             group,
             callers,
-            policies: (0..nodes).map(|_| Policy::new(origin, MAX)).collect(),
+            policies: (0..nodes).map(|_| Policy::new(Some(origin), origin, MAX)).collect(),
             origin,
             now: 0.0,
             events,
