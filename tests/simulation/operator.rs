@@ -1,6 +1,6 @@
 //! Random operator actions on groups of up to three members, between divergences, corrupt states, crashes and lost disks.
 //!
-//! I11 and I14 are checked after every step, and I12 is one of the actions. The operator knows which state is right, and never
+//! I11 and I15 are checked after every step, and I12 is one of the actions. The operator knows which state is right, and never
 //! rebuilds a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`.
 //!
 //! `BEQUEST_FIRST_SEED` and `BEQUEST_SEEDS` select the runs, and `BEQUEST_TRACE=1` traces them.
@@ -236,13 +236,13 @@ impl Operator {
         znode.map(|it| Notes::decode_for(&it.data, genesis::uuid(0)).expect("they are intact")).unwrap_or_default()
     }
 
-    /// I14: no snapshot holds a state that was reported as soon as it became corrupt.
+    /// I15: no snapshot holds a state that was reported as soon as it became corrupt.
     fn check_reports(&mut self) {
         while let Some(found) = self.unreported.iter().position(|node| self.is_rotten(*node)) {
             let node = self.unreported.remove(found);
             self.report(node);
         }
-        assert!(!self.stored_sides().contains(&ROTTEN), "I14: a reported state was published");
+        assert!(!self.stored_sides().contains(&ROTTEN), "I15: a reported state was published");
     }
 
     fn report(&mut self, node: u64) {
@@ -282,7 +282,7 @@ impl Operator {
             }
         }
         self.until("all members report ok", |this| this.replicas().all(is_ok));
-        assert!(!(1..=3).any(|node| self.is_rotten(node)), "I14: ok is reported with a corrupt state");
+        assert!(!(1..=3).any(|node| self.is_rotten(node)), "I15: ok is reported with a corrupt state");
         let side = self.replicas().next().expect("members run").host.side();
         (self.chosen, self.accepts_any, self.is_resolved) = (side, false, true);
     }

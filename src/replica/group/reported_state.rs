@@ -1,4 +1,4 @@
-//! Tracks the application's report that this replica's state is corrupt (I14).
+//! Tracks the application's report that this replica's state is corrupt (I15).
 //!
 //! The application can see faults that no check of a copy finds, so its report needs no confirmation. While the report
 //! lasts, the state is not published and no replica rebuilds from it. The report ends with a rebuild from a member

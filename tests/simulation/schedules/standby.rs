@@ -135,7 +135,7 @@ pub fn a_reported_state_is_not_published_whenever_the_report_arrives() {
             stage.play("pass 2ms");
             let pointer = stage.0.groups[0].mirror.pointer.clone();
             stage.play("propose n1; until answered; pass 20s");
-            assert_eq!(stage.0.groups[0].mirror.pointer, pointer, "I14: delay={delay}");
+            assert_eq!(stage.0.groups[0].mirror.pointer, pointer, "I15: delay={delay}");
             stage.play("start n2; pass 3s");
             assert_eq!((stage.role(2), stage.codes()), (Role::Leader, [ReasonCode::Ok; 2]));
             stage.must_recover();

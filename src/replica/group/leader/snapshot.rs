@@ -188,7 +188,7 @@ impl Snapshotter {
         self.archive.acknowledged(segments);
     }
 
-    /// I14: abandons the snapshot of a state that has been reported as corrupt, and allows no other while that lasts.
+    /// I15: abandons the snapshot of a state that has been reported as corrupt, and allows no other while that lasts.
     pub(super) fn withhold_reported_state(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
         if planted!(ReportedStateIsPublished) {
             return Ok(());
