@@ -197,10 +197,12 @@ pub use {
     port::PortServer,
 };
 
-/// What the programs need from the library. It may change in any release.
-#[cfg(feature = "node-lite")]
+/// What the programs and the simulator need from the library. It may change in any release.
 #[doc(hidden)]
 pub mod unstable {
-    pub use crate::node::listen;
-    pub use crate::ops::monitor::doctor::members::add_missing_links;
+    #[cfg(feature = "http")]
+    pub use crate::port::announce_shutdown;
+    pub use crate::replica::status::service::Service;
+    #[cfg(feature = "node-lite")]
+    pub use crate::{node::listen, ops::monitor::doctor::members::add_missing_links};
 }

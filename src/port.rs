@@ -18,7 +18,7 @@ mod unread;
 use std::fmt;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
@@ -31,10 +31,11 @@ use rustix::process::{getrlimit, Resource};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, Instant};
 
 use self::admission::Admission;
 use self::overload::{Overload, Overloads};
+use crate::driver::sync::lock;
 use crate::security::{guard, ClientPort};
 
 /// Time after which a silent connection is closed. The outcome of a request in flight is then unknown.
@@ -42,6 +43,10 @@ const IDLE_MAX: Duration = Duration::from_secs(120);
 /// Time for clients to learn of a shutdown, so that they reopen their streams on another node.
 #[cfg(feature = "etcd")]
 const GOAWAY_TIME: Duration = Duration::from_millis(250);
+/// Time for load balancers to learn of a shutdown: several of their checks.
+const NOTICE_TIME: Duration = Duration::from_millis(250);
+/// A load balancer that has not checked for this long is gone, or too slow to cut a drain short.
+const BALANCER_SILENCE: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Serves HTTP/1.1 and HTTP/2 on one port. Clones share the server.
@@ -56,12 +61,16 @@ struct Shared {
     admission: Arc<Admission>,
     unread_bytes: Arc<AtomicUsize>,
     overloads: Overloads,
+    /// The time of the last check by a load balancer.
+    checked_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Starting,
     Ready,
+    /// It still serves, but tells load balancers to send no new connections.
+    Leaving,
     Closing,
     Closed,
 }
@@ -79,8 +88,8 @@ impl PortServer {
 
     fn with_limits(security: ClientPort, connections_max: usize, idle_max: Duration) -> Self {
         let (phase, admission) = (watch::Sender::new(Phase::Starting), Arc::new(Admission::new(connections_max)));
-        let (unread_bytes, overloads) = Default::default();
-        Self(Arc::new(Shared { security, idle_max, phase, admission, unread_bytes, overloads }))
+        let (unread_bytes, overloads, checked_at) = Default::default();
+        Self(Arc::new(Shared { security, idle_max, phase, admission, unread_bytes, overloads, checked_at }))
     }
 
     /// Lets gRPC clients complete their connections.
@@ -88,8 +97,15 @@ impl PortServer {
         self.0.advance(Phase::Ready);
     }
 
+    /// Records a load balancer's check, and returns whether the port is about to close.
+    pub(crate) fn tells_balancer_to_drain(&self) -> bool {
+        *lock(&self.0.checked_at) = Some(Instant::now());
+        *self.0.phase.borrow() >= Phase::Leaving
+    }
+
     /// Stops accepting, asks clients to send no further requests, and waits up to `limit` for the connections to end.
     pub(crate) async fn close(&self, limit: Duration) {
+        announce_shutdown(self).await;
         self.0.advance(Phase::Closing);
         if timeout(limit, self.0.reached(Phase::Closed)).await.is_err() {
             tracing::debug!("client connections are still open");
@@ -146,13 +162,38 @@ impl PortServer {
                 () = &mut closing => break,
             }
         }
+        // A load balancer whose checks are refused would close the connections that are still completing requests.
+        let mut latecomers = JoinSet::new();
+        while shared.has_balancer() && !connections.is_empty() {
+            let has_room = connections.len() + latecomers.len() <= shared.admission.connections_max;
+            tokio::select! {
+                Ok((stream, address)) = listener.accept(), if has_room => {
+                    let place = shared.admission.enter(address.ip());
+                    latecomers.spawn(connection::serve(shared.clone(), router.clone(), stream, address, place));
+                }
+                _ = connections.join_next() => {}
+                Some(_) = latecomers.join_next() => {}
+            }
+        }
         drop(listener);
-        while connections.join_next().await.is_some() {}
+        while connections.join_next().await.is_some() || latecomers.join_next().await.is_some() {}
         shared.advance(Phase::Closed);
     }
 }
 
+/// Gives the port's load balancers, if it has any, time to send new connections elsewhere.
+pub async fn announce_shutdown(PortServer(shared): &PortServer) {
+    if shared.has_balancer() && *shared.phase.borrow() == Phase::Ready {
+        shared.advance(Phase::Leaving);
+        sleep(NOTICE_TIME).await;
+    }
+}
+
 impl Shared {
+    fn has_balancer(&self) -> bool {
+        lock(&self.checked_at).is_some_and(|at| at.elapsed() < BALANCER_SILENCE)
+    }
+
     fn advance(&self, phase: Phase) {
         self.phase.send_modify(|now| *now = phase.max(*now));
     }

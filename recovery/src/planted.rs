@@ -167,6 +167,7 @@ mod chosen {
         RefusalSpansAGap: "the refusal of two overdue attempts includes those between them",
         ShutdownAbandonsForwardedWrites: "a follower shuts down before it knows the outcome of its forwarded writes",
         ReadyByRole: "a replica is healthy because it leads or knows a live leader, although nothing moves",
+        ReadyOnlyInEveryGroup: "a node that alone serves one group is unready because it cannot serve another",
     }
 
     thread_local! {

@@ -85,6 +85,7 @@ impl NodeBuilder {
     /// | Route | Without `?group=NAME` |
     /// |---|---|
     /// | `GET /health`, `GET /readyz` | Pass if every required group does, and there is one |
+    /// | `GET /health?balancer` | Passes unless clients would be better off on another node |
     /// | `GET /livez` | Passes unless every group has stopped or stalled |
     /// | `GET /status` | Lists each group's status under `groups` |
     /// | `GET /leader` | Refused if there are several groups |

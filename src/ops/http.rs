@@ -3,6 +3,7 @@
 //! They respond while the node starts, while clients keep it busy, and even if its core is stuck.
 
 mod action;
+mod balancer;
 mod monitoring;
 pub(crate) mod operator;
 mod probes;

@@ -16,6 +16,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use serde_json::json;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tower::ServiceExt;
 
 use super::admission::Place;
@@ -25,7 +26,7 @@ use super::preface::Scanned;
 use super::request_body::RequestBody;
 use super::socket::{IdleExemption, Socket};
 use super::unread::{Limit, Unread, STREAM_BYTES};
-use super::{etcd, Phase, Shared};
+use super::{etcd, Phase, Shared, NOTICE_TIME};
 use crate::client::admission::Flow;
 use crate::security::{is_health_check, Caller};
 
@@ -81,6 +82,8 @@ async fn run(
     let mut stream = Scanned::new(accepted.stream);
     tokio::select! {
         biased;
+        // A port that drains serves one request on a new connection, which is usually a load balancer's check.
+        () = port.reached(Phase::Closing) => if timeout(NOTICE_TIME, stream.opens_with_request()).await != Ok(true) { return },
         () = port.reached(Phase::Ready) => {}
         starts_request = stream.starts_request() => if !starts_request { return },
     }

@@ -39,6 +39,11 @@ impl<S: AsyncRead + Unpin> Scanned<S> {
             && timeout(HOLD_MAX, self.read_ahead(Progress::Request)).await == Ok(true)
     }
 
+    /// Waits for the client's first bytes, and returns whether they already start a request. A gRPC client's do not.
+    pub(super) async fn opens_with_request(&mut self) -> bool {
+        self.read_ahead(Progress::Http2).await && self.scanner.progress() == Progress::Request
+    }
+
     async fn read_ahead(&mut self, wanted: Progress) -> bool {
         while self.scanner.progress() < wanted {
             let known = self.ahead.len();

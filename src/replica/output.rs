@@ -9,6 +9,7 @@ use bequest_recovery::record::{Addresses, Limits};
 use super::event::{Effect, GroupNumber, NodeId, Now, Token};
 use super::input::StoreCall;
 use super::notice::Notice;
+use super::status::service::Service;
 use super::status::{Divergence, FailoverCause, ReasonCode, StoreStatus, Unready};
 use crate::error::ProposeError;
 pub use crate::error::RebuildError;
@@ -63,6 +64,8 @@ pub struct GroupDetails {
     pub(crate) rate_caps: [Option<u64>; 2],
     /// What a copy of the state must carry, once the notes have been read.
     pub(crate) marks: Option<Marks>,
+    /// Which members serve the group. It needs replica reports.
+    pub(crate) service: Service,
     /// The state of the group's snapshot store, if it has one.
     pub store: Option<StoreStatus>,
     /// The members, once the group's metadata has been read. It is `None` with a status in which only counters changed.

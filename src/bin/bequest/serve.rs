@@ -10,7 +10,7 @@ use anyhow::{anyhow, ensure, Context, Result};
 use bequest::config::DiskSync;
 use bequest::etcd::{self, Etcd};
 use bequest::security::with_login;
-use bequest::unstable::listen;
+use bequest::unstable::{announce_shutdown, listen};
 use bequest::{Group, GroupError, JoinError, Node, Operator, PortServer};
 use tokio::net::TcpListener;
 use tokio::time::{timeout_at, Instant};
@@ -208,6 +208,7 @@ async fn shut_down(node: Node, service: &Service, port: &PortServer) -> Result<(
     tracing::info!("shutting down");
     node.wait_for_standbys().await;
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+    announce_shutdown(port).await;
     // gRPC clients do not repeat a failed write, so they must have moved to another node before this one stops.
     if let Some(etcd) = service.etcd() {
         port.drain(Some(etcd.server()), DRAIN_TIMEOUT).await;

@@ -5,6 +5,7 @@ use bequest_recovery::record::Limits;
 use super::statistics::GroupStatistics;
 use super::status::{ReplicaRole, Status};
 use crate::error::ProposeError;
+use crate::replica::status::service::Service;
 use crate::replica::status::{Mode, ReasonCode};
 
 /// An uninterrupted period in which this node leads and its state machine has caught up.
@@ -23,6 +24,7 @@ pub(crate) struct Observations {
     pub(crate) version_min: u32,
     pub(crate) marks: Option<bequest_recovery::backup::Marks>,
     pub(crate) bottleneck: Option<ProposeError>,
+    pub(super) service: Service,
     pub(super) core_stalled: bool,
     /// How often the core has stalled.
     pub(super) stalls: u64,
@@ -39,6 +41,7 @@ impl Observations {
             version_min: 1,
             marks: None,
             bottleneck: None,
+            service: Service::default(),
             core_stalled: false,
             stalls: 0,
             caught_up: None,
@@ -49,6 +52,16 @@ impl Observations {
     /// Whether this node knows a leader that serves.
     pub(crate) fn is_served(&self) -> bool {
         self.reported.serving_leader().is_some()
+    }
+
+    /// Which members serve the group, unless this replica has stopped or its view is stale.
+    #[cfg(feature = "http")]
+    pub(crate) fn service(&self) -> Result<Service, ReasonCode> {
+        match self.reported.reason_code {
+            ReasonCode::Stopped => Err(ReasonCode::Stopped),
+            _ if self.core_stalled => Err(ReasonCode::CoreStalled),
+            _ => Ok(self.service),
+        }
     }
 
     pub(crate) fn role(&self) -> ReplicaRole {

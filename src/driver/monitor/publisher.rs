@@ -121,7 +121,7 @@ impl Publisher {
                 (current.reported.level, current.reported.limits) = (*level, limits.clone());
             }
             (current.version_min, current.reported.version_hold) = (details.version_min, details.version_hold);
-            current.marks = details.marks;
+            (current.marks, current.service) = (details.marks, details.service);
             current.bottleneck.clone_from(&details.bottleneck);
             [current.reported.zk_bytes_per_second, current.reported.zk_transactions_per_second] = details.rate_caps;
             if let Some(members) = &details.members {

@@ -1,5 +1,6 @@
 //! What the operator's routes know about their node, from before it is open.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use axum::extract::Query;
@@ -50,6 +51,9 @@ pub struct Operator {
     pub(crate) is_candidate: bool,
     pub(super) sole: Option<Arc<dyn SoleGroup>>,
     pub(super) monitor: OnceLock<Monitor>,
+    pub(super) port: OnceLock<PortServer>,
+    /// A load balancer's check has found that every required group has served.
+    pub(super) has_started: AtomicBool,
     zookeeper_address: String,
     registry: RwLock<Registry>,
     joined: Gauge,
@@ -94,6 +98,8 @@ impl Operator {
             is_candidate: true,
             sole,
             monitor: OnceLock::new(),
+            port: OnceLock::new(),
+            has_started: AtomicBool::new(false),
             zookeeper_address,
             registry: registry.into(),
             joined,
@@ -109,7 +115,7 @@ impl Operator {
     /// Adds the metrics of the port, and of the node's certificates and credentials.
     pub fn register_port(&self, port: &PortServer, peers: Option<PeerTls>, zookeeper: ZooKeeperSecurity) {
         self.register(Security { peers, clients: port.security().clone(), zookeeper });
-        self.register(port.clone());
+        self.register(self.port.get_or_init(|| port.clone()).clone());
     }
 
     /// Call this once, when the node is open.

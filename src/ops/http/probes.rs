@@ -13,6 +13,7 @@ use serde_json::json;
 use super::operator::{parameter, Operator, Replica};
 use crate::driver::monitor::status::Status;
 use crate::ops::monitor::handle::Monitor;
+use crate::replica::status::service::Service;
 use crate::replica::status::{ReasonCode, Unready};
 
 const LIVENESS: [(&str, Check); 1] = [("serializable_read", Check::Alive)];
@@ -40,7 +41,14 @@ pub(super) enum Check {
 impl Check {
     /// Every replica must be ready. One that is alive suffices, because a restart would interrupt it.
     pub(super) fn run(self, operator: &Operator, replicas: &[Replica]) -> Result<(), &'static str> {
-        let outcomes = replicas.iter().map(|replica| self.judge(operator, replica));
+        // I14: if each node lacks another group, they must not all be unready.
+        let is_needed = matches!(self, Self::GroupRead) && replicas.len() > 1 && is_needed(operator);
+        let outcomes = replicas.iter().map(|replica| match replica.status().map(|status| status.reason_code) {
+            Some(ReasonCode::LeaderUnreachable | ReasonCode::Lagging) if is_needed => {
+                Self::LocalRead.judge(operator, replica)
+            }
+            _ => self.judge(operator, replica),
+        });
         outcomes.reduce(if matches!(self, Self::Alive) { Result::or } else { Result::and }).expect("never empty")
     }
 
@@ -72,6 +80,11 @@ impl Check {
             Self::GroupRead => Ok(()),
         }
     }
+}
+
+fn is_needed(operator: &Operator) -> bool {
+    let services = operator.monitor.get().into_iter().flat_map(|monitor| monitor.services(None));
+    Service::is_needed(&Vec::from_iter(services.flatten()))
 }
 
 /// That peer must dial this node, whose name may resolve only once it is ready. This node follows the WAL meanwhile, so

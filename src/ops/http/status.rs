@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::Json;
 use serde_json::{json, Value};
 
+use super::balancer;
 use super::operator::{parameter, Operator, Replica};
 use super::probes::Check;
 use super::refusal::Refusal;
@@ -45,6 +46,9 @@ pub(super) async fn status(State(operator): State<Arc<Operator>>, uri: Uri) -> R
 
 /// `GET /health`, which describes the replica that is in the worst condition.
 pub(super) async fn health(State(operator): State<Arc<Operator>>, uri: Uri) -> Result<Response, Refusal> {
+    if !parameter(&uri, "balancer").is_empty() {
+        return balancer::check(&operator, &uri);
+    }
     let replicas = operator.select_required(&uri)?;
     let is_healthy = |replica| Check::Healthy.judge(&operator, replica).is_ok();
     let is_ok = |replica: &Replica| replica.status().is_some_and(|status| status.reason_code == ReasonCode::Ok);

@@ -19,6 +19,8 @@ use crate::driver::monitor::store::StoreStatistics;
 use crate::driver::monitor::zookeeper::ZooKeeperStatistics;
 use crate::driver::net::counters::Counters;
 use crate::driver::sync::lock;
+#[cfg(feature = "http")]
+use crate::replica::status::{service::Service, ReasonCode};
 
 /// Bounds the memory of a node that joins and leaves groups without end.
 const ABSENT_MAX: usize = 256;
@@ -101,6 +103,14 @@ impl Monitor {
             (GroupOverview::new(self.node, name, &seen.borrow()), groups.handles.get(name).cloned())
         };
         groups.joined.iter().filter(|(name, _)| only.is_none_or(|only| only == name)).map(replica).collect()
+    }
+
+    /// Which members serve each group, or the one with this name. This is far cheaper than [`Self::replicas`].
+    #[cfg(feature = "http")]
+    pub(crate) fn services(&self, only: Option<&str>) -> Vec<Result<Service, ReasonCode>> {
+        let groups = lock(&self.groups);
+        let selected = groups.joined.iter().filter(|(name, _)| only.is_none_or(|only| only == name));
+        selected.map(|(_, seen)| seen.borrow().service()).collect()
     }
 
     pub(crate) fn zookeeper(&self) -> ZooKeeperOverview {

@@ -559,6 +559,7 @@ impl Replica {
             bottleneck: reports.bottleneck(&env.facts).map(Into::into),
             rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
             marks: notes.marks(),
+            service: self.shared.service.view(&env.facts, env.now),
             store: self.store_status(),
             members: None,
         }

@@ -4,6 +4,7 @@ mod cause;
 mod divergence;
 mod readiness;
 mod reason;
+pub(crate) mod service;
 mod store;
 
 use std::time::Duration;

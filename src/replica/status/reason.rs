@@ -44,7 +44,8 @@ pub enum ReasonCode {
     Diverged,
     /// This node leads, and its cap on the bytes or transactions that it sends to ZooKeeper is delaying requests.
     RateCapped,
-    /// This replica would need five seconds or more to apply what is committed, so its callers wait. A follower in
+    /// This replica would need five seconds or more to apply what is committed, or is a follower that has applied
+    /// nothing for a second while a peer keeps up. Its callers wait, so a follower in
     /// this condition is not [healthy](crate::Status::is_healthy).
     Lagging,
     /// A leader is serving, but a connected peer could not take over now.

@@ -1,15 +1,18 @@
 //! I13: a node on which a lasting fault makes small calls fail reports itself unhealthy within 8 s, and stays so.
+//! I14: while every group commits, some node is ready and keeps its clients.
 
 use std::time::Duration;
 
-use bequest::replica::event::Token;
-use bequest::replica::input::GroupInput;
+use bequest::replica::event::{NodeId, Token};
+use bequest::replica::input::{GroupInput, Input};
+use bequest::unstable::Service;
 use bequest::{ReasonCode, Role};
 
 use super::{stage, Stage};
 use crate::golden::stage::CALM;
 use crate::mix::{Mix, MILLI};
 use crate::network::Flaw;
+use crate::process::Replica;
 
 /// The bound of 8 s, and the time in which calls are checked, in rounds of 250 ms.
 const BOUND: u64 = 32;
@@ -18,15 +21,54 @@ const TIMEOUT: Duration = Duration::from_secs(7);
 const ROOMY: Mix = Mix { proposals_in_flight: (256, 1 << 20), segment_bytes: 16 << 10, wal_bytes: 16 << 20, ..CALM };
 const START: &str = "start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; pass 1s";
 
+/// As `Status::is_healthy`.
+fn is_healthy(replica: &Replica) -> bool {
+    let code = replica.details.reason_code.expect("it has a status");
+    match replica.role() {
+        Role::Leader => code.can_serve(),
+        Role::Follower => code.can_serve() && code != ReasonCode::Lagging,
+        _ => false,
+    }
+}
+
 impl Stage {
-    /// As `Status::is_healthy`.
     fn is_healthy(&self, node: u64) -> bool {
-        let code = self.details(node).reason_code.expect("it has a status");
-        match self.role(node) {
-            Role::Leader => code.can_serve(),
-            Role::Follower => code.can_serve() && code != ReasonCode::Lagging,
-            _ => false,
-        }
+        self.process(node).replicas.iter().all(is_healthy)
+    }
+
+    fn services(&self, node: u64) -> Vec<Service> {
+        self.process(node).replicas.iter().map(|replica| Service::of(&replica.details)).collect()
+    }
+
+    /// As `/readyz`.
+    fn is_ready(&self, node: u64) -> bool {
+        let is_needed = Service::is_needed(&self.services(node));
+        self.process(node).replicas.iter().all(|replica| match replica.details.reason_code {
+            Some(ReasonCode::LeaderUnreachable | ReasonCode::Lagging) if is_needed => true,
+            _ => is_healthy(replica),
+        })
+    }
+
+    /// As `/health?balancer`.
+    fn keeps_clients(&self, node: u64) -> bool {
+        !Service::is_better_elsewhere(&self.services(node))
+    }
+
+    fn must_keep_clients(&mut self, nodes: &[u64], commands: &str, millis: u64) {
+        self.play(commands);
+        let end = self.0.now + millis * MILLI;
+        self.until("the time is over", |stage| {
+            assert!(nodes.iter().all(|node| stage.keeps_clients(*node)), "{commands}: {}", stage.0.situation());
+            stage.0.now >= end
+        });
+    }
+
+    /// Lets n1 lead the first group, and n2 the second.
+    fn lead_one_group_each(&mut self) {
+        self.play(START);
+        self.0.tell_group(self.pid(1), 1, GroupInput::TransferTo(NodeId(2)));
+        self.play("pass 1s");
+        assert_eq!(self.0.led()[..2], [1, 1]);
     }
 
     fn submit(&mut self, node: u64, bytes: usize) -> Token {
@@ -44,7 +86,9 @@ impl Stage {
     fn healthy_nodes_serve_in_rounds(&mut self, fault: &str, writer: u64, length: &str) {
         let (mut probes, mut last_healthy) = (Vec::new(), [0; 3]);
         for round in 0..BOUND + CHECKED + 2 * BOUND {
-            for node in Vec::from_iter([1, 2].into_iter().filter(|node| self.is_healthy(*node))) {
+            assert!(self.keeps_clients(1) || self.keeps_clients(2), "I14: {fault}: {}", self.0.situation());
+            let has_clients = |node: &u64| self.is_healthy(*node) || self.keeps_clients(*node);
+            for node in Vec::from_iter([1, 2].into_iter().filter(has_clients)) {
                 last_healthy[node as usize] = round;
                 // The first rounds are left to a failover.
                 if (BOUND..BOUND + CHECKED).contains(&round) {
@@ -65,10 +109,15 @@ impl Stage {
                 "I13: {fault}, large writes on n{writer}: n{node} failed a call of round {round}, and was healthy in {last}"
             );
         }
+        assert!(self.is_healthy(1) || self.is_healthy(2), "I14: {fault}: {}", self.0.situation());
         self.0.unlink(1, 2);
         self.must_recover();
         self.play("pass 3s");
-        assert!(self.is_healthy(1) && self.is_healthy(2), "{fault}: {}", self.0.situation());
+        assert!(
+            [1, 2].iter().all(|node| self.is_healthy(*node) && self.keeps_clients(*node)),
+            "{fault}: {}",
+            self.0.situation()
+        );
     }
 }
 
@@ -131,6 +180,92 @@ pub fn a_fault_that_all_nodes_share_leaves_the_leader_healthy() {
             assert!(stage.is_healthy(1) && stage.is_healthy(2) && stage.term() == 1, "{part}: {}", stage.0.situation());
         });
     }
+}
+
+pub fn some_node_is_ready_while_every_group_commits() {
+    let check = |stage: &mut Stage, fault: &str| {
+        for round in 0..BOUND + CHECKED {
+            for (node, group) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
+                let (token, data) = stage.0.new_write_of_size(group, stage.pid(node), 4_000);
+                stage.0.tell_group(stage.pid(node), group, GroupInput::Submit { token, data, timeout: TIMEOUT });
+            }
+            stage.play("pass 250ms");
+            let passes = |node| stage.keeps_clients(node) && (round < BOUND || stage.is_ready(node));
+            assert!(passes(1) || passes(2), "I14: {fault}, round {round}: {}", stage.0.situation());
+        }
+        assert!(stage.0.groups.iter().all(|group| group.clients.acknowledged >= CHECKED), "{fault}");
+    };
+    for fault in ["cut n1 n2", "hold n1 messages", "hold n2 messages", "hold n2 disk", "cut n2 zookeeper"] {
+        stage(&Mix { groups: 2, ..ROOMY }, |stage| {
+            stage.lead_one_group_each();
+            stage.play(fault);
+            check(stage, fault);
+        });
+    }
+    for flaw in [Flaw::DropsLarge, Flaw::StallsAtLarge, Flaw::ResetsAtLarge, Flaw::Slow(5), Flaw::Slow(200)] {
+        for ways in [&[(1, 2)][..], &[(1, 2), (2, 1)]] {
+            stage(&Mix { groups: 2, ..ROOMY }, |stage| {
+                stage.lead_one_group_each();
+                stage.0.network.flaws.extend(ways.iter().map(|way| (*way, flaw)));
+                check(stage, &format!("{flaw:?} on {ways:?}"));
+            });
+        }
+    }
+}
+
+pub fn clients_move_to_a_node_that_serves_every_group() {
+    stage(&Mix { nodes: 3, groups: 2, ..ROOMY }, |stage| {
+        stage.lead_one_group_each();
+        stage.play("start n3; pass 1s; cut n1 n2; pass 4s");
+        let checks = [1, 2, 3].map(|node| [stage.is_ready(node), stage.keeps_clients(node)]);
+        assert_eq!(checks, [[false; 2], [false; 2], [true; 2]]);
+    });
+}
+
+pub fn clients_leave_a_hung_follower_after_a_second() {
+    for part in ["disk", "machine"] {
+        stage(&ROOMY, |stage| {
+            stage.must_keep_clients(&[1, 2], &format!("{START}; hold n2 {part}; submit n2"), 900);
+            stage.must_keep_clients(&[1], "submit n1", 200);
+            assert!(!stage.keeps_clients(2) && !stage.is_healthy(2), "{part}");
+            stage.play(&format!("release n2 {part}; pass 100ms"));
+            assert!(stage.keeps_clients(2) && stage.is_healthy(2), "{part}");
+        });
+    }
+}
+
+pub fn clients_leave_an_isolated_node() {
+    for node in [1, 2] {
+        stage(&ROOMY, |stage| {
+            stage.must_keep_clients(&[3 - node], &format!("{START}; cut n1 n2; cut n{node} zookeeper"), 7_500);
+            // The driver does this twice a second.
+            stage.0.enqueue(stage.pid(node), Input::Inspect(stage.process(node).replicas[0].number));
+            stage.play("pass 10ms");
+            assert!(!stage.keeps_clients(node), "{}", stage.0.situation());
+        });
+    }
+}
+
+pub fn clients_stay_through_failovers_and_shared_faults() {
+    let both = |command: &str| ["n1", "n2"].map(|node| command.replace('#', node)).join(";");
+    let parts = ["disk", "machine", "requests"].map(|part| (format!("hold # {part}"), format!("release # {part}")));
+    for (fault, end) in parts.into_iter().chain([("cut # zookeeper".into(), "heal # zookeeper".into())]) {
+        for millis in [800, 3_000, 9_000] {
+            stage(&Mix { has_releases: true, ..ROOMY }, |stage| {
+                stage.must_keep_clients(&[1, 2], &format!("{START}; {}; submit n1; submit n2", both(&fault)), millis);
+                stage.must_keep_clients(&[1, 2], &both(&end), 5_000);
+            });
+        }
+    }
+    for fault in ["kill n1", "shut down n1", "cut n1 n2; cut n1 zookeeper; hold n2 replies"] {
+        stage(&ROOMY, |stage| stage.must_keep_clients(&[2], &format!("{START}; submit n2; {fault}"), 3_000));
+    }
+    stage(&ROOMY, |stage| {
+        stage.play(START);
+        stage.0.tell_group(stage.pid(1), 0, GroupInput::SetCandidate(false));
+        stage.must_keep_clients(&[1, 2], "submit n1", 3_000);
+        assert_eq!(stage.role(2), Role::Leader);
+    });
 }
 
 pub fn a_deposed_leader_is_unhealthy_before_it_reads_the_ballot() {

@@ -77,6 +77,7 @@ async fn a_forwarding_follower_without_a_link_redirects() {
     get_until(nodes[1].http, "/status", |status| status.json()["reason_code"] == "leader_unreachable").await;
     for (node, status) in nodes.iter().zip([200, 503]) {
         assert_eq!(send(node.http, "GET", "/readyz", &[], b"").await.status, status);
+        get_until(node.http, "/health?balancer", |response| response.status == status).await;
     }
     let response = send(nodes[1].http, "PUT", "/kv/x", &[], b"1").await;
     let location = format!("http://{}/kv/x", nodes[0].http);

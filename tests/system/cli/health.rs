@@ -88,6 +88,7 @@ async fn probes_answer_as_etcds_and_liveness_outlasts_an_outage() {
         assert_eq!(send(http, "POST", "/v3/maintenance/alarm", &[], alarm.as_bytes()).await.status, 200);
         get_until(http, "/readyz/data_corruption", |response| response.status == status).await;
         assert_eq!([probe("/health").await.0, probe("/livez").await.0], [status, 200]);
+        assert_eq!(probe("/health?balancer").await.0, 200, "every node has the alarm");
     }
 
     single.zookeeper.server_mut().kill().await.expect("ZooKeeper stops");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::replica::event::Now;
 
 /// A replica that applies each entry within this time has no lag. It is also the shortest sample of its speed.
-const SAMPLE: Duration = Duration::from_millis(500);
+pub(super) const SAMPLE: Duration = Duration::from_millis(500);
 /// A replica that would need this long is no standby.
 const TAKEOVER_MAX: Duration = Duration::from_secs(5);
 /// One short stall makes a poor sample, so the replica must also have been behind for this long.
@@ -87,6 +87,11 @@ impl Lag {
     /// Whether the replica is slow, rather than hung.
     pub(crate) fn is_moving(&self) -> bool {
         self.is_moving
+    }
+
+    /// Whether the replica has applied nothing during its last sample, although it is behind.
+    pub(super) fn is_stuck(&self) -> bool {
+        !self.is_moving && !self.estimate.is_zero()
     }
 
     pub(crate) fn check_at(&self) -> Option<Now> {

@@ -69,6 +69,7 @@ pub(super) use report::{BadZnode, ReaderState};
 pub(super) use reporter::RoleStatus;
 use reporter::{Observed, StatusReporter};
 use retention::Retention;
+use service::ServiceWatch;
 pub(super) use snapshots::BadObject;
 use snapshots::SnapshotState;
 pub(super) use store_probe::ObjectFailures;
@@ -115,6 +116,7 @@ pub(crate) struct Shared {
     pub(super) watchdog: Watchdog,
     pub(super) append_failures: AppendFailures,
     pub(super) hints: RecoveryHints,
+    pub(super) service: ServiceWatch,
     pub(super) status: StatusReporter,
     /// Always empty, except under the planted bug `TokensOutliveLeadership`.
     pub(super) leaked_waiters: Waiters,
@@ -150,6 +152,7 @@ impl Shared {
             watchdog: Watchdog::default(),
             append_failures: AppendFailures::default(),
             hints: RecoveryHints::default(),
+            service: ServiceWatch::default(),
             status: StatusReporter::default(),
             leaked_waiters: Waiters::default(),
         }
@@ -500,6 +503,8 @@ impl Shared {
         if cx.facts.sends_reports {
             self.share_condition(cx, &role);
         }
+        let readiness = self.readiness(cx.facts, cx.now, cx.config.node, role.kind);
+        let obstacle = service::judge(self, cx, role.kind, readiness);
         let observed = Observed {
             role: RoleStatus {
                 store_problem: role.store_problem.or(self.store_probe.problem()),
@@ -510,10 +515,10 @@ impl Shared {
             ballot: &self.ballot,
             reports: &self.reports,
             notes: &self.notes,
-            readiness: self.readiness(cx.facts, cx.now, cx.config.node, role.kind),
+            readiness,
             awaits_entries: self.lag.awaits_entries(),
             engine: self.log.running(),
-            obstacle: service::obstacle(self, cx, role.kind),
+            obstacle,
             append_failure: self.append_failures.cause(),
             wal_bytes: self.wal_bytes(),
             applied: self.apply.applied(),

@@ -237,20 +237,22 @@ fn health_of_links(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static>
 
 fn health_with_leader(cx: &Context<'_>, observed: &Observed<'_>) -> Health<'static> {
     let mut health = health_of_links(cx, observed);
-    let lagging = (observed.readiness.unready == Some(Unready::Lagging)).then_some(if observed.awaits_entries {
+    let lagging = match (observed.readiness.unready, observed.obstacle) {
+        (Some(Unready::Lagging), _) => Some("needs more than 5 s to apply the log"),
+        (_, Some(Obstacle::Lagging)) => Some("is not applying the log"),
+        _ => None,
+    };
+    let advice = if observed.awaits_entries {
         "entries reach it slowly or not at all: check its network to the leader and to zookeeper, and the MTU"
     } else {
         "check its state machine and its disk"
-    });
+    };
     let is_fault = |cause| !matches!(cause, Unready::Withdrawn | Unready::NoCandidate | Unready::Diverged);
     // The reports of peers may not have passed a link that stalls.
     let has_reports = !matches!(observed.obstacle, Some(Obstacle::LeaderUnreachable(_)));
     let unable = [
         (ReasonCode::PeerNotReady, unready_peers(cx, observed, is_fault).filter(|_| has_reports)),
-        (
-            ReasonCode::Lagging,
-            lagging.map(|advice| format!("this node needs more than 5 s to apply the log; {advice}")),
-        ),
+        (ReasonCode::Lagging, lagging.map(|lag| format!("this node {lag}; {advice}"))),
         (ReasonCode::PeerStopped, stopped_peers(cx, observed)),
     ];
     for (code, reason) in unable {

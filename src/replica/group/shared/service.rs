@@ -2,14 +2,22 @@
 //!
 //! A role or an open link proves nothing, so the rule looks at what moves. It counts only evidence against this node.
 //! An overload or a slow ZooKeeper delays all nodes alike, and clients would gain nothing by leaving this one.
+//!
+//! Load balancers close connections, so they need more: evidence that a peer has kept serving meanwhile.
+
+use std::time::Duration;
 
 use bequest_recovery::planted;
 
 use super::condition::Stall;
-use super::Shared;
-use crate::replica::context::Context;
-use crate::replica::event::NodeId;
-use crate::replica::status::{Need, Role};
+use super::{lag, Shared};
+use crate::replica::context::{Context, Facts};
+use crate::replica::event::{NodeId, Now};
+use crate::replica::status::service::{Callers, Peers, Service};
+use crate::replica::status::{Need, Readiness, Role, Unready};
+
+/// For how long a peer must do better. Nodes notice a failover or a shared fault, and its end, at different moments.
+const GRACE: Duration = Duration::from_millis(500);
 
 /// Why a replica's callers are not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +34,100 @@ pub(super) enum Obstacle {
     Lagging,
 }
 
-pub(super) fn obstacle(shared: &Shared, cx: &Context<'_>, role: Role) -> Option<Obstacle> {
+/// Follows how this replica serves, compared with its peers.
+#[derive(Debug, Default)]
+pub(crate) struct ServiceWatch {
+    service: Service,
+    /// Since when a peer has served while this replica has not.
+    behind_since: Option<Now>,
+}
+
+impl ServiceWatch {
+    /// A node that has lost ZooKeeper for a whole session, and all its peers too, can get no evidence. It assumes that
+    /// it is the one that is cut off.
+    pub(crate) fn view(&self, facts: &Facts, now: Now) -> Service {
+        let peers = self.service.peers;
+        if facts.cut_off(now) && peers[0].is_some() && !peers.iter().flatten().any(|peer| is_reachable(facts, peer.0)) {
+            let peers = peers.map(|peer| peer.map(|(node, _)| (node, true)));
+            return Service { callers: Callers::BetterOffElsewhere, peers, ..self.service };
+        }
+        self.service
+    }
+
+    /// `grace` is `None` while this replica serves.
+    fn update(&mut self, now: Now, peers: Peers, grace: Option<Duration>) {
+        let is_behind = grace.is_some() && peers.iter().flatten().any(|(_, serves)| *serves);
+        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
+        let service = &mut self.service;
+        service.callers = match (grace, self.behind_since) {
+            (None, _) => Callers::Served,
+            (Some(grace), Some(since)) if now.since(since) >= grace => Callers::BetterOffElsewhere,
+            // A gap in the evidence must not bring clients back.
+            _ if service.callers == Callers::BetterOffElsewhere => return,
+            _ => Callers::Waiting,
+        };
+        service.peers = peers;
+        service.has_served |= grace.is_none();
+    }
+}
+
+/// Returns why this replica's callers are not served, and updates the comparison with its peers.
+pub(super) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: Readiness) -> Option<Obstacle> {
+    let obstacle = obstacle(shared, cx, role);
+    if !cx.facts.sends_reports || !shared.info.is_identified() {
+        return obstacle;
+    }
+    let is_stuck = role == Role::Follower && shared.lag.is_stuck();
+    let grace = if obstacle.is_some() || is_stuck || matches!(own.unready, Some(Unready::Corrupt | Unready::Recovering))
+    {
+        Some(grace(cx))
+    } else {
+        // The peers may need this much longer to notice that ZooKeeper is silent.
+        (!cx.facts.connected).then(|| grace(cx) + cx.facts.session_timeout * 2 / 5)
+    };
+    let (before, peers) = (shared.service.service, peers(shared, cx, role, obstacle));
+    shared.service.update(cx.now, peers, grace);
+    let service = &mut shared.service.service;
+    service.leads = role == Role::Leader;
+    service.unreachable_leader = if let Some(Obstacle::LeaderUnreachable(node)) = obstacle { Some(node) } else { None };
+    if *service != before {
+        cx.add_details(shared.info.number(), false);
+    }
+    obstacle.or((is_stuck && service.callers == Callers::BetterOffElsewhere).then_some(Obstacle::Lagging))
+}
+
+fn grace(cx: &Context<'_>) -> Duration {
+    GRACE.max(cx.config.beat * 4)
+}
+
+fn is_reachable(facts: &Facts, peer: NodeId) -> bool {
+    facts.is_linked(peer) && !facts.is_link_stalled(peer)
+}
+
+/// A peer serves if some leader works, and the peer reports that it keeps up. A leader whose reports cannot arrive
+/// is taken to serve.
+fn peers(shared: &Shared, cx: &Context<'_>, role: Role, obstacle: Option<Obstacle>) -> Peers {
+    let leader_works = match obstacle {
+        Some(Obstacle::LeaderUnreachable(_)) => true,
+        _ if role == Role::Leader => cx.facts.connected,
+        // A dead leader's last heartbeat must expire within the grace.
+        _ => shared.detector.silent_for(cx) < grace(cx) / 2 || shared.detector.holder_is_unreachable(cx),
+    };
+    let holder = shared.ballot.holder().map(|holder| NodeId(holder.node)).filter(|_| leader_works);
+    let leader = shared.ballot.newer_holder(cx.now).or(holder);
+    let lag_max = lag::SAMPLE.max(shared.lag.takeover_time() / 2);
+    let serves = |peer| {
+        if !is_reachable(cx.facts, peer) {
+            return leader == Some(peer);
+        }
+        let readiness = shared.reports.readiness(cx.facts, &shared.notes, peer);
+        leader.is_some() && readiness.is_some_and(|it| it.meets(Need::Working) && it.takeover_time < lag_max)
+    };
+    let mut peers = shared.info.peers(cx.config.node);
+    std::array::from_fn(|_| peers.next().map(|peer| (peer, serves(peer))))
+}
+
+fn obstacle(shared: &Shared, cx: &Context<'_>, role: Role) -> Option<Obstacle> {
     let leader = match (role, shared.ballot.holder()) {
         (Role::Leader, _) => None,
         (Role::Follower, Some(holder)) if shared.detector.holder_serves(cx) => Some(NodeId(holder.node)),

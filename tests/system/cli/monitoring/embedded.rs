@@ -9,7 +9,7 @@ use bequest::admin::GroupBuilder;
 use bequest::config::HttpPort;
 use bequest::security::{ClientPort, ServerTls, Tokens};
 use bequest::{MachineError, Node, OpenError, Restore, Snapshot, StateMachine, Typed, TypedClient};
-use bequest_harness::Authority;
+use bequest_harness::{Authority, Close, Framing, Proxy};
 use bytes::Bytes;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Barrier;
@@ -60,12 +60,14 @@ async fn one_port_serves_every_group_through_a_restart_and_a_rebirth() -> TestRe
         join(&nodes, GROUP).await?;
         assert_eq!(ask("/leader").await.status, 200);
         assert_eq!(probes(&nodes[0]).await, UNREADY);
+        assert_eq!(ask("/health?balancer").await.text(), "starting\n");
         assert!(ask("/health").await.text().contains("group later: not joined yet"));
         assert_eq!(ask("/health?group=later").await.json()["error"], "not_joined");
         let later = join(&nodes, "later").await?;
         for (path, status, part) in [
             ("/health", 200, "\"healthy\":true"),
             ("/readyz", 200, "ok"),
+            ("/health?balancer", 200, "ok"),
             ("/leader", 400, "add ?group=NAME"),
             ("/leader?group=later", 200, "\"is_leader\":true"),
             ("/status?group=later&group=orders", 400, "limit=1"),
@@ -89,6 +91,33 @@ async fn one_port_serves_every_group_through_a_restart_and_a_rebirth() -> TestRe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn nodes_that_each_lead_a_group_stay_ready_without_their_link() -> TestResult {
+    let (cluster, mut proxies) = (two_groups().await?, Vec::new());
+    let mut open = async |id| -> TestResult<Node> {
+        let listen = address();
+        let proxy = Proxy::start(listen, Framing::Raw).await?;
+        let builder = cluster.builder(id).listen(listen.to_string()).advertise(proxy.address().to_string());
+        proxies.push(proxy);
+        Ok(Box::pin(builder.http(HttpPort::new("127.0.0.1:0")).open()).await?)
+    };
+    let mut nodes = [open(1).await?, open(2).await?];
+    join(&nodes, GROUP).await?;
+    nodes.reverse();
+    join(&nodes, "later").await?;
+    for proxy in &proxies {
+        proxy.silence();
+        proxy.cut(Close::Reset);
+    }
+    for (node, followed) in nodes.iter().zip([GROUP, "later"]) {
+        let port = node.http_address().expect("a port");
+        get_until(port, &format!("/health?balancer&group={followed}"), |response| response.status == 503).await;
+        assert_eq!(send(port, "GET", "/health?balancer", &[], b"").await.status, 200);
+        eventually("readiness", async || require(probes(node).await, |found| *found == [200, 503, 200])).await;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_group_fails_readiness_but_not_liveness_until_it_is_left() -> TestResult {
     let (cluster, faulty) = (two_groups().await?, Sum::default());
     let node = open(&cluster, 1, HttpPort::new("127.0.0.1:0")).await?;
@@ -98,9 +127,14 @@ async fn a_stopped_group_fails_readiness_but_not_liveness_until_it_is_left() -> 
     drop(node.join_typed("later", faulty).await?.propose(1).await);
     let health = get_until(port, "/health", |response| response.json()["reason_code"] == "stopped").await;
     assert!(health.status == 503 && health.text().contains("group later: "), "{}", health.text());
-    for (path, status) in
-        [("/livez", 200), ("/livez?group=later", 503), ("/readyz", 503), ("/readyz?group=orders", 200)]
-    {
+    for (path, status) in [
+        ("/livez", 200),
+        ("/livez?group=later", 503),
+        ("/readyz", 503),
+        ("/readyz?group=orders", 200),
+        ("/health?balancer", 503),
+        ("/health?balancer&group=orders", 200),
+    ] {
         assert_eq!(send(port, "GET", path, &[], b"").await.status, status, "{path}");
     }
     node.leave("later").await?;
@@ -119,13 +153,16 @@ async fn a_node_is_unready_while_a_group_opens_and_after_its_join_has_failed() -
         node.join_typed(name, Sum::default()).await.map(drop).expect_err(name);
         assert_eq!(probes(&node).await, READY, "{name}");
     }
+    let port = node.http_address().expect("a port");
+    let keeps_clients = async || get_until(port, "/health?balancer", |response| response.status == 200).await;
+    keeps_clients().await;
     cluster.create(GroupBuilder::new("shard", &[1, 2]).api("sum")).await?;
     let ((began, opening), (finish, finished)) = (tokio::sync::oneshot::channel(), std::sync::mpsc::channel::<()>());
     let joining = node.join_api::<Typed<Sum>>("shard", "sum", move |_| {
         let _ = (began.send(()), finished.recv());
         Err(MachineError::new("a bad page"))
     });
-    let probing = async { (opening.await, probes(&node).await, finish.send(())).1 };
+    let probing = async { (opening.await, probes(&node).await, keeps_clients().await, finish.send(())).1 };
     assert_eq!([tokio::join!(joining, probing).1, probes(&node).await], [UNREADY; 2]);
     let health = send(node.http_address().expect("a port"), "GET", "/health", &[], b"").await;
     assert!(health.json()["reason_code"] == "stopped" && health.text().contains("a bad page"), "{}", health.text());
