@@ -25,7 +25,7 @@ const SERVERS_MIN: u32 = 3;
 const WARM_UP_FAULTS: usize = 5;
 const BRIEF_KINDS: [Fault; 3] = [Fault::Kill, Fault::Stop, Fault::Host];
 const BRIEF_ROUNDS: usize = 3;
-/// Timers decide the downtime behind HAProxy, so it takes seconds and varies little.
+/// Timers decide the downtime behind HAProxy, so it varies little.
 const BALANCED_ROUNDS_MAX: usize = 10;
 const BRIEF_WARM_UP: Duration = Duration::from_secs(20);
 

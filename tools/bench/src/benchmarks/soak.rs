@@ -1,4 +1,5 @@
-//! `soak`: full load and no fault. Fails if the default timers cause a failover or a ZooKeeper election.
+//! `soak`: full load and no fault. Fails if the default timers cause a failover or a ZooKeeper election, or make
+//! HAProxy remove a node.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::deployment::nodes::Nodes;
-use crate::deployment::{warm_up, zookeeper, Deployment, Topology};
+use crate::deployment::{haproxy, warm_up, zookeeper, Deployment, Topology};
 use crate::load::{self, Case, Timing};
 use crate::options::{seconds, size, size_in_words, within, Common, Program, IN_FLIGHT_MAX, VALUE_BYTES_MAX};
 use crate::report::Bound::{AtLeast, AtMost};
@@ -18,6 +19,7 @@ use crate::report::{Axis, Measure, Report};
 use crate::run::Run;
 
 const INTERVAL: Duration = Duration::from_secs(10);
+const REMOVALS: &str = "nodes removed by HAProxy";
 const MEASURES: [Measure<Sample>; 5] = [
     ("writes", "1/s", |sample| sample.per_second),
     ("slowest", "ms", |sample| sample.slowest_ms),
@@ -88,6 +90,11 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
         quota.add(node.process()?.pid()).map_err(anyhow::Error::msg)?;
     }
     let client = nodes.leader_client(state / bytes as u64).await?;
+    let (servers, credentials) = (nodes.cluster.addresses(), &nodes.cluster.nodes[0].credentials);
+    let balancer = match haproxy::program() {
+        Some(program) => Some(haproxy::start(&program, &servers, credentials, &run.dir).await?),
+        None => None,
+    };
     let length = options.seconds.unwrap_or(Duration::from_secs(run.quick_or(2, 600)));
     let (mut samples, began) = (vec![Sample::take(&nodes, &ensemble).await?], Instant::now());
     let ended = async {
@@ -115,6 +122,11 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     if let Some(cores) = cpu_quota {
         let throttled: Vec<_> = quotas.iter().filter_map(ControlGroup::throttled_periods).collect();
         report.about(format!("{cores} cores per node; throttled periods: {throttled:?}"));
+    }
+    if balancer.is_some() {
+        report.ratio(REMOVALS, [haproxy::removals(&run.dir) as f64], (!run.common.quick).then_some(AtMost(0.0)));
+    } else {
+        report.skip(REMOVALS, "HAProxy is missing; run `apt-get install haproxy`");
     }
     record(&samples, run.common.quick, report);
     ended

@@ -1,21 +1,20 @@
-//! HAProxy with the settings of the three-host guide, in front of either bequest or etcd.
+//! HAProxy with the settings of `deploy/haproxy.cfg`, in front of either bequest or etcd.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bequest::security::ClientCredentials;
 use bequest_harness::{confine, free_address, HttpClient, Method, Process, StatusCode};
 use tokio::net::TcpStream;
 
 use super::{poll, SETTLE_TIMEOUT};
 
-/// The settings are read from the guide, so that the benchmarks measure what users are told to run.
-const GUIDE: &str = include_str!("../../../../docs/guides/three-hosts.md");
-const READY: &str = "/readyz";
-/// Older versions of etcd have only this check.
-const HEALTH: &str = "/health";
+const SHIPPED: &str = include_str!("../../../../deploy/haproxy.cfg");
+const LOG: &str = "haproxy.log";
+/// Until a new HAProxy has seen several checks succeed, fewer failures than usual mark a server as down.
+const WARM_UP: Duration = Duration::from_millis(500);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Debian installs it outside an ordinary user's `PATH`.
 const DEBIAN_PROGRAM: &str = "/usr/sbin/haproxy";
@@ -32,38 +31,45 @@ pub(crate) async fn start(
     credentials: &ClientCredentials,
     dir: &Path,
 ) -> Result<(Process, SocketAddr)> {
-    let (client, mut path) = (HttpClient::with_tls(CHECK_TIMEOUT, credentials.clone()), READY);
+    let client = HttpClient::with_tls(CHECK_TIMEOUT, credentials.clone());
     for &server in servers {
         let is_ready = async || {
-            let status = client.exchange(Method::GET, server, path, String::new()).await.ok().map(|it| it.status);
-            if status == Some(StatusCode::NOT_FOUND) {
-                path = HEALTH;
-            }
+            let status = client.exchange(Method::GET, server, "/health", String::new()).await.ok().map(|it| it.status);
             Ok(status.filter(StatusCode::is_success))
         };
         poll(&format!("the health check of {server}"), SETTLE_TIMEOUT, is_ready).await?;
     }
     let (address, file) = (free_address()?, dir.join("haproxy.cfg"));
-    std::fs::write(&file, settings(address, servers, path, credentials.is_tls())?)?;
-    let process = Process::builder(program).args(["-db", "-f"]).arg(&file).log(dir.join("haproxy.log")).spawn()?;
+    std::fs::write(&file, settings(address, servers, credentials.is_tls()))?;
+    let process = Process::builder(program).args(["-db", "-f"]).arg(&file).log(dir.join(LOG)).spawn()?;
     let is_listening = async || {
         process.check_running()?;
         Ok(TcpStream::connect(address).await.ok())
     };
     poll("HAProxy", SETTLE_TIMEOUT, is_listening).await?;
+    tokio::time::sleep(WARM_UP).await;
     Ok((process, address))
 }
 
-/// The guide's settings, with these addresses and this path for the health check.
-fn settings(address: SocketAddr, servers: &[SocketAddr], check: &str, is_tls: bool) -> Result<String> {
-    let block = GUIDE.split("```").find_map(|block| block.strip_prefix("text\nlisten bequest\n"));
-    let lines = block.context("the three-host guide has no settings for HAProxy")?.lines();
-    let kept = lines.filter(|line| !["bind ", "server "].iter().any(|word| line.trim_start().starts_with(word)));
-    let mut settings = format!("listen bench\n    bind {address}\n");
-    settings.extend(kept.map(|line| line.replace(READY, check) + "\n"));
-    let tls = if is_tls { " check-ssl verify none" } else { "" };
-    settings.extend(servers.iter().enumerate().map(|(at, server)| format!("    server server{at} {server}{tls}\n")));
-    Ok(settings)
+/// How often the HAProxy in this directory has closed a server's connections.
+pub(crate) fn removals(dir: &Path) -> usize {
+    std::fs::read_to_string(dir.join(LOG)).map_or(0, |log| log.matches(" is DOWN").count())
+}
+
+/// The shipped settings with these addresses. Each line for the file's first node is repeated for every server.
+fn settings(address: SocketAddr, servers: &[SocketAddr], is_tls: bool) -> String {
+    let (tls, mut lines) = (if is_tls { " check-ssl verify none" } else { "" }, Vec::new());
+    for line in SHIPPED.lines().filter(|line| !line.contains("zoo3")) {
+        match line.split_once("2 zoo2:8101") {
+            Some((name, options)) => {
+                lines.extend(
+                    servers.iter().enumerate().map(|(at, server)| format!("{name}{at} {server}{options}{tls}")),
+                );
+            }
+            None => lines.push(line.replace("127.0.0.1:2379", &address.to_string())),
+        }
+    }
+    lines.join("\n") + "\n"
 }
 
 #[cfg(test)]
@@ -71,14 +77,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_settings_keep_the_health_check_of_the_guide_and_none_of_its_addresses() {
+    fn the_settings_keep_the_shipped_health_check_and_none_of_the_addresses() {
         let [proxy, servers @ ..] = [1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-        let settings = settings(proxy, &servers, HEALTH, false).expect("the guide has settings");
-        for part in ["option httpchk GET /health\n", "on-marked-down shutdown-sessions", "server server2 127.0.0.1:4\n"]
-        {
+        let settings = settings(proxy, &servers, false);
+        for part in ["GET /health?balancer\n", "bind 127.0.0.1:1\n", "node2 127.0.0.1:4\n", "127.0.0.1:4 backup"] {
             assert!(settings.contains(part), "{part}: {settings}");
         }
-        let count = |word| settings.lines().filter(|line| line.trim_start().starts_with(word)).count();
-        assert_eq!((count("bind "), count("server ")), (1, 3), "{settings}");
+        assert!(!settings.contains("zoo"), "{settings}");
     }
 }

@@ -21,20 +21,18 @@ use crate::run::Run;
 
 /// HAProxy assigns connections in turn, so every server gets a client even if one of them reconnects.
 const CLIENTS_PER_SERVER: usize = 2;
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Until a new HAProxy has seen two more checks succeed, fewer failures than usual mark a server as down.
-const WARM_UP: Duration = Duration::from_millis(1500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(40);
 /// The name of the downtime that these clients see.
 pub(crate) const MEASURE: &str = "behind HAProxy";
 
 #[derive(Debug, Args)]
 #[group(id = "balanced")]
 pub(crate) struct Options {
-    /// Leaves out the second figure of each fault: the downtime of clients behind the three-host guide's HAProxy.
+    /// Leaves out the second figure of each fault: the downtime of clients behind HAProxy.
     #[arg(long)]
     no_haproxy: bool,
     /// The request timeout of the clients behind HAProxy, after which they reconnect.
-    #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
     client_timeout: Duration,
 }
 
@@ -49,14 +47,14 @@ impl Options {
             return None;
         };
         report.about(format!(
-            "{MEASURE}: the downtime of the worst-off client; each has one connection through the HAProxy of the \
-             three-host guide, and replaces it if it is closed or a write takes {:?}",
+            "{MEASURE}: the downtime of the worst-off client; each has one connection through HAProxy with \
+             deploy/haproxy.cfg, and replaces it if it is closed or a write takes {:?}",
             self.client_timeout
         ));
         report.about(
             "etcd does not resend a write that it forwarded to a lost leader, so --client-timeout may be its figure",
         );
-        Some(Balancer { program, dir: run.dir.clone(), rest: rest.max(WARM_UP), client_timeout: self.client_timeout })
+        Some(Balancer { program, dir: run.dir.clone(), rest, client_timeout: self.client_timeout })
     }
 }
 
