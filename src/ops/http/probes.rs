@@ -42,9 +42,10 @@ impl Check {
     /// Every replica must be ready. One that is alive suffices, because a restart would interrupt it.
     pub(super) fn run(self, operator: &Operator, replicas: &[Replica]) -> Result<(), &'static str> {
         // I14: if each node lacks another group, they must not all be unready.
-        let is_needed = matches!(self, Self::GroupRead) && replicas.len() > 1 && is_needed(operator);
-        let outcomes = replicas.iter().map(|replica| match replica.status().map(|status| status.reason_code) {
-            Some(ReasonCode::LeaderUnreachable | ReasonCode::Lagging) if is_needed => {
+        let services = replicas.iter().filter_map(|replica| Some(replica.overview.as_ref()?.service));
+        let is_needed = matches!(self, Self::GroupRead) && Service::is_needed(&Vec::from_iter(services));
+        let outcomes = replicas.iter().map(|replica| match &replica.overview {
+            Some(it) if is_needed && (it.service.is_cut_off() || it.status.reason_code == ReasonCode::Lagging) => {
                 Self::LocalRead.judge(operator, replica)
             }
             _ => self.judge(operator, replica),
@@ -80,11 +81,6 @@ impl Check {
             Self::GroupRead => Ok(()),
         }
     }
-}
-
-fn is_needed(operator: &Operator) -> bool {
-    let services = operator.monitor.get().into_iter().flat_map(|monitor| monitor.services(None));
-    Service::is_needed(&Vec::from_iter(services.flatten()))
 }
 
 /// That peer must dial this node, whose name may resolve only once it is ready. This node follows the WAL meanwhile, so

@@ -82,6 +82,8 @@ pub struct GroupOverview {
     /// Why this replica could not take over now.
     #[cfg(feature = "http")]
     pub(crate) unready: Option<crate::replica::status::Unready>,
+    #[cfg(feature = "http")]
+    pub(crate) service: crate::replica::status::service::Service,
 }
 
 impl GroupOverview {
@@ -111,6 +113,8 @@ impl GroupOverview {
             failovers: statistics.failovers.recent.iter().cloned().collect(),
             #[cfg(feature = "http")]
             unready: statistics.members.iter().find(|link| link.node.0 == node).and_then(|own| own.unready),
+            #[cfg(feature = "http")]
+            service: seen.service().unwrap_or_default(),
         }
     }
 

@@ -38,6 +38,11 @@ impl Service {
         details.service
     }
 
+    /// Whether this replica has not served since the link to its leader failed.
+    pub fn is_cut_off(&self) -> bool {
+        self.unreachable_leader.is_some()
+    }
+
     /// Whether a peer serves all that the node with these replicas does, and a group in which its callers keep waiting.
     pub fn is_better_elsewhere(node: &[Self]) -> bool {
         has_substitute(node, |callers| callers == Callers::BetterOffElsewhere)

@@ -43,9 +43,9 @@ impl Stage {
     /// As `/readyz`.
     fn is_ready(&self, node: u64) -> bool {
         let is_needed = Service::is_needed(&self.services(node));
-        self.process(node).replicas.iter().all(|replica| match replica.details.reason_code {
-            Some(ReasonCode::LeaderUnreachable | ReasonCode::Lagging) if is_needed => true,
-            _ => is_healthy(replica),
+        self.process(node).replicas.iter().all(|replica| {
+            let lags = replica.details.reason_code == Some(ReasonCode::Lagging);
+            is_healthy(replica) || (is_needed && (lags || Service::of(&replica.details).is_cut_off()))
         })
     }
 

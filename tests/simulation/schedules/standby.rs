@@ -52,7 +52,7 @@ pub fn a_standby_whose_machine_or_disk_hangs_is_reported() {
     for part in ["machine", "disk"] {
         stage(&PLAIN, |stage| {
             stage.play(&format!("{START}; hold n2 {part}; propose n1; until answered; pass 4s"));
-            assert_eq!(stage.codes(), [ReasonCode::Ok; 2]);
+            assert_eq!(stage.codes(), [ReasonCode::Ok, ReasonCode::Lagging]);
             stage.play("pass 2s");
             assert_eq!(stage.codes(), [ReasonCode::PeerNotReady, ReasonCode::Lagging], "{part}");
             stage.play(&format!("release n2 {part}; pass 100ms"));

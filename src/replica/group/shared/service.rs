@@ -86,10 +86,15 @@ pub(super) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: 
         (!cx.facts.connected).then(|| grace(cx) + cx.facts.session_timeout * 2 / 5)
     };
     let (before, peers) = (shared.service.service, peers(shared, cx, role, obstacle));
+    // The last two signs come before a link counts as stalled.
+    let is_cut_off = matches!(obstacle, Some(Obstacle::LeaderUnreachable(_)))
+        || shared.detector.holder_is_unreachable(cx)
+        || (is_stuck && shared.lag.awaits_entries());
+    let unreachable = shared.ballot.holder().filter(|_| is_cut_off).map(|holder| NodeId(holder.node));
     shared.service.update(cx.now, peers, grace);
     let service = &mut shared.service.service;
     service.leads = role == Role::Leader;
-    service.unreachable_leader = if let Some(Obstacle::LeaderUnreachable(node)) = obstacle { Some(node) } else { None };
+    service.unreachable_leader = unreachable.or(before.unreachable_leader).filter(|_| grace.is_some());
     if *service != before {
         cx.add_details(shared.info.number(), false);
     }
