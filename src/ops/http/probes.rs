@@ -13,6 +13,7 @@ use serde_json::json;
 use super::operator::{parameter, Operator, Replica};
 use crate::driver::monitor::status::Status;
 use crate::ops::monitor::handle::Monitor;
+use crate::replica::status::service::Service;
 use crate::replica::status::{ReasonCode, Unready};
 
 const LIVENESS: [(&str, Check); 1] = [("serializable_read", Check::Alive)];
@@ -40,7 +41,15 @@ pub(super) enum Check {
 impl Check {
     /// Every replica must be ready. One that is alive suffices, because a restart would interrupt it.
     pub(super) fn run(self, operator: &Operator, replicas: &[Replica]) -> Result<(), &'static str> {
-        let outcomes = replicas.iter().map(|replica| self.judge(operator, replica));
+        // I14: if each node lacks another group, they must not all be unready.
+        let services = replicas.iter().filter_map(|replica| Some(replica.overview.as_ref()?.service));
+        let is_needed = matches!(self, Self::GroupRead) && Service::is_needed(&Vec::from_iter(services));
+        let outcomes = replicas.iter().map(|replica| match &replica.overview {
+            Some(it) if is_needed && (it.service.is_cut_off() || it.status.reason_code == ReasonCode::Lagging) => {
+                Self::LocalRead.judge(operator, replica)
+            }
+            _ => self.judge(operator, replica),
+        });
         outcomes.reduce(if matches!(self, Self::Alive) { Result::or } else { Result::and }).expect("never empty")
     }
 

@@ -565,6 +565,7 @@ impl Replica {
             bottleneck: reports.bottleneck(&env.facts).map(Into::into),
             rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
             marks: notes.marks(),
+            service: self.shared.service.view(&env.facts, env.now),
             is_reported: self.shared.rebuild.report().is_some(),
             peer_reported_at: reported_state::of_peers(&self.shared, env.config.node),
             store: self.store_status(),
