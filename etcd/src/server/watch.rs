@@ -25,12 +25,21 @@ pub(super) fn watch(caller: Caller, requests: Messages<WatchRequest>) -> Message
         .boxed()
 }
 
-/// A follower applies writes slightly after they are acknowledged. Without a barrier, a watch that starts "now" could
-/// deliver a write that its client made before creating it.
 async fn prepare(replica: Arc<Replica>, batch: Vec<WatchRequest>) -> Result<Vec<WatchRequest>, Status> {
-    if batch.iter().any(|request| !matches!(request.request_union, None | Some(RequestUnion::CancelRequest(_)))) {
+    replica.recover().await?;
+    let applied = replica.reader.revision();
+    if batch.iter().any(|request| needs_barrier(request, applied)) {
         replica.refresh().await;
-        replica.recover().await?;
     }
     Ok(batch)
+}
+
+/// A follower applies writes slightly after they are acknowledged. Without a barrier, a watch that starts "now" could
+/// deliver a write that its client made before creating it. A watch that resumes gets the same events either way.
+fn needs_barrier(request: &WatchRequest, applied: i64) -> bool {
+    match &request.request_union {
+        Some(RequestUnion::CreateRequest(create)) => !(1..=applied + 1).contains(&create.start_revision),
+        Some(RequestUnion::ProgressRequest(_)) => true,
+        Some(RequestUnion::CancelRequest(_)) | None => false,
+    }
 }

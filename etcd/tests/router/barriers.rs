@@ -64,3 +64,14 @@ async fn a_slow_barrier_does_not_hold_back_the_next_and_ends_with_its_last_read(
     drop((first, second));
     until_running(&node, 0).await;
 }
+
+#[tokio::test]
+async fn a_watch_that_resumes_after_an_applied_revision_needs_no_barrier() {
+    let node = Node::new();
+    let (applied, mut watcher) = (node.put("other", "1").await, node.watcher().await);
+    for (start, barriers) in [(1, 0), (applied, 0), (applied + 1, 0), (applied + 2, 1), (0, 1)] {
+        node.log.barriers.store(0, Relaxed);
+        assert!(watcher.create(key_from("a", start)).await.created);
+        assert_eq!(node.log.barriers.load(Relaxed), barriers, "start={start}");
+    }
+}
