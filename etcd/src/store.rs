@@ -183,7 +183,7 @@ impl Store {
             self.database().flush()?;
         }
         let keys = &self.machine.keys;
-        self.published.advance(&keys.meta, keys.size_bytes(), keys.oldest_readable());
+        self.published.advance(&keys.meta, keys.size_bytes(), keys.oldest_readable(), keys.trimmed);
         let revision = keys.meta.revision;
         self.revisions.send_if_modified(|shown| std::mem::replace(shown, revision) != revision);
         keys.state.bury_deleted();

@@ -13,14 +13,14 @@ mod stream;
 mod table;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{ready, Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, Semaphore};
+use tokio::sync::{mpsc, Notify, Semaphore};
 use tokio::time::{interval_at, Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
@@ -39,6 +39,9 @@ use crate::store::Reader;
 /// The requests of one stream that may wait for the thread.
 const QUEUED_REQUESTS_MAX: usize = 64;
 
+/// How often the thread looks for quiet watches that automatic compaction has overtaken.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The handle of the hub. Its thread ends when the handle and all streams are dropped, or the store closes.
 pub(super) struct Watches {
     orders: mpsc::UnboundedSender<(StreamId, Order)>,
@@ -53,8 +56,10 @@ impl Watches {
         let (orders, receiver) = mpsc::unbounded_channel();
         let (dispatcher, runtime) =
             (Dispatcher::new(reader, config.watches_max, memory, counters.clone()), Handle::current());
+        let reminders = Arc::new(Notify::new());
+        tokio::spawn(schedule(Arc::downgrade(&reminders)));
         let thread = std::thread::Builder::new().name("etcd-watch".into());
-        thread.spawn(move || dispatcher.run(receiver, &runtime)).expect("the watch thread can be created");
+        thread.spawn(move || dispatcher.run(receiver, &reminders, &runtime)).expect("the watch thread can be created");
         let ServerConfig { progress_interval, response_bytes_max, .. } = *config;
         Self { orders, next_stream: AtomicU64::new(0), counters, progress_interval, response_bytes_max }
     }
@@ -77,6 +82,14 @@ impl Watches {
             resumption: None,
         };
         Box::pin(futures::stream::poll_fn(move |context| stream.poll_next(context).map(Some)))
+    }
+}
+
+/// The thread has no timer of its own, because that would panic when the runtime shuts down.
+async fn schedule(reminders: Weak<Notify>) {
+    while let Some(reminders) = reminders.upgrade() {
+        reminders.notify_one();
+        tokio::time::sleep(REMINDER_INTERVAL).await;
     }
 }
 

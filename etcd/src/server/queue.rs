@@ -191,8 +191,7 @@ pub(super) fn follow(caller: &Caller, watches: Vec<WatchCreateRequest>) -> Messa
             WatchResponse { created: true, canceled: true, .. } => {
                 Err(Status::resource_exhausted(response.cancel_reason))
             }
-            WatchResponse { created: true, .. } => Ok(None),
-            _ => Ok(Some(response)),
+            _ => Ok((response.canceled || !response.events.is_empty()).then_some(response)),
         }
     }))
 }

@@ -21,6 +21,8 @@ pub(super) struct Keyspace {
     /// The changes since the last commit, oldest first.
     pub(super) pending: Vec<Change>,
     pub(super) state_bytes_max: u64,
+    /// The revision of the last automatic compaction. After a start or restore, the last compaction counts as one.
+    pub(super) trimmed: i64,
     placer: Placer,
     pub(super) retention: Retention,
 }
@@ -38,6 +40,7 @@ impl Keyspace {
         drop(index);
         Ok(Self {
             state: Arc::new(state),
+            trimmed: meta.compacted,
             meta,
             pending: Vec::new(),
             state_bytes_max,
@@ -143,6 +146,7 @@ impl Keyspace {
         if index.history_bytes(self.meta.compacted) > allowed {
             let revision = index.revision_that_keeps(allowed - allowed / 4).min(self.meta.revision - 1);
             self.meta.compacted = self.meta.compacted.max(revision);
+            self.trimmed = self.meta.compacted;
         }
     }
 }

@@ -18,6 +18,8 @@ pub(super) struct Head {
     pub(super) time_seen: Instant,
     /// The oldest readable revision. It is below `meta.compacted` while a large revision's history is retained.
     pub(super) oldest: i64,
+    /// The revision of the last automatic compaction.
+    pub(super) trimmed: i64,
     /// No sweep has gone beyond this compacted revision. It is at most `oldest`.
     pub(super) swept: i64,
 }
@@ -40,12 +42,12 @@ impl Published {
     }
 
     /// Shows a later commit of the same state.
-    pub(super) fn advance(&self, meta: &Meta, size_bytes: u64, oldest: i64) {
+    pub(super) fn advance(&self, meta: &Meta, size_bytes: u64, oldest: i64, trimmed: i64) {
         let head = &mut self.lock().head;
         if head.meta.now_nanoseconds != meta.now_nanoseconds {
             head.time_seen = Instant::now();
         }
-        (head.meta, head.size_bytes, head.oldest) = (meta.clone(), size_bytes, oldest);
+        (head.meta, head.size_bytes, head.oldest, head.trimmed) = (meta.clone(), size_bytes, oldest, trimmed);
     }
 
     /// Shows a restored state. Reads in progress finish on the old one.
@@ -98,6 +100,7 @@ impl Published {
             size_bytes,
             time_seen: Instant::now(),
             oldest: meta.compacted,
+            trimmed: meta.compacted,
             swept: meta.compacted,
         }
     }

@@ -44,6 +44,11 @@ impl Reader {
         self.published.head(|head| head.oldest)
     }
 
+    /// Returns the revision of the last automatic compaction.
+    pub(crate) fn trimmed(&self) -> i64 {
+        self.published.head(|head| head.trimmed)
+    }
+
     /// Returns the size of the keys and their history, which is the same on all replicas.
     pub fn size_bytes(&self) -> u64 {
         self.published.head(|head| head.size_bytes)

@@ -75,6 +75,10 @@ impl Log {
         self.apply(&command.encode().unwrap());
     }
 
+    pub(crate) fn set_state_limit(&self, bytes: u64) {
+        self.state.lock().unwrap().0.set_state_limit(bytes);
+    }
+
     pub(crate) fn restore_from(&self, other: &Self) {
         let ((store, index), (source, applied)) = (&mut *self.state.lock().unwrap(), &*other.state.lock().unwrap());
         let mut restore = store.restore().unwrap();

@@ -136,6 +136,34 @@ async fn a_watch_continues_across_a_restore_unless_its_history_is_gone() {
     assert_eq!(revisions(&future.next().await), [8]);
 }
 
+#[tokio::test]
+async fn a_quiet_watch_learns_a_revision_at_which_it_can_resume_after_an_automatic_compaction() {
+    let (node, other) = (Node::new(), Node::new());
+    node.log.set_state_limit(800_000);
+    let (mut quiet, mut filtered, mut busy) = (node.watcher().await, node.watcher().await, node.watcher().await);
+    quiet.create(key_from("quiet", 0)).await;
+    filtered.create(WatchCreateRequest { filters: vec![0], ..key_from("busy", 0) }).await;
+    busy.create(key_from("busy", 0)).await;
+    // The last of these writes causes the first compaction.
+    for _ in 0..11 {
+        let revision = node.put("busy", vec![0; 10_000]).await;
+        assert_eq!(revisions(&busy.next().await), [revision]);
+    }
+    for progress in [quiet.next().await, filtered.next().await] {
+        assert_eq!((progress.canceled, progress.events.len(), progress.header.unwrap().revision), (false, 0, 12));
+    }
+    for watcher in [&mut quiet, &mut busy] {
+        watcher.request_progress();
+        assert_eq!(watcher.next().await.watch_id, -1, "a watch that can resume gets no progress of its own");
+    }
+    other.log.restore_from(&node.log);
+    assert!(other.server.stats().compact_revision > 2);
+    let mut resumed = other.watcher().await;
+    resumed.create(key_from("quiet", 12)).await;
+    let revision = other.put("quiet", "1").await;
+    assert_eq!(revisions(&resumed.next().await), [revision]);
+}
+
 /// A revision, a key, whether it was deleted, and whether the previous value is included.
 type Change = (i64, Bytes, bool, bool);
 

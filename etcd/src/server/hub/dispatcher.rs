@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, OwnedSemaphorePermit};
+use tokio::sync::{mpsc, Notify, OwnedSemaphorePermit};
 use tonic::Status;
 
 use super::inbox::{Batch, Sender};
@@ -58,13 +58,23 @@ impl Dispatcher {
         Self { reader, feed: None, index, table, asking, ticked, watches: 0, watches_max, memory, counters }
     }
 
-    pub(super) fn run(mut self, mut orders: mpsc::UnboundedReceiver<(StreamId, Order)>, runtime: &Handle) {
+    pub(super) fn run(
+        mut self,
+        mut orders: mpsc::UnboundedReceiver<(StreamId, Order)>,
+        reminders: &Notify,
+        runtime: &Handle,
+    ) {
         let (mut revisions, mut received) = (self.reader.subscribe(), Vec::new());
         loop {
             let (is_watching, is_lagging) = (self.feed.is_some(), !self.table.lagging.is_empty());
+            let mut reminds = false;
             let is_open = runtime.block_on(async {
                 tokio::select! {
                     biased;
+                    () = reminders.notified(), if is_watching => {
+                        reminds = true;
+                        true
+                    }
                     count = orders.recv_many(&mut received, STEP_ORDERS) => count > 0,
                     changed = revisions.changed(), if is_watching => changed.is_ok(),
                     () = std::future::ready(()), if is_lagging => true,
@@ -74,7 +84,7 @@ impl Dispatcher {
                 return;
             }
             received.drain(..).for_each(|(stream, order)| self.handle(stream, order));
-            if let Err(error) = self.step() {
+            if let Err(error) = self.step(reminds) {
                 self.fail_all(&error);
             }
             if self.watches == 0 {
@@ -167,13 +177,17 @@ impl Dispatcher {
         }
     }
 
-    fn step(&mut self) -> Result<(), StoreError> {
+    fn step(&mut self, reminds: bool) -> Result<(), StoreError> {
+        let trimmed = reminds.then(|| self.reader.trimmed()).filter(|trimmed| *trimmed > 0);
         self.catch_up()?;
         // Last, so that progress is at least the revision of everything sent before it.
         let revision = self.follow()?;
         let streams = &mut self.table.streams;
         self.asking.retain(|id| streams.get_mut(id).is_some_and(|stream| !stream.answer_progress(revision)));
         self.ticked.drain(..).filter_map(|id| streams.get(&id)).for_each(|stream| stream.report_progress(revision));
+        if let Some(trimmed) = trimmed {
+            streams.values().for_each(|stream| stream.remind(revision, trimmed));
+        }
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! The bounded queue from the hub's thread to one stream.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -47,15 +48,29 @@ pub(super) struct Selection {
     pub(super) range: Arc<KeyRange>,
     pub(super) previous: bool,
     pub(super) fragment: bool,
+    /// The revision after the last one that the client has heard of.
+    pub(super) resumes_at: AtomicI64,
     puts: bool,
     deletes: bool,
 }
 
 impl Selection {
-    pub(super) fn new(range: KeyRange, request: &WatchCreateRequest) -> Self {
+    pub(super) fn new(range: KeyRange, request: &WatchCreateRequest, start: i64) -> Self {
         let keeps = |filter: FilterType| !request.filters.contains(&filter.into());
         let (puts, deletes) = (keeps(FilterType::Noput), keeps(FilterType::Nodelete));
-        Self { range: Arc::new(range), previous: request.prev_kv, fragment: request.fragment, puts, deletes }
+        Self {
+            range: Arc::new(range),
+            previous: request.prev_kv,
+            fragment: request.fragment,
+            resumes_at: start.into(),
+            puts,
+            deletes,
+        }
+    }
+
+    /// Whether the client would resume in history that a compaction at `compacted` removes.
+    pub(super) fn is_overtaken(&self, compacted: i64) -> bool {
+        self.resumes_at.load(Relaxed) <= compacted
     }
 }
 
@@ -101,6 +116,13 @@ pub(super) enum Item {
     Events(Delivery),
     /// A response without events.
     Notice(Box<WatchResponse>),
+    /// Progress up to `revision`, which is sent only if the items before it leave the watch overtaken at `trimmed`.
+    Reminder {
+        watch_id: i64,
+        selection: Arc<Selection>,
+        revision: i64,
+        trimmed: i64,
+    },
 }
 
 /// The whole content of an inbox.
@@ -115,6 +137,7 @@ pub(super) struct Taken {
 struct State {
     content: Taken,
     bytes: usize,
+    has_reminders: bool,
     waker: Option<Waker>,
     end: Option<Status>,
 }
@@ -173,6 +196,15 @@ impl Sender {
         wake(state);
     }
 
+    /// Queues reminders, unless the stream has yet to take the last ones.
+    pub(super) fn remind(&self, reminders: Vec<Item>) {
+        let mut state = lock(&self.state);
+        if !reminders.is_empty() && !std::mem::replace(&mut state.has_reminders, true) {
+            state.content.items.extend(reminders);
+            wake(state);
+        }
+    }
+
     pub(super) fn fail(&self, status: Status) {
         let mut state = lock(&self.state);
         state.end.get_or_insert(status);
@@ -192,7 +224,7 @@ impl Receiver {
     pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<Taken, Status>> {
         let mut state = lock(&self.0);
         if !state.content.items.is_empty() || state.content.was_full {
-            state.bytes = 0;
+            (state.bytes, state.has_reminders) = (0, false);
             return Poll::Ready(Ok(std::mem::take(&mut state.content)));
         }
         if let Some(status) = &state.end {

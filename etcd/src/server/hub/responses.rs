@@ -36,10 +36,10 @@ impl Responses {
     /// Takes new items, once `next` has returned `None`.
     pub(super) fn refill(&mut self, mut items: Vec<Item>) {
         // Between two notices, only the order within each watch matters. Grouping lets deliveries share a response.
-        for deliveries in items.split_mut(|item| matches!(item, Item::Notice(_))) {
+        for deliveries in items.split_mut(|item| !matches!(item, Item::Events(_))) {
             deliveries.sort_by_key(|item| match item {
                 Item::Events(delivery) => delivery.watch_id,
-                Item::Notice(notice) => notice.watch_id,
+                _ => 0,
             });
         }
         self.items = items.into();
@@ -60,6 +60,11 @@ impl Responses {
             }
             let delivery = match self.items.pop_front()? {
                 Item::Notice(notice) => return Some(Ok(*notice)),
+                Item::Reminder { watch_id, selection, revision, trimmed } if selection.is_overtaken(trimmed) => {
+                    selection.resumes_at.store(revision + 1, Relaxed);
+                    return Some(Ok(notice(watch_id, revision)));
+                }
+                Item::Reminder { .. } => continue,
                 Item::Events(delivery) => delivery,
             };
             let may_fragment = delivery.selection.fragment;
@@ -90,6 +95,9 @@ impl Responses {
                 }
                 other => {
                     other.into_iter().for_each(|item| self.items.push_front(item));
+                    if let Some(Event { kv: Some(last), .. }) = events.last() {
+                        delivery.selection.resumes_at.store(last.mod_revision + 1, Relaxed);
+                    }
                     self.counters.events_sent.fetch_add(events.len() as u64, Relaxed);
                     return (WatchResponse { events, ..notice(delivery.watch_id, delivery.batch.revision) }, bytes);
                 }

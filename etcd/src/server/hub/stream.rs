@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::inbox::{Selection, Sender};
+use super::inbox::{Item, Selection, Sender};
 use super::index::KeyRange;
 use super::responses::notice;
 use crate::proto::WatchCreateRequest;
@@ -62,10 +62,11 @@ impl Stream {
             }
             id => id,
         };
+        let next = if request.start_revision == 0 { revision + 1 } else { request.start_revision };
         let watch = Watch {
-            selection: Arc::new(Selection::new(range, request)),
+            selection: Arc::new(Selection::new(range, request, next)),
             phase: Phase::Synced,
-            next: if request.start_revision == 0 { revision + 1 } else { request.start_revision },
+            next,
             requested_start: request.start_revision,
             wants_progress: request.progress_notify,
         };
@@ -97,6 +98,15 @@ impl Stream {
             (0..requests).for_each(|_| self.inbox.notify(notice(NO_WATCH, revision)));
         }
         true
+    }
+
+    /// Sends progress to the quiet watches that could not resume after the automatic compaction at `trimmed`.
+    pub(super) fn remind(&self, revision: i64, trimmed: i64) {
+        let synced = self.watches.iter().filter(|(_, watch)| watch.phase == Phase::Synced);
+        let reminders = synced
+            .filter(|(_, watch)| watch.selection.is_overtaken(trimmed))
+            .map(|(id, watch)| Item::Reminder { watch_id: *id, selection: watch.selection.clone(), revision, trimmed });
+        self.inbox.remind(reminders.collect());
     }
 
     /// Sends the periodic progress of the watches that have all events up to `revision`.
