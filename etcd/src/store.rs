@@ -182,8 +182,9 @@ impl Store {
         if self.machine.keys.meta.epoch > epoch {
             self.database().flush()?;
         }
+        let oldest = self.machine.keys.oldest_readable(Instant::now());
         let keys = &self.machine.keys;
-        self.published.advance(&keys.meta, keys.size_bytes(), keys.oldest_readable(), keys.trimmed);
+        self.published.advance(&keys.meta, keys.size_bytes(), oldest, keys.trimmed);
         let revision = keys.meta.revision;
         self.revisions.send_if_modified(|shown| std::mem::replace(shown, revision) != revision);
         keys.state.bury_deleted();

@@ -17,6 +17,8 @@ const WRITE_BUFFER_BYTES: usize = 32 << 20;
 const BLOCK_CACHE_BYTES: usize = 64 << 20;
 /// Files that wait for a compaction before writes stall.
 const LEVEL_0_FILES_MAX: i32 = 36;
+/// Stepping over this many rows costs less than a seek.
+const STEPS_BEFORE_SEEK: usize = 4;
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 /// A write that stalls for this long after a background error is waiting for room on a full disk.
 const STALL_MAX: Duration = Duration::from_secs(2);
@@ -114,6 +116,34 @@ impl Database {
             rows.next();
         }
         Ok(rows.status().map_err(|error| self.fail(classify(&error)))?)
+    }
+
+    /// Visits the rows with these ascending keys, which must exist. It bypasses the cache.
+    pub(super) fn get_ascending<E: From<Fault>>(
+        &self,
+        keys: impl Iterator<Item = impl AsRef<[u8]>>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.check()?;
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        let mut rows = self.rocks.raw_iterator_opt(options);
+        for key in keys {
+            let key = key.as_ref();
+            for _ in 0..STEPS_BEFORE_SEEK {
+                if rows.key().is_none_or(|found| found >= key) {
+                    break;
+                }
+                rows.next();
+            }
+            if rows.key() != Some(key) {
+                rows.seek(key);
+            }
+            rows.status().map_err(|error| self.fail(classify(&error)))?;
+            let row = rows.item().filter(|(found, _)| *found == key);
+            visit(key, row.ok_or_else(|| self.fail(Fault::corrupt("a history row is missing")))?.1)?;
+        }
+        Ok(())
     }
 
     /// Writes a batch atomically. RocksDB consumes a batch that it rejects, so `fill` may be called again.

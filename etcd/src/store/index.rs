@@ -125,9 +125,8 @@ impl Index {
         }
     }
 
-    /// Accounts for all changes of one revision, and returns the size of the history that they add.
-    pub(super) fn seal(&mut self, changes: &[Change]) -> u64 {
-        let retired_before = self.retired_bytes;
+    /// Accounts for all changes of one revision.
+    pub(super) fn seal(&mut self, changes: &[Change]) {
         for Change { key, version, previous, .. } in changes {
             if !version.is_deletion() {
                 self.live_bytes += version.size(key);
@@ -142,7 +141,6 @@ impl Index {
             self.retire(key, version, version.revision + 1);
             self.unburied.push_back((key.clone(), version.revision));
         }
-        self.retired_bytes - retired_before
     }
 
     /// The size of the current versions of existing keys.
@@ -164,6 +162,11 @@ impl Index {
     pub(super) fn revision_that_keeps(&self, bytes: u64) -> i64 {
         let last = self.retired.partition_point(|retired| self.retired_bytes - retired.total_bytes > bytes);
         self.retired[last].obsolete_at
+    }
+
+    /// The lowest compacted revision that leaves at most `count` versions of history, if there are more now.
+    pub(super) fn revision_that_keeps_versions(&self, count: usize) -> Option<i64> {
+        Some(self.retired[self.retired.len().checked_sub(count + 1)?].obsolete_at)
     }
 
     /// Whether the version of `key` at `position` is obsolete at `compacted`, or has been swept.
@@ -255,7 +258,7 @@ mod tests {
                 let changes = toggle(index, key, revision);
                 match is_undone {
                     true => index.undo(&changes),
-                    false => drop(index.seal(&changes)),
+                    false => index.seal(&changes),
                 }
                 let swept = index.sweep(compacted, 2);
                 let keys = index.range((Unbounded, Unbounded), past);

@@ -2,6 +2,7 @@
 
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -41,11 +42,11 @@ impl Keyspace {
         Ok(Self {
             state: Arc::new(state),
             trimmed: meta.compacted,
+            retention: Retention::new(meta.compacted),
             meta,
             pending: Vec::new(),
             state_bytes_max,
             placer,
-            retention: Retention::default(),
         })
     }
 
@@ -95,8 +96,8 @@ impl Keyspace {
     }
 
     /// The oldest revision that this replica's readers may name. Commands use `meta.compacted`.
-    pub(super) fn oldest_readable(&self) -> i64 {
-        self.retention.oldest(self.meta.compacted)
+    pub(super) fn oldest_readable(&mut self, now: Instant) -> i64 {
+        self.retention.advance(now, self.meta.compacted, &self.state.index(), self.state_bytes_max)
     }
 
     /// The size of the keys and of their readable history.
@@ -123,8 +124,7 @@ impl Keyspace {
         }
         self.meta.revision += 1;
         self.meta.full = false;
-        let retired_bytes = self.state.index_mut().seal(changes);
-        self.retention.add(retired_bytes, self.meta.compacted, history_bytes_max(self.state_bytes_max));
+        self.state.index_mut().seal(changes);
         for Change { key, version, previous, value } in changes {
             let previous_lease = previous.map_or(0, |previous| previous.lease);
             if previous_lease != version.lease {

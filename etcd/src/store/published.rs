@@ -16,7 +16,7 @@ pub(super) struct Head {
     pub(super) size_bytes: u64,
     /// When the group time last changed on this node.
     pub(super) time_seen: Instant,
-    /// The oldest readable revision. It is below `meta.compacted` while a large revision's history is retained.
+    /// The oldest readable revision. It is below `meta.compacted` while an automatic compaction is delayed.
     pub(super) oldest: i64,
     /// The revision of the last automatic compaction.
     pub(super) trimmed: i64,

@@ -1,6 +1,6 @@
 //! A database with its in-memory tables, and how the tables are built from its rows.
 
-use std::ops::Bound::Unbounded;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
@@ -71,8 +71,11 @@ impl State {
         compacted: i64,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let end = Position::first_of(revision + 1).row_key();
-        self.database.scan((&[HISTORY], &end), Caching::Bypass, |row_key, row| {
+        // Most older rows can be retained history, which must not add to the cost of a snapshot.
+        let survivors = self.survivors(compacted);
+        self.database.get_ascending(survivors.into_iter().map(|position| position.row_key()), &mut visit)?;
+        let [start, end] = [compacted.max(0), revision + 1].map(|revision| Position::first_of(revision).row_key());
+        self.database.scan((&start, &end), Caching::Bypass, |row_key, row| {
             let Record { key, version, .. } = Record::decode(row_key, row)?;
             let obsolete =
                 version.revision <= compacted && self.index().is_obsolete(key, version.position(), compacted);
@@ -81,6 +84,23 @@ impl State {
             }
             Ok(true)
         })
+    }
+
+    /// The versions from before `revision` that are still current at it, in the order of their rows.
+    fn survivors(&self, revision: i64) -> Vec<Position> {
+        let (mut positions, mut resume) = (Vec::new(), None::<Bytes>);
+        loop {
+            let (index, mut last) = (self.index(), None);
+            let start = resume.as_deref().map_or(Unbounded, Excluded);
+            for (key, version) in index.range((start, Unbounded), revision).take(LOCKED_STEP) {
+                positions.extend(version.iter().filter(|version| version.revision < revision).map(Version::position));
+                last = Some(key);
+            }
+            let Some(last) = last else { break };
+            resume = Some(last.clone());
+        }
+        positions.sort_unstable();
+        positions
     }
 
     /// Call this after a commit has been published, so that new reads need none of the buried keys.

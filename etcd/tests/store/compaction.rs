@@ -30,7 +30,7 @@ fn history_is_compacted_automatically_at_an_eighth_of_the_limit() {
         replica.run(put("k", vec![0; size - 129]));
         let history = replica.reader.size_bytes() - size as u64;
         assert!(history <= limit / 8 && (writes <= 101 || history >= limit / 8 * 3 / 4), "{history} after {writes}");
-        assert_eq!(replica.reader.compacted() > 0, writes > 101);
+        assert_eq!(replica.compacted() > 0, writes > 101);
     }
 }
 
@@ -45,14 +45,13 @@ fn with_many_keys() -> Replica {
 }
 
 #[test]
-fn a_large_deletion_keeps_its_history_until_later_writes_have_filled_theirs() {
+fn a_large_deletion_stays_readable_after_the_automatic_compactions_that_follow() {
     let range = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     for deletion in [Command::DeleteRange(range), Command::LeaseRevoke(LeaseRevokeRequest { id: 1 })] {
         let mut replica = with_many_keys();
         replica.run(deletion);
         let deleted_at = replica.reader.revision();
-        let overwrite = |replica: &mut Replica| (0..60).for_each(|_| drop(replica.run(put("x", vec![0; 871]))));
-        overwrite(&mut replica);
+        (0..300).for_each(|_| drop(replica.run(put("x", vec![0; 871]))));
         replica.reader.defragment().expect("the store works");
         assert_eq!(replica.keys_at(deleted_at - 1).expect("retained").len(), 200);
         let events = replica.events_from(deleted_at - 1).expect("retained");
@@ -64,10 +63,17 @@ fn a_large_deletion_keeps_its_history_until_later_writes_have_filled_theirs() {
         restored.restore(&replica.chunks(), replica.index).expect("a valid snapshot");
         assert_eq!(restored.keys_at(deleted_at - 1).err(), Some(StoreError::Compacted));
         assert_eq!(restored.reader.hash_kv(0), replica.reader.hash_kv(0));
-
-        overwrite(&mut replica);
-        assert_eq!(replica.keys_at(deleted_at - 1).err(), Some(StoreError::Compacted));
     }
+}
+
+#[test]
+fn a_full_store_can_be_listed_at_one_revision_during_overwrites() {
+    let mut replica = with_many_keys();
+    replica.store.set_state_limit(replica.reader.size_bytes());
+    let (revision, keys) = (replica.reader.revision(), replica.keys_at(0));
+    (0..200).for_each(|key| drop(replica.run(put(&format!("k{key:03}"), vec![1; 868]))));
+    assert!(replica.compacted() > revision);
+    assert_eq!(replica.keys_at(revision), keys);
 }
 
 #[test]

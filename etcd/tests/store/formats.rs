@@ -95,7 +95,7 @@ fn a_snapshot_and_a_directory_of_format_1_hold_the_state_of_that_log() {
     }
     let opened = Replica::open(dir, LIMIT);
     assert_eq!(opened.store.recover(), replayed.store.recover());
-    let compacted = replayed.reader.compacted();
+    let compacted = replayed.compacted();
     for replica in [restored, opened] {
         assert_eq!(replica.keys_at(compacted), replayed.keys_at(compacted));
         assert_eq!(replica.events_from(compacted + 1), replayed.events_from(compacted + 1));

@@ -61,7 +61,7 @@ fn check_against_history(seed: u64, steps: usize) {
         while feed.position() <= revision {
             history.0.extend(feed.next(300, &mut |_| Interest::WithPrevious).expect(&context).events);
         }
-        assert_eq!(replica.reader.size_bytes(), history.size_bytes(compacted), "{context}");
+        assert_eq!(replica.reader.size_bytes(), history.size_bytes(replica.compacted()), "{context}");
 
         let past = requests.near_revision().max(1);
         let expected = match past {

@@ -109,6 +109,11 @@ impl Replica {
         Ok(self.reader.range(&RangeRequest { revision, ..everything() }, usize::MAX)?.kvs)
     }
 
+    /// The compacted revision on which all replicas agree. Older ones may still be readable.
+    pub(crate) fn compacted(&self) -> i64 {
+        self.reader.hash_kv(0).expect("readable").compact_revision
+    }
+
     pub(crate) fn names(&self) -> Vec<Bytes> {
         self.keys_at(0).expect("readable").into_iter().map(|kv| kv.key).collect()
     }
