@@ -25,6 +25,7 @@
 //! ```
 
 pub(crate) mod admission;
+mod allowance;
 mod check;
 mod chunk;
 mod command;
@@ -63,6 +64,7 @@ use self::published::Published;
 use self::rows::LIBRARY;
 use self::state::{Loader, State};
 
+pub(crate) use self::allowance::{Allowance, Fit};
 pub use self::check::is_read_only;
 pub use self::command::{Answer, Command, LeaseRenewRequest, LeaseRenewResponse};
 pub use self::error::{Fault, StoreError};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 pub(super) struct Budget {
     used: AtomicUsize,
-    pub(super) max: usize,
+    max: usize,
 }
 
 /// A part of a budget, returned on drop.

@@ -16,9 +16,9 @@ use tonic::Status;
 
 use super::budget::Charge;
 use super::caller::Caller;
-use super::memory::{Class, Reply, Reservation, SMALL_BYTES_MAX};
+use super::memory::{Purpose, Reply, Reservation, SMALL_BYTES_MAX};
 use super::replica::Replica;
-use super::wire::{Inbound, Message, Messages, Outlet, Wire};
+use super::wire::{pace, Framing, Inbound, Message, Messages, Replies};
 use super::{auth, cluster, election, errors, health, kv, lease, lock, maintenance, watch};
 use crate::proto::path;
 
@@ -28,14 +28,14 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Larger responses are encoded off the async workers.
 const INLINE_ENCODING_BYTES_MAX: usize = 256 << 10;
 
-/// What a waiting call takes beside its request.
-const CALL_BYTES: usize = 2 << 10;
+/// A request that is too small to count as request memory counts as one more open call for each part of this size.
+const CALL_BYTES: usize = 4 << 10;
 
 pub(super) async fn serve(replica: Arc<Replica>, request: Request) -> Response {
     replica.counters.requests.fetch_add(1, Relaxed);
     let (parts, body) = request.into_parts();
-    let wire = Wire::of(&parts.headers);
-    let call = Call { caller: Caller::new(replica.clone(), &parts), wire, body };
+    let call = Call { caller: Caller::new(replica.clone(), &parts), body };
+    let wire = call.caller.wire;
     let outcome = dispatch(parts.uri.path(), call);
     drop(parts);
     outcome.await.unwrap_or_else(|status| {
@@ -53,10 +53,10 @@ fn dispatch(path: &str, call: Call) -> Outcome {
         path::DELETE_RANGE => call.unary(kv::delete_range),
         path::TXN => call.unary(kv::txn),
         path::COMPACT => call.unary(kv::compact),
-        path::WATCH => call.bidirectional(Class::Stream, watch::watch),
+        path::WATCH => call.bidirectional(watch::watch),
         path::LEASE_GRANT => call.unary(lease::grant),
         path::LEASE_REVOKE => call.essential(lease::revoke),
-        path::LEASE_KEEP_ALIVE => call.bidirectional(Class::Liveness, lease::keep_alive),
+        path::LEASE_KEEP_ALIVE => call.bidirectional(lease::keep_alive),
         path::LEASE_TIME_TO_LIVE => call.unary(lease::time_to_live),
         path::LEASE_LEASES => call.unary(lease::leases),
         path::MEMBER_LIST => call.unary(cluster::member_list),
@@ -122,29 +122,32 @@ pub(super) fn method(path: &str) -> Option<&str> {
 
 struct Call {
     caller: Caller,
-    wire: Wire,
     body: Body,
 }
 
 /// What the handler of a unary call returns: a small message, or a [`Reply`].
 trait IntoReply: Send {
     type Message: Message;
+    /// Whether the handler reserves the memory.
+    const HAS_MEMORY: bool;
 
-    fn into_reply(self) -> Reply<Self::Message>;
+    fn into_reply(self, small: Reservation) -> Reply<Self::Message>;
 }
 
 impl<R: Message> IntoReply for R {
     type Message = R;
+    const HAS_MEMORY: bool = false;
 
-    fn into_reply(self) -> Reply<R> {
-        Reply { message: self, memory: None }
+    fn into_reply(self, small: Reservation) -> Reply<R> {
+        Reply { message: self, memory: small }
     }
 }
 
 impl<R: Message> IntoReply for Reply<R> {
     type Message = R;
+    const HAS_MEMORY: bool = true;
 
-    fn into_reply(self) -> Self {
+    fn into_reply(self, _: Reservation) -> Self {
         self
     }
 }
@@ -171,16 +174,24 @@ impl Call {
         F: Future<Output = Result<R, Status>> + Send + 'static,
     {
         Box::pin(async move {
-            let Self { caller, wire, body } = self;
+            let Self { caller, body } = self;
             let calls = if is_essential { &caller.replica.essential_calls } else { &caller.replica.calls };
-            let open = caller.account.calls.charge(1).or_else(|| calls.charge(1));
-            let open = open.ok_or_else(|| caller.replica.overloaded())?;
-            let (request, _request_memory) = receive(&caller, wire, body).await?;
+            let quiet = caller.account.calls.charge(1);
+            let mut open = calls.charge(quiet.is_none().into()).ok_or_else(|| caller.replica.overloaded())?;
+            let (request, request_memory) = receive::<Q>(&caller, body).await?;
+            if quiet.is_none() && request_memory.is_none() && !open.raise_to(1 + request.encoded_len() / CALL_BYTES) {
+                return Err(caller.replica.overloaded());
+            }
             // An essential handler counts its own work, but not its wait for a lock.
-            let _open = (!is_essential).then_some(open);
-            let (small, deadline) = (admit(&caller, &request, is_essential).await?, caller.deadline);
-            let Reply { message, memory } = before(deadline, handler(caller, request)).await?.into_reply();
-            let (memory, size) = (memory.unwrap_or(small), prost::Message::encoded_len(&message));
+            let _open = (!is_essential).then_some((quiet, open));
+            let small = if R::HAS_MEMORY {
+                caller.account.overdraw(Purpose::Small, 0)
+            } else {
+                admit(&caller, is_essential).await?
+            };
+            let (wire, deadline) = (caller.wire, caller.deadline);
+            let Reply { message, memory } = before(deadline, handler(caller, request)).await?.into_reply(small);
+            let size = prost::Message::encoded_len(&message);
             let encode = move || memory.fill(wire.encode(&message, size));
             Ok(wire.success(match size {
                 ..=INLINE_ENCODING_BYTES_MAX => encode(),
@@ -192,36 +203,33 @@ impl Call {
 
     fn server_streaming<Q: Message, R: Message>(self, handler: fn(Caller, Q) -> Messages<R>) -> Outcome {
         Box::pin(async move {
-            let Self { caller, wire, body } = self;
-            let (request, _request_memory) = receive(&caller, wire, body).await?;
-            let (slot, outlet) = (caller.admit_stream()?, Outlet::new(caller.account.clone(), Class::Stream));
-            let responses = outlet.pace(handler(caller.clone(), request));
-            wire.stream(supervise(&caller, slot, caller.interruption(), responses), outlet).await
+            let Self { caller, body } = self;
+            let (request, _request_memory) = receive(&caller, body).await?;
+            let slot = caller.admit_stream()?;
+            let responses = pace(caller.account.clone(), Purpose::Read, handler(caller.clone(), request));
+            caller.wire.stream(supervise(&caller, slot, caller.interruption(), responses), Framing::Separate).await
         })
     }
 
-    fn bidirectional<Q: Message, R: Message>(
-        self,
-        class: Class,
-        handler: fn(Caller, Messages<Q>) -> Messages<R>,
-    ) -> Outcome {
+    fn bidirectional<Q: Message, R: Message>(self, handler: fn(Caller, Messages<Q>) -> Replies<R>) -> Outcome {
         Box::pin(async move {
-            let Self { caller, wire, body } = self;
-            let (slot, outlet) = (caller.admit_stream()?, Outlet::new(caller.account.clone(), class).coalescing());
-            let requests = Inbound::new(wire, body, caller.replica.request_memory.clone()).into_stream();
-            let responses = outlet.pace(handler(caller.clone(), requests));
-            wire.stream(supervise(&caller, slot, caller.interruption(), responses), outlet).await
+            let Self { caller, body } = self;
+            let slot = caller.admit_stream()?;
+            let requests = Inbound::new(caller.wire, body, caller.replica.request_memory.clone()).into_stream();
+            let responses = handler(caller.clone(), requests);
+            caller.wire.stream(supervise(&caller, slot, caller.interruption(), responses), Framing::Coalesced).await
         })
     }
 
     /// Unlike other streams, it reports what would interrupt them.
     fn health_watch(self) -> Outcome {
         Box::pin(async move {
-            let Self { caller, wire, body } = self;
-            let (request, _request_memory) = receive(&caller, wire, body).await?;
-            let (slot, outlet) = (caller.admit_stream()?, Outlet::new(caller.account.clone(), Class::Liveness));
-            wire.stream(supervise(&caller, slot, pending(), health::watch(&caller.replica.health, &request)), outlet)
-                .await
+            let Self { caller, body } = self;
+            let (request, _request_memory) = receive(&caller, body).await?;
+            let slot = caller.admit_stream()?;
+            let responses =
+                pace(caller.account.clone(), Purpose::Small, health::watch(&caller.replica.health, &request));
+            caller.wire.stream(supervise(&caller, slot, pending(), responses), Framing::Separate).await
         })
     }
 }
@@ -234,22 +242,20 @@ async fn before<T>(deadline: Option<Instant>, handler: impl Future<Output = Resu
     }
 }
 
-/// Reserves the memory for a small response. A call that must wait for it counts as request memory.
-async fn admit(caller: &Caller, request: &impl Message, is_essential: bool) -> Result<Reservation, Status> {
+/// Reserves the memory for a response without keys.
+async fn admit(caller: &Caller, is_essential: bool) -> Result<Reservation, Status> {
+    if !is_essential {
+        return caller.reserve(Purpose::Small, SMALL_BYTES_MAX).await;
+    }
     // An essential call waits only if its client does not read the responses.
-    if is_essential && caller.account.stalled_bytes(Class::Small) == 0 {
-        return Ok(caller.account.overdraw(Class::Small));
+    if caller.account.is_stalled() {
+        caller.reserve(Purpose::Small, 0).await?;
     }
-    let mut _waiting = None;
-    if !caller.account.has_room(Class::Small) && !caller.account.is_quiet(Class::Small) {
-        let charge = caller.replica.request_memory.charge(CALL_BYTES + request.encoded_len());
-        _waiting = Some(charge.ok_or_else(|| caller.replica.overloaded())?);
-    }
-    caller.reserve(Class::Small, if is_essential { 0 } else { SMALL_BYTES_MAX }).await
+    Ok(caller.account.overdraw(Purpose::Small, 0))
 }
 
-async fn receive<Q: Message>(caller: &Caller, wire: Wire, body: Body) -> Result<(Q, Option<Charge>), Status> {
-    let inbound = Inbound::new(wire, body, caller.replica.request_memory.clone());
+async fn receive<Q: Message>(caller: &Caller, body: Body) -> Result<(Q, Option<Charge>), Status> {
+    let inbound = Inbound::new(caller.wire, body, caller.replica.request_memory.clone());
     let late = |_| Status::deadline_exceeded(format!("the request did not arrive within {RECEIVE_TIMEOUT:?}"));
     let received = tokio::time::timeout(RECEIVE_TIMEOUT, inbound.single()).await.map_err(late)?;
     let received = received.map_err(|status| match status.code() {
@@ -265,8 +271,8 @@ fn supervise<R: Message>(
     caller: &Caller,
     slot: Charge,
     interruption: impl Future<Output = Status> + Send + 'static,
-    mut responses: Messages<R>,
-) -> Messages<R> {
+    mut responses: Replies<R>,
+) -> Replies<R> {
     let (mut interruption, counters) = (interruption.boxed().fuse(), caller.replica.counters.clone());
     Box::pin(stream::poll_fn(move |context| {
         let _slot = &slot;

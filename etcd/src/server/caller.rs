@@ -10,8 +10,9 @@ use tokio::time::{sleep, timeout, Instant};
 use tonic::Status;
 
 use super::budget::Charge;
-use super::memory::{Account, Class, Reply, Reservation, SMALL_BYTES_MAX};
+use super::memory::{Account, Purpose, Reply, Reservation, SMALL_BYTES_MAX};
 use super::replica::Replica;
+use super::wire::Wire;
 use super::{answer, errors};
 use crate::store::{Answer, Command};
 use crate::BackendError::{Busy, NoLeader, TimedOut, Unknown};
@@ -48,6 +49,7 @@ pub enum Access {
 pub(super) struct Caller {
     pub(super) replica: Arc<Replica>,
     pub(super) account: Arc<Account>,
+    pub(super) wire: Wire,
     access: Access,
     needs_leader: bool,
     pub(super) deadline: Option<Instant>,
@@ -64,7 +66,8 @@ impl Caller {
         let timeout = request.headers.get("grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let access = request.extensions.get().copied().unwrap_or_default();
-        Self { replica, account, deadline, access, needs_leader, effort: Effort::Ordinary, client: Weak::new() }
+        let wire = Wire::of(&request.headers);
+        Self { replica, account, wire, deadline, access, needs_leader, effort: Effort::Ordinary, client: Weak::new() }
     }
 
     /// The caller for work that the server must finish, to which the client's deadline does not apply.
@@ -134,7 +137,7 @@ impl Caller {
 
     fn proposer(&self, is_renewal: bool, timeout: Duration) -> Proposer {
         let (is_essential, awaits_outcome) = (self.effort != Effort::Ordinary, self.effort == Effort::Settle);
-        let connection = Arc::as_ptr(&self.account).addr() as u64;
+        let connection = self.account.id() as u64;
         Proposer { connection, is_renewal, is_essential, awaits_outcome, timeout }
     }
 
@@ -148,15 +151,26 @@ impl Caller {
     pub(super) async fn write(&self, command: Command) -> Result<Reply<Answer>, Status> {
         self.check_write()?;
         let memory = match answer::bytes_max(&command) {
-            ..=SMALL_BYTES_MAX => None,
-            bytes => Some(self.reserve(Class::Ordinary, bytes).await?),
+            ..=SMALL_BYTES_MAX if self.effort != Effort::Ordinary => self.account.overdraw(Purpose::Small, 0),
+            ..=SMALL_BYTES_MAX => self.reserve(Purpose::Small, SMALL_BYTES_MAX).await?,
+            bytes => self.reserve(Purpose::Write, bytes).await?,
         };
         Ok(Reply { message: self.propose(command).await?, memory })
     }
 
     /// Waits for memory for a response. A write must have it before it is proposed.
-    pub(super) async fn reserve(&self, class: Class, bytes: usize) -> Result<Reservation, Status> {
-        self.account.reserve(class, bytes, self.time_left()).await.ok_or_else(|| self.replica.overloaded())
+    pub(super) async fn reserve(&self, purpose: Purpose, bytes: usize) -> Result<Reservation, Status> {
+        let reserved = timeout(self.time_left(), self.account.clone().reserve(purpose, bytes)).await;
+        reserved.map_err(|_| self.replica.overloaded())
+    }
+
+    /// Waits for memory for a read. It has no timeout, because a slow client's earlier responses may take any time.
+    pub(super) async fn reserve_read(&self, bytes: usize) -> Result<Reservation, Status> {
+        tokio::select! {
+            biased;
+            reservation = self.account.clone().reserve(Purpose::Read, bytes) => Ok(reservation),
+            () = self.account.abandoned(), if self.effort == Effort::Ordinary => Err(self.replica.overloaded()),
+        }
     }
 
     /// Counts essential work until the charge is dropped.

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use futures::{stream, TryStreamExt};
 use tonic::{Code, Status};
 
-use super::caller::Caller;
-use super::memory::{Class, Reply};
+use super::caller::{Caller, Effort};
+use super::memory::Reply;
 use super::queue::{self, Queue};
 use super::replica::revision_of;
 use super::wire::Messages;
@@ -16,8 +16,7 @@ use crate::proto::event::EventType;
 use crate::proto::request_op::Request;
 use crate::proto::{
     CampaignRequest, CampaignResponse, Compare, Event, KeyValue, LeaderKey, LeaderRequest, LeaderResponse,
-    ProclaimRequest, ProclaimResponse, PutRequest, RangeRequest, RangeResponse, ResignRequest, ResignResponse,
-    WatchResponse,
+    ProclaimRequest, ProclaimResponse, PutRequest, RangeRequest, ResignRequest, ResignResponse, WatchResponse,
 };
 
 pub(super) async fn campaign(caller: Caller, request: CampaignRequest) -> Result<CampaignResponse, Status> {
@@ -26,14 +25,14 @@ pub(super) async fn campaign(caller: Caller, request: CampaignRequest) -> Result
     Ok(CampaignResponse { header: caller.replica.header(revision), leader: Some(leader) })
 }
 
-pub(super) async fn proclaim(caller: Caller, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
+pub(super) async fn proclaim(caller: Caller, request: ProclaimRequest) -> Result<Reply<ProclaimResponse>, Status> {
     let leader = request.leader.ok_or_else(missing_leader)?;
     let put = PutRequest { key: leader.key.clone(), value: request.value, lease: leader.lease, ..Default::default() };
     // An absent key has the creation revision 0, and must not be created here.
     if leader.rev > 0 {
-        let response = kv::txn(caller, queue::only_if(still_exists(&leader), Request::RequestPut(put))).await?.message;
-        if response.succeeded {
-            return Ok(ProclaimResponse { header: response.header });
+        let reply = kv::txn(caller, queue::only_if(still_exists(&leader), Request::RequestPut(put))).await?;
+        if reply.message.succeeded {
+            return Ok(reply.map(|response| ProclaimResponse { header: response.header }));
         }
     }
     Err(Status::unknown("election: not leader"))
@@ -52,7 +51,8 @@ pub(super) async fn leader(caller: Caller, request: LeaderRequest) -> Result<Rep
 }
 
 pub(super) fn observe(caller: Caller, request: LeaderRequest) -> Messages<LeaderResponse> {
-    let queue = Queue::named(&request.name);
+    // Its reads pause with the stream, instead of failing.
+    let (caller, queue) = (caller.with_effort(Effort::Essential), Queue::named(&request.name));
     let observer = Observer { caller, queue, leader: None, changes: None, events: VecDeque::new() };
     Box::pin(stream::try_unfold(observer, |mut observer| async move {
         observer.next().await.map(|response| Some((response, observer)))
@@ -65,17 +65,6 @@ fn missing_leader() -> Status {
 
 fn still_exists(leader: &LeaderKey) -> Compare {
     queue::equals(leader.key.clone(), CompareTarget::Create, TargetUnion::CreateRevision(leader.rev))
-}
-
-/// Reads for a stream. Many may read at once, so one that then has no room drops its result and waits.
-async fn read_with_room(caller: &Caller, request: RangeRequest) -> Result<RangeResponse, Status> {
-    loop {
-        caller.account.room(&[Class::Stream]).await;
-        let reply = kv::range(caller.clone(), request.clone()).await?;
-        if caller.account.has_room(Class::Stream) {
-            return Ok(reply.message);
-        }
-    }
 }
 
 /// Reports every leader of an election and every value that it proclaims.
@@ -120,13 +109,13 @@ impl Observer {
                 return Ok((Some(changed), revision));
             }
             let then = RangeRequest { revision, serializable: true, ..self.queue.owner() };
-            match read_with_room(&self.caller, then).await {
-                Ok(mut response) => return Ok((response.kvs.pop(), revision)),
+            match kv::range(self.caller.clone(), then).await {
+                Ok(mut reply) => return Ok((reply.message.kvs.pop(), revision)),
                 Err(compacted) if compacted.code() == Code::OutOfRange => break,
                 Err(status) => return Err(status),
             }
         }
-        let mut response = read_with_room(&self.caller, self.queue.owner()).await?;
+        let mut response = kv::range(self.caller.clone(), self.queue.owner()).await?.message;
         let revision = revision_of(&response.header);
         self.events.clear();
         self.changes = Some(queue::follow(&self.caller, vec![self.queue.changes(revision + 1)]));

@@ -30,9 +30,9 @@ use self::responses::Responses;
 use super::budget::Budget;
 use super::config::ServerConfig;
 use super::errors;
-use super::memory::{Account, Class, ORDINARY_BYTES_MAX};
+use super::memory::{Account, Purpose, Reply, Reservation};
 use super::stats::Counters;
-use super::wire::Messages;
+use super::wire::{Messages, Replies};
 use crate::proto::{WatchRequest, WatchResponse};
 use crate::store::Reader;
 
@@ -52,8 +52,9 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn start(reader: Reader, config: &ServerConfig, memory: Arc<Budget>, counters: Arc<Counters>) -> Self {
+    pub(super) fn start(reader: Reader, config: &ServerConfig, counters: Arc<Counters>) -> Self {
         let (orders, receiver) = mpsc::unbounded_channel();
+        let memory = Budget::new(config.response_memory_bytes_max / 4);
         let (dispatcher, runtime) =
             (Dispatcher::new(reader, config.watches_max, memory, counters.clone()), Handle::current());
         let reminders = Arc::new(Notify::new());
@@ -65,7 +66,7 @@ impl Watches {
     }
 
     /// Opens a stream, which outlives its requests. The headers of its responses have only the revision.
-    pub(super) fn open(&self, requests: Messages<WatchRequest>, account: Arc<Account>) -> Messages<WatchResponse> {
+    pub(super) fn open(&self, requests: Messages<WatchRequest>, account: Arc<Account>) -> Replies<WatchResponse> {
         let link = Link { stream: StreamId(self.next_stream.fetch_add(1, Relaxed)), orders: self.orders.clone() };
         let (sender, inbox) = inbox::channel(account.clone());
         link.send(Order::Open(sender));
@@ -122,18 +123,23 @@ struct WatchStream {
     responses: Responses,
     ticks: Interval,
     account: Arc<Account>,
-    room: Option<BoxFuture<'static, ()>>,
+    room: Option<BoxFuture<'static, Reservation>>,
     /// Exists while watches are set aside, and completes when they can take events again.
-    resumption: Option<BoxFuture<'static, ()>>,
+    resumption: Option<BoxFuture<'static, Reservation>>,
 }
 
 impl WatchStream {
     /// Reads requests only when all earlier responses are taken, so a client that does not read cannot add work.
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchResponse, Status>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply<WatchResponse>, Status>> {
         loop {
-            ready!(self.poll_room(context));
-            if let Some(response) = self.responses.next() {
-                return Poll::Ready(response);
+            self.poll_resumption(context);
+            while let Some(bytes) = self.responses.next_bytes() {
+                let reserve = || self.account.clone().reserve(Purpose::Read, bytes).boxed();
+                let memory = ready!(self.room.get_or_insert_with(reserve).poll_unpin(context));
+                self.room = None;
+                if let Some(message) = self.responses.next()? {
+                    return Poll::Ready(Ok(Reply { message, memory }));
+                }
             }
             if let Some(Poll::Ready(ended)) = self.forwarder.as_mut().map(|forwarder| forwarder.poll_unpin(context)) {
                 self.forwarder = None;
@@ -142,37 +148,19 @@ impl WatchStream {
             while self.ticks.poll_tick(context).is_ready() {
                 self.link.send(Order::Tick);
             }
-            self.poll_resumption(context);
             let taken = ready!(self.inbox.poll_take(context))?;
-            if taken.was_full {
-                let account = self.account.clone();
-                self.resumption = Some(Box::pin(async move { account.room_for_events().await }));
-                self.poll_resumption(context);
+            if let Some(bytes) = taken.refused_bytes {
+                self.resumption.get_or_insert_with(|| self.account.clone().reserve(Purpose::Events, bytes).boxed());
             }
             self.responses.refill(taken.items);
         }
     }
 
     fn poll_resumption(&mut self, context: &mut Context<'_>) {
-        if self.resumption.take_if(|resumption| resumption.poll_unpin(context).is_ready()).is_some() {
-            self.link.send(Order::Resume);
+        if let Some(Poll::Ready(credit)) = self.resumption.as_mut().map(|resumption| resumption.poll_unpin(context)) {
+            self.resumption = None;
+            self.link.send(Order::Resume(credit));
         }
-    }
-
-    /// One event wakes many idle streams at once, so each checks for room right before it builds a response.
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let is_large = self.responses.next_batch_bytes() > ORDINARY_BYTES_MAX;
-        let classes: &[_] = if is_large { &[Class::Stream, Class::Large] } else { &[Class::Stream] };
-        while !classes.iter().all(|class| self.account.has_room(*class)) {
-            let account = self.account.clone();
-            ready!(self
-                .room
-                .get_or_insert_with(|| Box::pin(async move { account.room(classes).await }))
-                .poll_unpin(context));
-            self.room = None;
-        }
-        self.room = None;
-        Poll::Ready(())
     }
 }
 

@@ -5,24 +5,20 @@ use tonic::Status;
 use super::caller::Caller;
 use super::errors;
 use super::memory::Reply;
-use super::read::{read, Limit};
+use super::read::read;
 use super::replica::Replica;
 use crate::proto::request_op::Request;
 use crate::proto::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use crate::store::{is_read_only, Answer, Command, Reader};
+use crate::store::{is_read_only, Answer, Command};
 
 pub(super) async fn range(caller: Caller, request: RangeRequest) -> Result<Reply<RangeResponse>, Status> {
     let replica = &caller.replica;
     prepare_read(replica, request.serializable.then_some(request.revision)).await?;
     let is_one_key = request.range_end.is_empty();
-    let attempt = move |reader: &Reader, limit| match limit {
-        Limit::Provisional(bytes_max) => reader.range(&request, bytes_max),
-        Limit::Final(bytes_max) => reader.range_page(&request, bytes_max),
-    };
-    let reply = read(&caller, is_one_key, attempt).await?;
+    let reply = read(&caller, is_one_key, move |reader, allowance| reader.range_within(&request, allowance)).await?;
     Ok(reply.map(|response| RangeResponse { header: replica.complete(response.header), ..response }))
 }
 
@@ -48,11 +44,7 @@ pub(super) async fn txn(caller: Caller, request: TxnRequest) -> Result<Reply<Txn
     let replica = &caller.replica;
     let reply = if is_read_only(&request) {
         prepare_read(replica, serializable_revision(&request)).await?;
-        let attempt = move |reader: &Reader, limit| match limit {
-            Limit::Provisional(bytes_max) => reader.txn(&request, bytes_max),
-            Limit::Final(bytes_max) => reader.txn_pages(&request, bytes_max),
-        };
-        read(&caller, false, attempt).await?
+        read(&caller, false, move |reader, allowance| reader.txn_within(&request, allowance)).await?
     } else {
         let Reply { message: Answer::Txn(message), memory } = caller.write(Command::Txn(request)).await? else {
             return Err(errors::mismatched_answer());

@@ -5,20 +5,17 @@ use tonic::Status;
 
 use super::caller::{Caller, Effort};
 use super::errors;
-use super::memory::{Class, Reply};
-use super::replica::Lane;
-use super::wire::Messages;
+use super::memory::{Purpose, Reply};
+use super::read::read;
+use super::wire::{pace, Messages, Replies};
 use crate::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::store::{Answer, Command, LeaseRenewRequest, Reader, ANSWER_BYTES_MAX, LEASES_MAX};
+use crate::store::{Answer, Command, LeaseRenewRequest};
 
 /// The renewals of one stream that share a command.
 const RENEWAL_BATCH_MAX: usize = 256;
-
-/// The encoded size of a lease in a listing.
-const LISTED_LEASE_BYTES_MAX: usize = 13;
 
 pub(super) async fn grant(caller: Caller, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     match caller.propose(Command::LeaseGrant(request)).await? {
@@ -36,13 +33,11 @@ pub(super) async fn revoke(caller: Caller, request: LeaseRevokeRequest) -> Resul
     }
 }
 
-pub(super) fn keep_alive(
-    caller: Caller,
-    requests: Messages<LeaseKeepAliveRequest>,
-) -> Messages<LeaseKeepAliveResponse> {
+pub(super) fn keep_alive(caller: Caller, requests: Messages<LeaseKeepAliveRequest>) -> Replies<LeaseKeepAliveResponse> {
+    let account = caller.account.clone();
     let batches = requests.try_ready_chunks(RENEWAL_BATCH_MAX).map_err(|error| error.1);
     let renewed = batches.and_then(move |batch| renew(caller.with_effort(Effort::Essential), batch));
-    renewed.map_ok(|responses| stream::iter(responses).map(Ok)).try_flatten().boxed()
+    pace(account, Purpose::Small, renewed.map_ok(|responses| stream::iter(responses).map(Ok)).try_flatten().boxed())
 }
 
 async fn renew(caller: Caller, requests: Vec<LeaseKeepAliveRequest>) -> Result<Vec<LeaseKeepAliveResponse>, Status> {
@@ -61,16 +56,14 @@ pub(super) async fn time_to_live(
 ) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
     let replica = &caller.replica;
     replica.barrier().await?;
-    let memory = if request.keys { Some(caller.reserve(Class::Ordinary, ANSWER_BYTES_MAX).await?) } else { None };
-    let read = move |reader: &Reader| reader.lease_time_to_live(&request);
-    let response = replica.run(Lane::OrdinaryRead, read).await?.map_err(errors::of_store)?;
-    Ok(Reply { message: LeaseTimeToLiveResponse { header: replica.complete(response.header), ..response }, memory })
+    let reply =
+        read(&caller, false, move |reader, allowance| Ok(allowance.fit(reader.lease_time_to_live(&request)?))).await?;
+    Ok(reply.map(|response| LeaseTimeToLiveResponse { header: replica.complete(response.header), ..response }))
 }
 
 pub(super) async fn leases(caller: Caller, _: LeaseLeasesRequest) -> Result<Reply<LeaseLeasesResponse>, Status> {
     let replica = &caller.replica;
     replica.barrier().await?;
-    let memory = Some(caller.reserve(Class::Ordinary, LEASES_MAX * LISTED_LEASE_BYTES_MAX).await?);
-    let response = replica.run(Lane::OrdinaryRead, Reader::leases).await?.map_err(errors::of_store)?;
-    Ok(Reply { message: LeaseLeasesResponse { header: replica.complete(response.header), ..response }, memory })
+    let reply = read(&caller, false, |reader, allowance| Ok(allowance.fit(reader.leases()?))).await?;
+    Ok(reply.map(|response| LeaseLeasesResponse { header: replica.complete(response.header), ..response }))
 }

@@ -1,56 +1,64 @@
 //! Bounds the memory of responses, from before they are built until their client has read them.
 //!
-//! A call reserves the most that its response can take before it has any effect, so a write is never refused afterwards.
-//! A stream builds its next message only while there is room. A connection may use half of each pool. When others
-//! wait for a pool, the connections that have stalled on it are evicted.
+//! A write reserves the most that its response can take before it has any effect, so it is never refused afterwards.
+//! A read or stream reserves the real size before it builds a message. `pool` decides who waits. Connections that have
+//! stopped reading are evicted when others wait for their memory.
 
 mod account;
 mod pool;
 
+use std::collections::HashSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
-pub(super) use self::account::{Account, Pieces, QueuedEvents, Reservation};
+pub(super) use self::account::{Account, Pieces, Reservation};
 use self::pool::Pool;
-use super::budget::Budget;
 
-/// Every call reserves this much of [`Class::Small`], and needs no other reservation for a response that fits.
+/// What a call reserves if its response has no keys.
 pub(super) const SMALL_BYTES_MAX: usize = 4 << 10;
-
-/// A read whose response exceeds this starts again in [`Class::Large`].
-pub(super) const ORDINARY_BYTES_MAX: usize = 4 << 20;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Each class has its own pool, so that lists cannot hold up writes, nor watches lease renewals.
+/// A connection that has read nothing for this long can be evicted. It is below the default request timeout.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Selects a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Class {
-    /// Responses without much data.
+pub(super) enum Purpose {
+    /// Responses without keys, lease renewals and health reports.
     Small,
-    /// Lease renewals and health reports.
-    Liveness,
-    /// Other responses to writes, and to reads up to [`ORDINARY_BYTES_MAX`].
-    Ordinary,
-    /// Larger reads, and watch responses for very large revisions.
-    Large,
-    /// The other messages of streams.
-    Stream,
+    /// Responses to writes that can return keys.
+    Write,
+    /// Responses to reads, and the other messages of streams.
+    Read,
+    /// Events that are queued for watches. They wait to become responses, so a common pool could deadlock.
+    Events,
 }
 
-impl Class {
-    const ALL: [Self; 5] = [Self::Small, Self::Liveness, Self::Ordinary, Self::Large, Self::Stream];
+impl Purpose {
+    /// Writes need many reservations in flight, but a few responses suffice to keep a reader busy.
+    fn weight(self) -> usize {
+        match self {
+            Self::Small | Self::Write => 1,
+            Self::Read | Self::Events => 8,
+        }
+    }
 }
 
-type Pools = [Pool; Class::ALL.len()];
+type Pools = [Mutex<Pool<oneshot::Sender<()>>>; 4];
 
-/// A response, and the memory that its handler has reserved for it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A response, and the memory that is reserved for it.
 pub(super) struct Reply<T> {
     pub(super) message: T,
-    pub(super) memory: Option<Reservation>,
+    pub(super) memory: Reservation,
 }
 
 impl<T> Reply<T> {
@@ -86,8 +94,6 @@ impl fmt::Debug for Connection {
 type Accounts = Mutex<Vec<Weak<Account>>>;
 
 pub(super) struct ResponseMemory {
-    /// The events that are queued for all watches, each counted once. Exceeding it refuses nothing, but evicts.
-    pub(super) events: Arc<Budget>,
     pools: Arc<Pools>,
     accounts: Arc<Accounts>,
     /// For requests without a [`Connection`].
@@ -97,16 +103,11 @@ pub(super) struct ResponseMemory {
 
 impl ResponseMemory {
     pub(super) fn start(bytes_max: usize) -> Self {
-        let pools = Arc::new(Class::ALL.map(|class| match class {
-            Class::Liveness => Pool::new(bytes_max / 16),
-            Class::Small | Class::Stream => Pool::new(bytes_max / 4),
-            Class::Ordinary | Class::Large => Pool::new(bytes_max),
-        }));
-        let (events, accounts) = (Budget::new(bytes_max / 2), Arc::<Accounts>::default());
+        let limits = [bytes_max / 4, bytes_max, bytes_max, bytes_max / 4];
+        let (pools, accounts) = (Arc::new(limits.map(Pool::new).map(Mutex::new)), Arc::<Accounts>::default());
         Self {
-            evictor: tokio::spawn(evict(pools.clone(), events.clone(), accounts.clone())).abort_handle(),
-            anonymous: Account::new(pools.clone(), &events, 1, watch::Sender::default()),
-            events,
+            evictor: tokio::spawn(evict(pools.clone(), accounts.clone())).abort_handle(),
+            anonymous: Account::new(pools.clone(), None),
             pools,
             accounts,
         }
@@ -115,8 +116,8 @@ impl ResponseMemory {
     pub(super) fn account(&self, connection: Option<&Connection>) -> Arc<Account> {
         let Some(connection) = connection else { return self.anonymous.clone() };
         let open = || {
-            let account = Account::new(self.pools.clone(), &self.events, 2, connection.evicted.clone());
-            let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+            let account = Account::new(self.pools.clone(), Some(connection.evicted.clone()));
+            let mut accounts = lock(&self.accounts);
             if accounts.len() == accounts.capacity() {
                 accounts.retain(|account| account.strong_count() > 0);
                 let open = accounts.len();
@@ -135,25 +136,18 @@ impl Drop for ResponseMemory {
     }
 }
 
-async fn evict(pools: Arc<Pools>, events: Arc<Budget>, accounts: Arc<Accounts>) {
+async fn evict(pools: Arc<Pools>, accounts: Arc<Accounts>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        for (class, pool) in Class::ALL.into_iter().zip(&*pools) {
-            let is_needed = pool.is_full() && pool.has_waiters();
-            if !(is_needed || (class == Class::Stream && events.is_exhausted())) {
-                continue;
-            }
-            let open = accounts.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let (mut connections, mut unread_bytes) = (0, 0);
-            for account in open.iter().filter_map(Weak::upgrade) {
-                let bytes = account.stalled_bytes(class);
-                if bytes > 0 && !account.evicted.send_replace(true) {
-                    (connections, unread_bytes) = (connections + 1, unread_bytes + bytes);
-                }
-            }
-            if connections > 0 {
-                tracing::warn!(connections, unread_bytes, "closing connections whose clients do not read responses");
-            }
+        let blockers: HashSet<_> = pools.iter().flat_map(|pool| lock(pool).blockers()).collect();
+        if blockers.is_empty() {
+            continue;
+        }
+        let open = lock(&accounts).clone();
+        let blocking = open.iter().filter_map(Weak::upgrade).filter(|account| blockers.contains(&account.id()));
+        let connections = blocking.filter(|account| account.is_stalled() && account.evict()).count();
+        if connections > 0 {
+            tracing::warn!(connections, "closing connections whose clients do not read responses");
         }
     }
 }

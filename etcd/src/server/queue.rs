@@ -186,7 +186,7 @@ async fn await_deletion(caller: &Caller, keys: [Bytes; 2], start_revision: i64) 
 pub(super) fn follow(caller: &Caller, watches: Vec<WatchCreateRequest>) -> Messages<WatchResponse> {
     let create = |watch| Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch)) });
     let responses = caller.replica.watches.open(stream::iter(watches).map(create).boxed(), caller.account.clone());
-    Box::pin(responses.try_filter_map(|response| async move {
+    Box::pin(responses.map_ok(|reply| reply.message).try_filter_map(|response| async move {
         match response {
             WatchResponse { created: true, canceled: true, .. } => {
                 Err(Status::resource_exhausted(response.cancel_reason))

@@ -1,52 +1,68 @@
-//! Runs reads whose responses have an unknown size, with rising limits.
+//! Runs reads, each of which reserves its memory once the index has given its size, and before it loads any value.
+
+use std::sync::Arc;
 
 use tonic::Status;
 
 use super::caller::Caller;
 use super::errors;
-use super::memory::{Class, Reply, ORDINARY_BYTES_MAX, SMALL_BYTES_MAX};
+use super::memory::{Account, Purpose, Reply, Reservation};
 use super::replica::Lane;
-use crate::store::{Reader, StoreError};
+use super::wire::Wire;
+use crate::store::{Allowance, Fit, Reader, StoreError};
 
-/// The limit on the response of one attempt.
-#[derive(Clone, Copy)]
-pub(super) enum Limit {
-    /// A larger response gets another attempt.
-    Provisional(usize),
-    /// The node's response limit.
-    Final(usize),
+/// A read whose response exceeds this starts again in [`Lane::LargeRead`].
+const ORDINARY_BYTES_MAX: usize = 4 << 20;
+
+struct Attempt<F> {
+    read: F,
+    account: Arc<Account>,
+    wire: Wire,
+    memory: Option<Reservation>,
 }
 
-/// Tries `read` in each class of response memory until its response fits.
+impl<T, F: Fn(&Reader, Allowance<'_>) -> Result<Fit<T>, StoreError>> Attempt<F> {
+    fn run(&mut self, reader: &Reader, bytes_max: usize, shortens: bool) -> Result<Fit<T>, StoreError> {
+        let reserve = &mut |size| {
+            let bytes = self.wire.encoded_bytes(size);
+            self.memory.as_mut().is_some_and(|memory| memory.stretch(bytes))
+                || self.account.try_reserve(Purpose::Read, bytes).map(|memory| self.memory = Some(memory)).is_some()
+        };
+        (self.read)(reader, Allowance { bytes_max, shortens, reserve })
+    }
+}
+
+/// Repeats `read` until it has the memory for its response. It waits without any.
 ///
 /// A read of one key runs inline, since it costs less than a handoff to another thread.
-pub(super) async fn read<T, F>(caller: &Caller, is_one_key: bool, mut read: F) -> Result<Reply<T>, Status>
+pub(super) async fn read<T, F>(caller: &Caller, is_one_key: bool, read: F) -> Result<Reply<T>, Status>
 where
     T: Send + 'static,
-    F: Fn(&Reader, Limit) -> Result<T, StoreError> + Send + 'static,
+    F: Fn(&Reader, Allowance<'_>) -> Result<Fit<T>, StoreError> + Send + 'static,
 {
-    let (replica, bytes_max) = (&caller.replica, caller.replica.config.response_bytes_max);
-    // A small attempt at a range repeats its scan, which pays only if it can avoid a wait.
-    let mut class =
-        if is_one_key || !caller.account.has_room(Class::Ordinary) { Class::Small } else { Class::Ordinary };
+    let (replica, node_bytes_max) = (&caller.replica, caller.replica.config.response_bytes_max);
+    let mut attempt = Attempt { read, account: caller.account.clone(), wire: caller.wire, memory: None };
+    let (mut lane, mut limit) = (Lane::OrdinaryRead, ORDINARY_BYTES_MAX.min(node_bytes_max));
     loop {
-        let (bytes, lane, next) = match class {
-            Class::Small => (SMALL_BYTES_MAX.min(bytes_max), Lane::OrdinaryRead, Class::Ordinary),
-            Class::Ordinary => (ORDINARY_BYTES_MAX.min(bytes_max), Lane::OrdinaryRead, Class::Large),
-            _ => (bytes_max, Lane::LargeRead, class),
-        };
-        let limit = if bytes < bytes_max { Limit::Provisional(bytes) } else { Limit::Final(bytes) };
-        let memory = if class == Class::Small { None } else { Some(caller.reserve(class, bytes).await?) };
+        let is_final = limit == node_bytes_max;
         let result;
-        (result, read) = if is_one_key && class != Class::Large {
-            (read(&replica.reader, limit), read)
+        (result, attempt) = if is_one_key && limit <= ORDINARY_BYTES_MAX {
+            (attempt.run(&replica.reader, limit, is_final), attempt)
         } else {
-            replica.run(lane, move |reader| (read(reader, limit), read)).await?
+            let _share = caller.account.enter(lane).await;
+            replica.run(lane, move |reader| (attempt.run(reader, limit, is_final), attempt)).await?
         };
-        match (result, limit) {
-            (Ok(message), _) => return Ok(Reply { message, memory }),
-            (Err(StoreError::ResponseTooLarge { .. }), Limit::Provisional(_)) => class = next,
-            (Err(error @ StoreError::ResponseTooLarge { .. }), Limit::Final(_)) => {
+        let memory = attempt.memory.take().filter(|_| matches!(result, Ok(Fit::Built(_))));
+        match (result, memory) {
+            (Ok(Fit::Built(message)), Some(memory)) => return Ok(Reply { message, memory }),
+            (Ok(Fit::Built(message)), None) => return Ok(Reply { message, memory: caller.reserve_read(0).await? }),
+            (Ok(Fit::Needs(size)), _) => {
+                attempt.memory = Some(caller.reserve_read(caller.wire.encoded_bytes(size)).await?)
+            }
+            (Err(StoreError::ResponseTooLarge { .. }), _) if !is_final => {
+                (lane, limit) = (Lane::LargeRead, node_bytes_max)
+            }
+            (Err(error @ StoreError::ResponseTooLarge { bytes_max }), _) if bytes_max == limit => {
                 let remedy = "A range with a limit is read in pages, and --response-bytes raises the node's limit";
                 return Err(Status::new(error.code(), format!("{error}. {remedy}")));
             }

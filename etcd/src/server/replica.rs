@@ -41,7 +41,7 @@ pub(super) enum Lane {
 }
 
 /// The number of threads of each [`Lane`].
-const LANE_WIDTHS: [usize; 3] = [8, 2, 1];
+pub(super) const LANE_WIDTHS: [usize; 3] = [8, 2, 1];
 
 pub(super) struct Replica {
     pub(super) backend: Arc<dyn Backend>,
@@ -64,10 +64,9 @@ pub(super) struct Replica {
 impl Replica {
     pub(super) fn start(backend: Arc<dyn Backend>, reader: Reader, config: ServerConfig) -> Self {
         let counters = Arc::new(Counters::default());
-        let response_memory = ResponseMemory::start(config.response_memory_bytes_max);
         Self {
             health: Health::start(backend.clone(), reader.clone()),
-            watches: Watches::start(reader.clone(), &config, response_memory.events.clone(), counters.clone()),
+            watches: Watches::start(reader.clone(), &config, counters.clone()),
             calls: Budget::new(CALLS_MAX),
             essential_calls: Budget::new(CALLS_MAX),
             streams: Budget::new(config.streams_max),
@@ -75,7 +74,7 @@ impl Replica {
             request_memory: Budget::new(config.request_memory_bytes_max),
             barriers: Barriers::new(backend.clone()),
             lanes: LANE_WIDTHS.map(|width| Arc::new(Semaphore::new(width))),
-            response_memory,
+            response_memory: ResponseMemory::start(config.response_memory_bytes_max),
             backend,
             reader,
             config,

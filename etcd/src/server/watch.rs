@@ -7,22 +7,22 @@ use tonic::Status;
 
 use super::caller::Caller;
 use super::replica::Replica;
-use super::wire::Messages;
+use super::wire::{Messages, Replies};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchRequest, WatchResponse};
 
 /// The requests of one stream that share a barrier.
 const REQUEST_BATCH_MAX: usize = 64;
 
-pub(super) fn watch(caller: Caller, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
+pub(super) fn watch(caller: Caller, requests: Messages<WatchRequest>) -> Replies<WatchResponse> {
     let replica = caller.replica.clone();
     let batches = requests.try_ready_chunks(REQUEST_BATCH_MAX).map_err(|error| error.1);
     let prepared = batches.and_then(move |batch| prepare(replica.clone(), batch));
     let requests = prepared.map_ok(|batch| stream::iter(batch).map(Ok)).try_flatten().boxed();
     let responses = caller.replica.watches.open(requests, caller.account.clone());
-    responses
-        .map_ok(move |response| WatchResponse { header: caller.replica.complete(response.header), ..response })
-        .boxed()
+    let complete =
+        move |response: WatchResponse| WatchResponse { header: caller.replica.complete(response.header), ..response };
+    responses.map_ok(move |reply| reply.map(&complete)).boxed()
 }
 
 async fn prepare(replica: Arc<Replica>, batch: Vec<WatchRequest>) -> Result<Vec<WatchRequest>, Status> {

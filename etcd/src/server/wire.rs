@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use http::header::CONTENT_TYPE;
 use http::HeaderMap;
 use http_body_util::BodyExt;
@@ -21,7 +21,7 @@ use tonic::Status;
 use super::budget::{Budget, Charge};
 use super::config::REQUEST_BYTES_MAX;
 use super::errors;
-use super::memory::{Account, Class, Pieces, ORDINARY_BYTES_MAX};
+use super::memory::{Account, Pieces, Purpose, Reply};
 use crate::proto::json::Json;
 
 /// Requests up to this size are not charged, so that large writes cannot crowd out reads and lease renewals.
@@ -37,6 +37,9 @@ impl<T: prost::Message + Json + Default + 'static> Message for T {}
 /// A stream of messages. Consumers stop at the first error.
 pub(super) type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
+/// Messages that have their memory.
+pub(super) type Replies<T> = Messages<Reply<T>>;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wire {
     Grpc,
@@ -51,11 +54,19 @@ impl Wire {
         }
     }
 
+    /// About how much a message takes that has `size` in protobuf.
+    pub(super) fn encoded_bytes(self, size: usize) -> usize {
+        match self {
+            Self::Grpc => size,
+            Self::Json => size + size / 2 + 256,
+        }
+    }
+
     /// Encodes the response of a unary call. `size` is its size in protobuf.
     pub(super) fn encode(self, message: &impl Message, size: usize) -> Vec<u8> {
         match self {
             Self::Grpc => grpc::encode(message, size),
-            Self::Json => gateway::encode(message, size),
+            Self::Json => gateway::encode(message, self.encoded_bytes(size)),
         }
     }
 
@@ -73,53 +84,35 @@ impl Wire {
         }
     }
 
-    pub(super) async fn stream<R: Message>(self, responses: Messages<R>, outlet: Outlet) -> Result<Response, Status> {
+    pub(super) async fn stream<R: Message>(self, responses: Replies<R>, framing: Framing) -> Result<Response, Status> {
         match self {
-            Self::Grpc => Ok(grpc::stream(responses, outlet)),
+            Self::Grpc => Ok(grpc::stream(responses, framing)),
             Self::Json => {
                 // An empty stream is polled again after its end.
                 let mut responses = responses.fuse();
                 // An early error needs an HTTP status: Patroni takes a 200 without a TTL for a lost lease.
                 let first = responses.next().await.transpose()?;
-                Ok(gateway::stream(stream::iter(first.map(Ok)).chain(responses).boxed(), outlet))
+                Ok(gateway::stream(stream::iter(first.map(Ok)).chain(responses).boxed()))
             }
         }
     }
 }
 
-/// Charges the messages of a stream to its connection.
-pub(super) struct Outlet {
-    account: Arc<Account>,
-    class: Class,
-    coalesces: bool,
+/// How the messages of a gRPC stream are put into frames.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Framing {
+    Separate,
+    /// Small messages share a frame. Some HTTP/2 clients close a connection that sends thousands of small ones.
+    ///
+    /// The stream is then polled ahead and may be left pending, so it must not wait for a lane.
+    Coalesced,
 }
 
-impl Outlet {
-    pub(super) fn new(account: Arc<Account>, class: Class) -> Self {
-        Self { account, class, coalesces: false }
-    }
-
-    /// Lets small gRPC messages share a frame. Some HTTP/2 clients close a connection that sends thousands of small ones.
-    ///
-    /// The stream is then polled ahead and may be left pending, so it must not wait for a reservation or a lane.
-    pub(super) fn coalescing(self) -> Self {
-        Self { coalesces: true, ..self }
-    }
-
-    /// Asks for each message only when there is room.
-    pub(super) fn pace<R: Message>(&self, responses: Messages<R>) -> Messages<R> {
-        let class = self.class;
-        Box::pin(stream::unfold((self.account.clone(), responses), move |(account, mut responses)| async move {
-            account.room(&[class]).await;
-            Some((responses.next().await?, (account, responses)))
-        }))
-    }
-
-    fn charge(&self, encoded: Vec<u8>) -> Pieces {
-        // One very large message must not hold up all streams. The factor leaves room for JSON.
-        let class = if encoded.len() > 4 * ORDINARY_BYTES_MAX { Class::Large } else { self.class };
-        self.account.overdraw(class).fill(encoded)
-    }
+/// Passes on each message once there is memory for its encoding.
+pub(super) fn pace<R: Message>(account: Arc<Account>, purpose: Purpose, responses: Messages<R>) -> Replies<R> {
+    Box::pin(responses.and_then(move |message| {
+        account.clone().reserve(purpose, message.encoded_len()).map(|memory| Ok(Reply { message, memory }))
+    }))
 }
 
 /// Splits a request body into messages and decodes them.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Code;
 
+use super::allowance::{Allowance, Fit, Reserve};
 use super::check;
 use super::error::{Failure, Fault, StoreError};
 use super::events::{self, Events, Feed, Interest};
@@ -79,12 +80,16 @@ impl Reader {
         self.view(|view| view.range(request, &mut Budget::new(bytes_max)))
     }
 
-    /// Like [`range`](Self::range), but a request with a limit gets fewer keys and `more` if it exceeds `bytes_max`.
-    pub(crate) fn range_page(&self, request: &RangeRequest, bytes_max: usize) -> Result<RangeResponse, StoreError> {
+    /// Like [`range`](Self::range), within an allowance.
+    pub(crate) fn range_within(
+        &self,
+        request: &RangeRequest,
+        allowance: Allowance<'_>,
+    ) -> Result<Fit<RangeResponse>, StoreError> {
         check::range(request)?;
-        let mut budget = Budget::new(bytes_max);
-        budget.page_bytes_max = Some(bytes_max);
-        self.view(|view| view.range(request, &mut budget))
+        let mut budget = Budget::new(allowance.bytes_max);
+        budget.page_bytes_max = allowance.shortens.then_some(allowance.bytes_max);
+        self.view(|view| view.range_with(request, &mut budget, allowance.reserve)).map(|response| budget.fit(response))
     }
 
     /// Runs a transaction that [only reads](super::is_read_only).
@@ -92,24 +97,38 @@ impl Reader {
     /// # Errors
     /// As [`range`](Self::range), or if the chosen branch writes.
     pub fn txn(&self, request: &TxnRequest, bytes_max: usize) -> Result<TxnResponse, StoreError> {
-        self.read_txn(request, bytes_max, false)
+        self.read_txn(request, &mut Budget::new(bytes_max), None, &mut |_| true)
     }
 
-    /// Like [`txn`](Self::txn). If that exceeds `bytes_max`, each range with a limit is cut to an equal share of it.
-    pub(crate) fn txn_pages(&self, request: &TxnRequest, bytes_max: usize) -> Result<TxnResponse, StoreError> {
-        match self.txn(request, bytes_max) {
-            Err(StoreError::ResponseTooLarge { .. }) => self.read_txn(request, bytes_max, true),
+    /// Like [`txn`](Self::txn), within an allowance. To shorten it, each range with a limit is cut to an equal share.
+    pub(crate) fn txn_within(
+        &self,
+        request: &TxnRequest,
+        allowance: Allowance<'_>,
+    ) -> Result<Fit<TxnResponse>, StoreError> {
+        let Allowance { bytes_max, shortens, reserve } = allowance;
+        let mut read = |pages_bytes_max| {
+            let mut budget = Budget::new(bytes_max);
+            self.read_txn(request, &mut budget, pages_bytes_max, reserve).map(|response| budget.fit(response))
+        };
+        match read(None) {
+            Err(StoreError::ResponseTooLarge { .. }) if shortens => read(Some(bytes_max)),
             whole => whole,
         }
     }
 
-    fn read_txn(&self, request: &TxnRequest, bytes_max: usize, shortens: bool) -> Result<TxnResponse, StoreError> {
+    fn read_txn(
+        &self,
+        request: &TxnRequest,
+        budget: &mut Budget,
+        pages_bytes_max: Option<usize>,
+        reserve: Reserve<'_>,
+    ) -> Result<TxnResponse, StoreError> {
         check::txn(request)?;
         self.view(|view| {
-            let budget = &mut Budget::new(bytes_max);
             let plan = Plan::choose(request, view, budget)?;
             plan.check_revisions(view)?;
-            if shortens {
+            if let Some(bytes_max) = pages_bytes_max {
                 let ranges = Cell::new(0);
                 plan.check(&|_| {
                     ranges.set(ranges.get() + 1);
@@ -118,7 +137,7 @@ impl Reader {
                 budget.page_bytes_max = bytes_max.checked_div(ranges.get());
             }
             let response = plan.run(&mut |operation| match operation {
-                Operation::Range(range) => Ok(Response::ResponseRange(view.range(range, budget)?)),
+                Operation::Range(range) => Ok(Response::ResponseRange(view.range_with(range, budget, reserve)?)),
                 Operation::Put(_) | Operation::Delete(_) => {
                     Err(StoreError::other(Code::InvalidArgument, "a transaction that writes must be proposed").into())
                 }

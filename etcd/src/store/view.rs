@@ -6,6 +6,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use bytes::Bytes;
 use tonic::Code;
 
+use super::allowance::{Fit, Reserve};
 use super::error::{Failure, Fault, StoreError};
 use super::index::Change;
 use super::limits::WORK_MAX;
@@ -25,11 +26,22 @@ pub(super) struct Budget {
     /// If set, a range with a limit returns only the first keys that fit into this size, and at least one.
     pub(super) page_bytes_max: Option<usize>,
     work: usize,
+    /// Memory was denied, so ranges only add up their sizes.
+    is_denied: bool,
 }
 
 impl Budget {
     pub(super) fn new(answer_bytes_max: usize) -> Self {
-        Self { answer_bytes_max, answer_bytes: 0, page_bytes_max: None, work: 0 }
+        Self { answer_bytes_max, answer_bytes: 0, page_bytes_max: None, work: 0, is_denied: false }
+    }
+
+    /// Discards a response whose ranges lack their keys.
+    pub(super) fn fit<T>(&self, response: T) -> Fit<T> {
+        if self.is_denied {
+            Fit::Needs(self.answer_bytes)
+        } else {
+            Fit::Built(response)
+        }
     }
 
     pub(super) fn add_to_answer(&mut self, bytes: usize) -> Result<(), StoreError> {
@@ -135,6 +147,16 @@ impl View<'_> {
     }
 
     pub(super) fn range(&self, request: &RangeRequest, budget: &mut Budget) -> Result<RangeResponse, Failure> {
+        self.range_with(request, budget, &mut |_| true)
+    }
+
+    /// Its response must pass [`Budget::fit`].
+    pub(super) fn range_with(
+        &self,
+        request: &RangeRequest,
+        budget: &mut Budget,
+        reserve: Reserve<'_>,
+    ) -> Result<RangeResponse, Failure> {
         let revision = if request.revision > 0 { request.revision } else { self.revision };
         self.check_revision(revision)?;
         let (mut selection, mut count) = (Selection::new(request), 0);
@@ -159,14 +181,15 @@ impl View<'_> {
             None => selection.prune(),
         }
         let more = selection.matches > selection.limit;
+        budget.add_to_answer(selection.candidates.iter().map(|candidate| candidate.answer_bytes(request)).sum())?;
+        if budget.is_denied || !reserve(budget.answer_bytes) {
+            budget.is_denied = true;
+            return Ok(RangeResponse::default());
+        }
         let mut kvs = Vec::with_capacity(selection.candidates.len());
         for Candidate { key, version, .. } in selection.candidates {
-            kvs.push(if request.keys_only {
-                budget.add_to_answer(FRAMING_BYTES + key.len())?;
-                version.key_value(key, Bytes::new())
-            } else {
-                self.key_value(key, &version, budget)?
-            });
+            let value = if request.keys_only { Bytes::new() } else { self.unmetered_value(&version)? };
+            kvs.push(version.key_value(key, value));
         }
         Ok(RangeResponse { header: header(self.revision), kvs, more, count })
     }
@@ -220,6 +243,10 @@ struct Candidate {
 impl Candidate {
     fn bytes(&self) -> usize {
         FRAMING_BYTES + self.key.len() + self.value.len()
+    }
+
+    fn answer_bytes(&self, request: &RangeRequest) -> usize {
+        FRAMING_BYTES + self.key.len() + if request.keys_only { 0 } else { self.version.value_bytes as usize }
     }
 }
 
@@ -294,8 +321,7 @@ impl<'a> Selection<'a> {
         self.prune();
         let (mut answer_bytes, mut held_bytes) = (0, 0);
         let excess = self.candidates.iter().position(|candidate| {
-            let value_bytes = if self.request.keys_only { 0 } else { candidate.version.value_bytes as usize };
-            answer_bytes += FRAMING_BYTES + candidate.key.len() + value_bytes;
+            answer_bytes += candidate.answer_bytes(self.request);
             held_bytes += candidate.bytes();
             answer_bytes.max(held_bytes) > bytes_max
         });

@@ -10,9 +10,11 @@ use bequest_etcd::store::Command;
 use bequest_etcd::ServerConfig;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
-use futures::{stream, FutureExt, StreamExt};
+use futures::{stream, FutureExt, Stream, StreamExt};
 use http::Response;
 use http_body_util::BodyExt;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
 use super::fixture::*;
 
@@ -20,7 +22,7 @@ const MEMORY_BYTES: usize = 1 << 20;
 const VALUE_BYTES: usize = 100 << 10;
 const GRPC: &str = "application/grpc";
 
-/// Its request timeout is beyond the tests' deadline, so only a quick refusal counts.
+/// Its request timeout is beyond the tests' deadline, so no call is refused for waiting.
 async fn node() -> Node {
     let config = ServerConfig::default().request_timeout(Duration::from_secs(600));
     let node = Node::with(config.response_memory_bytes_max(MEMORY_BYTES));
@@ -36,16 +38,24 @@ fn get() -> RangeRequest {
     RangeRequest { key: bytes("k"), ..Default::default() }
 }
 
-fn is_refused(response: &Response<Body>) -> bool {
-    response.status() == 429 || response.headers().get("grpc-status").is_some_and(|status| status == "8")
-}
-
-/// Makes `count` calls at once, and returns the unread responses of those that were not refused.
+/// Makes `count` calls at once, and returns the unread responses. The calls that still wait after a pause are canceled.
 async fn leave_unread(node: &Node, path: &str, request: &[u8], count: usize) -> Vec<Response<Body>> {
     let kind = if path.starts_with("/v3/") { "application/json" } else { GRPC };
-    let mut responses = join_all((0..count).map(|_| node.post(path, kind, request.to_vec()))).await;
-    responses.retain(|response| !is_refused(response));
+    let responses =
+        until_pause(stream::iter(0..count).map(|_| node.post(path, kind, request.to_vec())).buffer_unordered(count))
+            .await;
+    assert!(responses
+        .iter()
+        .all(|response| response.status() == 200 && !response.headers().contains_key("grpc-status")));
     responses
+}
+
+async fn until_pause<T>(mut items: impl Stream<Item = T> + Unpin) -> Vec<T> {
+    let mut taken = vec![soon(items.next()).await.unwrap()];
+    while let Ok(Some(item)) = tokio::time::timeout(Duration::from_millis(500), items.next()).await {
+        taken.push(item);
+    }
+    taken
 }
 
 fn open(messages: Vec<u8>) -> Body {
@@ -58,12 +68,7 @@ fn create(key: &str, start_revision: i64) -> Vec<u8> {
 
 /// Takes the frames of all streams and keeps them, as a connection does whose client does not read.
 async fn buffer(streams: &mut [Body]) -> Vec<Bytes> {
-    let mut all = stream::select_all(streams.iter_mut().map(BodyExt::into_data_stream));
-    let mut frames = vec![soon(all.next()).await.unwrap().unwrap()];
-    while let Ok(frame) = tokio::time::timeout(Duration::from_millis(500), all.next()).await {
-        frames.push(frame.unwrap().unwrap());
-    }
-    frames
+    until_pause(stream::select_all(streams.iter_mut().map(BodyExt::into_data_stream)).map(Result::unwrap)).await
 }
 
 fn size(frames: &[Bytes]) -> usize {
@@ -71,7 +76,7 @@ fn size(frames: &[Bytes]) -> usize {
 }
 
 #[tokio::test]
-async fn every_kind_of_read_is_refused_at_its_connections_share_and_no_other_connections() {
+async fn every_kind_of_read_waits_at_its_connections_share_and_no_other_connections() {
     let read = TxnRequest { success: vec![operation(Request::RequestRange(get()))], ..Default::default() };
     let calls = [
         (path::RANGE, framed(&get())),
@@ -87,8 +92,7 @@ async fn every_kind_of_read_is_refused_at_its_connections_share_and_no_other_con
         slow.log.run(Command::Put(PutRequest { lease, ..put(&"l".repeat(VALUE_BYTES), "") }));
         slow.put("e/1", value()).await;
         let unread = leave_unread(&slow, path, &request, 50).await;
-        assert!((3..=6).contains(&unread.len()), "{path}: {}", unread.len());
-        assert_eq!(slow.refusal(path::RANGE, get()).await, busy());
+        assert!(unread.len() <= 6, "{path}: {}", unread.len());
         assert_eq!(slow.count("none").await, 0);
         slow.put("small", "1").await;
         assert_eq!(leave_unread(&slow.connect(), path, &request, 1).await.len(), 1, "{path}");
@@ -110,10 +114,11 @@ async fn a_write_is_refused_only_before_it_has_an_effect() {
         (path::TXN, txn(vec![marker, operation(nested)])),
     ];
     join_all(calls.map(|(path, request)| async move {
-        let slow = node().await;
+        let slow = Node::with(ServerConfig::default().response_memory_bytes_max(MEMORY_BYTES));
+        slow.put("k", value()).await;
         let unread = leave_unread(&slow, path, &request, 50).await;
-        assert!((3..=6).contains(&unread.len()), "{path}: {}", unread.len());
-        let delete = DeleteRangeRequest { key: bytes("k"), range_end: bytes("l"), prev_kv: true };
+        assert!(unread.len() <= 6, "{path}: {}", unread.len());
+        let delete = DeleteRangeRequest { key: bytes("k"), prev_kv: true, ..Default::default() };
         assert_eq!(slow.refusal(path::DELETE_RANGE, delete.clone()).await, busy());
         assert_eq!(slow.server.stats().revision, 2 + unread.len() as u64);
         let deleted: DeleteRangeResponse = slow.connect().call(path::DELETE_RANGE, delete).await.unwrap();
@@ -149,6 +154,58 @@ async fn a_client_that_reads_is_not_refused_however_much_it_asks_for() {
     let node = node().await;
     let responses = try_join_all((0..200).map(|_| node.call::<RangeResponse>(path::RANGE, get()))).await.unwrap();
     assert!(responses.iter().all(|response| response.kvs[0].value.len() == VALUE_BYTES));
+}
+
+#[tokio::test]
+async fn unread_pages_delay_no_other_connections_updates_reads_or_watches() {
+    let quiet = node().await;
+    (0..5).for_each(|n| quiet.log.run(Command::Put(put(&format!("page{n}"), vec![0; 200 << 10]))));
+    let (slow, page) = ([(); 2].map(|()| quiet.connect()), framed(&prefix("page")));
+    let _unread = join_all(slow.iter().map(|slow| leave_unread(slow, path::RANGE, &page, 40))).await;
+    let mut watcher = quiet.watcher().await;
+    watcher.create(key_from("k", 0)).await;
+    quiet.call::<PutResponse>(path::PUT, PutRequest { prev_kv: true, ..put("k", value()) }).await.unwrap();
+    assert_eq!(watcher.next().await.events.len(), 1);
+    quiet.put("large", vec![0; 1 << 20]).await;
+    let all = RangeRequest { range_end: bytes("z"), ..get() };
+    assert_eq!(
+        (quiet.count("k").await, quiet.call::<RangeResponse>(path::RANGE, all).await.unwrap().kvs.len()),
+        (1, 7)
+    );
+    assert!(slow.iter().all(|slow| slow.connection.evicted().now_or_never().is_none()));
+}
+
+#[tokio::test]
+async fn a_read_outwaits_the_request_timeout_behind_its_connections_responses() {
+    let timeout = Duration::from_millis(200);
+    let slow = Node::with(ServerConfig::default().request_timeout(timeout).response_memory_bytes_max(MEMORY_BYTES));
+    soon(slow.server.ready()).await;
+    slow.log.run(Command::Put(put("k", vec![0; MEMORY_BYTES])));
+    let request = RangeRequest { serializable: true, ..get() };
+    let unread = leave_unread(&slow, path::RANGE, &framed(&request), 1).await;
+    let mut next = Box::pin(slow.call::<RangeResponse>(path::RANGE, request));
+    assert!(tokio::time::timeout(3 * timeout, &mut next).await.is_err());
+    drop(unread);
+    assert_eq!(next.await.unwrap().kvs[0].value.len(), MEMORY_BYTES);
+}
+
+#[tokio::test]
+#[ignore = "waits for half a minute"]
+async fn a_read_is_refused_once_its_client_has_stopped_reading() {
+    let slow = node().await;
+    let _unread = leave_unread(&slow, path::RANGE, &framed(&get()), 50).await;
+    assert_eq!(slow.refusal(path::RANGE, get()).await, busy());
+}
+
+#[tokio::test]
+async fn transactions_that_wait_for_memory_return_all_their_ranges() {
+    let node = node().await;
+    node.put("a", "1").await;
+    let success = ["a", "k", "k", "a"].map(|name| operation(Request::RequestRange(prefix(name)))).into();
+    let request = TxnRequest { success, ..Default::default() };
+    let alone: TxnResponse = node.call(path::TXN, request.clone()).await.unwrap();
+    let all = try_join_all((0..50).map(|_| node.call::<TxnResponse>(path::TXN, request.clone()))).await.unwrap();
+    assert!(all.iter().all(|response| *response == alone));
 }
 
 #[tokio::test]
@@ -196,47 +253,58 @@ async fn streams_pause_at_their_connections_share_and_lose_nothing() {
     }
 }
 
-/// Opens a watch of `k` whose client takes only the response to its creation, and then queues events for it.
+/// Opens a watch of `k` whose client takes only the response to its creation, and then queues a large event.
 async fn stall_watcher(node: &Node) -> (Body, Bytes) {
     let mut stream = node.post(path::WATCH, GRPC, open(create("k", 0))).await.into_body();
     let created = soon(stream.frame()).await.unwrap().unwrap().into_data().unwrap();
-    for _ in 0..3 {
-        node.put("k", value()).await;
-    }
+    node.put("k", vec![0; MEMORY_BYTES]).await;
     (stream, created)
 }
 
 #[tokio::test]
-async fn a_watch_is_set_aside_while_its_connection_has_its_share_of_events_queued() {
-    let slow = node().await;
-    let (mut watcher, mut other) = (slow.watcher().await, slow.connect().watcher().await);
+async fn stalled_watchers_are_evicted_only_when_another_needs_the_memory_of_their_events() {
+    let node = node().await;
+    let mut watcher = node.watcher().await;
     watcher.create(key_from("a", 0)).await;
-    other.create(key_from("a", 0)).await;
-    let stalled = stall_watcher(&slow).await;
-    // The second write cannot share a batch with the events of `k`.
+    let (mut stalled, slow) = (Vec::new(), node.connect());
+    // The first event uses up the hub's own memory, and the second the connections'.
     for _ in 0..2 {
-        let revision = slow.put("a", "1").await;
-        assert_eq!(revisions(&other.next().await), [revision]);
+        stalled.push(stall_watcher(&slow).await);
+        let revision = node.put("a", "1").await;
+        assert_eq!(revisions(&watcher.next().await), [revision]);
     }
-    let (last, mut received) = (slow.server.stats().revision as i64, Vec::new());
-    while let Ok(response) = tokio::time::timeout(Duration::from_millis(200), watcher.next()).await {
-        received.extend(revisions(&response));
-    }
-    assert!(!received.contains(&last));
-    drop(stalled);
-    while received.len() < 2 {
-        received.extend(revisions(&watcher.next().await));
-    }
-    assert_eq!(received, [last - 1, last]);
+    let both = [put("a", "1"), put("k", vec![0; MEMORY_BYTES])].map(|put| operation(Request::RequestPut(put)));
+    node.log.run(Command::Txn(TxnRequest { success: both.into(), ..Default::default() }));
+    assert_eq!(watcher.next().await.events.len(), 1, "a small part of a large revision does not wait");
+    assert!(slow.connection.evicted().now_or_never().is_none());
+    let revision = node.put("a", vec![0; MEMORY_BYTES]).await;
+    let (response, ()) = tokio::join!(watcher.next(), soon(slow.connection.evicted()).map(|()| drop(stalled)));
+    assert_eq!(revisions(&response), [revision]);
+    assert!(node.connection.evicted().now_or_never().is_none());
 }
 
 #[tokio::test]
-async fn stalled_watchers_are_evicted_when_their_queued_events_take_too_much() {
-    let node = node().await;
-    let (first, second) = (node.connect(), node.connect());
-    let _stalled = (stall_watcher(&first).await, stall_watcher(&second).await);
-    soon(first.connection.evicted()).await;
-    assert!(node.connection.evicted().now_or_never().is_none());
+async fn watchers_of_mixed_speeds_get_all_events_with_little_memory_and_history() {
+    let (node, mut random, mut watchers) = (node().await, StdRng::seed_from_u64(1), Vec::new());
+    node.log.set_state_limit(4 << 20);
+    let connections = [(); 10].map(|()| node.connect());
+    for _ in 0..30 {
+        let mut watcher = connections[random.random_range(0..10)].watcher().await;
+        watcher
+            .create(WatchCreateRequest { prev_kv: random.random(), fragment: random.random(), ..key_from("k", 0) })
+            .await;
+        watchers.push((watcher, Duration::from_millis(random.random_range(0..10))));
+    }
+    (0..60).for_each(|_| node.log.run(Command::Put(put("k", vec![0; (1 << 20) >> random.random_range(0..10)]))));
+    join_all(watchers.into_iter().map(|(mut watcher, pause)| async move {
+        let mut received = Vec::new();
+        while received.len() < 60 {
+            received.extend(revisions(&watcher.next().await));
+            tokio::time::sleep(pause).await;
+        }
+        assert_eq!(received, Vec::from_iter(3..63));
+    }))
+    .await;
 }
 
 #[tokio::test]

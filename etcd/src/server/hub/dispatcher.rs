@@ -16,6 +16,7 @@ use super::table::{move_to, Table};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::server::budget::Budget;
+use crate::server::memory::Reservation;
 use crate::server::stats::Counters;
 use crate::store::{Feed, Reader, StoreError};
 
@@ -29,8 +30,8 @@ pub(super) enum Order {
     Open(Sender),
     /// The permit is released once the request is handled.
     Request(WatchRequest, OwnedSemaphorePermit),
-    /// The inbox was full and has been emptied.
-    Resume,
+    /// The inbox was full and has been emptied, and this is the memory for its next batch.
+    Resume(Reservation),
     /// Periodic progress is due.
     Tick,
     Close,
@@ -47,7 +48,7 @@ pub(super) struct Dispatcher {
     ticked: Vec<StreamId>,
     watches: usize,
     watches_max: usize,
-    /// Counts the batches that streams still hold.
+    /// Counts the shared batches that streams still hold.
     memory: Arc<Budget>,
     counters: Arc<Counters>,
 }
@@ -110,7 +111,11 @@ impl Dispatcher {
                     self.asking.insert(id);
                 }
             },
-            Order::Resume => self.table.restart(id, Phase::Stalled, i64::MIN),
+            Order::Resume(credit) => {
+                stream.inbox.credit =
+                    stream.watches.values().any(|watch| watch.phase == Phase::Stalled).then_some(credit);
+                self.table.restart(id, Phase::Stalled, i64::MIN);
+            }
             Order::Tick => self.ticked.push(id),
             Order::Close => self.close(id),
             Order::Open(_) | Order::Request(..) => {}
@@ -154,6 +159,7 @@ impl Dispatcher {
         let Some(stream) = self.table.streams.get_mut(&stream_id) else { return };
         let Some(watch) = stream.watches.remove(&id) else { return };
         stream.inbox.notify(WatchResponse { canceled: true, compact_revision, ..notice(id, self.reader.revision()) });
+        stream.release_credit();
         self.forget((stream_id, id), &watch);
     }
 

@@ -1,6 +1,7 @@
 //! The bounded queue from the hub's thread to one stream.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -9,33 +10,51 @@ use prost::Message;
 use tonic::Status;
 
 use super::index::KeyRange;
+use super::stream::Phase;
 use crate::proto::event::EventType;
 use crate::proto::watch_create_request::FilterType;
 use crate::proto::{Event, WatchCreateRequest, WatchResponse};
 use crate::server::budget::{Budget, Charge};
 use crate::server::errors;
-use crate::server::memory::{Account, QueuedEvents};
+use crate::server::memory::{Account, Purpose, Reservation};
 
 /// An inbox that holds this much accepts no further batch. It counts whole batches, since it keeps them in memory.
 const INBOX_BYTES_MAX: usize = 1 << 20;
+
+/// The tags and lengths around a key in a response.
+const FRAMING_BYTES: usize = 12;
 
 /// The events of consecutive revisions, shared by all watches that want some of them.
 pub(super) struct Batch {
     events: Vec<Event>,
     /// The positions of the events, sorted by key.
     by_key: Vec<usize>,
+    /// The size of the events before each position in `by_key`, without and with their previous values.
+    bytes_before: Vec<[usize; 2]>,
     /// The last revision that the batch covers.
     pub(super) revision: i64,
-    pub(super) bytes: usize,
-    _memory: Charge,
+    bytes: usize,
+    /// While the hub's own memory lasts, a batch is charged once. Otherwise each connection that takes it pays for it.
+    shared: Option<Charge>,
 }
 
 impl Batch {
     pub(super) fn new(events: Vec<Event>, revision: i64, memory: &Arc<Budget>) -> Self {
+        let batch = Self::unshared(events, revision);
+        Self { shared: (!memory.is_exhausted()).then(|| memory.overdraw(batch.bytes)), ..batch }
+    }
+
+    fn unshared(events: Vec<Event>, revision: i64) -> Self {
         let mut by_key: Vec<_> = (0..events.len()).collect();
         by_key.sort_unstable_by_key(|position| key_of(&events[*position]));
-        let bytes = events.iter().map(|event| event.encoded_len() + size_of::<Event>()).sum();
-        Self { events, by_key, revision, bytes, _memory: memory.overdraw(bytes) }
+        let (mut bytes_before, mut sums) = (vec![[0; 2]], [0; 2]);
+        for Event { kv, prev_kv, .. } in by_key.iter().map(|position| &events[*position]) {
+            let [own, previous] = [kv, prev_kv].map(|kv| kv.as_ref().map_or(0, |kv| FRAMING_BYTES + kv.encoded_len()));
+            sums = [sums[0] + own, sums[1] + own + previous];
+            bytes_before.push(sums);
+        }
+        let bytes = sums[1] + size_of_val(&events[..]);
+        Self { events, by_key, bytes_before, revision, bytes, shared: None }
     }
 }
 
@@ -81,26 +100,47 @@ pub(super) struct Delivery {
     pub(super) batch: Arc<Batch>,
     /// The first revision that the watch wants.
     pub(super) from: i64,
-    /// Set when the delivery is queued.
-    pub(super) charge: Option<Arc<QueuedEvents>>,
+    /// Set when the delivery is queued, unless the batch is shared.
+    pub(super) charge: Option<Arc<Reservation>>,
 }
 
 /// The charges for one batch, by connection. A connection pays once, however many of its watches share the batch.
-pub(super) type Charges = HashMap<*const Account, Option<Arc<QueuedEvents>>>;
+pub(super) type Charges = HashMap<usize, Option<Arc<Reservation>>>;
 
 impl Delivery {
     /// The selected events, in the order in which they happened.
     pub(super) fn events(&self) -> impl Iterator<Item = Event> + '_ {
         let (Batch { events, by_key, .. }, selection) = (&*self.batch, &self.selection);
-        let start = by_key.partition_point(|position| selection.range.starts_after(key_of(&events[*position])));
-        let end = by_key.partition_point(|position| selection.range.ends_after(key_of(&events[*position])));
-        let mut positions = by_key[start..end].to_vec();
+        let mut positions = by_key[self.span()].to_vec();
         positions.sort_unstable();
         positions.into_iter().map(|position| &events[position]).filter(|event| self.wants(event)).map(|event| Event {
             r#type: event.r#type,
             kv: event.kv.clone(),
             prev_kv: event.prev_kv.as_ref().filter(|_| selection.previous).cloned(),
         })
+    }
+
+    /// The size of the events, before filters.
+    pub(super) fn bytes(&self) -> usize {
+        let (Range { start, end }, kind) = (self.span(), usize::from(self.selection.previous));
+        self.batch.bytes_before[end][kind] - self.batch.bytes_before[start][kind]
+    }
+
+    /// Takes a small part out of an unshared batch, so that its connection does not pay for the events of others.
+    fn narrow(&mut self) -> bool {
+        let is_small = || self.bytes() + self.span().len() * size_of::<Event>() < self.batch.bytes / 4;
+        let narrows = self.batch.shared.is_none() && is_small();
+        if narrows {
+            self.batch = Arc::new(Batch::unshared(self.events().collect(), self.batch.revision));
+        }
+        narrows
+    }
+
+    /// The part of the batch's `by_key` that is in the watch's range.
+    fn span(&self) -> Range<usize> {
+        let (Batch { events, by_key, .. }, range) = (&*self.batch, &self.selection.range);
+        let start = by_key.partition_point(|position| range.starts_after(key_of(&events[*position])));
+        start..by_key.partition_point(|position| range.ends_after(key_of(&events[*position])))
     }
 
     fn wants(&self, event: &Event) -> bool {
@@ -129,8 +169,8 @@ pub(super) enum Item {
 #[derive(Default)]
 pub(super) struct Taken {
     pub(super) items: Vec<Item>,
-    /// Whether a delivery was refused, in which case the thread waits to be told that there is room.
-    pub(super) was_full: bool,
+    /// The largest batch that was refused. If there is one, the thread waits to be told that there is room for it.
+    pub(super) refused_bytes: Option<usize>,
 }
 
 #[derive(Default)]
@@ -144,7 +184,7 @@ struct State {
 
 pub(super) fn channel(account: Arc<Account>) -> (Sender, Receiver) {
     let state = Arc::<Mutex<State>>::default();
-    (Sender { state: state.clone(), account }, Receiver(state))
+    (Sender { state: state.clone(), account, credit: None }, Receiver(state))
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
@@ -163,20 +203,29 @@ fn wake(mut state: MutexGuard<'_, State>) {
 pub(super) struct Sender {
     state: Arc<Mutex<State>>,
     account: Arc<Account>,
+    /// The memory for which the stream has waited, until the batch that it refused is read again.
+    pub(super) credit: Option<Reservation>,
 }
 
 impl Sender {
-    /// Queues a delivery and returns true, unless the inbox or its connection's share is full.
-    pub(super) fn offer(&self, mut delivery: Delivery, charges: &mut Charges) -> bool {
+    /// Queues a delivery and returns true, unless the inbox is full or its connection must wait for memory.
+    pub(super) fn offer(&mut self, mut delivery: Delivery, phase: Phase, charges: &mut Charges) -> bool {
+        let is_narrowed = delivery.narrow();
         let mut state = lock(&self.state);
         let last = state.content.items.last();
         let is_new = !matches!(last, Some(Item::Events(last)) if Arc::ptr_eq(&last.batch, &delivery.batch));
-        if !is_new || state.bytes < INBOX_BYTES_MAX {
-            let charge = || self.account.queue_events(delivery.batch.bytes).map(Arc::new);
-            delivery.charge = charges.entry(Arc::as_ptr(&self.account)).or_insert_with(charge).clone();
+        let (bytes, credit) = (delivery.batch.bytes, self.credit.take_if(|_| phase == Phase::Lagging));
+        let mut fits = !is_new || state.bytes < INBOX_BYTES_MAX;
+        if fits && delivery.batch.shared.is_none() {
+            let charge = if is_narrowed { &mut None } else { charges.entry(self.account.id()).or_default() };
+            if charge.is_none() {
+                let credit = credit.and_then(|mut credit| credit.stretch(bytes).then_some(credit));
+                *charge = credit.or_else(|| self.account.try_reserve(Purpose::Events, bytes)).map(Arc::new);
+            }
+            (fits, delivery.charge) = (charge.is_some(), charge.clone());
         }
-        if delivery.charge.is_none() {
-            state.content.was_full = true;
+        if !fits {
+            state.content.refused_bytes = state.content.refused_bytes.max(Some(bytes));
             wake(state);
             return false;
         }
@@ -223,7 +272,7 @@ pub(super) struct Receiver(Arc<Mutex<State>>);
 impl Receiver {
     pub(super) fn poll_take(&self, context: &Context<'_>) -> Poll<Result<Taken, Status>> {
         let mut state = lock(&self.0);
-        if !state.content.items.is_empty() || state.content.was_full {
+        if !state.content.items.is_empty() || state.content.refused_bytes.is_some() {
             (state.bytes, state.has_reminders) = (0, false);
             return Poll::Ready(Ok(std::mem::take(&mut state.content)));
         }

@@ -12,8 +12,8 @@ use crate::proto::{Event, ResponseHeader, WatchResponse};
 use crate::server::config::REQUEST_BYTES_MAX;
 use crate::server::stats::Counters;
 
-/// A response of this size takes no further delivery.
-const MERGED_BYTES_MAX: usize = 256 << 10;
+/// Deliveries share a response up to this size.
+const MERGED_BYTES_MAX: usize = 128 << 10;
 
 /// A response without events, at a revision.
 pub(super) fn notice(watch_id: i64, revision: i64) -> WatchResponse {
@@ -24,16 +24,18 @@ pub(super) fn notice(watch_id: i64, revision: i64) -> WatchResponse {
 pub(super) struct Responses {
     items: VecDeque<Item>,
     fragments: VecDeque<WatchResponse>,
+    /// Keeps the batch of the fragments charged.
+    fragmented: Option<Delivery>,
     bytes_max: usize,
     counters: Arc<Counters>,
 }
 
 impl Responses {
     pub(super) fn new(bytes_max: usize, counters: Arc<Counters>) -> Self {
-        Self { items: VecDeque::new(), fragments: VecDeque::new(), bytes_max, counters }
+        Self { items: VecDeque::new(), fragments: VecDeque::new(), fragmented: None, bytes_max, counters }
     }
 
-    /// Takes new items, once `next` has returned `None`.
+    /// Takes new items, once `next_bytes` has returned `None`.
     pub(super) fn refill(&mut self, mut items: Vec<Item>) {
         // Between two notices, only the order within each watch matters. Grouping lets deliveries share a response.
         for deliveries in items.split_mut(|item| !matches!(item, Item::Events(_))) {
@@ -45,64 +47,66 @@ impl Responses {
         self.items = items.into();
     }
 
-    /// The size of the batch from which the next response takes its events, or 0.
-    pub(super) fn next_batch_bytes(&self) -> usize {
-        match self.items.front() {
-            Some(Item::Events(delivery)) if self.fragments.is_empty() => delivery.batch.bytes,
-            _ => 0,
-        }
+    /// The most that the next response takes, unless all items are used up.
+    pub(super) fn next_bytes(&self) -> Option<usize> {
+        let fragment = self.fragments.front().map(Message::encoded_len);
+        fragment.or_else(|| (!self.items.is_empty()).then(|| self.next_deliveries().1))
     }
 
-    pub(super) fn next(&mut self) -> Option<Result<WatchResponse, Status>> {
-        loop {
-            if let Some(fragment) = self.fragments.pop_front() {
-                return Some(Ok(fragment));
-            }
-            let delivery = match self.items.pop_front()? {
-                Item::Notice(notice) => return Some(Ok(*notice)),
+    /// Builds that response. Its items may turn out to need none.
+    pub(super) fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
+        if let Some(fragment) = self.fragments.pop_front() {
+            self.fragmented.take_if(|_| !fragment.fragment);
+            return Ok(Some(fragment));
+        }
+        let (count, _) = self.next_deliveries();
+        let (mut events, mut last) = (Vec::new(), None);
+        for item in self.items.drain(..count.max(1)) {
+            match item {
+                Item::Events(delivery) => events.extend(last.insert(delivery).events()),
+                Item::Notice(notice) => return Ok(Some(*notice)),
                 Item::Reminder { watch_id, selection, revision, trimmed } if selection.is_overtaken(trimmed) => {
                     selection.resumes_at.store(revision + 1, Relaxed);
-                    return Some(Ok(notice(watch_id, revision)));
+                    return Ok(Some(notice(watch_id, revision)));
                 }
-                Item::Reminder { .. } => continue,
-                Item::Events(delivery) => delivery,
-            };
-            let may_fragment = delivery.selection.fragment;
-            let (response, bytes) = self.merge(delivery);
-            if may_fragment && bytes > REQUEST_BYTES_MAX.min(self.bytes_max) {
-                self.split(response);
-            } else if bytes > self.bytes_max {
-                return Some(Err(Status::resource_exhausted(format!(
-                    "watch response is too large: bytes={bytes}, limit={}; watch fewer keys, or set fragment",
-                    self.bytes_max
-                ))));
-            } else if !response.events.is_empty() {
-                return Some(Ok(response));
+                Item::Reminder { .. } => {}
             }
         }
+        last.map_or(Ok(None), |last| self.respond(events, last))
     }
 
-    /// The response for `delivery` and the next deliveries to its watch, and the size of its events.
-    ///
-    /// Its header has the last revision that it covers and not the store's, because some clients resume after that.
-    fn merge(&mut self, mut delivery: Delivery) -> (WatchResponse, usize) {
-        let (mut events, mut bytes) = (Vec::new(), 0);
-        loop {
-            events.extend(delivery.events().inspect(|event| bytes += event.encoded_len()));
-            match self.items.pop_front() {
-                Some(Item::Events(next)) if next.watch_id == delivery.watch_id && bytes < MERGED_BYTES_MAX => {
-                    delivery = next;
-                }
-                other => {
-                    other.into_iter().for_each(|item| self.items.push_front(item));
-                    if let Some(Event { kv: Some(last), .. }) = events.last() {
-                        delivery.selection.resumes_at.store(last.mod_revision + 1, Relaxed);
-                    }
-                    self.counters.events_sent.fetch_add(events.len() as u64, Relaxed);
-                    return (WatchResponse { events, ..notice(delivery.watch_id, delivery.batch.revision) }, bytes);
-                }
+    /// How many of the first items are deliveries that share a response, and their size.
+    fn next_deliveries(&self) -> (usize, usize) {
+        let (mut count, mut total, mut watch_id) = (0, 0, None);
+        while let Some(Item::Events(delivery)) = self.items.get(count) {
+            let bytes = total + delivery.bytes();
+            if watch_id.is_some_and(|id| id != delivery.watch_id || bytes > MERGED_BYTES_MAX.min(self.bytes_max)) {
+                break;
             }
+            (count, total, watch_id) = (count + 1, bytes, Some(delivery.watch_id));
         }
+        (count, total)
+    }
+
+    /// The header has the last revision that the response covers and not the store's, because some clients resume after it.
+    fn respond(&mut self, events: Vec<Event>, last: Delivery) -> Result<Option<WatchResponse>, Status> {
+        let Some(Event { kv: Some(newest), .. }) = events.last() else { return Ok(None) };
+        last.selection.resumes_at.store(newest.mod_revision + 1, Relaxed);
+        self.counters.events_sent.fetch_add(events.len() as u64, Relaxed);
+        let bytes: usize = events.iter().map(Message::encoded_len).sum();
+        let response = WatchResponse { events, ..notice(last.watch_id, last.batch.revision) };
+        if last.selection.fragment && bytes > REQUEST_BYTES_MAX.min(self.bytes_max) {
+            self.split(response);
+            self.fragmented = Some(last);
+            return Ok(None);
+        }
+        if bytes > self.bytes_max {
+            return Err(Status::resource_exhausted(format!(
+                "watch response is too large: bytes={bytes}, limit={}; watch fewer keys, or set fragment",
+                self.bytes_max
+            )));
+        }
+        Ok(Some(response))
     }
 
     fn split(&mut self, mut response: WatchResponse) {

@@ -82,6 +82,11 @@ impl Stream {
         }
     }
 
+    /// Returns unused memory once no watch is left to catch up.
+    pub(super) fn release_credit(&mut self) {
+        self.inbox.credit.take_if(|_| self.watches.values().all(|watch| watch.phase != Phase::Lagging));
+    }
+
     pub(super) fn request_progress(&mut self) {
         self.progress_requests = (self.progress_requests + 1).min(PROGRESS_REQUESTS_MAX);
     }

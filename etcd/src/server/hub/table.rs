@@ -35,7 +35,7 @@ impl Table {
                 from: watch.next,
                 charge: None,
             };
-            if !stream.inbox.offer(delivery, &mut charges) {
+            if !stream.inbox.offer(delivery, phase, &mut charges) {
                 move_to(&mut self.lagging, (stream_id, watch_id), watch, Phase::Stalled, from);
             }
         }

@@ -1,193 +1,167 @@
 //! One connection's use of response memory.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch, Semaphore, SemaphorePermit};
 use tokio::time::{sleep, Instant};
 
-use super::pool::Pool;
-use super::{Class, Pools, CHECK_INTERVAL, ORDINARY_BYTES_MAX};
+use super::pool::{Holder, Pool};
+use super::{lock, Pools, Purpose, STALL_TIMEOUT};
 use crate::server::budget::Budget;
+use crate::server::replica::{Lane, LANE_WIDTHS};
 
-/// A connection has stalled if it has unread responses, and has taken this long for [`PROGRESS_BYTES`] of them.
-const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-const PROGRESS_BYTES: usize = 1 << 20;
+/// The reads of a connection that has read nothing for this long stop waiting. Socket buffers can hide a slow
+/// client's progress for many seconds.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Responses are passed to the connection in pieces of this size, whose release shows its progress.
-const PIECE_BYTES: usize = 256 << 10;
+const PIECE_BYTES: usize = 64 << 10;
 
 /// A connection with fewer open calls than this is never refused.
 const QUIET_CALLS: usize = 16;
-
-/// By default, this part of a connection's limit is 16 calls.
-const QUIET_SHARE: usize = 512;
 
 /// What a queued response takes beside its bytes.
 const OVERHEAD_BYTES: usize = 512;
 
 pub(in crate::server) struct Account {
     pub(in crate::server) calls: Arc<Budget>,
-    own: Pools,
-    node: Arc<Pools>,
-    /// The events that are queued for the connection's watches. Other connections may share them.
-    events: Pool,
+    lanes: [Semaphore; LANE_WIDTHS.len()],
+    pools: Arc<Pools>,
     backlog: Mutex<Backlog>,
-    pub(super) evicted: watch::Sender<bool>,
+    /// `None` if all clients share the account, which then need not leave anything to others.
+    evicted: Option<watch::Sender<bool>>,
 }
 
 struct Backlog {
-    unread_bytes: [usize; Class::ALL.len()],
+    responses: usize,
     /// When the connection last made progress, or had nothing to read.
     since: Instant,
     bytes_since: usize,
 }
 
 impl Account {
-    /// The connection may use each of the node's limits divided by `divisor`.
-    pub(super) fn new(node: Arc<Pools>, events: &Budget, divisor: usize, evicted: watch::Sender<bool>) -> Arc<Self> {
-        let own = node.each_ref().map(|pool| Pool::new(pool.bytes_max / divisor));
-        let backlog = Mutex::new(Backlog { unread_bytes: Default::default(), since: Instant::now(), bytes_since: 0 });
-        Arc::new(Self {
-            calls: Budget::new(QUIET_CALLS),
-            own,
-            node,
-            events: Pool::new(events.max / divisor),
-            backlog,
-            evicted,
-        })
+    pub(super) fn new(pools: Arc<Pools>, evicted: Option<watch::Sender<bool>>) -> Arc<Self> {
+        let backlog = Mutex::new(Backlog { responses: 0, since: Instant::now(), bytes_since: 0 });
+        let lanes = LANE_WIDTHS.map(|width| Semaphore::new(if evicted.is_some() { width.div_ceil(2) } else { width }));
+        Arc::new(Self { calls: Budget::new(QUIET_CALLS), lanes, pools, backlog, evicted })
     }
 
-    /// Charges a batch of events, unless the connection has used up its share.
-    pub(in crate::server) fn queue_events(self: &Arc<Self>, bytes: usize) -> Option<QueuedEvents> {
-        // One very large revision must not hold up the connection's other watches.
-        let bytes = bytes.min(ORDINARY_BYTES_MAX);
-        self.events.try_add(bytes).then(|| QueuedEvents { account: self.clone(), bytes })
+    /// Differs between open connections.
+    pub(in crate::server) fn id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
     }
 
-    pub(in crate::server) async fn room_for_events(&self) {
-        self.events.room().await;
+    /// Waits for the connection's share of a lane, so that its backlog of reads is not ahead of other connections.
+    pub(in crate::server) async fn enter(&self, lane: Lane) -> SemaphorePermit<'_> {
+        self.lanes[lane as usize].acquire().await.expect("the semaphore is never closed")
     }
 
-    pub(in crate::server) fn has_room(&self, class: Class) -> bool {
-        self.full_pool(&[class]).is_none()
+    pub(in crate::server) fn try_reserve(self: &Arc<Self>, purpose: Purpose, bytes: usize) -> Option<Reservation> {
+        let (mut reservation, bytes) = (self.overdraw(purpose, bytes), bytes + OVERHEAD_BYTES);
+        let is_granted = reservation.pool().try_claim(reservation.holder, bytes);
+        reservation.bytes = is_granted.then_some(bytes)?;
+        Some(reservation)
     }
 
-    /// Whether the connection holds so little that it need not wait behind the others for the node's pool.
-    pub(in crate::server) fn is_quiet(&self, class: Class) -> bool {
-        let (own, node) = (&self.own[class as usize], &self.node[class as usize]);
-        class == Class::Small
-            && own.bytes() < own.bytes_max / QUIET_SHARE
-            && node.bytes() < node.bytes_max + node.bytes_max / 8
-    }
-
-    /// Waits until all of `classes` have room at once.
-    pub(in crate::server) async fn room(&self, classes: &[Class]) {
-        while let Some(pool) = self.full_pool(classes) {
-            pool.room().await;
+    /// Waits for `bytes`. It holds up no other waiter, even if it is not polled.
+    pub(in crate::server) async fn reserve(self: Arc<Self>, purpose: Purpose, bytes: usize) -> Reservation {
+        if let Some(reservation) = self.try_reserve(purpose, bytes) {
+            return reservation;
         }
+        let (mut reservation, (waiter, granted)) = (self.overdraw(purpose, bytes), oneshot::channel());
+        reservation.bytes = bytes + OVERHEAD_BYTES;
+        let ticket = reservation.pool().claim(reservation.holder, reservation.bytes, waiter);
+        reservation.ticket = Some(ticket);
+        let _ = granted.await;
+        reservation
     }
 
-    /// Waits up to `timeout` for `bytes`. Fails early if the connection has stalled on its share.
-    pub(in crate::server) async fn reserve(
-        self: &Arc<Self>,
-        class: Class,
-        bytes: usize,
-        timeout: Duration,
-    ) -> Option<Reservation> {
-        let (own, mut reservation) = (&self.own[class as usize], self.overdraw(class));
-        if self.is_quiet(class) {
-            reservation.resize(bytes);
-            return Some(reservation);
-        }
-        let reserve = async {
-            own.reserve(bytes).await;
-            reservation.own_bytes = bytes;
-            self.node[class as usize].reserve(bytes).await;
-            reservation.node_bytes = bytes;
-        };
-        let give_up = async {
-            let start = Instant::now();
-            while start.elapsed() < timeout && !(own.is_full() && self.stalled_bytes(class) >= own.bytes_max / 2) {
-                sleep(CHECK_INTERVAL.min(timeout)).await;
+    /// An empty reservation, which a response of about `bytes` may fill beyond the limit.
+    pub(in crate::server) fn overdraw(self: &Arc<Self>, purpose: Purpose, bytes: usize) -> Reservation {
+        let holder = Holder::new(self.id(), if self.evicted.is_some() { purpose.weight() } else { 0 }, bytes);
+        Reservation { account: self.clone(), purpose, holder, bytes: 0, ticket: None }
+    }
+
+    pub(in crate::server) fn is_stalled(&self) -> bool {
+        self.is_silent_for(STALL_TIMEOUT)
+    }
+
+    /// Completes when the client seems to have stopped reading for good.
+    pub(in crate::server) async fn abandoned(&self) {
+        loop {
+            sleep(STALL_TIMEOUT).await;
+            if self.is_silent_for(ABANDON_TIMEOUT) {
+                return;
             }
-        };
-        tokio::select! {
-            biased;
-            () = reserve => Some(reservation),
-            () = give_up => None,
         }
     }
 
-    /// An empty reservation, for a response that exists already.
-    pub(in crate::server) fn overdraw(self: &Arc<Self>, class: Class) -> Reservation {
-        Reservation { account: self.clone(), class, own_bytes: 0, node_bytes: 0 }
+    /// Asks the listener to close the connection, and returns whether that is new.
+    pub(super) fn evict(&self) -> bool {
+        self.evicted.as_ref().is_some_and(|evicted| !evicted.send_replace(true))
     }
 
-    /// The unread bytes if the connection has stalled, and otherwise 0.
-    pub(in crate::server) fn stalled_bytes(&self, class: Class) -> usize {
-        let backlog = self.backlog();
-        if backlog.since.elapsed() < STALL_TIMEOUT {
-            return 0;
-        }
-        backlog.unread_bytes[class as usize]
-    }
-
-    fn full_pool(&self, classes: &[Class]) -> Option<&Pool> {
-        let mut pools = classes.iter().flat_map(|class| [&self.own[*class as usize], &self.node[*class as usize]]);
-        pools.find(|pool| pool.is_full())
-    }
-
-    fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// A connection's charge for one batch of events, returned on drop.
-pub(in crate::server) struct QueuedEvents {
-    account: Arc<Account>,
-    bytes: usize,
-}
-
-impl Drop for QueuedEvents {
-    fn drop(&mut self) {
-        self.account.events.replace(self.bytes, 0);
+    fn is_silent_for(&self, time: Duration) -> bool {
+        let backlog = lock(&self.backlog);
+        backlog.responses > 0 && backlog.since.elapsed() >= time
     }
 }
 
 /// Memory for one response, returned on drop.
 pub(in crate::server) struct Reservation {
     account: Arc<Account>,
-    class: Class,
-    own_bytes: usize,
-    node_bytes: usize,
+    purpose: Purpose,
+    holder: Holder,
+    bytes: usize,
+    /// Set if it had to wait.
+    ticket: Option<u64>,
 }
 
 impl Reservation {
+    /// Grows to `bytes` and returns true, unless that is a larger class of size, which needs another reservation.
+    pub(in crate::server) fn stretch(&mut self, bytes: usize) -> bool {
+        let is_covered = self.holder.covers(bytes);
+        if is_covered {
+            self.resize(self.bytes.max(bytes));
+        }
+        is_covered
+    }
+
+    /// Keeps the larger of the two, for messages that share a buffer.
+    pub(in crate::server) fn larger(self, other: Self) -> Self {
+        std::cmp::max_by_key(self, other, |reservation| reservation.bytes)
+    }
+
     /// Charges the actual size of the response instead, until the connection has dropped all of its pieces.
     pub(in crate::server) fn fill(mut self, encoded: Vec<u8>) -> Pieces {
         self.resize(encoded.capacity() + OVERHEAD_BYTES);
-        let mut backlog = self.account.backlog();
-        if backlog.unread_bytes.iter().all(|bytes| *bytes == 0) {
+        let mut backlog = lock(&self.account.backlog);
+        if backlog.responses == 0 {
             (backlog.since, backlog.bytes_since) = (Instant::now(), 0);
         }
-        backlog.unread_bytes[self.class as usize] += self.own_bytes;
+        backlog.responses += 1;
         drop(backlog);
         Pieces { rest: 0..encoded.len(), response: Some(Arc::new(Unread { encoded, reservation: self })) }
     }
 
     fn resize(&mut self, bytes: usize) {
-        let class = self.class as usize;
-        self.account.own[class].replace(std::mem::replace(&mut self.own_bytes, bytes), bytes);
-        self.account.node[class].replace(std::mem::replace(&mut self.node_bytes, bytes), bytes);
+        self.pool().resize(self.holder, self.bytes, bytes);
+        self.bytes = bytes;
+    }
+
+    fn pool(&self) -> MutexGuard<'_, Pool<oneshot::Sender<()>>> {
+        lock(&self.account.pools[self.purpose as usize])
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.resize(0);
+        if self.bytes > 0 {
+            self.pool().release(self.holder, self.bytes, self.ticket);
+        }
     }
 }
 
@@ -198,8 +172,7 @@ struct Unread {
 
 impl Drop for Unread {
     fn drop(&mut self) {
-        let Reservation { account, class, own_bytes, .. } = &self.reservation;
-        account.backlog().unread_bytes[*class as usize] -= own_bytes;
+        lock(&self.reservation.account.backlog).responses -= 1;
     }
 }
 
@@ -244,9 +217,9 @@ impl AsRef<[u8]> for Piece {
 
 impl Drop for Piece {
     fn drop(&mut self) {
-        let mut backlog = self.response.reservation.account.backlog();
+        let mut backlog = lock(&self.response.reservation.account.backlog);
         backlog.bytes_since += self.range.len();
-        if backlog.bytes_since >= PROGRESS_BYTES {
+        if backlog.bytes_since >= PIECE_BYTES {
             (backlog.since, backlog.bytes_since) = (Instant::now(), 0);
         }
     }

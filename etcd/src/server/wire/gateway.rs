@@ -14,10 +14,10 @@ use hyper::body::{Frame, SizeHint};
 use serde_json::json;
 use tonic::{Code, Status};
 
-use super::{Message, Messages, Outlet};
+use super::{Message, Replies};
 use crate::server::config::REQUEST_BYTES_MAX;
 use crate::server::errors;
-use crate::server::memory::Pieces;
+use crate::server::memory::{Pieces, Reply};
 use crate::store::NESTING_MAX;
 
 /// Leaves room for base64 and field names.
@@ -85,8 +85,8 @@ pub(super) fn decode<Q: Message>(text: &[u8]) -> Result<Q, Status> {
         .map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-pub(super) fn encode(message: &impl Message, size: usize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(size + size / 2 + 256);
+pub(super) fn encode(message: &impl Message, capacity: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(capacity);
     message.write(&mut out);
     out
 }
@@ -124,18 +124,15 @@ pub(super) fn failure(status: &Status) -> Response {
 }
 
 /// Sends each message as one line in its own HTTP chunk. etcd3gw parses chunks, and other clients lines.
-pub(super) fn stream<R: Message>(responses: Messages<R>, outlet: Outlet) -> Response {
+pub(super) fn stream<R: Message>(responses: Replies<R>) -> Response {
     let lines = stream::unfold(Some(responses), |responses| async move {
         let mut responses = responses?;
         Some(match responses.next().await? {
-            Ok(message) => (result_line(&message), Some(responses)),
-            Err(status) => (error_line(&status), None),
+            Ok(Reply { message, memory }) => (memory.fill(result_line(&message)).into_one(), Some(responses)),
+            Err(status) => (error_line(&status).into(), None),
         })
     });
-    respond(
-        StatusCode::OK,
-        Body::from_stream(lines.map(move |line| Ok::<_, Infallible>(outlet.charge(line).into_one()))),
-    )
+    respond(StatusCode::OK, Body::from_stream(lines.map(Ok::<_, Infallible>)))
 }
 
 fn result_line(message: &impl Message) -> Vec<u8> {

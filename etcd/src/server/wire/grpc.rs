@@ -16,11 +16,11 @@ use prost::encoding::{decode_key, decode_varint, skip_field, DecodeContext, Wire
 use prost::DecodeError;
 use tonic::Status;
 
-use super::{Message, Messages, Outlet};
+use super::{Framing, Message, Replies};
 use crate::proto::TxnRequest;
 use crate::server::config::REQUEST_BYTES_MAX;
 use crate::server::errors;
-use crate::server::memory::Pieces;
+use crate::server::memory::{Pieces, Reply};
 use crate::store::{StoreError, NESTED_OPERATIONS_MAX, NESTING_MAX};
 
 const PREFIX_BYTES: usize = 5;
@@ -111,21 +111,22 @@ pub(super) fn success(encoded: Pieces) -> Response {
     respond(stream::iter(encoded.map(Frame::data).chain([trailers(None)])))
 }
 
-pub(super) fn stream<R: Message>(responses: Messages<R>, outlet: Outlet) -> Response {
-    let frames = stream::unfold(Some((responses.peekable(), outlet)), |state| async move {
-        let (mut responses, outlet) = state?;
-        let mut encoded = match responses.next().await {
-            Some(Ok(message)) => encode(&message, message.encoded_len()),
+pub(super) fn stream<R: Message>(responses: Replies<R>, framing: Framing) -> Response {
+    let frames = stream::unfold(Some(responses.peekable()), move |responses| async move {
+        let mut responses = responses?;
+        let (mut encoded, mut memory) = match responses.next().await {
+            Some(Ok(Reply { message, memory })) => (encode(&message, message.encoded_len()), memory),
             end => {
                 let last = trailers(end.and_then(Result::err).as_ref());
                 return Some((stream::iter([last]).right_stream(), None));
             }
         };
-        while outlet.coalesces && encoded.len() < COALESCED_BYTES_MAX {
-            let Some(Some(Ok(message))) = Pin::new(&mut responses).next_if(Result::is_ok).now_or_never() else { break };
-            append(&mut encoded, &message, message.encoded_len());
+        while framing == Framing::Coalesced && encoded.len() < COALESCED_BYTES_MAX {
+            let Some(Some(Ok(next))) = Pin::new(&mut responses).next_if(Result::is_ok).now_or_never() else { break };
+            append(&mut encoded, &next.message, next.message.encoded_len());
+            memory = memory.larger(next.memory);
         }
-        Some((stream::iter(outlet.charge(encoded).map(Frame::data)).left_stream(), Some((responses, outlet))))
+        Some((stream::iter(memory.fill(encoded).map(Frame::data)).left_stream(), Some(responses)))
     });
     respond(frames.flatten())
 }

@@ -105,7 +105,7 @@ async fn bursts_of_small_messages_are_all_answered() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_do_not_read_are_refused_and_then_disconnected_for_one_that_does() {
+async fn clients_that_do_not_read_are_limited_and_then_disconnected_for_one_that_does() {
     const CALLS: u32 = 200;
     let (single, gateway) = (ProcessCluster::single(&["--api", "etcd"]).await, Gateway::new(TIMEOUT));
     let (key, value) = (bytes("key"), "x".repeat(1 << 20));
@@ -114,22 +114,20 @@ async fn clients_that_do_not_read_are_refused_and_then_disconnected_for_one_that
     let call = |stream| [open(stream, path::RANGE), message(stream, END_STREAM, &get)].concat();
     let calls: Vec<_> = (0..CALLS).flat_map(|n| call(2 * n + 1)).collect();
     let stall = async || {
-        let (mut client, mut answered) = (Client::connect(single.http(), 0).await, 0);
+        let mut client = Client::connect(single.http(), 0).await;
         client.send(&calls).await;
-        let mut ended = 0;
-        while ended < CALLS {
-            let Some((kind, flags, _)) = client.read().await else { break };
-            ended += u32::from(kind == HEADERS);
-            answered += u32::from(kind == HEADERS && flags & END_STREAM == 0);
-        }
-        assert!(answered <= 128, "a connection's share is 128 MiB: answered={answered}");
+        while client.read().await.expect("a first response").0 != HEADERS {}
         client
     };
-    let (mut first, mut others) = (stall().await, Vec::new());
-    tokio::select! {
-        () = async { while first.read().await.is_some() {} } => {}
-        () = async { while others.len() < 10 { others.push(stall().await) } } => panic!("it stays connected"),
+    let (mut first, mut others, mut answered) = (stall().await, Vec::new(), 1);
+    // Together they ask for more than the node's limit.
+    while others.len() < 60 {
+        others.push(stall().await);
     }
+    while let Some((kind, flags, _)) = first.read().await {
+        answered += u32::from(kind == HEADERS && flags & END_STREAM == 0);
+    }
+    assert!(answered <= 29, "a connection's share is a ninth of 256 MiB: answered={answered}");
     let found = gateway.call(single.http(), "kv/range", &json!({ "key": key })).await.expect("a range");
     assert!(text(&found["kvs"][0]["value"]) == value);
 }
