@@ -292,10 +292,11 @@ async fn a_state_in_s3_is_reborn_and_verified_beside_a_bare_download() {
 async fn the_etcd_api_is_measured_on_both_systems_with_one_client() {
     let (output, json) = bench(&["etcd", "--bequest", &node_program()]).await;
     for (at, system) in ["bequest", "etcd"].into_iter().enumerate() {
+        assert!(json["bystanders"][at][0]["beside_slow_ms"].as_f64() > Some(0.0), "{output}");
         assert!(answered(&json, system) > 0 && json["memory_mib"][at].as_u64() > Some(0), "{output}");
         assert_eq!(json["deliveries"][at][0]["deliveries"], 20 * 5, "{output}");
     }
-    assert_eq!((wrong_answers(&json), json["ratios"].as_array().map(Vec::len)), (Vec::new(), Some(8)), "{output}");
+    assert_eq!((wrong_answers(&json), json["ratios"].as_array().map(Vec::len)), (Vec::new(), Some(9)), "{output}");
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! `etcd`: the same gRPC client against an etcd group on three ZooKeeper servers, and against three members of etcd.
 
+mod bystander;
 mod occupancy;
 mod results;
 mod system;
@@ -57,6 +58,7 @@ struct Plan {
     in_flight: Vec<usize>,
     watchers: usize,
     events: usize,
+    pages: usize,
     occupancy: Occupancy,
 }
 
@@ -70,6 +72,7 @@ impl Plan {
             in_flight: chosen(&options.in_flight, run.quick_or(&[1, 64][..], &[1, 64, 512, 2048])),
             watchers: 1_000 / scale,
             events: run.quick_or(5, 50),
+            pages: run.quick_or(2, 40),
             occupancy: Occupancy { keys: 100_000 / scale, watches: 10_000 / scale, leases: 10_000 / scale },
         }
     }
@@ -86,7 +89,8 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     ));
     report.about(format!("{} repetitions of {} s; the systems take turns", plan.repeat, plan.timing.seconds));
     report.about(format!("watch delivery: from sending a put to its event at each of {} watch streams", plan.watchers));
-    report.about(format!("memory: the largest node after all other measurements, with {}", plan.occupancy));
+    report.about(format!("memory: the largest node after the calls and watches, with {}", plan.occupancy));
+    report.about(bystander::describe(plan.pages));
 
     let program = node_program(options.bequest.as_deref())?;
     let deployment = Deployment::new(run, Topology::Loopback)?;
@@ -150,5 +154,12 @@ async fn take_turns(systems: &[Arc<System>; 2], ensemble: &Ensemble, plan: &Plan
     }
     println!("measuring memory");
     results.memory_mib = Some([plan.occupancy.measure(&systems[0]).await?, plan.occupancy.measure(&systems[1]).await?]);
+    println!("measuring a quiet client beside slow readers");
+    for (system, runs) in systems.iter().zip(&mut results.bystanders) {
+        bystander::fill(system).await?;
+        for _ in 0..plan.repeat {
+            runs.push(bystander::measure(system, plan.pages, Duration::from_secs_f64(plan.timing.seconds)).await?);
+        }
+    }
     Ok(())
 }

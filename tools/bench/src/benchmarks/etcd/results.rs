@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::bystander::Bystander;
 use super::watchers::Delivery;
 use super::SYSTEMS;
 use crate::load::Measured;
@@ -24,6 +25,7 @@ struct Series {
 pub(super) struct Results {
     loads: Vec<Series>,
     pub(super) deliveries: [Vec<Delivery>; 2],
+    pub(super) bystanders: [Vec<Bystander>; 2],
     pub(super) memory_mib: Option<[u64; 2]>,
 }
 
@@ -44,6 +46,9 @@ impl Results {
             row.samples("watch delivery p50", "ms", self.deliveries[at].iter().map(|run| run.p50_ms));
             row.samples("watch delivery p99", "ms", self.deliveries[at].iter().map(|run| run.p99_ms));
             row.value("resident memory", "MiB", self.memory_mib.map(|mib| mib[at] as f64));
+            let mut row = report.row("Quiet client", "", system);
+            row.samples("p99 alone", "ms", self.bystanders[at].iter().map(|run| run.alone_ms));
+            row.samples("p99 beside slow readers", "ms", self.bystanders[at].iter().map(|run| run.beside_slow_ms));
         }
         self.compare("put", report);
         self.compare("range", report);
@@ -51,6 +56,9 @@ impl Results {
         report.ratio("watch delivery p99: bequest / etcd", deliveries, Some(AtMost(1.0)));
         let memory = self.memory_mib.map(|[ours, _]| ours as f64);
         report.ratio("resident memory of bequest's largest node, MiB", memory, Some(AtMost(MEMORY_MIB_MAX)));
+        let delays = self.bystanders[0].iter().map(|run| run.beside_slow_ms / run.alone_ms);
+        report.ratio("p99 of bequest's quiet client: beside slow readers / alone", delays, Some(AtMost(2.0)));
+        report.detail("bystanders", &self.bystanders);
         report.detail("systems", SYSTEMS);
         report.detail("measurements", &self.loads);
         report.detail("deliveries", &self.deliveries);

@@ -17,7 +17,7 @@ pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const REST: Duration = Duration::from_millis(200);
 
 pub(super) struct System {
-    leader: SocketAddr,
+    pub(super) leader: SocketAddr,
     pids: Vec<u32>,
     clients: Vec<Client>,
     pub(super) values: Values,
