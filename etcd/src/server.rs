@@ -16,6 +16,7 @@ mod errors;
 mod health;
 mod hub;
 mod kv;
+mod lane;
 mod lease;
 mod lock;
 mod maintenance;

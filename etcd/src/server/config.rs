@@ -66,8 +66,8 @@ impl ServerConfig {
 
     /// Limits the responses that clients have not yet received. The default is 256 MiB, the minimum 1 MiB.
     ///
-    /// Reads and watches may take this much, and so may the writes that can return keys. Responses without keys may take
-    /// a quarter of it, and events that are queued for watches a half. [`Connection`](crate::Connection)s share each limit.
+    /// Writes that can return keys may take this much. Reads and watches may take three quarters of it, queued events a
+    /// half, and other responses a quarter. [`Connection`](crate::Connection)s share each limit.
     #[must_use]
     pub fn response_memory_bytes_max(self, response_memory_bytes_max: usize) -> Self {
         Self { response_memory_bytes_max: response_memory_bytes_max.max(1 << 20), ..self }

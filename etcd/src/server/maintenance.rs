@@ -10,7 +10,8 @@ use tonic::Status;
 
 use super::caller::Caller;
 use super::errors;
-use super::replica::{Lane, Replica};
+use super::lane::Lane;
+use super::replica::Replica;
 use super::wire::Messages;
 use crate::proto::alarm_request::AlarmAction;
 use crate::proto::{

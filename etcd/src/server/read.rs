@@ -6,8 +6,8 @@ use tonic::Status;
 
 use super::caller::Caller;
 use super::errors;
+use super::lane::Lane;
 use super::memory::{Account, Purpose, Reply, Reservation};
-use super::replica::Lane;
 use super::wire::Wire;
 use crate::store::{Allowance, Fit, Reader, StoreError};
 
@@ -50,7 +50,14 @@ where
             (attempt.run(&replica.reader, limit, is_final), attempt)
         } else {
             let _share = caller.account.enter(lane).await;
-            replica.run(lane, move |reader| (attempt.run(reader, limit, is_final), attempt)).await?
+            let work = move |reader: &Reader, permit| {
+                let result = attempt.run(reader, limit, is_final);
+                if let (Lane::LargeRead, Some(memory)) = (lane, &mut attempt.memory) {
+                    memory.lane = Some(permit);
+                }
+                (result, attempt)
+            };
+            replica.run_holding(lane, work).await?
         };
         let memory = attempt.memory.take().filter(|_| matches!(result, Ok(Fit::Built(_))));
         match (result, memory) {

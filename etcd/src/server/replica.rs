@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -15,6 +15,7 @@ use super::config::ServerConfig;
 use super::errors;
 use super::health::Health;
 use super::hub::Watches;
+use super::lane::{Gate, Lane, LANE_WIDTHS};
 use super::memory::ResponseMemory;
 use super::stats::Counters;
 use crate::proto::ResponseHeader;
@@ -32,17 +33,6 @@ const CALLS_MAX: usize = 56_000;
 /// Snapshot calls at one time. Each holds a few pages, and keeps its history from being swept.
 const SNAPSHOTS_MAX: usize = 8;
 
-/// Classes of blocking work. Each has its own threads, so that a slow class does not delay the others.
-#[derive(Clone, Copy)]
-pub(super) enum Lane {
-    OrdinaryRead,
-    LargeRead,
-    Maintenance,
-}
-
-/// The number of threads of each [`Lane`].
-pub(super) const LANE_WIDTHS: [usize; 3] = [8, 2, 1];
-
 pub(super) struct Replica {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) reader: Reader,
@@ -58,7 +48,7 @@ pub(super) struct Replica {
     pub(super) request_memory: Arc<Budget>,
     pub(super) response_memory: ResponseMemory,
     barriers: Arc<Barriers>,
-    lanes: [Arc<Semaphore>; 3],
+    lanes: [Gate; LANE_WIDTHS.len()],
 }
 
 impl Replica {
@@ -73,7 +63,7 @@ impl Replica {
             snapshots: Budget::new(SNAPSHOTS_MAX),
             request_memory: Budget::new(config.request_memory_bytes_max),
             barriers: Barriers::new(backend.clone()),
-            lanes: LANE_WIDTHS.map(|width| Arc::new(Semaphore::new(width))),
+            lanes: LANE_WIDTHS.map(Gate::new),
             response_memory: ResponseMemory::start(config.response_memory_bytes_max),
             backend,
             reader,
@@ -162,13 +152,19 @@ impl Replica {
         T: Send + 'static,
         F: FnOnce(&Reader) -> T + Send + 'static,
     {
-        let admission = timeout(self.config.request_timeout, self.lanes[lane as usize].clone().acquire_owned());
-        let permit = admission.await.map_err(|_| self.overloaded())?;
+        self.run_holding(lane, |reader, _permit| work(reader)).await
+    }
+
+    /// Like [`run`](Self::run), but the work decides when it leaves the lane.
+    pub(super) async fn run_holding<T, F>(&self, lane: Lane, work: F) -> Result<T, Status>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Reader, OwnedSemaphorePermit) -> T + Send + 'static,
+    {
+        let permit =
+            self.lanes[lane as usize].enter(self.config.request_timeout).await.ok_or_else(|| self.overloaded())?;
         let reader = self.reader.clone();
-        let task = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            work(&reader)
-        });
+        let task = tokio::task::spawn_blocking(move || work(&reader, permit));
         task.await
             .map_err(|error| if error.is_panic() { Status::internal(error.to_string()) } else { errors::stopped() })
     }

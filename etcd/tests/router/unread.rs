@@ -159,14 +159,15 @@ async fn a_client_that_reads_is_not_refused_however_much_it_asks_for() {
 #[tokio::test]
 async fn unread_pages_delay_no_other_connections_updates_reads_or_watches() {
     let quiet = node().await;
-    (0..5).for_each(|n| quiet.log.run(Command::Put(put(&format!("page{n}"), vec![0; 200 << 10]))));
+    (0..5).for_each(|n| quiet.log.run(Command::Put(put(&format!("page{n}"), vec![0; 150 << 10]))));
+    // One page of each connection fills the node's limit.
     let (slow, page) = ([(); 2].map(|()| quiet.connect()), framed(&prefix("page")));
     let _unread = join_all(slow.iter().map(|slow| leave_unread(slow, path::RANGE, &page, 40))).await;
     let mut watcher = quiet.watcher().await;
     watcher.create(key_from("k", 0)).await;
     quiet.call::<PutResponse>(path::PUT, PutRequest { prev_kv: true, ..put("k", value()) }).await.unwrap();
     assert_eq!(watcher.next().await.events.len(), 1);
-    quiet.put("large", vec![0; 1 << 20]).await;
+    quiet.put("large", vec![0; 1400 << 10]).await;
     let all = RangeRequest { range_end: bytes("z"), ..get() };
     assert_eq!(
         (quiet.count("k").await, quiet.call::<RangeResponse>(path::RANGE, all).await.unwrap().kvs.len()),

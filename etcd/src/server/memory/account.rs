@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch, Semaphore, SemaphorePermit};
+use tokio::sync::{oneshot, watch, OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{sleep, Instant};
 
 use super::pool::{Holder, Pool};
 use super::{lock, Pools, Purpose, STALL_TIMEOUT};
 use crate::server::budget::Budget;
-use crate::server::replica::{Lane, LANE_WIDTHS};
+use crate::server::lane::{Lane, LANE_WIDTHS};
 
 /// The reads of a connection that has read nothing for this long stop waiting. Socket buffers can hide a slow
 /// client's progress for many seconds.
@@ -82,7 +82,7 @@ impl Account {
     /// An empty reservation, which a response of about `bytes` may fill beyond the limit.
     pub(in crate::server) fn overdraw(self: &Arc<Self>, purpose: Purpose, bytes: usize) -> Reservation {
         let holder = Holder::new(self.id(), if self.evicted.is_some() { purpose.weight() } else { 0 }, bytes);
-        Reservation { account: self.clone(), purpose, holder, bytes: 0, ticket: None }
+        Reservation { account: self.clone(), purpose, holder, bytes: 0, ticket: None, lane: None }
     }
 
     pub(in crate::server) fn is_stalled(&self) -> bool {
@@ -118,6 +118,8 @@ pub(in crate::server) struct Reservation {
     bytes: usize,
     /// Set if it had to wait.
     ticket: Option<u64>,
+    /// A response takes twice its size while it is encoded. A large one stays in its lane until then, which bounds that.
+    pub(in crate::server) lane: Option<OwnedSemaphorePermit>,
 }
 
 impl Reservation {
@@ -137,6 +139,7 @@ impl Reservation {
 
     /// Charges the actual size of the response instead, until the connection has dropped all of its pieces.
     pub(in crate::server) fn fill(mut self, encoded: Vec<u8>) -> Pieces {
+        self.lane = None;
         self.resize(encoded.capacity() + OVERHEAD_BYTES);
         let mut backlog = lock(&self.account.backlog);
         if backlog.responses == 0 {

@@ -127,7 +127,7 @@ async fn clients_that_do_not_read_are_limited_and_then_disconnected_for_one_that
     while let Some((kind, flags, _)) = first.read().await {
         answered += u32::from(kind == HEADERS && flags & END_STREAM == 0);
     }
-    assert!(answered <= 29, "a connection's share is a ninth of 256 MiB: answered={answered}");
+    assert!(answered <= 22, "a connection's share is a ninth of 192 MiB: answered={answered}");
     let found = gateway.call(single.http(), "kv/range", &json!({ "key": key })).await.expect("a range");
     assert!(text(&found["kvs"][0]["value"]) == value);
 }
