@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::budget::Charge;
 use super::caller::Caller;
+use super::lane::Lane;
 use super::memory::{Purpose, Reply, Reservation, SMALL_BYTES_MAX};
 use super::replica::Replica;
 use super::wire::{pace, Framing, Inbound, Message, Messages, Replies};
@@ -189,14 +190,15 @@ impl Call {
             } else {
                 admit(&caller, is_essential).await?
             };
-            let (wire, deadline) = (caller.wire, caller.deadline);
+            let (replica, wire, deadline) = (caller.replica.clone(), caller.wire, caller.deadline);
             let Reply { message, memory } = before(deadline, handler(caller, request)).await?.into_reply(small);
             let size = prost::Message::encoded_len(&message);
+            let lane = if memory.lane.is_some() { Lane::LargeRead } else { Lane::OrdinaryRead };
             let encode = move || memory.fill(wire.encode(&message, size));
             Ok(wire.success(match size {
                 ..=INLINE_ENCODING_BYTES_MAX => encode(),
                 // The call may have had its effect, so the error must leave that open.
-                _ => tokio::task::spawn_blocking(encode).await.map_err(|_| errors::timed_out())?,
+                _ => replica.threads.pool(lane).spawn_blocking(encode).await.map_err(|_| errors::timed_out())?,
             }))
         })
     }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -17,6 +18,32 @@ pub(super) enum Lane {
 
 /// The number of threads of each [`Lane`].
 pub(super) const LANE_WIDTHS: [usize; 3] = [8, 2, 1];
+
+/// The threads that build and encode large responses. The allocator keeps freed memory for each thread, so the same
+/// work spread over the server's blocking pool would leave hundreds of MiB behind.
+pub(super) struct LargeThreads(Option<Runtime>);
+
+impl LargeThreads {
+    pub(super) fn new() -> Self {
+        let mut builder = Builder::new_current_thread();
+        builder.max_blocking_threads(LANE_WIDTHS[Lane::LargeRead as usize]).thread_name("etcd-list");
+        Self(Some(builder.build().expect("a runtime without I/O needs no resources")))
+    }
+
+    /// Where the work of `lane` runs.
+    pub(super) fn pool(&self, lane: Lane) -> Handle {
+        match (lane, &self.0) {
+            (Lane::LargeRead, Some(runtime)) => runtime.handle().clone(),
+            _ => Handle::current(),
+        }
+    }
+}
+
+impl Drop for LargeThreads {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
 
 /// The queue for one lane.
 pub(super) struct Gate {

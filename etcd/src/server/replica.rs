@@ -15,7 +15,7 @@ use super::config::ServerConfig;
 use super::errors;
 use super::health::Health;
 use super::hub::Watches;
-use super::lane::{Gate, Lane, LANE_WIDTHS};
+use super::lane::{Gate, Lane, LargeThreads, LANE_WIDTHS};
 use super::memory::ResponseMemory;
 use super::stats::Counters;
 use crate::proto::ResponseHeader;
@@ -47,6 +47,7 @@ pub(super) struct Replica {
     pub(super) snapshots: Arc<Budget>,
     pub(super) request_memory: Arc<Budget>,
     pub(super) response_memory: ResponseMemory,
+    pub(super) threads: LargeThreads,
     barriers: Arc<Barriers>,
     lanes: [Gate; LANE_WIDTHS.len()],
 }
@@ -63,6 +64,7 @@ impl Replica {
             snapshots: Budget::new(SNAPSHOTS_MAX),
             request_memory: Budget::new(config.request_memory_bytes_max),
             barriers: Barriers::new(backend.clone()),
+            threads: LargeThreads::new(),
             lanes: LANE_WIDTHS.map(Gate::new),
             response_memory: ResponseMemory::start(config.response_memory_bytes_max),
             backend,
@@ -164,7 +166,7 @@ impl Replica {
         let permit =
             self.lanes[lane as usize].enter(self.config.request_timeout).await.ok_or_else(|| self.overloaded())?;
         let reader = self.reader.clone();
-        let task = tokio::task::spawn_blocking(move || work(&reader, permit));
+        let task = self.threads.pool(lane).spawn_blocking(move || work(&reader, permit));
         task.await
             .map_err(|error| if error.is_panic() { Status::internal(error.to_string()) } else { errors::stopped() })
     }
