@@ -25,6 +25,7 @@
 //! ```
 
 pub(crate) mod admission;
+mod allowance;
 mod check;
 mod chunk;
 mod command;
@@ -63,6 +64,7 @@ use self::published::Published;
 use self::rows::LIBRARY;
 use self::state::{Loader, State};
 
+pub(crate) use self::allowance::{Allowance, Fit};
 pub use self::check::is_read_only;
 pub use self::command::{Answer, Command, LeaseRenewRequest, LeaseRenewResponse};
 pub use self::error::{Fault, StoreError};
@@ -182,8 +184,9 @@ impl Store {
         if self.machine.keys.meta.epoch > epoch {
             self.database().flush()?;
         }
+        let oldest = self.machine.keys.oldest_readable(Instant::now());
         let keys = &self.machine.keys;
-        self.published.advance(&keys.meta, keys.size_bytes(), keys.oldest_readable());
+        self.published.advance(&keys.meta, keys.size_bytes(), oldest, keys.trimmed);
         let revision = keys.meta.revision;
         self.revisions.send_if_modified(|shown| std::mem::replace(shown, revision) != revision);
         keys.state.bury_deleted();

@@ -13,14 +13,14 @@ mod stream;
 mod table;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{ready, Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, Semaphore};
+use tokio::sync::{mpsc, Notify, Semaphore};
 use tokio::time::{interval_at, Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
@@ -30,14 +30,17 @@ use self::responses::Responses;
 use super::budget::Budget;
 use super::config::ServerConfig;
 use super::errors;
-use super::memory::{Account, Class, ORDINARY_BYTES_MAX};
+use super::memory::{Account, Purpose, Reply, Reservation};
 use super::stats::Counters;
-use super::wire::Messages;
+use super::wire::{Messages, Replies};
 use crate::proto::{WatchRequest, WatchResponse};
 use crate::store::Reader;
 
 /// The requests of one stream that may wait for the thread.
 const QUEUED_REQUESTS_MAX: usize = 64;
+
+/// How often the thread looks for quiet watches that automatic compaction has overtaken.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The handle of the hub. Its thread ends when the handle and all streams are dropped, or the store closes.
 pub(super) struct Watches {
@@ -49,18 +52,21 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn start(reader: Reader, config: &ServerConfig, memory: Arc<Budget>, counters: Arc<Counters>) -> Self {
+    pub(super) fn start(reader: Reader, config: &ServerConfig, counters: Arc<Counters>) -> Self {
         let (orders, receiver) = mpsc::unbounded_channel();
+        let memory = Budget::new(config.response_memory_bytes_max / 4);
         let (dispatcher, runtime) =
             (Dispatcher::new(reader, config.watches_max, memory, counters.clone()), Handle::current());
+        let reminders = Arc::new(Notify::new());
+        tokio::spawn(schedule(Arc::downgrade(&reminders)));
         let thread = std::thread::Builder::new().name("etcd-watch".into());
-        thread.spawn(move || dispatcher.run(receiver, &runtime)).expect("the watch thread can be created");
+        thread.spawn(move || dispatcher.run(receiver, &reminders, &runtime)).expect("the watch thread can be created");
         let ServerConfig { progress_interval, response_bytes_max, .. } = *config;
         Self { orders, next_stream: AtomicU64::new(0), counters, progress_interval, response_bytes_max }
     }
 
     /// Opens a stream, which outlives its requests. The headers of its responses have only the revision.
-    pub(super) fn open(&self, requests: Messages<WatchRequest>, account: Arc<Account>) -> Messages<WatchResponse> {
+    pub(super) fn open(&self, requests: Messages<WatchRequest>, account: Arc<Account>) -> Replies<WatchResponse> {
         let link = Link { stream: StreamId(self.next_stream.fetch_add(1, Relaxed)), orders: self.orders.clone() };
         let (sender, inbox) = inbox::channel(account.clone());
         link.send(Order::Open(sender));
@@ -77,6 +83,14 @@ impl Watches {
             resumption: None,
         };
         Box::pin(futures::stream::poll_fn(move |context| stream.poll_next(context).map(Some)))
+    }
+}
+
+/// The thread has no timer of its own, because that would panic when the runtime shuts down.
+async fn schedule(reminders: Weak<Notify>) {
+    while let Some(reminders) = reminders.upgrade() {
+        reminders.notify_one();
+        tokio::time::sleep(REMINDER_INTERVAL).await;
     }
 }
 
@@ -109,18 +123,23 @@ struct WatchStream {
     responses: Responses,
     ticks: Interval,
     account: Arc<Account>,
-    room: Option<BoxFuture<'static, ()>>,
+    room: Option<BoxFuture<'static, Reservation>>,
     /// Exists while watches are set aside, and completes when they can take events again.
-    resumption: Option<BoxFuture<'static, ()>>,
+    resumption: Option<BoxFuture<'static, Reservation>>,
 }
 
 impl WatchStream {
     /// Reads requests only when all earlier responses are taken, so a client that does not read cannot add work.
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchResponse, Status>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply<WatchResponse>, Status>> {
         loop {
-            ready!(self.poll_room(context));
-            if let Some(response) = self.responses.next() {
-                return Poll::Ready(response);
+            self.poll_resumption(context);
+            while let Some(bytes) = self.responses.next_bytes() {
+                let reserve = || self.account.clone().reserve(Purpose::Read, bytes).boxed();
+                let memory = ready!(self.room.get_or_insert_with(reserve).poll_unpin(context));
+                self.room = None;
+                if let Some(message) = self.responses.next()? {
+                    return Poll::Ready(Ok(Reply { message, memory }));
+                }
             }
             if let Some(Poll::Ready(ended)) = self.forwarder.as_mut().map(|forwarder| forwarder.poll_unpin(context)) {
                 self.forwarder = None;
@@ -129,37 +148,19 @@ impl WatchStream {
             while self.ticks.poll_tick(context).is_ready() {
                 self.link.send(Order::Tick);
             }
-            self.poll_resumption(context);
             let taken = ready!(self.inbox.poll_take(context))?;
-            if taken.was_full {
-                let account = self.account.clone();
-                self.resumption = Some(Box::pin(async move { account.room_for_events().await }));
-                self.poll_resumption(context);
+            if let Some(bytes) = taken.refused_bytes {
+                self.resumption.get_or_insert_with(|| self.account.clone().reserve(Purpose::Events, bytes).boxed());
             }
             self.responses.refill(taken.items);
         }
     }
 
     fn poll_resumption(&mut self, context: &mut Context<'_>) {
-        if self.resumption.take_if(|resumption| resumption.poll_unpin(context).is_ready()).is_some() {
-            self.link.send(Order::Resume);
+        if let Some(Poll::Ready(credit)) = self.resumption.as_mut().map(|resumption| resumption.poll_unpin(context)) {
+            self.resumption = None;
+            self.link.send(Order::Resume(credit));
         }
-    }
-
-    /// One event wakes many idle streams at once, so each checks for room right before it builds a response.
-    fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let is_large = self.responses.next_batch_bytes() > ORDINARY_BYTES_MAX;
-        let classes: &[_] = if is_large { &[Class::Stream, Class::Large] } else { &[Class::Stream] };
-        while !classes.iter().all(|class| self.account.has_room(*class)) {
-            let account = self.account.clone();
-            ready!(self
-                .room
-                .get_or_insert_with(|| Box::pin(async move { account.room(classes).await }))
-                .poll_unpin(context));
-            self.room = None;
-        }
-        self.room = None;
-        Poll::Ready(())
     }
 }
 

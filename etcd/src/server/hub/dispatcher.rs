@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, OwnedSemaphorePermit};
+use tokio::sync::{mpsc, Notify, OwnedSemaphorePermit};
 use tonic::Status;
 
 use super::inbox::{Batch, Sender};
@@ -16,6 +16,7 @@ use super::table::{move_to, Table};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::server::budget::Budget;
+use crate::server::memory::Reservation;
 use crate::server::stats::Counters;
 use crate::store::{Feed, Reader, StoreError};
 
@@ -29,8 +30,8 @@ pub(super) enum Order {
     Open(Sender),
     /// The permit is released once the request is handled.
     Request(WatchRequest, OwnedSemaphorePermit),
-    /// The inbox was full and has been emptied.
-    Resume,
+    /// The inbox was full and has been emptied, and this is the memory for its next batch.
+    Resume(Reservation),
     /// Periodic progress is due.
     Tick,
     Close,
@@ -47,7 +48,7 @@ pub(super) struct Dispatcher {
     ticked: Vec<StreamId>,
     watches: usize,
     watches_max: usize,
-    /// Counts the batches that streams still hold.
+    /// Counts the shared batches that streams still hold.
     memory: Arc<Budget>,
     counters: Arc<Counters>,
 }
@@ -58,13 +59,23 @@ impl Dispatcher {
         Self { reader, feed: None, index, table, asking, ticked, watches: 0, watches_max, memory, counters }
     }
 
-    pub(super) fn run(mut self, mut orders: mpsc::UnboundedReceiver<(StreamId, Order)>, runtime: &Handle) {
+    pub(super) fn run(
+        mut self,
+        mut orders: mpsc::UnboundedReceiver<(StreamId, Order)>,
+        reminders: &Notify,
+        runtime: &Handle,
+    ) {
         let (mut revisions, mut received) = (self.reader.subscribe(), Vec::new());
         loop {
             let (is_watching, is_lagging) = (self.feed.is_some(), !self.table.lagging.is_empty());
+            let mut reminds = false;
             let is_open = runtime.block_on(async {
                 tokio::select! {
                     biased;
+                    () = reminders.notified(), if is_watching => {
+                        reminds = true;
+                        true
+                    }
                     count = orders.recv_many(&mut received, STEP_ORDERS) => count > 0,
                     changed = revisions.changed(), if is_watching => changed.is_ok(),
                     () = std::future::ready(()), if is_lagging => true,
@@ -74,7 +85,7 @@ impl Dispatcher {
                 return;
             }
             received.drain(..).for_each(|(stream, order)| self.handle(stream, order));
-            if let Err(error) = self.step() {
+            if let Err(error) = self.step(reminds) {
                 self.fail_all(&error);
             }
             if self.watches == 0 {
@@ -100,7 +111,11 @@ impl Dispatcher {
                     self.asking.insert(id);
                 }
             },
-            Order::Resume => self.table.restart(id, Phase::Stalled, i64::MIN),
+            Order::Resume(credit) => {
+                stream.inbox.credit =
+                    stream.watches.values().any(|watch| watch.phase == Phase::Stalled).then_some(credit);
+                self.table.restart(id, Phase::Stalled, i64::MIN);
+            }
             Order::Tick => self.ticked.push(id),
             Order::Close => self.close(id),
             Order::Open(_) | Order::Request(..) => {}
@@ -144,6 +159,7 @@ impl Dispatcher {
         let Some(stream) = self.table.streams.get_mut(&stream_id) else { return };
         let Some(watch) = stream.watches.remove(&id) else { return };
         stream.inbox.notify(WatchResponse { canceled: true, compact_revision, ..notice(id, self.reader.revision()) });
+        stream.release_credit();
         self.forget((stream_id, id), &watch);
     }
 
@@ -167,13 +183,17 @@ impl Dispatcher {
         }
     }
 
-    fn step(&mut self) -> Result<(), StoreError> {
+    fn step(&mut self, reminds: bool) -> Result<(), StoreError> {
+        let trimmed = reminds.then(|| self.reader.trimmed()).filter(|trimmed| *trimmed > 0);
         self.catch_up()?;
         // Last, so that progress is at least the revision of everything sent before it.
         let revision = self.follow()?;
         let streams = &mut self.table.streams;
         self.asking.retain(|id| streams.get_mut(id).is_some_and(|stream| !stream.answer_progress(revision)));
         self.ticked.drain(..).filter_map(|id| streams.get(&id)).for_each(|stream| stream.report_progress(revision));
+        if let Some(trimmed) = trimmed {
+            streams.values().for_each(|stream| stream.remind(revision, trimmed));
+        }
         Ok(())
     }
 
