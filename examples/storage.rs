@@ -110,11 +110,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let routes = Router::new().route("/", post(open_session)).route("/{name}", get(read).post(append));
     let routes = routes.layer(DefaultBodyLimit::max(LARGE_PROPOSAL_BYTES_MAX)).with_state(objects.clone());
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let stop = async move {
-        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
-    };
     tokio::select! {
-        served = axum::serve(listener, routes).with_graceful_shutdown(stop) => served?,
+        served = axum::serve(listener, routes) => served?,
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
         Some(cause) = objects.client().ended() => return Err(cause.into()),
     }
     Ok(node.shutdown().await?)

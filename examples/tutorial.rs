@@ -65,11 +65,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let routes = Router::new().route("/{seat}", get(look_up).put(reserve)).with_state(seats.clone());
     let listener = tokio::net::TcpListener::bind(http).await?;
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let stop = async move {
-        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
-    };
     tokio::select! {
-        served = axum::serve(listener, routes).with_graceful_shutdown(stop) => served?,
+        served = axum::serve(listener, routes) => served?,
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
         Some(cause) = seats.client().ended() => return Err(cause.into()),
     }
     Ok(node.shutdown().await?)

@@ -4,7 +4,7 @@
 //! from `SEQUENCE` on. It is safe to repeat with the same body. A record under a number that the producer has used is
 //! ignored even if it differs, so the producer must keep count. `GET /records/OFFSET` returns one record.
 //!
-//! After status 504, any part of the body may have been appended. Every other error means that nothing was.
+//! After status 504, any part of the body may have been appended. Every other error means that this attempt appended nothing.
 
 use std::sync::{Arc, OnceLock};
 
@@ -36,9 +36,9 @@ pub(crate) fn routes(replica: Replica) -> Router {
 
 async fn append(State(replica): State<Replica>, Path((producer, first)): Path<(String, u64)>, body: Bytes) -> Response {
     let Some(log) = replica.get() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
-    // Concurrent requests can pass this check together. Snapshots still succeed up to twice the limit.
+    // The body may be a repetition, so it is not added. Snapshots still succeed up to twice the limit.
     let status = log.client().status();
-    let (bytes, limit) = (status.state_bytes.unwrap_or(0) + body.len() as u64, status.state_bytes_limit);
+    let (bytes, limit) = (status.state_bytes.unwrap_or(0).max(body.len() as u64), status.state_bytes_limit);
     if bytes > limit {
         let text = format!("the log is full: bytes={bytes} limit={limit}; raise it with `bequest group limits`\n");
         return (StatusCode::INSUFFICIENT_STORAGE, text).into_response();

@@ -136,6 +136,8 @@ async fn the_guides_client_appends_once_although_a_frozen_leader_resumes_with_it
         let late = async || require(send(one, "POST", &path, &[], data.as_bytes()).await.status, |it| *it < 500);
         assert_eq!(eventually("an answer", late).await, status, "{path}");
     }
+    let mut stalled = std::net::TcpStream::connect(one)?;
+    std::io::Write::write_all(&mut stalled, b"POST /diary HTTP/1.1\r\ncontent-length: 9\r\n\r\n")?;
     first.shut_down().await?;
     assert_eq!(send(two, "GET", "/diary", &[], b"").await.body[..], b"\xfffirst second "[..]);
     Ok(())

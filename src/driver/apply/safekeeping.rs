@@ -101,7 +101,6 @@ impl Safekeeping {
             Occasion::Stopped => format!("{}.stopped", self.diverged_at?),
             // The reported peer may have published that snapshot before its application found the fault.
             Occasion::Replaced => format!("{}.replaced", self.diverged_at.or(self.peer_reported_at)?),
-            // There is one name, so that repeated reports neither fill the disk nor overwrite the first copy.
             Occasion::Reported => "reported".to_owned(),
         };
         let (path, metadata) = (self.path(&format!("{name}.backup")), self.metadata.clone());
@@ -124,8 +123,12 @@ pub(crate) struct StateCopy {
 impl StateCopy {
     /// Takes a view of the state, and returns the job that saves it. There is none if nothing needs to be saved.
     pub(super) fn begin(mut self, applier: &mut Applier) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
-        if applier.applied() == 0 || self.path.exists() {
+        if applier.applied() == 0 || (self.path.exists() && self.occasion != Occasion::Reported) {
             return None;
+        }
+        // Repeated reports must not fill the disk, so only the first and the latest copy are kept.
+        if self.path.exists() {
+            self.path.set_extension("latest.backup");
         }
         self.metadata.members.sort_unstable();
         self.metadata.logs_state_limit = applier.state_limit().is_some();

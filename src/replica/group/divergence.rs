@@ -3,8 +3,8 @@
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
 
-use super::reported_state;
 use super::shared::{Change, Shared};
+use super::{reported_state, self_repair};
 use crate::replica::context::Context;
 
 /// Returns whether a snapshot of `term` may be restored now. The notes must have that first, or a crash would leave one
@@ -18,7 +18,7 @@ pub(super) fn may_restore(shared: &mut Shared, cx: &mut Context<'_>, term: u64) 
 
 /// The state machine has installed a snapshot.
 pub(super) fn restored(shared: &mut Shared, cx: &mut Context<'_>, snapshot: SnapshotName) {
-    let is_requested = shared.rebuild.is_requested();
+    let (is_requested, had_state) = (shared.rebuild.is_requested(), shared.apply.applied() > 0);
     shared.apply.restored(snapshot);
     shared.note(cx, Change::Restored { snapshot, is_requested });
     let is_rebuilt = shared.rebuild.restored(cx, snapshot.index);
@@ -27,6 +27,9 @@ pub(super) fn restored(shared: &mut Shared, cx: &mut Context<'_>, snapshot: Snap
     } else if is_rebuilt && !is_requested {
         // The fallback snapshot may be what this replica failed on.
         shared.note(cx, Change::ReplaceSnapshotsBelow(snapshot.index));
+    } else if !is_rebuilt && had_state {
+        reported_state::overtaken(shared, cx, snapshot.index);
+        self_repair::note_report(shared, cx);
     }
 }
 

@@ -55,6 +55,12 @@ pub(super) fn replace_corrupt_state(
         return STAY;
     }
     match source(role, shared, cx) {
+        Ok(source) if shared.rebuild.is_paused(cx.now) => {
+            if role.leads() && shared.rebuild.take_retry(cx.now) {
+                role.transfer_to(shared, cx, source);
+            }
+            STAY
+        }
         Ok(source) if shared.rebuild.take_retry(cx.now) => begin_rebuild(role, shared, cx, source, None),
         _ => STAY,
     }

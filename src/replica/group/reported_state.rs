@@ -10,15 +10,17 @@ use super::shared::{Change, Shared, CAUSE_CHARS_MAX};
 use crate::replica::context::Context;
 use crate::replica::event::NodeId;
 
-/// Takes a report. Its repetitions change nothing.
+/// Takes a report. A repetition counts only if an operator has accepted the state, which the notes may not show yet.
 pub(super) fn report(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
     if shared.rebuild.report().is_some() {
-        return;
+        shared.rebuild.is_report_repeated = true;
+        return shared.notes.refresh();
     }
     let (cause, node) = (format!("{cause:.CAUSE_CHARS_MAX$}").replace(char::is_control, " "), cx.config.node.0);
     let status = format!(
         "the state is corrupt: {cause}; it takes no snapshots, and is rebuilt once a sound node can lead. If there is \
-         none, move this state away and restart, or keep it with `bequest group accept {node}`"
+         none, move this state away and restart, or keep it with `bequest group accept {node}`. If the replicas \
+         have diverged, run `bequest rebuild {node}` instead"
     );
     shared.rebuild.reported(cx, cause, status);
     cx.add_details(shared.info.number(), false);
@@ -26,9 +28,13 @@ pub(super) fn report(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
 
 /// Makes the replica and the notes agree. Returns the cause if that has added the report to the notes.
 pub(super) fn reconcile(shared: &mut Shared, cx: &mut Context<'_>) -> Option<String> {
-    let (notes, node) = (shared.notes.get(), cx.config.node.0);
-    match (reported_corruption(notes, node), shared.rebuild.report()) {
-        _ if is_corruption_accepted(notes, node) => end(shared, cx, None),
+    let node = cx.config.node.0;
+    match (is_corruption_accepted(shared.notes.get(), node), shared.rebuild.is_report_repeated) {
+        (true, true) => shared.note(cx, Change::ReportEnded { snapshot: None }),
+        (true, false) => end(shared, cx, None),
+        (false, _) => shared.rebuild.is_report_repeated &= !shared.notes.are_fresh(),
+    }
+    match (reported_corruption(shared.notes.get(), node), shared.rebuild.report()) {
         (Some(_), None) if !shared.apply.was_recovered() => end(shared, cx, None),
         (Some((cause, _)), None) => {
             let cause = cause.to_owned();
@@ -48,6 +54,15 @@ pub(super) fn reconcile(shared: &mut Shared, cx: &mut Context<'_>) -> Option<Str
 pub(super) fn rebuilt(shared: &mut Shared, cx: &mut Context<'_>, index: u64) {
     if !leader_is_reported(shared, cx) {
         end(shared, cx, Some(index));
+    }
+}
+
+/// A snapshot has replaced a state that had fallen behind. If only a reported peer can have taken it, it may carry that
+/// peer's fault, and must not pass for the sound state.
+pub(super) fn overtaken(shared: &mut Shared, cx: &mut Context<'_>, index: u64) {
+    let report_of = |peer: NodeId| reported_corruption(shared.notes.get(), peer.0).map(|(_, reported_at)| reported_at);
+    if shared.info.peers(cx.config.node).map(report_of).min().flatten() >= Some(index) {
+        report(shared, cx, "it may have a fault of the reported peer whose snapshot it restored; the former state is saved in `diverged`");
     }
 }
 

@@ -47,6 +47,9 @@ async fn a_reported_leader_or_follower_is_rebuilt_even_if_its_state_cannot_be_sa
         pair.host(node).cannot_copy = false;
         pair.until("the report is removed", async || saved(&pair, node, ".report").is_none()).await;
         assert_eq!(saved(&pair, node, ".reported.backup").is_none(), cannot_copy);
+        report(&pair, node);
+        pair.until("the next rebuild", async || saved(&pair, node, ".report").is_none()).await;
+        assert_eq!(saved(&pair, node, ".reported.latest.backup").is_none(), cannot_copy);
         assert_eq!(pair.rebirth().await?, Some(vec![7]));
     }
     Ok(())
@@ -90,7 +93,14 @@ async fn two_reported_states_stay_until_one_is_accepted_or_moved_away() -> Resul
         }
         assert_eq!(pair.stored().await?.snapshots, []);
         if accepts {
+            // A report that follows an acceptance counts, even if the node has not seen the acceptance yet.
+            pair.cluster.partition_from_zookeeper(2);
             assert!(pair.cluster.admin().accept_state("test", 2).await?);
+            report(&pair, 2);
+            pair.cluster.heal();
+            let accept = async || pair.cluster.admin().accept_state("test", 2).await.is_ok_and(|changed| changed);
+            pair.until("the report is back", accept).await;
+            pair.until("it has ended", async || !accept().await && !pair.status(2).reason.contains("checksum")).await;
         } else {
             pair.cluster.kill(2).await;
             std::fs::remove_file(pair.host(2).dir.join("list"))?;
@@ -110,6 +120,7 @@ async fn the_sound_state_is_saved_before_a_snapshot_from_before_the_report_repla
     report(&pair, 1);
     pair.until("it is stored", async || pair.stored().await.is_ok_and(|found| !found.failures.is_empty())).await;
     pair.cluster.restart(2).await?;
+    pair.until("it is in doubt", async || pair.status(2).reason.contains("the former state is saved")).await;
     let backup = saved(&pair, 2, ".replaced.backup").ok_or("no copy")?;
     assert_eq!(pair.restore(&backup).await?, Some(vec![7]));
     Ok(())

@@ -153,6 +153,11 @@ pub fn repeated_reports_cause_ever_fewer_rebuilds() {
         assert_eq!(stage.restores(), 6);
         stage.play("pass 20s");
         assert_eq!(stage.codes(), [ReasonCode::Ok; 2]);
+        // The pause does not keep a corrupt leader.
+        stage.play("hand over n1; until n2 leads; pass 1s");
+        stage.report_corrupt(2);
+        stage.play("pass 100ms");
+        assert_eq!((stage.role(1), stage.restores()), (Role::Leader, 7));
     });
 }
 

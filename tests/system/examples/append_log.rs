@@ -98,9 +98,10 @@ async fn the_routes_keep_the_limits_and_report_corruption() -> TestResult {
         Cluster::builder(move |node, _| open(if node == 1 { &one } else { &two })).limits(limits).start().await?;
     let (log, photo) = (cluster.durable_client(1)?, vec![7; 3 << 20]);
     let node = serve(log.clone(), TIMEOUT).await?;
-    assert_eq!(send(node, "POST", "/producers/a/0", &[], &photo).await.status, 200);
-    log.client().wait_for_status(|status| status.state_bytes > Some(3 << 20)).await;
-    assert_eq!(send(node, "POST", "/producers/b/0", &[], &photo).await.status, 507);
+    for (producer, status, mebibytes) in [("a", 200, 3), ("a", 200, 3), ("b", 200, 6), ("c", 507, 6)] {
+        assert_eq!(send(node, "POST", &format!("/producers/{producer}/0"), &[], &photo).await.status, status);
+        log.client().wait_for_status(|status| status.state_bytes > Some(mebibytes << 20)).await;
+    }
 
     let mut bytes = std::fs::read(&file)?;
     let first = bytes.windows(100).position(|window| window == [7; 100]).ok_or("no record")?;

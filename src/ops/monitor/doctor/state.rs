@@ -11,7 +11,8 @@ use crate::ops::monitor::inspect::{divergences, failures};
 const OVERSIZE_REMEDY: &str = "raise the limit with `bequest group limits`, with a snapshot store if necessary, or \
     delete data while writes still succeed";
 const REPORTED_REMEDY: &str = "run it beside a member with a sound state, from which it is rebuilt. If there is none, \
-    move its state away and restart it, or keep that state with `bequest group accept ID`";
+    move its state away and restart it, or keep that state with `bequest group accept ID`. If the replicas have \
+    diverged, run `bequest rebuild ID` for it instead";
 
 pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberInfo]) -> Vec<Finding> {
     let (check, zk) = (|name| Check::new(name).group(&view.name), server.connection.operation());

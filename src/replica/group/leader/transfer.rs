@@ -36,7 +36,7 @@ impl Transfer {
         let cause = first_cause([
             (cx.facts.shutting_down, StepDownCause::Shutdown),
             (shared.is_leaving || !shared.apply.is_candidate(), StepDownCause::Withdrawn),
-            (shared.rebuild.is_running() && shared.rebuild.corruption().is_some(), StepDownCause::Corrupt),
+            (shared.rebuild.corruption().is_some(), StepDownCause::Corrupt),
             (shared.rebuild.is_running(), StepDownCause::Rebuild),
             (shared.placement.is_transferring(shared.ballot.current().version), StepDownCause::Placement),
         ]);

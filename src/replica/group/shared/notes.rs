@@ -77,6 +77,11 @@ impl NotesView {
         self.has_read || !cx.facts.sends_reports
     }
 
+    /// Whether the last [`refresh`](Self::refresh) has completed.
+    pub(crate) fn are_fresh(&self) -> bool {
+        !(self.needs_read || self.in_flight || self.is_paused)
+    }
+
     pub(crate) fn are_stored(&self) -> bool {
         self.unstored.is_empty()
     }

@@ -42,6 +42,8 @@ pub(crate) struct Rebuild {
     corruption: Option<(String, RepairWait)>,
     /// The cause that the application has reported. No check of a copy can refute it.
     report: Option<String>,
+    /// It has been repeated since the notes were last read.
+    pub(crate) is_report_repeated: bool,
     /// When a corrupt state was last replaced, and the pause after that.
     pause: Option<(Now, Duration)>,
 }
@@ -61,8 +63,7 @@ impl Rebuild {
     }
 
     pub(crate) fn state_is_corrupt(&mut self, cx: &Context<'_>, cause: String) {
-        let due = self.pause.map_or(cx.now, |(since, pause)| since + pause);
-        self.corruption.get_or_insert((cause, RepairWait::due(due)));
+        self.corruption.get_or_insert((cause, RepairWait::due(cx.now)));
         self.attempt.iter_mut().for_each(|attempt| attempt.has_evidence = true);
     }
 
@@ -91,6 +92,10 @@ impl Rebuild {
 
     pub(crate) fn corruption(&self) -> Option<&str> {
         self.corruption.as_ref().map(|(cause, _)| cause.as_str())
+    }
+
+    pub(crate) fn is_paused(&self, now: Now) -> bool {
+        self.pause.is_some_and(|(since, pause)| now < since + pause)
     }
 
     /// Returns whether to try to replace a corrupt state now.

@@ -23,9 +23,9 @@ impl RepairWait {
         Self { retry_at: now + RETRY.min, delay: RETRY.min, pointer_version: None }
     }
 
-    /// The first attempt is due at the given time.
-    pub(super) fn due(at: Now) -> Self {
-        Self { retry_at: at, ..Self::new(at) }
+    /// The first attempt does not wait.
+    pub(super) fn due(now: Now) -> Self {
+        Self { retry_at: now, ..Self::new(now) }
     }
 
     pub(crate) fn retry_at(&self) -> Now {
