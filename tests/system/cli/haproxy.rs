@@ -54,7 +54,7 @@ async fn no_write_is_cut_off_at_a_stopped_node_even_if_no_node_passes_the_check(
 }
 
 /// A busy test machine can delay any response.
-const PATIENT: [&str; 2] = ["timeout check 40ms", "timeout check 1s"];
+const PATIENT: [&str; 2] = ["40ms", "500ms"];
 const PUT: &str = r#"{"key":"aw=="}"#;
 
 /// Returns once a node waits for the body of a put.
