@@ -21,6 +21,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::middleware::{from_fn, Next};
+use axum::response::{IntoResponse, Response};
 use axum::Router;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -163,6 +167,7 @@ impl PortServer {
             }
         }
         // A load balancer whose checks are refused would close the connections that are still completing requests.
+        let router = router.layer(from_fn(only_checks));
         let mut latecomers = JoinSet::new();
         while shared.has_balancer() && !connections.is_empty() {
             let has_room = connections.len() + latecomers.len() <= shared.admission.connections_max;
@@ -179,6 +184,15 @@ impl PortServer {
         while connections.join_next().await.is_some() || latecomers.join_next().await.is_some() {}
         shared.advance(Phase::Closed);
     }
+}
+
+/// A closing port stays open for load balancers alone. It must not look ready to others, or take their writes.
+async fn only_checks(request: Request, next: Next) -> Response {
+    let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
+    if path == "/health" && query.split('&').any(|pair| pair.split('=').next() == Some("balancer")) {
+        return next.run(request).await;
+    }
+    (StatusCode::SERVICE_UNAVAILABLE, "shutting_down\n").into_response()
 }
 
 /// Gives the port's load balancers, if it has any, time to send new connections elsewhere.

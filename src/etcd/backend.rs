@@ -75,7 +75,9 @@ impl Backend for GroupBackend {
         (status.cluster_id, status.member_id, status.term) = (self.cluster_id, self.node, group.term);
         (status.commit_index, status.applied_index) = (group.commit_index, group.applied_index);
         status.leader = group.serving_leader().map(|leader| leader.node.0);
-        status.is_stalled = status.leader.is_some() && !group.is_healthy();
+        // A short pause of a follower's disk moves new clients away, but must not end the calls and watches of the others.
+        let is_brief = self.client.group().shared.status.borrow().service().is_ok_and(|it| it.is_briefly_stuck);
+        status.is_stalled = status.leader.is_some() && !group.is_healthy() && !is_brief;
         status
     }
 

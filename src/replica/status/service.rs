@@ -29,6 +29,8 @@ pub struct Service {
     pub(crate) peers: Peers,
     pub(crate) has_served: bool,
     pub(crate) leads: bool,
+    /// Its only fault is that it has stopped applying, so recently that its callers should still wait.
+    pub(crate) is_briefly_stuck: bool,
     pub(crate) unreachable_leader: Option<NodeId>,
 }
 

@@ -82,6 +82,7 @@ async fn a_frozen_node_loses_its_connections_and_one_that_shuts_down_completes_i
     let complete = async {
         idle.read_u8().await.expect_err("the port begins to close");
         assert_eq!(send(node, "GET", CHECK, &[], b"").await.status, 404);
+        assert_eq!(send(node, "GET", "/readyz", &[], b"").await.status, 503);
         haproxy.wait_for_log("is stopping", TIMEOUT).await.expect("HAProxy drains the node");
         put.write_all(PUT.as_bytes()).await?;
         put.read_to_string(&mut response).await

@@ -44,10 +44,14 @@ pub(crate) struct ServiceWatch {
 
 impl ServiceWatch {
     /// A node that has lost ZooKeeper for a whole session, and all its peers too, can get no evidence. It assumes that
-    /// it is the one that is cut off.
+    /// it is the one that is cut off, unless the peers have refused its connections.
     pub(crate) fn view(&self, facts: &Facts, now: Now) -> Service {
         let peers = self.service.peers;
-        if facts.cut_off(now) && peers[0].is_some() && !peers.iter().flatten().any(|peer| is_reachable(facts, peer.0)) {
+        let may_run = |(peer, _): &(NodeId, bool)| facts.peers.get(peer).is_some_and(|it| it.armed);
+        if facts.cut_off(now)
+            && peers.iter().flatten().any(may_run)
+            && !peers.iter().flatten().any(|peer| is_reachable(facts, peer.0))
+        {
             let peers = peers.map(|peer| peer.map(|(node, _)| (node, true)));
             return Service { callers: Callers::BetterOffElsewhere, peers, ..self.service };
         }
@@ -93,6 +97,7 @@ pub(super) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: 
     let unreachable = shared.ballot.holder().filter(|_| is_cut_off).map(|holder| NodeId(holder.node));
     shared.service.update(cx.now, peers, grace);
     let service = &mut shared.service.service;
+    service.is_briefly_stuck = is_stuck && obstacle.is_none();
     service.leads = role == Role::Leader;
     service.unreachable_leader = unreachable.or(before.unreachable_leader).filter(|_| grace.is_some());
     if *service != before {
