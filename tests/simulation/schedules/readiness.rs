@@ -247,6 +247,11 @@ pub fn clients_leave_an_isolated_node() {
 }
 
 pub fn clients_stay_through_failovers_and_shared_faults() {
+    stage(&ROOMY, |stage| {
+        stage.must_keep_clients(&[2], &format!("{START}; kill n1; until n2 leads; cut n2 zookeeper"), 7_500);
+        stage.0.enqueue(stage.pid(2), Input::Inspect(stage.process(2).replicas[0].number));
+        stage.must_keep_clients(&[2], "pass 10ms", 500);
+    });
     let both = |command: &str| ["n1", "n2"].map(|node| command.replace('#', node)).join(";");
     let parts = ["disk", "machine", "requests"].map(|part| (format!("hold # {part}"), format!("release # {part}")));
     for (fault, end) in parts.into_iter().chain([("cut # zookeeper".into(), "heal # zookeeper".into())]) {
