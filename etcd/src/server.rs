@@ -111,6 +111,9 @@ impl Server {
     /// The health service reports `NOT_SERVING`. Other calls work for as long as the backend does, which lets the
     /// listener drain its connections.
     pub fn shutdown(&self) {
+        if self.replica.reader.trimmed() > 0 {
+            self.replica.watches.remind_all();
+        }
         self.replica.health.stop();
     }
 

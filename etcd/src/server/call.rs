@@ -67,7 +67,9 @@ fn dispatch(path: &str, call: Call) -> Outcome {
         path::DEFRAGMENT => call.unary(maintenance::defragment),
         path::HASH => call.unary(maintenance::hash),
         path::HASH_KV => call.unary(maintenance::hash_kv),
-        path::SNAPSHOT => call.server_streaming(maintenance::snapshot),
+        path::SNAPSHOT => call.server_streaming(|caller, request| {
+            pace(caller.account.clone(), Purpose::Stream, maintenance::snapshot(caller, request))
+        }),
         path::AUTHENTICATE => call.unary(auth::authenticate),
         path::AUTH_STATUS => call.unary(auth::status),
         path::LOCK => call.essential(lock::lock),
@@ -203,12 +205,12 @@ impl Call {
         })
     }
 
-    fn server_streaming<Q: Message, R: Message>(self, handler: fn(Caller, Q) -> Messages<R>) -> Outcome {
+    fn server_streaming<Q: Message, R: Message>(self, handler: fn(Caller, Q) -> Replies<R>) -> Outcome {
         Box::pin(async move {
             let Self { caller, body } = self;
             let (request, _request_memory) = receive(&caller, body).await?;
             let slot = caller.admit_stream()?;
-            let responses = pace(caller.account.clone(), Purpose::Read, handler(caller.clone(), request));
+            let responses = handler(caller.clone(), request);
             caller.wire.stream(supervise(&caller, slot, caller.interruption(), responses), Framing::Separate).await
         })
     }
@@ -219,7 +221,8 @@ impl Call {
             let slot = caller.admit_stream()?;
             let requests = Inbound::new(caller.wire, body, caller.replica.request_memory.clone()).into_stream();
             let responses = handler(caller.clone(), requests);
-            caller.wire.stream(supervise(&caller, slot, caller.interruption(), responses), Framing::Coalesced).await
+            let end = caller.replica.watches.after_reminders(caller.interruption().boxed());
+            caller.wire.stream(supervise(&caller, slot, end, responses), Framing::Coalesced).await
         })
     }
 

@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 
 use futures::{stream, TryStreamExt};
+use prost::Message;
 use tonic::{Code, Status};
 
 use super::caller::{Caller, Effort};
-use super::memory::Reply;
+use super::memory::{Purpose, Reply, Reservation};
 use super::queue::{self, Queue};
 use super::replica::revision_of;
-use super::wire::Messages;
+use super::wire::{Messages, Replies};
 use super::{errors, kv};
 use crate::proto::compare::{CompareTarget, TargetUnion};
 use crate::proto::event::EventType;
@@ -50,10 +51,10 @@ pub(super) async fn leader(caller: Caller, request: LeaderRequest) -> Result<Rep
     Ok(Reply { message: LeaderResponse { header: response.header, kv: Some(leader) }, memory })
 }
 
-pub(super) fn observe(caller: Caller, request: LeaderRequest) -> Messages<LeaderResponse> {
+pub(super) fn observe(caller: Caller, request: LeaderRequest) -> Replies<LeaderResponse> {
     // Its reads pause with the stream, instead of failing.
     let (caller, queue) = (caller.with_effort(Effort::Essential), Queue::named(&request.name));
-    let observer = Observer { caller, queue, leader: None, changes: None, events: VecDeque::new() };
+    let observer = Observer { caller, queue, leader: None, memory: None, changes: None, events: VecDeque::new() };
     Box::pin(stream::try_unfold(observer, |mut observer| async move {
         observer.next().await.map(|response| Some((response, observer)))
     }))
@@ -67,25 +68,33 @@ fn still_exists(leader: &LeaderKey) -> Compare {
     queue::equals(leader.key.clone(), CompareTarget::Create, TargetUnion::CreateRevision(leader.rev))
 }
 
+/// The key is copied, because it may share its buffer with the value.
+fn without_value(leader: KeyValue) -> KeyValue {
+    KeyValue { key: leader.key.to_vec().into(), value: Default::default(), ..leader }
+}
+
 /// Reports every leader of an election and every value that it proclaims.
 struct Observer {
     caller: Caller,
     queue: Queue,
     leader: Option<KeyValue>,
+    /// That of the last read, which covers the value until its response has memory of its own.
+    memory: Option<Reservation>,
     /// `None` at first, and after a compaction has overtaken the watch.
     changes: Option<Messages<WatchResponse>>,
     events: VecDeque<Event>,
 }
 
 impl Observer {
-    async fn next(&mut self) -> Result<LeaderResponse, Status> {
+    async fn next(&mut self) -> Result<Reply<LeaderResponse>, Status> {
         loop {
             let (leader, revision) = self.advance().await?;
             // The deletions of one revision are several events, but one change.
-            let is_new = leader.is_some() && leader != self.leader;
-            self.leader = leader;
-            if is_new {
-                return Ok(LeaderResponse { header: self.caller.replica.header(revision), kv: self.leader.clone() });
+            let (_read, version) = (self.memory.take(), leader.clone().map(without_value));
+            if std::mem::replace(&mut self.leader, version) != self.leader && leader.is_some() {
+                let message = LeaderResponse { header: self.caller.replica.header(revision), kv: leader };
+                let memory = self.caller.account.clone().reserve(Purpose::Stream, message.encoded_len()).await;
+                return Ok(Reply { message, memory });
             }
         }
     }
@@ -110,12 +119,16 @@ impl Observer {
             }
             let then = RangeRequest { revision, serializable: true, ..self.queue.owner() };
             match kv::range(self.caller.clone(), then).await {
-                Ok(mut reply) => return Ok((reply.message.kvs.pop(), revision)),
+                Ok(Reply { mut message, memory }) => {
+                    self.memory = Some(memory);
+                    return Ok((message.kvs.pop(), revision));
+                }
                 Err(compacted) if compacted.code() == Code::OutOfRange => break,
                 Err(status) => return Err(status),
             }
         }
-        let mut response = kv::range(self.caller.clone(), self.queue.owner()).await?.message;
+        let Reply { message: mut response, memory } = kv::range(self.caller.clone(), self.queue.owner()).await?;
+        self.memory = Some(memory);
         let revision = revision_of(&response.header);
         self.events.clear();
         self.changes = Some(queue::follow(&self.caller, vec![self.queue.changes(revision + 1)]));

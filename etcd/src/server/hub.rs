@@ -20,11 +20,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, Notify, Semaphore};
+use tokio::sync::{mpsc, Semaphore};
 use tokio::time::{interval_at, Instant, Interval, MissedTickBehavior};
 use tonic::Status;
 
-use self::dispatcher::{Dispatcher, Order};
+use self::dispatcher::{Dispatcher, Order, Reminders};
 use self::index::StreamId;
 use self::responses::Responses;
 use super::budget::Budget;
@@ -41,11 +41,13 @@ const QUEUED_REQUESTS_MAX: usize = 64;
 
 /// How often the thread looks for quiet watches that automatic compaction has overtaken.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(1);
+const LAST_REMINDER_TIME: Duration = Duration::from_millis(250);
 
 /// The handle of the hub. Its thread ends when the handle and all streams are dropped, or the store closes.
 pub(super) struct Watches {
     orders: mpsc::UnboundedSender<(StreamId, Order)>,
     next_stream: AtomicU64,
+    reminders: Arc<Reminders>,
     counters: Arc<Counters>,
     progress_interval: Duration,
     response_bytes_max: usize,
@@ -57,12 +59,31 @@ impl Watches {
         let memory = Budget::new(config.response_memory_bytes_max / 4);
         let (dispatcher, runtime) =
             (Dispatcher::new(reader, config.watches_max, memory, counters.clone()), Handle::current());
-        let reminders = Arc::new(Notify::new());
+        let reminders = Arc::<Reminders>::default();
+        let due = reminders.clone();
         tokio::spawn(schedule(Arc::downgrade(&reminders)));
         let thread = std::thread::Builder::new().name("etcd-watch".into());
-        thread.spawn(move || dispatcher.run(receiver, &reminders, &runtime)).expect("the watch thread can be created");
+        thread.spawn(move || dispatcher.run(receiver, &due, &runtime)).expect("the watch thread can be created");
         let ServerConfig { progress_interval, response_bytes_max, .. } = *config;
-        Self { orders, next_stream: AtomicU64::new(0), counters, progress_interval, response_bytes_max }
+        Self { orders, next_stream: AtomicU64::new(0), reminders, counters, progress_interval, response_bytes_max }
+    }
+
+    /// Reminds all overtaken watches, because their clients are about to resume them on another node.
+    pub(super) fn remind_all(&self) {
+        self.reminders.is_for_all.store(true, Relaxed);
+        self.reminders.due.notify_one();
+    }
+
+    /// Delays the `end` of a stream that is open now, if the last reminders need time to reach it.
+    pub(super) fn after_reminders(&self, end: BoxFuture<'static, Status>) -> BoxFuture<'static, Status> {
+        let (reminders, is_late) = (self.reminders.clone(), self.reminders.is_for_all.load(Relaxed));
+        Box::pin(async move {
+            let status = end.await;
+            if !is_late && reminders.is_for_all.load(Relaxed) {
+                tokio::time::sleep(LAST_REMINDER_TIME).await;
+            }
+            status
+        })
     }
 
     /// Opens a stream, which outlives its requests. The headers of its responses have only the revision.
@@ -87,9 +108,9 @@ impl Watches {
 }
 
 /// The thread has no timer of its own, because that would panic when the runtime shuts down.
-async fn schedule(reminders: Weak<Notify>) {
+async fn schedule(reminders: Weak<Reminders>) {
     while let Some(reminders) = reminders.upgrade() {
-        reminders.notify_one();
+        reminders.due.notify_one();
         tokio::time::sleep(REMINDER_INTERVAL).await;
     }
 }
@@ -134,7 +155,7 @@ impl WatchStream {
         loop {
             self.poll_resumption(context);
             while let Some(bytes) = self.responses.next_bytes() {
-                let reserve = || self.account.clone().reserve(Purpose::Read, bytes).boxed();
+                let reserve = || self.account.clone().reserve(Purpose::Stream, bytes).boxed();
                 let memory = ready!(self.room.get_or_insert_with(reserve).poll_unpin(context));
                 self.room = None;
                 if let Some(message) = self.responses.next()? {

@@ -33,8 +33,10 @@ pub(super) enum Purpose {
     Small,
     /// Responses to writes that can return keys.
     Write,
-    /// Responses to reads, and the other messages of streams.
+    /// Responses to reads.
     Read,
+    /// Responses of watches and snapshots. A client may pause those while it waits for a read.
+    Stream,
     /// Events that are queued for watches. They wait to become responses, so a common pool could deadlock.
     Events,
 }
@@ -43,13 +45,13 @@ impl Purpose {
     /// Writes need many reservations in flight, but a few responses suffice to keep a reader busy.
     fn weight(self) -> usize {
         match self {
-            Self::Small | Self::Write => 1,
+            Self::Small | Self::Write | Self::Stream => 1,
             Self::Read | Self::Events => 8,
         }
     }
 }
 
-type Pools = [Mutex<Pool<oneshot::Sender<()>>>; 4];
+type Pools = [Mutex<Pool<oneshot::Sender<()>>>; 5];
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -103,7 +105,7 @@ pub(super) struct ResponseMemory {
 
 impl ResponseMemory {
     pub(super) fn start(bytes_max: usize) -> Self {
-        let limits = [bytes_max / 4, bytes_max, bytes_max / 4 * 3, bytes_max / 4];
+        let limits = [bytes_max / 4, bytes_max, bytes_max / 4 * 3, bytes_max / 4, bytes_max / 4];
         let (pools, accounts) = (Arc::new(limits.map(Pool::new).map(Mutex::new)), Arc::<Accounts>::default());
         Self {
             evictor: tokio::spawn(evict(pools.clone(), accounts.clone())).abort_handle(),

@@ -141,8 +141,10 @@ async fn a_quiet_watch_learns_a_revision_at_which_it_can_resume_after_an_automat
     let (node, other) = (Node::new(), Node::new());
     node.log.set_state_limit(800_000);
     let (mut quiet, mut filtered, mut busy) = (node.watcher().await, node.watcher().await, node.watcher().await);
-    quiet.create(key_from("quiet", 0)).await;
-    filtered.create(WatchCreateRequest { filters: vec![0], ..key_from("busy", 0) }).await;
+    let mut plain = node.watcher().await;
+    plain.create(key_from("quiet", 0)).await;
+    quiet.create(WatchCreateRequest { progress_notify: true, ..key_from("quiet", 0) }).await;
+    filtered.create(WatchCreateRequest { progress_notify: true, filters: vec![0], ..key_from("busy", 0) }).await;
     busy.create(key_from("busy", 0)).await;
     // The last of these writes causes the first compaction.
     for _ in 0..11 {
@@ -152,10 +154,13 @@ async fn a_quiet_watch_learns_a_revision_at_which_it_can_resume_after_an_automat
     for progress in [quiet.next().await, filtered.next().await] {
         assert_eq!((progress.canceled, progress.events.len(), progress.header.unwrap().revision), (false, 0, 12));
     }
-    for watcher in [&mut quiet, &mut busy] {
+    for watcher in [&mut quiet, &mut busy, &mut plain] {
         watcher.request_progress();
-        assert_eq!(watcher.next().await.watch_id, -1, "a watch that can resume gets no progress of its own");
+        assert_eq!(watcher.next().await.watch_id, -1, "a watch that can resume, or has not asked, gets no progress");
     }
+    node.server.shutdown();
+    let last = plain.next().await;
+    assert_eq!((last.watch_id, last.events.len(), last.header.unwrap().revision), (0, 0, 12));
     other.log.restore_from(&node.log);
     assert!(other.server.stats().compact_revision > 2);
     let mut resumed = other.watcher().await;

@@ -1,7 +1,7 @@
 //! The hub's thread.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
@@ -37,6 +37,13 @@ pub(super) enum Order {
     Close,
 }
 
+#[derive(Default)]
+pub(super) struct Reminders {
+    pub(super) due: Notify,
+    /// Some clients fail on progress that they have not asked for, so they get it only when their stream ends anyway.
+    pub(super) is_for_all: AtomicBool,
+}
+
 pub(super) struct Dispatcher {
     reader: Reader,
     /// Exists while there are watches. Without any, the thread sleeps through writes.
@@ -62,7 +69,7 @@ impl Dispatcher {
     pub(super) fn run(
         mut self,
         mut orders: mpsc::UnboundedReceiver<(StreamId, Order)>,
-        reminders: &Notify,
+        reminders: &Reminders,
         runtime: &Handle,
     ) {
         let (mut revisions, mut received) = (self.reader.subscribe(), Vec::new());
@@ -72,7 +79,7 @@ impl Dispatcher {
             let is_open = runtime.block_on(async {
                 tokio::select! {
                     biased;
-                    () = reminders.notified(), if is_watching => {
+                    () = reminders.due.notified(), if is_watching => {
                         reminds = true;
                         true
                     }
@@ -85,7 +92,7 @@ impl Dispatcher {
                 return;
             }
             received.drain(..).for_each(|(stream, order)| self.handle(stream, order));
-            if let Err(error) = self.step(reminds) {
+            if let Err(error) = self.step(reminds, reminders.is_for_all.load(Relaxed)) {
                 self.fail_all(&error);
             }
             if self.watches == 0 {
@@ -183,7 +190,7 @@ impl Dispatcher {
         }
     }
 
-    fn step(&mut self, reminds: bool) -> Result<(), StoreError> {
+    fn step(&mut self, reminds: bool, is_for_all: bool) -> Result<(), StoreError> {
         let trimmed = reminds.then(|| self.reader.trimmed()).filter(|trimmed| *trimmed > 0);
         self.catch_up()?;
         // Last, so that progress is at least the revision of everything sent before it.
@@ -192,7 +199,7 @@ impl Dispatcher {
         self.asking.retain(|id| streams.get_mut(id).is_some_and(|stream| !stream.answer_progress(revision)));
         self.ticked.drain(..).filter_map(|id| streams.get(&id)).for_each(|stream| stream.report_progress(revision));
         if let Some(trimmed) = trimmed {
-            streams.values().for_each(|stream| stream.remind(revision, trimmed));
+            streams.values().for_each(|stream| stream.remind(revision, trimmed, is_for_all));
         }
         Ok(())
     }

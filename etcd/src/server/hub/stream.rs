@@ -106,10 +106,10 @@ impl Stream {
     }
 
     /// Sends progress to the quiet watches that could not resume after the automatic compaction at `trimmed`.
-    pub(super) fn remind(&self, revision: i64, trimmed: i64) {
+    pub(super) fn remind(&self, revision: i64, trimmed: i64, is_for_all: bool) {
         let synced = self.watches.iter().filter(|(_, watch)| watch.phase == Phase::Synced);
         let reminders = synced
-            .filter(|(_, watch)| watch.selection.is_overtaken(trimmed))
+            .filter(|(_, watch)| (is_for_all || watch.wants_progress) && watch.selection.is_overtaken(trimmed))
             .map(|(id, watch)| Item::Reminder { watch_id: *id, selection: watch.selection.clone(), revision, trimmed });
         self.inbox.remind(reminders.collect());
     }

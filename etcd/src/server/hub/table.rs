@@ -62,8 +62,10 @@ impl Table {
     pub(super) fn advance(&mut self, from: i64, next: i64, position: i64) {
         let phase = if next >= position { Phase::Synced } else { Phase::Lagging };
         for key in self.lagging_within(from, next) {
-            let watch = self.streams.get_mut(&key.0).and_then(|stream| stream.watches.get_mut(&key.1));
-            move_to(&mut self.lagging, key, watch.expect("a lagging watch is in its stream"), phase, next);
+            let stream = self.streams.get_mut(&key.0).expect("a lagging watch has its stream");
+            let watch = stream.watches.get_mut(&key.1).expect("a lagging watch is in its stream");
+            move_to(&mut self.lagging, key, watch, phase, next);
+            stream.release_credit();
         }
     }
 
