@@ -177,6 +177,16 @@ async fn unread_pages_delay_no_other_connections_updates_reads_or_watches() {
 }
 
 #[tokio::test]
+async fn paused_watches_do_not_hold_up_a_read_of_their_connection() {
+    let (node, mut streams) = (node().await, Vec::new());
+    for _ in 0..24 {
+        streams.push(node.post(path::WATCH, GRPC, open(create("k", 1))).await.into_body());
+    }
+    let _unread = buffer(&mut streams).await;
+    assert_eq!(node.call::<RangeResponse>(path::RANGE, get()).await.unwrap().kvs[0].value, value());
+}
+
+#[tokio::test]
 async fn a_read_outwaits_the_request_timeout_behind_its_connections_responses() {
     let timeout = Duration::from_millis(200);
     let slow = Node::with(ServerConfig::default().request_timeout(timeout).response_memory_bytes_max(MEMORY_BYTES));
