@@ -305,7 +305,7 @@ fn a_state_that_gives_no_view_because_it_is_unreadable_is_reported_as_corrupt() 
     let bench = Bench::joined();
     drop(bench.apply(1, b"rotten"));
     bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1 });
-    let mut inputs = std::iter::from_fn(|| bench.inputs.recv_timeout(LIMIT).ok());
+    let mut inputs = std::iter::from_fn(|| bench.inputs.recv_timeout(LIMIT));
     assert!(inputs.any(|input| matches!(input, Input::Machine(_, crate::replica::input::MachineReport::Corrupt(_)))));
 }
 
