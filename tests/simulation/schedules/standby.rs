@@ -167,7 +167,8 @@ pub fn a_diverged_replica_never_rebuilds_itself() {
         stage.diverge(1);
         stage.play("pass 100ms");
         stage.find_corrupt(2);
-        stage.report_corrupt(1);
+        stage.play("pass 3s");
+        stage.report_corrupt(2);
         stage.play("pass 3s; kill n2; start n2; pass 3s");
         assert_eq!(stage.restores(), 0);
     });
