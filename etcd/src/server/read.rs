@@ -64,10 +64,10 @@ where
             (Ok(Fit::Built(message)), Some(memory)) => return Ok(Reply { message, memory }),
             (Ok(Fit::Built(message)), None) => return Ok(Reply { message, memory: caller.reserve_read(0).await? }),
             (Ok(Fit::Needs(size)), _) => {
-                attempt.memory = Some(caller.reserve_read(caller.wire.encoded_bytes(size)).await?)
+                attempt.memory = Some(caller.reserve_read(caller.wire.encoded_bytes(size)).await?);
             }
             (Err(StoreError::ResponseTooLarge { .. }), _) if !is_final => {
-                (lane, limit) = (Lane::LargeRead, node_bytes_max)
+                (lane, limit) = (Lane::LargeRead, node_bytes_max);
             }
             (Err(error @ StoreError::ResponseTooLarge { bytes_max }), _) if bytes_max == limit => {
                 let remedy = "A range with a limit is read in pages, and --response-bytes raises the node's limit";
