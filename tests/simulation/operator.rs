@@ -265,6 +265,9 @@ impl Operator {
         if self.members().iter().all(|node| self.is_reported(*node)) {
             self.log("NoSoundState", 0);
             self.act(Action::Wipe, self.members()[0]);
+            self.until("the members catch up", Self::has_caught_up);
+            // Leaving an odd side changes the digest, so the recovered state may reveal a divergence.
+            self.pass(SETTLES_WITHIN);
         }
         if self.reports_divergence() {
             let members = self.members();
