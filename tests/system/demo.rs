@@ -94,7 +94,7 @@ async fn nothing_is_lost_on_an_ensemble_that_loses_its_leader_or_a_site() {
 #[ignore = "nightly: another run of the demo"]
 async fn the_demo_uses_the_launcher_or_says_what_it_loses_without_a_jdk() {
     let no_compiler = "--limit-modules java.se,jdk.unsupported,jdk.management";
-    for (java_options, expected) in [("", "and examples/FastFailover.java"), (no_compiler, "needs a JDK")] {
+    for (java_options, expected) in [("", "and deploy/FastFailover.java"), (no_compiler, "needs a JDK")] {
         let dir = tempfile::tempdir().expect("temporary folders can be made");
         let demo = program().env("JDK_JAVA_OPTIONS", java_options).env("ZOOKEEPER_SYNC_LIMIT", "50").dir(dir.path());
         let ran =

@@ -1,1 +1,1 @@
-../../examples/FastFailover.java
+../../deploy/FastFailover.java

@@ -8,7 +8,7 @@ use crate::support::program::{address, bequest, check, command, run_until};
 use crate::support::skipped;
 use crate::support::zookeeper::ZooKeeper;
 
-const MANIFEST: &str = include_str!("../../../examples/kubernetes.yaml");
+const MANIFEST: &str = include_str!("../../../deploy/kubernetes.yaml");
 
 /// Returns the host in a flag of the manifest, as the kubelet expands it.
 fn manifest_host(flag: &str, pod: IpAddr) -> String {

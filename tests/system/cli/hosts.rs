@@ -6,7 +6,7 @@ use crate::support::program::check;
 
 const GUIDE: &str = include_str!("../../../docs/guides/three-hosts.md");
 const UPGRADING: &str = include_str!("../../../docs/guides/upgrading.md");
-const SETTINGS: &str = include_str!("../../../examples/bequest.env");
+const SETTINGS: &str = include_str!("../../../deploy/bequest.env");
 
 /// Returns the first shell block under a heading of either guide.
 fn block(heading: &str) -> &'static str {
@@ -47,7 +47,7 @@ async fn the_guides_shorten_no_timeout_of_another_tenant() {
 
 #[tokio::test]
 async fn the_zookeeper_unit_is_valid_and_agrees_with_the_guide() {
-    let unit = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/zookeeper.service");
+    let unit = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/zookeeper.service");
     // An unknown key is only a warning.
     let output = check(Process::builder("systemd-analyze").args(["verify", unit]), 0, "").await;
     assert!(!output.contains("zookeeper.service"), "{output}");

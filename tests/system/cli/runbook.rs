@@ -13,8 +13,8 @@ use crate::support::program::{bequest, check, BEQUEST};
 use crate::support::zookeeper::ZooKeeper;
 
 const RUNBOOK: &str = include_str!("../../../docs/guides/runbook.md");
-const UNIT: &str = include_str!("../../../examples/bequest.service");
-const SETTINGS: &str = include_str!("../../../examples/bequest.env");
+const UNIT: &str = include_str!("../../../deploy/bequest.service");
+const SETTINGS: &str = include_str!("../../../deploy/bequest.env");
 
 /// A directory that stands for a host's root. The test plays the part of its systemd.
 struct Host {

@@ -13,7 +13,7 @@ use crate::sizing::SLOW_TIMEOUT;
 use crate::support::wait::{eventually, require};
 use crate::support::TestResult;
 
-const LAUNCHER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/FastFailover.java");
+const LAUNCHER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/FastFailover.java");
 
 fn releases() -> impl Iterator<Item = ZooKeeperServerBuilder> {
     let all = Installation::every().expect("ZooKeeper is installed");

@@ -1,4 +1,4 @@
-//! `examples/zoo.cfg` works as its comments say. Its addresses and directories are replaced.
+//! `deploy/zoo.cfg` works as its comments say. Its addresses and directories are replaced.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -12,7 +12,7 @@ use crate::support::embedded::{group_of, Cluster};
 use crate::support::wait::{eventually, require};
 use crate::support::TestResult;
 
-const ZOO_CFG: &str = include_str!("../../../examples/zoo.cfg");
+const ZOO_CFG: &str = include_str!("../../../deploy/zoo.cfg");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_initialized_ensemble_serves_and_wiped_servers_cannot_form_a_quorum() -> TestResult {

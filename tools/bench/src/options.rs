@@ -32,7 +32,7 @@ pub(crate) struct Common {
     /// The etcd program; by default the one in PATH. The report's goals were set for version 3.5.16.
     #[arg(long, value_name = "FILE")]
     pub(crate) etcd: Option<PathBuf>,
-    /// Starts ZooKeeper ensembles without examples/FastFailover.java.
+    /// Starts ZooKeeper ensembles without deploy/FastFailover.java.
     #[arg(long)]
     pub(crate) no_launcher: bool,
     /// Directory for data and logs, on the disk to measure. Temporary by default.

@@ -1,4 +1,4 @@
-//! Compiles `examples/FastFailover.java`, once per process and installation.
+//! Compiles `deploy/FastFailover.java`, once per process and installation.
 
 use std::ffi::OsString;
 use std::fs;

@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(25);
 // Small heap, one collector thread, quick compiler only: a server for tests must start fast and leave the cores alone.
 const JVM_OPTIONS: [&str; 4] =
     ["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.showDateTime=true"];
-/// A symbolic link to `examples/zoo.cfg`. Cargo packages the file's contents.
+/// A symbolic link to `deploy/zoo.cfg`. Cargo packages the file's contents.
 const SHIPPED: &str = include_str!("../zoo.cfg");
 /// Prefixes of its lines that describe a host or its first start.
 const HOST_SETTINGS: [&str; 5] = ["server.", "clientPort", "data", "db.autocreate", "4lw."];
@@ -107,7 +107,7 @@ impl ZooKeeperServerBuilder {
         self
     }
 
-    /// Uses the timers and limits of `examples/zoo.cfg`. They override [`Self::tick_ms`] and earlier settings.
+    /// Uses the timers and limits of `deploy/zoo.cfg`. They override [`Self::tick_ms`] and earlier settings.
     ///
     /// An ensemble also gets the [launcher](Self::launcher). It then holds an election whenever its leader stalls for
     /// half a second. Ordinary tests keep the default timers, or set [`Self::sync_limit_override`].
@@ -122,7 +122,7 @@ impl ZooKeeperServerBuilder {
         settings.fold(self, |builder, (key, value)| builder.setting(key, value))
     }
 
-    /// Whether to start it with `examples/FastFailover.java`. Without a JDK, or on a ZooKeeper release that the launcher
+    /// Whether to start it with `deploy/FastFailover.java`. Without a JDK, or on a ZooKeeper release that the launcher
     /// refuses, it starts unmodified, which [`Self::describe_shipped_ensemble`] reports.
     #[must_use]
     pub fn launcher(mut self, enabled: bool) -> Self {
@@ -140,10 +140,10 @@ impl ZooKeeperServerBuilder {
         };
         let launcher = launcher.map_or_else(
             |why| format!("without the launcher ({why}): detecting a silent ZooKeeper leader takes 4 s, not 0.5 s"),
-            |_| "and examples/FastFailover.java, as in the three-host guide".to_owned(),
+            |_| "and deploy/FastFailover.java, as in the three-host guide".to_owned(),
         );
         let ticks = Self::sync_limit_override().map(|ticks| format!("; overridden by ZOOKEEPER_SYNC_LIMIT={ticks}"));
-        format!("ZooKeeper ensembles run examples/zoo.cfg {launcher}{}", ticks.unwrap_or_default())
+        format!("ZooKeeper ensembles run deploy/zoo.cfg {launcher}{}", ticks.unwrap_or_default())
     }
 
     fn find_installation(&self) -> Result<Installation, Error> {

@@ -5,7 +5,7 @@
 use super::report::{no_setting, not_allowed, Check, Finding};
 use super::server::Answers;
 
-/// The longest wait for a silent leader without a warning. `examples/zoo.cfg` has 4 s without its launcher.
+/// The longest wait for a silent leader without a warning. `deploy/zoo.cfg` has 4 s without its launcher.
 const SILENCE_MS_MAX: u64 = 5000;
 /// The shortest time without a warning in which a follower must acknowledge a write.
 const DISK_MS_MIN: u64 = 2000;
@@ -20,7 +20,7 @@ const INIT_LIMIT_MS_ADVISED: u64 = 60_000;
 /// A rolling restart of three servers shows each of them at most this many further elections.
 const ELECTIONS_MAX: u64 = 2;
 const RECENT_SECONDS: u64 = 3600;
-/// Only `examples/FastFailover.java` adds this to `mntr`. Without it, `syncLimit` also limits silence.
+/// Only `deploy/FastFailover.java` adds this to `mntr`. Without it, `syncLimit` also limits silence.
 const LAUNCHER_SILENCE: &str = "zk_silence_timeout_ms";
 /// Above 0 on a follower whose launcher can tell the loss of the leader's host from a pause.
 const LAUNCHER_HOST_TIMEOUT: &str = "zk_host_timeout_ms";
@@ -104,7 +104,7 @@ fn slow_failover(check: &Check, answers: &Answers, settings: &str, silence_ms: u
         return check.warning(cost, "lower silenceLimit, unless the servers pause for that long");
     }
     let doubt = if answers.has_counters() { "" } else { " (less with FastFailover, which only mntr shows)" };
-    let remedy = "if only bequest uses the ensemble, adopt the timers of examples/zoo.cfg as \
+    let remedy = "if only bequest uses the ensemble, adopt the timers of deploy/zoo.cfg as \
         docs/guides/three-hosts.md#shorten-the-timers-of-an-existing-ensemble shows; leave a shared one as it is, \
         because shorter timers turn pauses into elections for everyone";
     check.warning(format!("{settings}, {cost}{doubt}"), remedy)

@@ -1,5 +1,5 @@
 # Input for `promtool test rules`: a healthy pair raises no alert, and each fault raises its own.
-rule_files: [../../../../examples/monitoring/alerts.yml]
+rule_files: [../../../../deploy/monitoring/alerts.yml]
 evaluation_interval: 1m
 tests:
   - name: healthy

@@ -352,7 +352,7 @@ async fn bad_timers_and_a_silent_server_are_named() {
         .has("error", "server", &[&silent, "it is silent"])
         .has("ok", "zookeeper_leader", &[&leads])
         .has("ok", "rebirth", &[&leads])
-        .has("warning", "timers", &[&leads, "tickTime=250 and syncLimit=40", "over 10000 ms", "examples/zoo.cfg"])
+        .has("warning", "timers", &[&leads, "tickTime=250 and syncLimit=40", "over 10000 ms", "deploy/zoo.cfg"])
         .has("warning", "timers", &[&leads, "initLimit=39", "over 9750 ms", "set initLimit=240"])
         .has("warning", "settings", &[&leads, "5000 ms (its default of 20 ticks)"]);
 }

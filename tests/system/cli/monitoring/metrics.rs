@@ -13,8 +13,8 @@ use crate::support::processes::{Member, ProcessCluster};
 use crate::support::program::{address, check};
 use crate::support::zookeeper::ZooKeeper;
 
-const ALERTS: &str = include_str!("../../../../examples/monitoring/alerts.yml");
-const DASHBOARD: &str = include_str!("../../../../examples/monitoring/dashboard.json");
+const ALERTS: &str = include_str!("../../../../deploy/monitoring/alerts.yml");
+const DASHBOARD: &str = include_str!("../../../../deploy/monitoring/dashboard.json");
 const MANUAL: &str = include_str!("../../../../docs/reference/metrics.md");
 
 /// Returns the value of the series `bequest_{series}`.
@@ -52,7 +52,7 @@ pub(super) async fn assert_valid(scrape: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alert_rules_fire_for_their_faults_and_the_dashboard_has_valid_queries() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    promtool("check rules", &root.join("examples/monitoring/alerts.yml"), "SUCCESS").await;
+    promtool("check rules", &root.join("deploy/monitoring/alerts.yml"), "SUCCESS").await;
     promtool("test rules", &root.join("tests/system/cli/monitoring/alerts_test.yml"), "SUCCESS").await;
 
     let dashboard: Value = serde_json::from_str(DASHBOARD).expect("JSON");

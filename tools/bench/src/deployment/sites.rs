@@ -18,7 +18,7 @@ use bequest_harness::{confine, network};
 use super::poll;
 
 pub(crate) const SITES: [usize; 3] = [0, 1, 2];
-/// The site without a node has the lowest ZooKeeper id, as `examples/zoo.cfg` advises.
+/// The site without a node has the lowest ZooKeeper id, as `deploy/zoo.cfg` advises.
 pub(crate) const THIRD_SITE: usize = 0;
 pub(crate) const NODE_SITES: [usize; 2] = [1, 2];
 /// A round trip crosses two uplinks, twice each.

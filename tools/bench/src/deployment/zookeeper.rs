@@ -10,7 +10,7 @@ use crate::options::Common;
 
 /// Large enough that garbage collection does not dominate.
 const HEAP_MB: u32 = 4096;
-/// The options of `examples/zookeeper.service`. They replace the harness's, which favour a fast start.
+/// The options of `deploy/zookeeper.service`. They replace the harness's, which favour a fast start.
 const JVM_OPTIONS: [&str; 5] = [
     "-XX:-UseSerialGC",
     "-XX:+UseG1GC",

@@ -10,7 +10,7 @@
 //!
 //! | System | Processes | A write is acknowledged | SQLite's `synchronous` |
 //! |---|---|---|---|
-//! | `example` | Two nodes, and three ZooKeeper servers with `examples/zoo.cfg` | Once two ZooKeeper servers have synced it | `NORMAL` |
+//! | `example` | Two nodes, and three ZooKeeper servers with `deploy/zoo.cfg` | Once two ZooKeeper servers have synced it | `NORMAL` |
 //! | `hiqlite` | Three nodes with the default settings | Before any sync. The log is synced every 200 ms, so a power failure can lose acknowledged writes. | `OFF` |
 //! | `hiqlite-sync` | The same with `LogSync::Immediate` | Once two nodes have synced it | `OFF` |
 //!

@@ -1,0 +1,490 @@
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import java.io.FilterInputStream;
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.UncheckedIOException;
+import java.lang.reflect.Field;
+import java.net.ConnectException;
+import java.net.InetSocketAddress;
+import java.net.NetworkInterface;
+import java.net.Socket;
+import java.net.SocketException;
+import java.nio.channels.SocketChannel;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.HashSet;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
+import javax.security.sasl.SaslException;
+import org.apache.jute.BinaryInputArchive;
+import org.apache.zookeeper.Version;
+import org.apache.zookeeper.metrics.MetricsContext;
+import org.apache.zookeeper.server.ServerMetrics; // If this does not compile: FastFailover needs ZooKeeper 3.8 or 3.9.
+import org.apache.zookeeper.server.persistence.FileTxnSnapLog;
+import org.apache.zookeeper.server.quorum.Election;
+import org.apache.zookeeper.server.quorum.FastLeaderElection;
+import org.apache.zookeeper.server.quorum.FastLeaderElection.Notification;
+import org.apache.zookeeper.server.quorum.Leader;
+import org.apache.zookeeper.server.quorum.LeaderZooKeeperServer;
+import org.apache.zookeeper.server.quorum.Learner;
+import org.apache.zookeeper.server.quorum.QuorumPeer;
+import org.apache.zookeeper.server.quorum.QuorumPeerMain;
+
+/**
+ * Starts a ZooKeeper server that replaces a silent leader quickly and tolerates slow disks.
+ *
+ * <ul>
+ * <li>ZooKeeper uses {@code syncLimit} both for silence and for a follower's fsync. This launcher raises it to at least
+ *     10 s, and detects silence after {@code silenceLimit} ticks (5 unless zoo.cfg sets it).
+ * <li>If zoo.cfg sets {@code hostProbePort}, a {@link HostWatch} detects the loss of the leader's host sooner.
+ * <li>{@link Votes} ends an election without waiting for the lost leader's vote.
+ * </ul>
+ *
+ * <p>It changes only timeouts, so servers with and without it can form an ensemble. See docs/guides/three-hosts.md.
+ */
+public final class FastFailover {
+    private static final int DISK_TIMEOUT_MS = 10_000;
+
+    private FastFailover() {
+    }
+
+    /** Takes the path of zoo.cfg, or {@code --check} to test only whether this ZooKeeper release is supported. */
+    public static void main(String[] arguments) {
+        if (arguments.length != 1) {
+            exit("usage: java -cp ZOOKEEPER_JARS FastFailover.java ZOO_CFG|--check");
+        }
+        String version = Version.getFullVersion().split("[-,]")[0];
+        if (!version.matches("3\\.[89]\\..*")) {
+            exit("ZooKeeper " + version + " is not supported: use 3.8 or 3.9, or start "
+                + "org.apache.zookeeper.server.quorum.QuorumPeerMain with the same zoo.cfg");
+        }
+        if (!arguments[0].equals("--check")) {
+            new Server().run(arguments);
+        }
+    }
+
+    private static void exit(String message) {
+        System.err.println("FastFailover: " + message);
+        System.exit(2);
+    }
+
+    /** Reads a setting. ZooKeeper turns the unknown keys of zoo.cfg into system properties. */
+    private static int setting(String name, int fallback, int min, int max, String unit) {
+        String value = System.getProperty("zookeeper." + name, String.valueOf(fallback));
+        if (!value.matches("[0-9]{1,5}") || Integer.parseInt(value) < min || Integer.parseInt(value) > max) {
+            exit("invalid " + name + "=" + value + ": use " + min + " to " + max + unit);
+        }
+        return Integer.parseInt(value);
+    }
+
+    private static Field privateField(Class<?> type, String name) throws NoSuchFieldException {
+        Field field = type.getDeclaredField(name);
+        field.setAccessible(true);
+        return field;
+    }
+
+    private static final class Server extends QuorumPeerMain {
+        void run(String[] arguments) {
+            try {
+                initializeAndRun(arguments);
+            } catch (FileTxnSnapLog.DatadirException error) {
+                // ZooKeeper's message advises creating the missing directory, which can lose acknowledged writes.
+                exit(error.getMessage().split(", automatic")[0] + ". If a disk was lost, empty the other one before "
+                    + "you create version-2 on both: see \"Replace a disk\" in docs/guides/three-hosts.md");
+            } catch (Exception | LinkageError error) {
+                error.printStackTrace();
+                exit("cannot run the server: " + error);
+            }
+            System.exit(0);
+        }
+
+        @Override
+        protected QuorumPeer getQuorumPeer() throws SaslException {
+            return new Peer(setting("silenceLimit", 5, 2, 9999, " ticks"),
+                setting("hostProbePort", 0, 0, 65_535, ", where 0 disables the probes"));
+        }
+    }
+
+    private static final class Peer extends QuorumPeer {
+        private final int silenceLimit;
+        private final int probePort;
+        private long ownId;
+        private volatile long previousLeader = -1;
+        private volatile HostWatch watch;
+        private volatile boolean hasFallenBack;
+
+        Peer(int silenceLimit, int probePort) throws SaslException {
+            this.silenceLimit = silenceLimit;
+            this.probePort = probePort;
+        }
+
+        /** The getter's name differs between releases. */
+        @Override
+        public void setMyid(long id) {
+            super.setMyid(id);
+            ownId = id;
+        }
+
+        private int silenceTimeoutMs() {
+            return silenceLimit * getTickTime();
+        }
+
+        @Override
+        public synchronized void start() {
+            setSyncLimit(Math.max(Math.max(getSyncLimit(), silenceLimit), (DISK_TIMEOUT_MS - 1) / getTickTime() + 1));
+            // `bequest doctor` reads these from mntr.
+            MetricsContext metrics = ServerMetrics.getMetrics().getMetricsProvider().getRootContext();
+            metrics.registerGauge("silence_timeout_ms", this::silenceTimeoutMs);
+            metrics.registerGauge("host_probe_port", () -> watch != null && watch.isActive() ? probePort : 0);
+            metrics.registerGauge("host_timeout_ms", () -> watch != null && watch.isActive() ? watch.timeoutMs : 0);
+            metrics.registerGauge("launcher_fallback", () -> hasFallenBack ? 1 : 0);
+            super.start();
+        }
+
+        /** Shortens a follower's read timeout. Before this phase, a leader may be silent because it is in an fsync. */
+        @Override
+        public void setZabState(ZabState state) {
+            super.setZabState(state);
+            if (state != ZabState.BROADCAST) {
+                return;
+            }
+            previousLeader = getLeaderId();
+            if (follower != null) {
+                try {
+                    follower.getSocket().setSoTimeout(silenceTimeoutMs());
+                    watchHost(follower);
+                } catch (SocketException error) {
+                    // The caller starts an election, as for any broken connection.
+                    throw new UncheckedIOException(error);
+                }
+            }
+        }
+
+        private void watchHost(Learner learner) throws SocketException {
+            Socket socket = learner.getSocket();
+            InetSocketAddress target = new InetSocketAddress(socket.getInetAddress(), probePort);
+            if (probePort == 0 || target.getAddress().isLoopbackAddress()
+                || NetworkInterface.getByInetAddress(target.getAddress()) != null) {
+                return;
+            }
+            try {
+                // This thread is the only reader, so it can replace the stream between two packets.
+                Field archive = privateField(Learner.class, "leaderIs");
+                Object stream = privateField(BinaryInputArchive.class, "in").get(archive.get(learner));
+                HostWatch next = new HostWatch(socket, target, getTickTime() / 2, silenceTimeoutMs());
+                archive.set(learner, BinaryInputArchive.getArchive(next.observe((InputStream) stream)));
+                watch = next;
+                next.start();
+            } catch (ReflectiveOperationException | RuntimeException error) {
+                fallBack("a lost host is noticed only after silenceLimit", error);
+            }
+        }
+
+        @Override
+        protected Election createElectionAlgorithm(int type) {
+            Election election = super.createElectionAlgorithm(type);
+            try {
+                // A vote that is left in the old queue counts as lost, and the election repeats it.
+                Votes votes = new Votes(this, (FastLeaderElection) election);
+                privateField(FastLeaderElection.class, "recvqueue").set(election, votes);
+            } catch (ReflectiveOperationException | RuntimeException error) {
+                fallBack("elections take 200 ms longer", error);
+            }
+            return election;
+        }
+
+        private void fallBack(String effect, Exception cause) {
+            hasFallenBack = true;
+            System.err.println("FastFailover: " + effect + ", because this ZooKeeper release has changed: " + cause);
+        }
+
+        /**
+         * Makes an isolated leader step down soon, but only after the others have elected a new one. If it can send but
+         * not receive, an earlier vote for itself would win. Followers answer its pings without using their disks.
+         */
+        @Override
+        protected Leader makeLeader(FileTxnSnapLog log) throws IOException {
+            return new Leader(this, new LeaderZooKeeperServer(log, this, getZkDb())) {
+                @Override
+                public int getTickOfNextAckDeadline() {
+                    return getCurrentTick() + 4 * silenceLimit;
+                }
+            };
+        }
+    }
+
+    /**
+     * Tells a lost host from a paused JVM, and closes the connection to the leader if its host is lost.
+     *
+     * <p>When a ping is overdue, it dials a port of the leader's host on which nothing listens. The kernel refuses such
+     * a connection even while the JVM is paused, and a lost host does not answer. Routine probes show that no firewall
+     * drops them, and time the round trip. Time is counted in steps of this thread, so its own pauses do not count.
+     */
+    private static final class HostWatch extends Thread {
+        private static final int STEP_MS = 10;
+        private static final int ROUTINE_STEPS = 50;
+        /**
+         * The probes in each step of a burst. It starts small, in case a firewall limits their rate. With 20 % packet
+         * loss in each direction, all twelve fail once in 200,000 times.
+         */
+        private static final int[] BURST = {1, 4, 7};
+        private static final long SUSPENSION_NANOS = TimeUnit.HOURS.toNanos(1);
+        /** After a false alarm, this server relies on silenceLimit until then, whichever server leads. */
+        private static volatile long suspendedUntil = System.nanoTime();
+
+        private final Socket socket;
+        private final InetSocketAddress target;
+        private final int overdueSteps;
+        private final int silenceTimeoutMs;
+        private final AtomicBoolean hasRead = new AtomicBoolean();
+        private final List<SocketChannel> burst = new ArrayList<>();
+        private final List<SocketChannel> routine = new ArrayList<>();
+        /** How many steps the last routine probes took. */
+        private final int[] roundTrips = new int[4];
+        /** The silence that counts as a lost host, or 0 while the probes prove nothing. */
+        private volatile int timeoutMs;
+        /** The first routine probe has had its time. */
+        private volatile boolean hasTestedRoute;
+
+        HostWatch(Socket socket, InetSocketAddress target, int pingIntervalMs, int silenceTimeoutMs) {
+            super("HostWatch");
+            setDaemon(true);
+            this.socket = socket;
+            this.target = target;
+            this.overdueSteps = pingIntervalMs / STEP_MS + 1;
+            this.silenceTimeoutMs = silenceTimeoutMs;
+        }
+
+        /** Any byte from the leader shows that its host is up, also in the middle of a large packet. */
+        InputStream observe(InputStream stream) {
+            return new FilterInputStream(stream) {
+                @Override
+                public int read(byte[] bytes, int offset, int length) throws IOException {
+                    int count = super.read(bytes, offset, length);
+                    hasRead.lazySet(true);
+                    return count;
+                }
+            };
+        }
+
+        boolean isActive() {
+            return isAlive() && hasTestedRoute && System.nanoTime() - suspendedUntil >= 0;
+        }
+
+        @Override
+        public void run() {
+            try {
+                try {
+                    int silentMs = awaitLoss();
+                    if (silentMs > 0) {
+                        System.err.println("FastFailover: the leader's host " + target + " has been silent for "
+                            + silentMs + " ms");
+                        socket.close();
+                        checkAlarm(silentMs);
+                    }
+                } finally {
+                    closeAll(burst);
+                    closeAll(routine);
+                }
+            } catch (IOException | InterruptedException error) {
+                System.err.println("FastFailover: no longer watching the leader's host: " + error);
+            }
+        }
+
+        /** Returns the silence after which the host counts as lost, or 0 if the connection ends first. */
+        private int awaitLoss() throws IOException, InterruptedException {
+            int silentSteps = 0;
+            // Once a burst is answered, this silence is a pause of the JVM, and is left to silenceLimit.
+            boolean isPaused = false;
+            for (long step = 0; !socket.isClosed(); step++) {
+                boolean isHeard = hasRead.getAndSet(false);
+                isPaused = !isHeard && (isPaused || takeAnswer(burst));
+                boolean isUp = checkRoute(step, silentSteps == 0) || isHeard || isPaused;
+                silentSteps = isUp || timeoutMs == 0 ? 0 : silentSteps + 1;
+                int burstStep = silentSteps - overdueSteps;
+                if (silentSteps == 0) {
+                    closeAll(burst);
+                } else if (silentSteps * STEP_MS >= timeoutMs) {
+                    return silentSteps * STEP_MS;
+                } else if (burstStep >= 0 && burstStep < BURST.length && !dial(burst, BURST[burstStep])) {
+                    isPaused = true;
+                }
+                Thread.sleep(STEP_MS);
+            }
+            return 0;
+        }
+
+        /** A host that answers before silenceLimit was only behind a stall of the network, which may recur. */
+        private void checkAlarm(int silentMs) throws IOException, InterruptedException {
+            int end = Math.min(silenceTimeoutMs, ROUTINE_STEPS * STEP_MS);
+            for (int ms = silentMs; ms < end; ms += STEP_MS) {
+                dial(burst, 1);
+                Thread.sleep(STEP_MS);
+                if (takeAnswer(burst)) {
+                    suspendedUntil = System.nanoTime() + SUSPENSION_NANOS;
+                    System.err.println("FastFailover: that host is up after all; using only silenceLimit for an hour");
+                    return;
+                }
+            }
+        }
+
+        /** Runs the routine probes, and derives the timeout from them. Returns whether one was answered. */
+        private boolean checkRoute(long step, boolean wasUp) throws IOException {
+            int slot = (int) (step / ROUTINE_STEPS % roundTrips.length);
+            int age = (int) (step % ROUTINE_STEPS);
+            boolean isAnswered = takeAnswer(routine);
+            if (age == 0) {
+                closeAll(routine);
+                roundTrips[slot] = dial(routine, 1) ? 0 : ROUTINE_STEPS;
+            } else if (isAnswered || wasUp && !routine.isEmpty()) {
+                // A probe that stays unanswered while the leader is heard shows a firewall or packet loss.
+                roundTrips[slot] = age;
+            }
+            int roundTrip = Math.max(1, Arrays.stream(roundTrips).max().getAsInt());
+            int timeout = (overdueSteps + BURST.length + 2 * roundTrip) * STEP_MS;
+            hasTestedRoute = step >= ROUTINE_STEPS;
+            boolean isProven = isActive() && roundTrip < ROUTINE_STEPS / 2;
+            timeoutMs = isProven && timeout < silenceTimeoutMs ? timeout : 0;
+            return isAnswered;
+        }
+
+        /** Returns false if this host cannot send probes, or one was answered at once. Neither shows a lost host. */
+        private boolean dial(List<SocketChannel> probes, int count) {
+            try {
+                for (int i = 0; i < count; i++) {
+                    SocketChannel probe = SocketChannel.open();
+                    probes.add(probe);
+                    probe.configureBlocking(false);
+                    probe.connect(target);
+                }
+                return true;
+            } catch (IOException error) {
+                return false;
+            }
+        }
+
+        /** Returns whether the host has accepted or refused any of these probes, and ends them all if so. */
+        private static boolean takeAnswer(List<SocketChannel> probes) throws IOException {
+            boolean isAnswered = probes.stream().anyMatch(HostWatch::isAnswered);
+            if (isAnswered) {
+                closeAll(probes);
+            }
+            return isAnswered;
+        }
+
+        private static boolean isAnswered(SocketChannel probe) {
+            try {
+                return probe.finishConnect();
+            } catch (IOException error) {
+                // Other errors, such as "no route to host", do not come from that host.
+                return error instanceof ConnectException;
+            }
+        }
+
+        private static void closeAll(List<SocketChannel> probes) throws IOException {
+            for (SocketChannel probe : probes) {
+                probe.close();
+            }
+            probes.clear();
+        }
+    }
+
+    /**
+     * The queue of an election's votes. Once a quorum agrees, ZooKeeper polls it for another 200 ms in case a better
+     * vote arrives. That wait only saves a second election, so it ends early if every server but the previous leader
+     * has voted.
+     */
+    private static final class Votes extends LinkedBlockingQueue<Notification> {
+        private static final long serialVersionUID = 1;
+        private static final long FINAL_WAIT_MS = 200;
+        private static final long SHORT_WAIT_MS = 2;
+        private static final long REPEAT_MS = 40;
+        /** Each early repeat doubles ZooKeeper's own interval, by default up to a minute. */
+        private static final long LATE_REPEAT_MS = 1000;
+
+        private final transient Peer peer;
+        private final transient FastLeaderElection election;
+        private final transient Field sender = privateField(Notification.class, "sid");
+        private final transient Field state = privateField(Notification.class, "state");
+        private final transient Set<Object> voted = new HashSet<>();
+        private transient long earlyRepeats;
+
+        Votes(Peer peer, FastLeaderElection election) throws NoSuchFieldException {
+            this.peer = peer;
+            this.election = election;
+        }
+
+        @Override
+        public Notification poll(long timeout, TimeUnit unit) throws InterruptedException {
+            long waitMs = unit.toMillis(timeout);
+            Notification vote;
+            if (waitMs != FINAL_WAIT_MS) {
+                vote = pollOrRepeat(waitMs);
+            } else if (peer.getCurrentAndNextConfigVoters().stream()
+                .allMatch(id -> id == peer.previousLeader || voted.contains(id))) {
+                vote = pollUntilWinnerListens();
+            } else {
+                vote = super.poll(timeout, unit);
+            }
+            try {
+                if (vote != null && state.get(vote) == QuorumPeer.ServerState.LOOKING) {
+                    voted.add(sender.get(vote));
+                }
+            } catch (IllegalAccessException error) {
+                peer.fallBack("elections take 200 ms longer", error);
+            }
+            return vote;
+        }
+
+        /** ZooKeeper calls this at the end of each election. */
+        @Override
+        public void clear() {
+            super.clear();
+            voted.clear();
+            earlyRepeats = 2L * peer.silenceTimeoutMs() / REPEAT_MS;
+        }
+
+        /**
+         * ZooKeeper repeats its own vote when a poll times out, at growing intervals. A server without host probes
+         * joins the election up to silenceLimit later and has missed the earlier ones, so the interval stays short
+         * until then.
+         */
+        private Notification pollOrRepeat(long waitMs) throws InterruptedException {
+            long limitMs = earlyRepeats > 0 ? REPEAT_MS : LATE_REPEAT_MS;
+            Notification vote = super.poll(Math.min(waitMs, limitMs), MILLISECONDS);
+            if (vote == null) {
+                earlyRepeats--;
+            }
+            return vote;
+        }
+
+        /**
+         * A follower dials the winner only five times, 100 ms apart, and a winner without this launcher waits in full.
+         */
+        private Notification pollUntilWinnerListens() throws InterruptedException {
+            long winner = election.getVote().getId();
+            long end = System.nanoTime() + MILLISECONDS.toNanos(FINAL_WAIT_MS);
+            while (true) {
+                Notification vote = super.poll(SHORT_WAIT_MS, MILLISECONDS);
+                int leftMs = (int) TimeUnit.NANOSECONDS.toMillis(end - System.nanoTime());
+                if (vote != null || winner == peer.ownId || leftMs <= 0
+                    || listens(peer.getView().get(winner), leftMs)) {
+                    return vote;
+                }
+            }
+        }
+
+        private static boolean listens(QuorumPeer.QuorumServer server, int timeoutMs) {
+            try (Socket socket = new Socket()) {
+                socket.connect(server.addr.getOne(), timeoutMs);
+                return true;
+            } catch (IOException | RuntimeException error) {
+                return false;
+            }
+        }
+    }
+}
