@@ -67,7 +67,7 @@ fn the_crate_root_documents_at_most_fifty_names() {
 #[test]
 fn examples_and_programs_use_no_superseded_call() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let files = ["examples", "src/bin", "tools/bench/src"].map(|folder| sources(&root.join(folder))).concat();
+    let files = ["examples", "src/bin", "benches/cluster/src"].map(|folder| sources(&root.join(folder))).concat();
     assert!(files.len() > 50, "only {} files were found", files.len());
     for file in files {
         let source = std::fs::read_to_string(&file).expect("a readable file");

@@ -9,7 +9,7 @@ use bequest_harness::{free_port, Ensemble, Process, ProcessBuilder, ZooKeeperSer
 
 use crate::http::{Endpoint, TIMEOUT};
 
-/// As in `tools/bench`. The harness's own options favour a fast start.
+/// As in `benches/cluster`. The harness's own options favour a fast start.
 const JVM_OPTIONS: [&str; 3] = ["-XX:-UseSerialGC", "-XX:+UseG1GC", "-XX:TieredStopAtLevel=4"];
 
 pub struct Deployment {
