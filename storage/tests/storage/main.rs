@@ -1,4 +1,4 @@
-//! The store on real directories. `scripts/check-lite` also runs `builds` without RocksDB.
+//! The store on real directories. `scripts/checks/lite` also runs `builds` without RocksDB.
 
 mod builds;
 #[cfg(feature = "rocksdb")]

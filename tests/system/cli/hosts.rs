@@ -1,4 +1,4 @@
-//! The parts of `docs/guides/three-hosts.md` that need no hosts. `scripts/check-systemd` follows the whole guide.
+//! The parts of `docs/guides/three-hosts.md` that need no hosts. `scripts/checks/systemd` follows the whole guide.
 
 use bequest_harness::Process;
 
@@ -53,5 +53,5 @@ async fn the_zookeeper_unit_is_valid_and_agrees_with_the_guide() {
     assert!(!output.contains("zookeeper.service"), "{output}");
     let zk = SETTINGS.lines().find_map(|line| line.strip_prefix("BEQUEST_ZK=")).expect("an address");
     assert!(GUIDE.contains(&format!("`{zk}`")));
-    assert_eq!(GUIDE.matches("```sh\n").count(), 12, "a new block needs a step in scripts/check-systemd");
+    assert_eq!(GUIDE.matches("```sh\n").count(), 12, "a new block needs a step in scripts/checks/systemd");
 }
