@@ -59,11 +59,12 @@ async fn a_reported_leader_or_follower_is_rebuilt_even_if_its_state_cannot_be_sa
 async fn a_report_that_never_reached_zookeeper_keeps_a_lone_node_from_publishing() -> Result<()> {
     let mut pair = garbled(&[2]).await?;
     pair.cluster.partition_from_zookeeper(2);
+    // A running leader would answer the report with a snapshot of its own, sound state.
+    pair.cluster.kill(1).await;
     report(&pair, 2);
     // The file's format is the cause alone.
     assert_eq!(std::fs::read(saved(&pair, 2, ".report").ok_or("no file")?)?, b"bad\nchecksum");
     pair.cluster.kill(2).await;
-    pair.cluster.kill(1).await;
     pair.cluster.heal();
     pair.cluster.restart(2).await?;
     is_reported(&pair, 2).await;
