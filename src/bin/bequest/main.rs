@@ -31,6 +31,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
+use clap::CommandFactory;
 use tracing_subscriber::EnvFilter;
 
 use logging::Log;
@@ -113,6 +114,8 @@ fn execute(command: Command, log: &Log) -> Result<ExitCode> {
         Command::Entries(options) => runtime.block_on(backup::entries(options)),
         Command::Restore(options) => runtime.block_on(backup::restore(options)),
         Command::Completions { shell } => return Ok(completions::completions(shell)),
+        Command::ManPages { dir } => clap_mangen::generate_to(Options::command(), &dir)
+            .with_context(|| format!("cannot write the man pages to {}", dir.display())),
     }?;
     Ok(ExitCode::SUCCESS)
 }

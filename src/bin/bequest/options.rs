@@ -107,6 +107,9 @@ pub(crate) enum Command {
         #[arg(ignore_case = true)]
         shell: clap_complete::Shell,
     },
+    /// Write the man pages to an existing directory.
+    #[command(hide = true)]
+    ManPages { dir: PathBuf },
 }
 
 #[derive(Args)]

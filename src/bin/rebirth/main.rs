@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use bequest_harness::{data_folder, interruption};
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 
 use clock::Clock;
 use journal::Journal;
@@ -53,6 +53,11 @@ fn main() -> ExitCode {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn run(mut options: Options) -> Result<ExitCode> {
+    if let Some(dir) = &options.man_pages {
+        clap_mangen::generate_to(Options::command(), dir)
+            .with_context(|| format!("cannot write the man page to {}", dir.display()))?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let choice = options.snapshot_store.as_deref().map(Choice::parse).transpose()?;
     if options.zk.is_some() && options.steps.contains(&Step::H) {

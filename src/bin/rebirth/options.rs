@@ -81,6 +81,9 @@ pub(crate) struct Options {
     /// The `bequest` executable. Defaults to the one next to this program, then to PATH.
     #[arg(long, value_name = "FILE")]
     pub(crate) program: Option<PathBuf>,
+    /// Writes the man page to an existing directory, and exits.
+    #[arg(long, value_name = "DIR", hide = true)]
+    pub(crate) man_pages: Option<PathBuf>,
 }
 
 /// A group may have a gigabyte, with keys and what clients write beside it.

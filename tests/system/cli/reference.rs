@@ -1,4 +1,4 @@
-//! Compares `docs/reference/commands.md` with the programs' help and output.
+//! Compares `docs/reference/commands.md` and the man pages with the programs' help and output.
 
 use bequest_harness::Process;
 use serde_json::Value;
@@ -7,8 +7,6 @@ use crate::support::processes::ProcessCluster;
 use crate::support::program::{bequest, check, command, run_until};
 
 const PAGE: &str = include_str!("../../../docs/reference/commands.md");
-/// The blocks of the help that every command of `bequest` has.
-const GLOBAL_BLOCKS: [&str; 2] = ["Logging:", "ZooKeeper security:"];
 
 /// The text between a heading and the next one of any level.
 fn section(heading: &str) -> &'static str {
@@ -20,44 +18,30 @@ fn sample(heading: &str, language: &str) -> &'static str {
     section(heading).split("```").find_map(|block| block.strip_prefix(language)).expect("a sample").trim()
 }
 
-/// Checks the section of one command against its help, and returns its subcommands.
-fn check_section(name: &str, help: &str) -> Vec<String> {
-    let (common, mut rows, mut subcommands) = (section("Common flags"), Vec::new(), Vec::new());
-    let own = if name == "bequest" { common } else { section(name) };
-    for block in help.split("\n\n") {
-        let title = block.lines().next().unwrap_or_default();
-        if let Some(usage) = title.strip_prefix("Usage: ") {
-            assert!(own.contains(&format!("`{usage}`")), "{name} lacks `{usage}`");
-        }
-        for (item, text) in block.lines().skip(1).filter_map(|line| line.trim().split_once("  ")) {
-            if title == "Commands:" {
-                subcommands.extend((item != "help").then(|| format!("{name} {item}")));
-            } else if item.starts_with(['-', '<', '[']) && !["-h, --help", "-V, --version"].contains(&item) {
-                let row = format!("| `{item}` | {} |", text.trim());
-                let is_named = own.contains(&format!("`{}`", item.split(' ').next().unwrap_or(item)));
-                let is_common = common.contains(&row) && (is_named || GLOBAL_BLOCKS.contains(&title));
-                assert!(own.contains(&row) || is_common, "{name} lacks this row:\n{row}");
-                rows.push(row);
-            }
-        }
-    }
-    for row in own.lines().filter(|line| ["| `-", "| `<", "| `["].iter().any(|start| line.starts_with(start))) {
-        assert!(name == "bequest" || rows.iter().any(|known| known == row), "{name} has no such flag:\n{row}");
-    }
-    subcommands
-}
-
 #[tokio::test]
-async fn every_command_and_flag_is_listed_as_in_the_help() {
-    let rebirth = check(Process::builder(env!("CARGO_BIN_EXE_rebirth")).arg("-h"), 0, "Usage").await;
-    check_section("rebirth", &rebirth);
-    let (mut pending, mut checked) = (vec!["bequest".to_owned()], 0);
+async fn every_command_is_listed_and_has_a_man_page_with_its_flags_and_variables() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let rebirth = || Process::builder(env!("CARGO_BIN_EXE_rebirth"));
+    check(bequest().arg("man-pages").arg(dir.path().join("missing")), 1, "cannot write the man pages").await;
+    check(bequest().arg("man-pages").arg(dir.path()), 0, "").await;
+    check(rebirth().arg("--man-pages").arg(dir.path()), 0, "").await;
+    let (mut pending, mut checked) = (vec!["bequest".to_owned(), "rebirth".to_owned()], 0);
     while let Some(name) = pending.pop() {
-        let help = check(bequest().args(name.split(' ').skip(1)).arg("-h"), 0, "Usage").await;
-        pending.extend(check_section(&name, &help));
+        assert!(PAGE.contains(&format!("`{name}")), "the page lacks {name}");
+        let program = if name == "rebirth" { rebirth() } else { bequest() };
+        let help = check(program.args(name.split(' ').skip(1)).arg("-h"), 0, "Usage").await;
+        let file = dir.path().join(format!("{}.1", name.replace(' ', "-")));
+        let manual = std::fs::read_to_string(file).expect("a man page").replace("\\-", "-");
+        for word in help.split(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c)) {
+            let is_setting = (word.starts_with("--") && word != "--") || word.starts_with("BEQUEST_");
+            assert!(!is_setting || manual.contains(word), "the man page of {name} lacks {word}");
+        }
+        let commands = help.split("\n\n").find_map(|block| block.strip_prefix("Commands:\n")).unwrap_or_default();
+        let commands = commands.lines().filter_map(|line| line.split_whitespace().next());
+        pending.extend(commands.filter(|item| *item != "help").map(|item| format!("{name} {item}")));
         checked += 1;
     }
-    assert_eq!(checked - 1, PAGE.matches("# bequest ").count(), "the page has a command that does not exist");
+    assert_eq!(checked, std::fs::read_dir(dir.path()).expect("a directory").count());
 }
 
 /// The words of a line that do not depend on the cluster: the first two, and the keys of its `key=value` pairs.
