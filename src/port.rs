@@ -2,6 +2,8 @@
 //!
 //! Each connection passes through `socket` (timeouts), TLS, `preface` (the start of HTTP/2) and `connection` (requests).
 //! `admission` limits the connections, and `unread` the responses that wait for their clients.
+//!
+//! TLS handshakes may take half of the limit on connections, but at most 1,024 places, for 5 s each.
 
 mod admission;
 mod batching;

@@ -25,6 +25,14 @@
 //! Certificates and keys are PEM files. All files are checked when they are loaded, and reloaded within about a second of
 //! a change. If the new content is invalid, the old content stays in use and a warning is logged. Established
 //! connections stay open.
+//!
+//! The PEM parser tolerates byte order marks, UTF-16, any line ending, indentation, text between blocks, and files that
+//! were joined without a newline. A CA that expires after loading stays trusted until the next reload.
+//!
+//! A process follows a ZooKeeper `reconfig` only if it has earlier seen every server of its address in
+//! `/zookeeper/config`, with the same spelling, so it never bypasses a proxy. It uses a new member only if that holds
+//! the same bequest cluster. It can check that only after it has authenticated, so the member receives the credentials
+//! first, with the configured TLS settings.
 
 mod credentials;
 #[cfg(feature = "http")]

@@ -1,4 +1,4 @@
-//! An append-only log of binary records, with its state in one file. `docs/guides/embedding.md` explains it.
+//! An append-only log of binary records, with its state in one file. Start reading at `store.rs`.
 //!
 //! ```sh
 //! bequest init --zk $ZK --zk-heap 1GiB --group log --api append-log --voters 1,2

@@ -4,7 +4,9 @@
 //! frame = length:u32 crc32c:u32 batch        little-endian integers, and a `Batch` in MessagePack
 //! ```
 //!
-//! A frame holds the batch's records together with the library's rows, so a crash keeps both or neither.
+//! A frame holds the batch's records together with the library's rows, so a crash keeps both or neither. Rows in a
+//! second file could disagree with the records after a crash. `commit` need not sync: if a crash loses the last frames,
+//! the remaining rows hold an older applied index, so the library applies the missing entries again.
 
 use std::collections::BTreeMap;
 use std::fs::File;

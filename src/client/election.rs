@@ -234,6 +234,9 @@ impl Election {
     ///
     /// Returns once this node no longer leads, without waiting for the next leader.
     ///
+    /// It first waits up to 5 s for a running follower to be less than a second behind. If no other candidate runs, the
+    /// call succeeds, and this node is elected again.
+    ///
     /// # Errors
     /// `NotLeader`, `TargetNotReady` if every running follower lags, `TimedOut` after 10 s, `Stopped` or `ShutDown`.
     pub async fn resign(&self) -> Result<(), ElectionError> {
@@ -327,6 +330,8 @@ impl Leadership {
     /// The fencing token: the log index of the first entry of this leader's term. Every later leader has a higher one.
     ///
     /// An external resource should reject a request whose token is below the highest that it has seen.
+    ///
+    /// The token keeps rising after a restore, and starts again only if the group is deleted and created anew.
     pub fn token(&self) -> u64 {
         self.tenure.token
     }

@@ -2,6 +2,9 @@
 //!
 //! The core forwards and retries. This module adds the wait for admission, and enforces the deadline where the core
 //! cannot: in the state machine's queue, or if the Raft thread itself is stalled.
+//!
+//! `Group::propose` has no deadline, so admission refuses it as soon as the calls in flight and ahead of it reach the
+//! limit on unapplied proposals.
 
 use std::future::Future;
 use std::time::{Duration, Instant};

@@ -27,6 +27,10 @@ use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 /// The writes of a client and its clones start in the order in which their futures are first polled. A retry inside the
 /// library can still change the order in which they take effect, so await a write before one that depends on it.
 ///
+/// The requests of one session also start in order, even if different handles on the node send them. The calls of a
+/// handler on the node's HTTP port count for the client's connection, so they are ordered only within one HTTP request.
+/// While the WAL is nearly full, a small write passes larger ones, except those of its own session.
+///
 /// ```no_run
 /// # async fn example(group: bequest::Group) -> Result<(), Box<dyn std::error::Error>> {
 /// let client = group.client();

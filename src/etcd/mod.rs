@@ -15,6 +15,8 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! Set the node's `client_address` to the listener's address, because etcd's member list shows that address to clients.
 
 mod backend;
 pub(crate) mod group;

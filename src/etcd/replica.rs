@@ -86,7 +86,8 @@ impl Etcd {
 
     /// Returns the gRPC services and the JSON gateway, to merge with your own routes and layers.
     ///
-    /// Serve it with HTTP/2 and HTTP/1.1, without a limit on streams and without an idle timeout.
+    /// Serve it with HTTP/2 and HTTP/1.1, without a limit on streams and without an idle timeout. Give each
+    /// connection its own `etcd::Connection`, or one slow client can use up the limit on unread responses.
     pub fn router(&self) -> Router {
         self.router.clone()
     }

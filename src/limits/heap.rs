@@ -3,6 +3,9 @@
 //! The rule assumes ZooKeeper's default settings and G1 with 1 MiB regions, the JVM's choice for small heaps. An array
 //! never crosses a region boundary, so znodes occupy more than their length: 1.5 times when just over a third of a
 //! region, and twice from half a region on (a humongous object).
+//!
+//! `scripts/test --test system sizing::heap -- --ignored` tests the rule with heaps of up to 2 GiB, and with eight
+//! groups. It fills each state to its limit.
 
 use bequest_recovery::genesis::{DEFAULT_LIMITS, DEFAULT_LIMITS_WITH_STORE};
 use bequest_recovery::record::Limits;

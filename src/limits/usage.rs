@@ -1,4 +1,8 @@
 //! The most data and znodes that a group can have in ZooKeeper, as a quota counts them.
+//!
+//! A leader measures the WAL by its own log. If it was restored from the newest snapshot, its log lacks the older
+//! entries that the WAL retains for the previous snapshot. If its next snapshot then fails, the WAL can exceed its
+//! limit by up to two thirds.
 
 use bequest_recovery::path::BUCKET_SEGMENTS;
 use bequest_recovery::record::Limits;

@@ -181,6 +181,8 @@ impl NodeBuilder {
     }
 
     /// Sets how many accepted but unapplied proposals each group may have: 1 to 1,048,576, by default 8,192.
+    ///
+    /// The limits on proposals also bound a group's `Client` calls in flight, counted separately for writes and reads.
     #[must_use]
     pub fn proposals_in_flight(mut self, proposals: usize) -> Self {
         self.settings.proposals_in_flight = proposals;
@@ -214,6 +216,10 @@ impl NodeBuilder {
     ///
     /// The default is `true`, which keeps a rebirth short. Such snapshots are at least a second apart and run at most 5%
     /// of the time. The WAL limits, offloading, version rises, repairs and rebuilds trigger snapshots either way.
+    ///
+    /// Under load, a rebirth therefore replays at least a second of writes. It replays more on a node with many busy
+    /// groups, which take such snapshots one at a time, and for 30 s after a follower fails, while the leader keeps its
+    /// log.
     #[must_use]
     pub fn early_snapshots(mut self, enabled: bool) -> Self {
         self.settings.early_snapshots = enabled;
@@ -226,6 +232,11 @@ impl NodeBuilder {
     /// Near the budget, proposals are rejected as busy and followers catch up more slowly. Every group can always make
     /// progress, and a failover may exceed the budget. The default is 256 MiB, or more if one group's limits
     /// need that. [`open`](Self::open) fails unless it is between 16 MiB and 1 TiB.
+    ///
+    /// Each group may always hold one entry or segment. One group at a time may also load a whole WAL tail, because a
+    /// partial tail is useless. While state machines or the disk hang, one more tail is admitted every 5 s. A replica
+    /// that reads the WAL requests many segments at once while they are small. If large segments follow, up to 56 MiB
+    /// of responses can be in flight, which delays the node's other ZooKeeper requests.
     #[must_use]
     pub fn log_memory(mut self, bytes: u64) -> Self {
         self.settings.log_memory = Some(bytes);
@@ -236,6 +247,11 @@ impl NodeBuilder {
     ///
     /// At the cap, a write waits for up to three quarters of its timeout, and then fails with `Busy`. Failovers never
     /// wait. [`open`](Self::open) fails if the rate is below 16 KiB.
+    ///
+    /// The caps are not exact. Over a minute, a node can exceed one by two seconds' worth of traffic, plus one command
+    /// and one snapshot chunk (512 KiB). The requests of a failover never wait for a cap, so a node that takes over
+    /// many groups can exceed it further. It then sends less until it has made up for that. The 520 KiB that a node
+    /// sends at its start are not counted.
     #[must_use]
     pub fn zk_bytes_per_second(mut self, rate: impl Into<Option<u64>>) -> Self {
         self.settings.rate_cap.bytes_per_second = rate.into();
@@ -264,6 +280,10 @@ impl NodeBuilder {
     /// Moves the leadership to the node whose ZooKeeper transactions are clearly faster. Off by default.
     ///
     /// It takes effect between nodes that both have it on. Each of them then sends four empty transactions per second.
+    ///
+    /// A follower compares its ZooKeeper latency with the leader's fastest transaction. If the leader has been so busy
+    /// since it connected that every transaction has waited behind others, it looks more distant than it is. It can
+    /// then lose its leadership once to a node that is no nearer.
     #[must_use]
     pub fn lead_near_zookeeper(mut self, enabled: bool) -> Self {
         self.settings.lead_near_zookeeper = enabled;
@@ -274,6 +294,9 @@ impl NodeBuilder {
     ///
     /// It takes effect between nodes that both have it on. [`open`](Self::open) fails if
     /// [`lead_near_zookeeper`](Self::lead_near_zookeeper) is on too.
+    ///
+    /// If you transfer a leadership by hand, the nodes move other groups to restore the balance. To take all
+    /// leaderships off a node, withdraw its candidacy with `Election::leave` instead.
     #[must_use]
     pub fn spread_leaders(mut self, enabled: bool) -> Self {
         self.settings.spread_leaders = enabled;
@@ -338,6 +361,9 @@ impl NodeBuilder {
     /// creation then registers the node.
     ///
     /// Corrupt local data is moved aside and rebuilt from ZooKeeper.
+    ///
+    /// Install a `tracing` subscriber before you open the node. The node's threads do not wait for a slow subscriber.
+    /// They queue up to 4,096 log events for it, and drop further ones.
     ///
     /// # Errors
     /// See [`OpenError`].

@@ -472,6 +472,8 @@ impl Node {
     ///
     /// The node's readiness no longer depends on the group, even if it was never joined.
     ///
+    /// `Client::ended` can return before the state machine is dropped, so call this before you open the state's files.
+    ///
     /// # Errors
     /// `NotJoined` if this node has never joined the group, which it knows until it has joined 1,024 names. Leaving
     /// twice is no error.

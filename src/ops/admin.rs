@@ -278,6 +278,9 @@ impl Admin {
 
     /// Raises a group to level 2. This is irreversible: older releases can no longer join it.
     ///
+    /// If the group has no anchor yet, this creates one without the extra check that a node makes. A group that is
+    /// deleted and re-created by hand meanwhile could receive the old group's anchor.
+    ///
     /// # Errors
     /// If a member was last started with an older release. A member that has never been started is no obstacle.
     pub async fn upgrade(&self, name: &str) -> Result<bool, AdminError> {

@@ -79,6 +79,18 @@ impl GroupBuilder {
     ///
     /// The state limit can then be up to 1 TiB. This process and every node need the feature `object-store` and access
     /// to the store. See [`Credentials`](crate::security::Credentials).
+    ///
+    /// Nodes retry a failed request with exponential back-off, without limit. Backups and restores retry for 2 minutes,
+    /// and other commands for 30 s. Until one of its requests has succeeded, a command gives up after 20 s, or after
+    /// 2 s if it cannot connect. If a follower can write, the leader transfers its leadership 3 s after the store has
+    /// refused a request. If the store hangs instead, it does so 6 s after the WAL has filled.
+    ///
+    /// A process that runs as root gives each new file the owner of its directory. If that is writable by its group or
+    /// by everyone, and is not sticky, new objects grant the same users access, whatever the umask.
+    ///
+    /// A node restores from the store by installing a snapshot and then applying the log that follows it. If it crashes
+    /// during the second step, it downloads the snapshot again, because it has not stored the hash that would prove how
+    /// far its state matches the log.
     pub fn snapshot_store(self, url: &str) -> Self {
         Self { store: Some(Location::parse(url)), ..self }
     }

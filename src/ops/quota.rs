@@ -2,6 +2,8 @@
 //!
 //! A group at its quota cannot store the snapshot that would free space, so its peak must fit. Nothing is reserved in
 //! ZooKeeper: concurrent changes can overcommit a quota, which the doctor then reports.
+//!
+//! ZooKeeper does not show whether `enforceQuota` is set, so every hard quota is assumed to be enforced.
 
 mod record;
 

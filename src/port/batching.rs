@@ -5,6 +5,8 @@
 //!
 //! A connection can also spawn tasks faster than they run, and every other task would wait behind them. It therefore
 //! reads a bounded amount per turn, and nothing while its tasks have yet to start. TCP holds the rest at the client.
+//!
+//! Refusing calls would not relieve the CPU, because a refusal costs about as much as a small call.
 
 use std::future::{poll_fn, Future};
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

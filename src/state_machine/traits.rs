@@ -30,7 +30,7 @@ impl MachineError {
     /// [`ReadError::Unreadable`](crate::ReadError::Unreadable) and may try another node. That causes no rebuild.
     ///
     /// From [`StateMachine::snapshot`] or [`Snapshot::write_to`], this error says that the state is corrupt. If a second
-    /// snapshot fails in the same way, the state is rebuilt from another node.
+    /// snapshot fails in the same way, the state is rebuilt once another node can lead, unless the group has diverged.
     pub fn unreadable(message: impl Into<String>) -> Self {
         Self { message: message.into(), unreadable: true }
     }
@@ -181,6 +181,12 @@ pub trait StateMachine: Send + 'static {
     /// that command's `index` and an unchanged `now`. So `apply` can always use the latest `now`, even after a recovery
     /// or restore. If queries need it, store it with the state. Effects belong to the current batch, like a command's.
     ///
+    /// The holder of a lease should count from its first attempt to propose, and subtract a margin for clock drift. An
+    /// outage uses up at most one second of a lease. Repeated failovers slow the time down, but do not stop it.
+    ///
+    /// While there is a deadline, an idle group writes two small entries per second, so a query sees a time that may be
+    /// 500 ms old. An expiry is not a command, so it does not appear in change streams.
+    ///
     /// # Errors
     /// As [`try_apply`](Self::try_apply).
     fn advance_time(&mut self, index: u64, now: Duration) -> Result<(), MachineError> {
@@ -246,6 +252,8 @@ pub trait StateMachine: Send + 'static {
     /// The group's health reports it beside the `state_bytes` limit, and the node logs a warning at 80% of that limit.
     /// Enforcing the limit is up to the state machine. The leader also paces snapshots by this size, but refuses one only
     /// for its real size. A rescue fails unless it is given a limit of at least this size, or the state has its own.
+    ///
+    /// Leave out free space if you can. A snapshot's real size includes any free pages that you copy.
     fn state_size_bytes(&self) -> Option<u64> {
         None
     }

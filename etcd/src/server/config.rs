@@ -68,6 +68,19 @@ impl ServerConfig {
     ///
     /// Writes that can return keys may take this much. Reads and watches may take three quarters of it, queued events a
     /// half, and other responses a quarter. [`Connection`](crate::Connection)s share each limit.
+    ///
+    /// With the default, the limits are:
+    ///
+    /// | Memory for | Per node | For a connection alone |
+    /// |---|---|---|
+    /// | Responses to reads, at their real size | 192 MiB | 21 MiB |
+    /// | Responses of watches and other streams | 64 MiB | 32 MiB |
+    /// | Writes that can return keys: 1.5 MiB for each key until they commit, and at most 16 MiB | 256 MiB | 128 MiB, or 85 Kubernetes updates in flight |
+    /// | Other responses | 64 MiB | 32 MiB |
+    /// | Events queued for watches | 128 MiB | 7 MiB, once half of the limit is in use |
+    ///
+    /// The last column applies to each of nine size classes. A class can exceed the node's limit by 1/32 and one
+    /// response.
     #[must_use]
     pub fn response_memory_bytes_max(self, response_memory_bytes_max: usize) -> Self {
         Self { response_memory_bytes_max: response_memory_bytes_max.max(1 << 20), ..self }

@@ -1,6 +1,9 @@
 //! The queue behind locks and elections, with the key layout of etcd's Go client, so that the two interoperate.
 //!
 //! Each contender has the key `NAME/LEASE`, attached to its lease. The key that was created first is the owner.
+//!
+//! A repeated Unlock or Resign spares a key that was written after the last revision which the node had applied when
+//! the call arrived, because that key could belong to the client's next Lock.
 
 use bytes::Bytes;
 use futures::{stream, StreamExt, TryStreamExt};

@@ -33,7 +33,8 @@ const STATE_HASH_CONTEXT: &str = "bequest create_from 2";
 /// If the call is interrupted, repeat it: it replaces what an unfinished call has left. If the earlier call had
 /// finished, it returns [`Bootstrapped::AlreadyThere`], provided that the settings and the state are the same. The
 /// state is the same if its snapshot has the same bytes. A [`Typed`](crate::Typed) state may also differ in the order of
-/// a `HashMap` or `HashSet`. In any other case the call fails with [`RestoreError::Exists`].
+/// a `HashMap` or `HashSet`, unless release 0.1.3 or earlier created the group. In any other case the call fails with
+/// [`RestoreError::Exists`]. To make your own snapshots compare equal, write them in a fixed order and without timestamps.
 ///
 /// # Errors
 /// [`BackupError::State`], or as for [`Admin::create`] and [`RestoreJob::run`]. An existing group is never overwritten.

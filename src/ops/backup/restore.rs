@@ -44,6 +44,9 @@ pub async fn verify(input: impl Into<PathBuf>) -> Result<BackupInfo, BackupError
 ///
 /// The whole file is verified before anything is changed, and an existing group is never overwritten. If the restore
 /// fails or is cancelled, no node can join the group until the same restore has been repeated.
+///
+/// The state machine first sees the backup's last commands, with their original indexes. If it needs to notice a
+/// restore, pass the indexes to `backup::epoch_of`.
 #[derive(Debug)]
 #[must_use]
 pub struct RestoreJob {

@@ -24,6 +24,9 @@ use crate::state_machine::version::FIRST_VERSION;
 ///
 /// A group's snapshot store is read with this process's credentials. Its WAL is then also kept in a temporary file beside
 /// the output.
+///
+/// The snapshot that is being read stays in ZooKeeper even when the WAL is at its limit. The leader has read its chunks
+/// back, but not its manifest, so readers verify the manifest and use the previous snapshot if it is corrupt.
 #[derive(Debug)]
 #[must_use]
 pub struct BackupJob {

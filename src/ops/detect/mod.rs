@@ -35,6 +35,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// it is replaced or its ZooKeeper session expires. Terms never decrease. If ZooKeeper has not answered for the session
 /// timeout that it granted, the detector reports no leader, and keeps trying.
 ///
+/// A ZooKeeper server that has lost its quorum keeps answering from old data until its `syncLimit` passes.
+///
 /// ```no_run
 /// # async fn example() -> Result<(), bequest::election::DetectError> {
 /// let mut detector = bequest::election::LeaderDetector::new("zk://zoo1:2181,zoo2:2181,zoo3:2181/shop", "orders")?;

@@ -39,6 +39,8 @@ pub trait DurableStateMachine: Sized + Send + 'static {
 
     /// Applies the command at `index` as part of the current batch. Take the time and random numbers from `stamp`.
     ///
+    /// If a call in a batch fails or panics, the library drops the state machine, which must discard the batch.
+    ///
     /// # Errors
     /// The group stops on this node, and the batch is never committed. See [`StateMachine::try_apply`].
     fn apply(&mut self, index: u64, command: Self::Command, stamp: Stamp) -> Result<Self::Answer>;
@@ -53,6 +55,10 @@ pub trait DurableStateMachine: Sized + Send + 'static {
 
     /// Returns all rows that [`commit`](Self::commit) has stored and not deleted, in any order.
     ///
+    /// A join fails with `RowsLost` if the rows of client sessions are missing, and with `ForeignState` if the rows
+    /// belong to another group. The library also reads the rows back after the first commit and after each restore. If
+    /// one of these checks fails, fix your code and delete the state, which the next join then rebuilds.
+    ///
     /// # Errors
     /// The join, commit or restore that needs them fails.
     fn rows(&self) -> Result<Vec<(Vec<u8>, Vec<u8>)>>;
@@ -62,6 +68,9 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// It is called at a join if nothing has been committed yet. Such data is in no log, so `Some(true)` fails the
     /// join: use [`create_from`](crate::admin::create_from) instead. After `None`, the library keeps a copy of the state
     /// in one of four `bequest-found*` beside its temporary files, and a new group takes its first snapshots at once.
+    ///
+    /// If that copy fails or four exist, the library logs a warning. The first leader's data is the group's once two
+    /// snapshots are stored. A follower that starts before then with other data, or with none, diverges.
     ///
     /// # Errors
     /// The join fails.
@@ -80,6 +89,9 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     ///
     /// The job runs on another thread while commands are applied. It must leave a closed copy at `to`, as described by
     /// [`Staging::snapshot`](crate::durable::Staging::snapshot).
+    ///
+    /// A restore can also run beside the job. Unchanged blocks of the copy are stored only once in ZooKeeper, but a
+    /// snapshot store always receives full snapshots.
     ///
     /// # Errors
     /// The snapshot is tried again later.

@@ -37,7 +37,11 @@ pub(crate) const TYPE_QUERY: &[u8] = b"\xc1type";
 /// - A command or state that its own type cannot decode.
 ///
 /// Such a command is rejected before it is proposed. Such a state makes snapshots fail, which the group's health reports.
+/// With such an answer, the command takes effect, but the call fails with `TypedError::AnswerLost`.
 /// A `#[serde(skip)]` field is lost in a snapshot, so no answer may depend on it.
+///
+/// serde treats a `Vec<u8>` as a list of numbers, and MessagePack needs two bytes for each number above 127. Mark such a
+/// field with `#[serde(with = "serde_bytes")]`. To use [`Bytes`] instead, enable the feature `serde` of the crate `bytes`.
 ///
 /// # Changing the types
 ///
