@@ -3,17 +3,17 @@
 //! Every submitted request gets exactly one outcome, even if the session, the library or the runtime fails. A request
 //! is reported as refused only if a server refused this attempt or it was never sent. Retries are left to the caller.
 //!
-//! A request passes through these private modules:
+//! The client chooses a server, and replaces its session if that server fails. It connects through a relay in the same
+//! process, so the host needs a loopback interface. The relay adds TLS and SASL, as configured in [`Security`].
 //!
-//! 1. `ticket` admits it and guarantees its single outcome.
-//! 2. `connection` queues it until a session has room. It replaces a session that cannot reconnect promptly, because
-//!    the library's own backoff grows without bound. `search` opens the new session. `watchdog` finds one when the
-//!    server is silent, and `survey` when another server is faster. `reconfig` learns of new servers.
-//! 3. `session` tracks it while in flight, and `request` translates it for the library. `refusals` logs lasting failures.
-//! 4. `relay` sends its creates as plain `Create`, which every server version applies. This needs a loopback interface.
-//!    It also adds TLS and SASL, as registered in [`Security`].
-//!
-//! The library does not set `TCP_NODELAY`, so a small request may wait for the reply to the previous one.
+//! `zookeeper-client` does not set `TCP_NODELAY`, so a small request may wait for the reply to the previous one.
+
+// A request passes through these modules:
+// 1. `ticket` admits it and guarantees its single outcome.
+// 2. `connection` queues it until a session has room. It replaces a session that cannot reconnect promptly, because the
+//    library's own backoff grows without bound. `search`, `watchdog`, `survey` and `reconfig` choose the server.
+// 3. `session` tracks it while in flight, and `request` translates it for the library.
+// 4. `relay` sends its creates as plain `Create`, which every server version applies.
 
 #[doc(hidden)]
 pub mod acl;
@@ -63,30 +63,34 @@ pub use secure::{secure, secure_with, SecureError, Secured};
 pub use security::Security;
 pub use transport::{four_letter_word, four_letter_word_with};
 
-/// Carries requests to a real ZooKeeper ensemble. Dropping it ends its session; what is outstanding is unknown then.
+/// A client of a ZooKeeper ensemble. Send requests with [`Keeper::submit`].
+///
+/// Dropping the client ends its session. Requests that are still in flight then have an unknown outcome.
 #[derive(Debug)]
 pub struct ZooKeeper {
     desk: Arc<Desk>,
     submissions: mpsc::UnboundedSender<Submission>,
-    // Nothing is ever sent: it is closed when the session was ended.
+    // Carries no message. The channel closes when the session has ended.
     ended: oneshot::Receiver<()>,
 }
 
 impl ZooKeeper {
-    /// Starts to connect, and goes on until this is dropped.
+    /// Starts a client on `runtime`. It connects in the background, and keeps reconnecting until it is dropped.
     ///
-    /// `sink` is told everything, one event at a time, on a thread of the runtime; it must not block. Events of one
-    /// session are in order, and its outcomes in the order in which their requests were sent, unless they pass their
-    /// deadline.
+    /// `sink` receives every event, one at a time, on a thread of the runtime. It must not block. The events of one
+    /// session arrive in order. Outcomes arrive in the order in which their requests were sent, except for requests
+    /// that time out.
     pub fn start(config: Config, sink: impl Fn(KeeperEvent) + Send + Sync + 'static, runtime: &Handle) -> Self {
         let (keeper, work) = Self::new(config, sink);
         runtime.spawn(work);
         keeper
     }
 
-    /// As [`ZooKeeper::start`], for whoever runs the work without a task of tokio: nothing happens but where the future is
-    /// polled, and `sink` is called there. That thread must have entered a runtime of tokio, whose clock is used, and a scope
-    /// of `spawns_core`, in which the client library finds who runs its own task.
+    /// Like [`ZooKeeper::start`], but returns the client's background task as a future for your own executor.
+    ///
+    /// The client makes progress only while that future is polled, and calls `sink` on the polling thread. That thread
+    /// must have entered a tokio runtime, which provides the timers, and a `spawns_core` scope, in which
+    /// `zookeeper-client` spawns its own task.
     pub fn new(
         config: Config,
         sink: impl Fn(KeeperEvent) + Send + Sync + 'static,
@@ -113,12 +117,13 @@ impl ZooKeeper {
         (Self { desk, submissions, ended }, work)
     }
 
-    /// Ends the session and waits until the servers were told, so that its ephemeral znodes go at once, or until that
-    /// takes too long.
+    /// Closes the session, so that ZooKeeper deletes its ephemeral znodes without waiting for it to expire.
+    ///
+    /// Returns when the server has been notified, or after a timeout.
     pub async fn close(self) {
         let Self { submissions, ended, .. } = self;
         drop(submissions);
-        // Closed unsent: by the end of its work, or of whoever ran it.
+        // The channel closes when the background task finishes or is dropped.
         let _ = ended.await;
     }
 }
@@ -131,8 +136,8 @@ impl Keeper for ZooKeeper {
     fn submit(&self, id: RequestId, urgency: Urgency, request: Request) {
         let submission = self.desk.accept(id, urgency, request);
         if let Err(error) = self.submissions.send(submission) {
-            // The runtime is gone. The outcome, unknown, is reported as the ticket is dropped: elsewhere, because a
-            // caller must never be called back from within its own call.
+            // The runtime has shut down. Dropping the ticket reports an unknown outcome. Another thread does that,
+            // because `sink` must never run inside the caller's own call.
             std::thread::spawn(move || drop(error));
         }
     }
