@@ -9,6 +9,9 @@
 //!
 //! An unreadable object is not read a second time to rule out a race. It is avoided from then on: if it was
 //! collected, no later manifest names it, and if a later manifest names it, it was not collected.
+//!
+//! With a snapshot store, the leader may keep trimming faster than the export reads. The export then skips the WAL,
+//! once a manifest covers the last segment of its first listing. That manifest includes every earlier write.
 
 mod defect;
 mod objects;

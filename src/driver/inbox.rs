@@ -7,6 +7,8 @@
 //! - The disk and state machines yield one response per effect. The core bounds entries and snapshot chunks in flight.
 //! - Snapshot stores yield one reply per request. The core bounds the packs in flight.
 //! - Links yield two events per handshake, and there is one link per peer.
+//!
+//! The event loop handles these events before client calls, so load does not make a leader look dead.
 
 use std::time::Duration;
 

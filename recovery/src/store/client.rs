@@ -2,6 +2,11 @@
 //!
 //! All work, including encoding and checksums, runs on threads that the clients of a process share. They exist only
 //! while a client does.
+//!
+//! The client retries each HTTP request three times within about a second, except while uploads keep failing. Longer
+//! retries are left to its caller: the core has its own back-off, and commands use `Client::with_retry_time`. If a PUT
+//! wrote its object but the read-back failed, the next attempt repeats only the read, because a versioned bucket would
+//! keep every upload.
 
 mod activity;
 mod backoff;

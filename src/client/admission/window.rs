@@ -5,6 +5,12 @@
 //! call that is alone. Under a steady load no call is alone, so a *probe* lets the window run empty from time to time.
 //!
 //! Only durations are measured, so this works for any bottleneck: a link, a disk, a rate cap or the state machine.
+//!
+//! All nodes probe at the same multiples of the wall clock. If the clocks of two busy nodes differ by more than about
+//! 100 ms, a quiet caller's latency can therefore rise to a large part of its timeout.
+//!
+//! A small write that overtakes large ones at a full WAL does not enlarge the window. Otherwise large writes would pile
+//! up in flight, and delay every caller once the WAL has room again.
 
 use std::time::{Duration, Instant};
 

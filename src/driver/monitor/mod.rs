@@ -1,4 +1,7 @@
 //! Reports on the node without depending on the Raft thread being responsive, and without blocking it.
+//!
+//! Latencies are computed from the time that the event loop reads anyway, so measuring a write costs no further read of
+//! the clock. A scrape copies the values that the event loop has last published, and never waits for it.
 
 pub(crate) mod failovers;
 pub(crate) mod health;

@@ -3,6 +3,11 @@
 //! A request is sent first and paid for afterwards, so one of any size can pass. Each kind of request has a [`Lane`]
 //! with a debt of its own, and the lanes in debt share the rate. A large write thus delays neither reads nor snapshots.
 //! Groups take turns within a lane.
+//!
+//! The time that a request waits for the cap does not count as a stalled append or as ZooKeeper's latency, so a cap
+//! neither causes a failover nor lengthens timeouts. Group time keeps running during the wait. A leader that transfers
+//! its leadership refuses the writes that are still waiting in its backlog, instead of sending them first. The appends
+//! of several groups count as separate transactions, even if the client then combines them into one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

@@ -7,6 +7,10 @@
 //! - A WAL tail is useful only when it is complete, so one read pass at a time may overdraw the budget.
 //!
 //! Nothing here affects safety. A group that is denied memory behaves as if a message were lost or a request slow.
+//!
+//! The reads of a group without a live leader never wait, because they may precede a failover. Joins load entries from
+//! the local log before the state machine applies them. Together they may hold half of the budget. Each join counts
+//! against that half for at most 5 s, so that a hung state machine does not block later joins.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

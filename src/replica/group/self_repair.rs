@@ -3,6 +3,10 @@
 //! It does so if a copy of its state fails verification, if the application reports corruption, or if it cannot restore
 //! a snapshot. A failure that the state may have caused only has it verified at the next start, because a full disk looks
 //! the same. It never rebuilds itself during a divergence, when its state may be the only right one.
+//!
+//! A failed verification is repeated just before the request for a snapshot, because the fault may have passed. The
+//! check at the start follows two failures in a row on the state from the disk, or one after a restore. That check and
+//! a failed restore lead to one attempt per term, so that a crash loop does not cause one snapshot after another.
 
 use bequest_recovery::notes::Failure;
 use bequest_recovery::planted;

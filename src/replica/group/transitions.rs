@@ -16,6 +16,15 @@
 //! data is unreadable, `Starting` and `Candidate` go to `AwaitingRepair`, which returns to `Starting` or stops. During
 //! a rebuild, `Rebuilding` takes the place of `Follower`, and leads to `Starting`. `Failing` precedes `Stopped` while
 //! the cause is stored.
+//!
+//! These transitions are rarer:
+//!
+//! - A candidate that finds unreadable data resigns, and then enters AwaitingRepair.
+//! - A candidate that is deposed before it has ever caught up, or during a restore that it must finish, returns to
+//!   Starting.
+//! - A starting replica enters Rebuilding if it cannot restore a snapshot, or if its state is suspect.
+//! - A rebuilding replica returns to Follower if the rebuild fails, and seals with its old state if the leader dies.
+//! - A follower resigns if the ballot names its own process, which happens when one of its seals took effect late.
 
 use std::ops::ControlFlow::Break;
 use std::ops::{Deref, DerefMut};

@@ -1,4 +1,6 @@
 //! Links to peers: tracks their state, and routes their messages to groups.
+//!
+//! One heartbeat per link covers all groups. Those of raft-rs go only to followers that may have missed a message.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! A node's replicas. Tracks which of them a step affects, so that idle groups cost nothing.
+//!
+//! When a replica has left, or its node was removed, or its group was deleted, the node frees the replica and its
+//! watches. It keeps only the replica's last peer report, so that peers can learn why it stopped. The node stops
+//! dialling a peer that has no link and no longer shares a group with it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Decides when a node that is shutting down may exit.
+//!
+//! The node waits briefly for the new leader to serve before it closes its stores, since the two may share a disk.
 
 use std::time::Duration;
 

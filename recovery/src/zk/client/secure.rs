@@ -3,6 +3,9 @@
 //! Each step sets one ACL, and every znode stays accessible with either the previous or the current credentials. An
 //! interrupted run can therefore be repeated. Parents are restricted before their children are listed, so a znode that
 //! the walk misses was created by a holder of the current credentials.
+//!
+//! The server's digest algorithm is configurable, so the spelling of the credentials is learned from the ACL of an
+//! ephemeral znode. The ACL of each node's `live` znode shows whether that node would be locked out.
 
 use std::future::Future;
 use std::path::Path;

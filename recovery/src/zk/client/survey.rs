@@ -2,6 +2,8 @@
 //!
 //! It times requests, because `srvr` may be disabled and does not show the network. Every server is measured on a new
 //! session, so that the node's own requests do not count against the current one.
+//!
+//! Transactions take as long through a local follower as on a remote leader, so a read is timed too, to break that tie.
 
 use std::time::Duration;
 

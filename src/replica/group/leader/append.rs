@@ -1,4 +1,6 @@
 //! Writes the leader's entries to the WAL, and reports ZooKeeper's acknowledgements to raft-rs.
+//!
+//! A new leader skips the node's append queue, because the death of one node can leave a thousand groups leaderless.
 
 use std::time::Duration;
 

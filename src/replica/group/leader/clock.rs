@@ -3,6 +3,9 @@
 //! Each tick holds time that has passed since the previous one, and a term's clock starts after the term's first commit.
 //! The ticks in the log thus cover disjoint intervals in order, and group time cannot run faster than real time (I9).
 //! Time in which clients could not have renewed a lease is dropped, which only makes leases last longer.
+//!
+//! In each term, the interval between timer ticks starts short and doubles, so that even a short term logs half of its
+//! time. While the leader refuses proposals, it logs no ticks by timer.
 
 use std::time::Duration;
 

@@ -3,6 +3,8 @@
 //! ZooKeeper has every committed entry (I1), so safety needs no local write. The leader still waits until a follower has
 //! written the entry. That keeps it from outrunning a standby whose disk is just as slow, and leaves every acknowledged
 //! write on some node's disk for a rescue.
+//!
+//! A leader that stays 32 MiB ahead of its disk yields to a follower that is ready.
 
 use crate::replica::context::Context;
 use crate::replica::group::shared::{Shared, BACKLOG_BYTES_MAX};

@@ -2,6 +2,9 @@
 //!
 //! Two snapshots replace any chunk, manifest or segment: the second ends the use of the older ones and trims the WAL.
 //! Objects are left to the offloader, which verifies a report first, because a peer may see another store.
+//!
+//! At each poll of the ballot, the leader reads the pins of the members that have no link or are behind. After a
+//! failover or a peer's restore, it reads the pins of all members.
 
 use bequest_recovery::archive::Archive;
 use bequest_recovery::keeper::Urgency;

@@ -15,6 +15,17 @@
 //! The last row is why a sudden load meets no full WAL because of this rule. The share of the work that remains is at
 //! most the share of the room that remains, so the rest fits at any load at which the whole job would have fitted. No
 //! rate is estimated.
+//!
+//! A snapshot runs at full speed in these cases:
+//!
+//! - Somebody waits for it: the WAL is nearly full, a floor requires it, or another group waits for its turn to upload.
+//! - None of the node's groups has sent an append or a read check for a second, so it delays nobody.
+//! - The WAL's growth had already made it due when the leader was elected. Otherwise, repeated failovers could cut
+//!   every attempt short.
+//! - It is for the store, and slow commands have made it due.
+//! - It has turned out a quarter larger than expected, so its schedule is wrong.
+//!
+//! Log packs also go to the store at full speed, because the WAL cannot be trimmed before they are there.
 
 use std::time::Duration;
 

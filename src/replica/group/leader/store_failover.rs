@@ -2,6 +2,8 @@
 //!
 //! The leader asks its followers to write an object as large as the one that failed. It transfers the leadership only to
 //! one that succeeds repeatedly while the leader itself stores nothing, so an outage of the whole store moves nothing.
+//!
+//! The size matters because a full store may still accept small objects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,6 +2,10 @@
 //!
 //! A report holds the sender's whole condition, and is repeated, so a lost one does no harm. No report decides what is
 //! committed.
+//!
+//! A replica sends its report when it changes, when the peer asks for it, and at each poll of the ballot. When a link
+//! is replaced, the receiver discards the peer report that arrived on the old link. A node of an older release sends
+//! none, so it counts as running, and as supporting only version 1.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -4,6 +4,23 @@
 //! An overload or a slow ZooKeeper delays all nodes alike, and clients would gain nothing by leaving this one.
 //!
 //! Load balancers close connections, so they need more: evidence that a peer has kept serving meanwhile.
+//!
+//! | Role | Evidence that its callers are not served | Noticed after |
+//! |---|---|---|
+//! | Any | A peer's heartbeat names a newer ballot than this node has been able to read. | One heartbeat |
+//! | Any | It has no connection to ZooKeeper. | 2.4 s |
+//! | Leader | Three attempts to append in a row went unanswered. | Up to 7.5 s |
+//! | Leader | It applies nothing, although a standby has applied the same entries. | 5 s |
+//! | Follower | The leader sends no heartbeat and answers no liveness probe. | 1 s |
+//! | Follower | The leader answers liveness probes, but there is no link to it. | 0.2 s |
+//! | Follower | The link is up, but stalls. | 2 s |
+//! | Follower | Its forwarded writes are lost three times in a row, although its later messages reach the leader. | 0.5 s |
+//! | Follower | It applies nothing, although a peer keeps up. | 1 to 1.5 s |
+//! | Follower | It would need 5 s to apply what the leader has committed. | 3 to 6 s |
+//!
+//! The times are those of the default settings. Without a standby to compare itself with, a leader cannot tell a hang
+//! from a long command. It then reports a hang only after 10 s for its disk, or 30 s for its state machine. Its clients
+//! have no other node to try in that case.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Slows down repeated leadership transfers that do not help, as with a store that accepts probes but no uploads.
+//!
+//! A published snapshot resets the wait. A slow leader that has not yet applied an entry of its term does not wait.
 
 use std::time::Duration;
 

@@ -3,6 +3,18 @@
 //! A node that hears nothing from a leader writes a challenge below the leader's registration in ZooKeeper, and the
 //! leader's replicas answer there. A partition between the nodes thus causes no failover, while a dead leader gives no
 //! answer and is replaced. Safety depends on none of this, because a seal is always safe.
+//!
+//! Even with fast timers, a follower uses the normal timeouts wherever a delay is to be expected:
+//!
+//! - before the leader serves;
+//! - while the leader uploads a large snapshot with several requests in flight, or with requests that take over 1.5
+//!   fast timeouts, because these would delay its answer to a liveness probe;
+//! - around a reconnect to ZooKeeper, as long as the leader still sends messages;
+//! - while the follower has 8,192 or more unapplied entries, and so could not take over quickly;
+//! - during a partition between the nodes, once the leader has answered a liveness probe;
+//! - after a leader was deposed within ten election timeouts of taking the ballot.
+//!
+//! Small snapshots do not suspend the fast timers, because a busy group takes one every second.
 
 mod answering;
 mod asking;

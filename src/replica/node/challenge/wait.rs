@@ -1,7 +1,10 @@
-//! How long a leader has to answer a challenge. "Failure detection" in `design.md` has the same rules as a table.
+//! How long a leader has to answer a challenge.
 //!
 //! The answer passes through ZooKeeper, so the wait follows the speed that this node's own requests show. It ends with a
 //! *last look*: a read of the answer, behind a transaction that waits for ZooKeeper's disks as the answer does.
+//!
+//! A leader that has been silent since before an outage of ZooKeeper is still challenged. The follower would see the
+//! same silence and the same outage if its own host, or the sites of both nodes, had been cut off for a moment.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! Heartbeats list the sender's ballots, so every node knows its peers' counts. A node that gives groups away always keeps
 //! more than the receiver had. Each round therefore raises the lowest count that it changes, and the moves end.
+//!
+//! A round moves the difference divided by the number of nodes, since others may be transferring to the same follower.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

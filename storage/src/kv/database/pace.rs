@@ -2,6 +2,8 @@
 //!
 //! RocksDB stops writes at [`LEVEL_0_FILES_MAX`] until a whole compaction has finished. With a large state that takes
 //! minutes, and the state machine would look hung. Short pauses keep it progressing at the rate that the disk sustains.
+//!
+//! Writes use the option `no_slowdown`, because RocksDB would otherwise block indefinitely on a full disk.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;

@@ -2,6 +2,11 @@
 //!
 //! The state advances pack by pack, while the local log stays where it is until the final replay. In between, the
 //! replica is in the position of one whose state was flushed ahead of its log, so it may stop or crash after any pack.
+//!
+//! After a long restore, an observer reads the WAL again, because the tail that it read before is out of date by then.
+//! A candidate that cannot reach the store stops reporting progress in its answers to liveness probes, so that a node
+//! that does not need the store can take over. A candidate that loses the ballot finishes its restore as an observer,
+//! because a restore can take many minutes.
 
 mod download;
 mod history;

@@ -1,4 +1,7 @@
 //! Decides when a group with a store needs a snapshot, rather than only more log, and how long log extents get.
+//!
+//! Long extents keep the catalog short, but a restore must read an extent from its start. The leader therefore adds
+//! packs to its own last log extent, up to a length that grows with the number of extents in the catalog.
 
 use bequest_recovery::catalog::{total_bytes, Catalog, Extent, LOGS_MAX};
 

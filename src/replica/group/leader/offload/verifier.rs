@@ -1,4 +1,6 @@
 //! Reads the objects of the newest manifest in rounds, one at a time, and those that a peer has reported first.
+//!
+//! A leader starts at a random object, so that short terms do not all verify the same ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

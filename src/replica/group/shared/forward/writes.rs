@@ -4,6 +4,17 @@
 //! order of numbers. The origin learns the result from its own log. It retries a proposal only if the attempt can never
 //! commit: the leader has refused it, or the log has moved on to a later attempt or a later term. A new ballot or a
 //! broken link proves nothing, because the next leader may adopt the entry.
+//!
+//! When the WAL is full, writes must wait for a snapshot. Lease renewals and ticks should not, so writes above 4 KiB
+//! may not use the last sixteenth of the WAL's bytes.
+//!
+//! While the leader refuses only large writes, the origin lets its small writes overtake them. This does not break the
+//! order of forwarded attempts, because a write gets its attempt number only when it is sent. A write never overtakes a
+//! request of its own client session.
+//!
+//! A snapshot is only certain to free half of the WAL, so a steady stream of small writes could starve a command that
+//! needs more. The reserve therefore shrinks as a command approaches half of the WAL limit. A command of that size
+//! leaves no reserve, and nothing overtakes it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
