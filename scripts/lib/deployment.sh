@@ -1,15 +1,7 @@
 # shellcheck shell=bash
 # Shared by the checks of the shipped deployments. $run is the directory for their logs.
 : "${run:?}"
-
-# install_debian RELEASE DIRECTORY: installs a minimal system from this host's mirror.
-install_debian() {
-    local mirror
-    # shellcheck disable=SC2016 # A field of apt.
-    mirror="$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)"
-    unshare --mount debootstrap --variant=minbase "$1" "$2" ${mirror:+"$mirror"}
-    rm "$2"/var/cache/apt/archives/*.deb
-}
+source scripts/lib/debian.sh
 
 # prints TEXT COMMAND...: whether the command's output is this text.
 prints() {
