@@ -15,6 +15,12 @@ use crate::support::zookeeper::ZooKeeper;
 const RUNBOOK: &str = include_str!("../../../docs/guides/runbook.md");
 const UNIT: &str = include_str!("../../../deploy/bequest.service");
 const SETTINGS: &str = include_str!("../../../deploy/bequest.env");
+/// Creates the cluster that the runbook assumes.
+const SETUP: &str = "```sh
+bequest init --zk \"$ZK\" --voters 1,2 --zk-heap 4GiB
+# on every node
+systemctl start bequest
+```";
 
 /// A directory that stands for a host's root. The test plays the part of its systemd.
 struct Host {
@@ -50,7 +56,7 @@ impl Host {
         settings.trim().strip_prefix("BEQUEST_ZK=").expect("an address").to_owned()
     }
 
-    async fn run(&mut self, line: &str, new_zk: &str) {
+    async fn run(&mut self, line: &str, new_zk: &str, epoch: u32) {
         match line {
             "systemctl start bequest" => {
                 assert_eq!(fs::metadata(&self.node.data_dir).expect("the data directory").ino(), self.volume);
@@ -65,11 +71,8 @@ impl Host {
                 process.wait().await;
             }
             _ => {
-                assert!(
-                    ["bequest ", "mkdir ", "mv ", "sed "].iter().any(|known| line.starts_with(known)),
-                    "unknown: {line}"
-                );
-                if line.ends_with("old-before-epoch-1") {
+                assert!(["bequest ", "mv ", "sed "].iter().any(|known| line.starts_with(known)), "unknown: {line}");
+                if epoch == 1 && line.contains("old-before-epoch-") {
                     // A node that meets the restored group with its old data names this step.
                     check(self.node.command_for(new_zk), 1, "mv DIR/rocksdb DIR/old-").await;
                 }
@@ -78,6 +81,7 @@ impl Host {
                     Process::builder("bash").args(["-euc", &format!("bequest() {{ \"$PROGRAM\" \"$@\"; }}; {line}")]);
                 let shell =
                     shell.env("PROGRAM", BEQUEST).env("ROOT", &self.root).env("ZK", self.zk()).env("NEW_ZK", new_zk);
+                let shell = shell.env("EPOCH", epoch.to_string());
                 check(shell.dir(self.root.parent().expect("the shared directory")), 0, "").await;
             }
         }
@@ -108,13 +112,14 @@ async fn every_procedure_keeps_the_data_and_indexes_only_rise() {
     let zk = |number: usize| format!("{}-cluster-{number}", zookeeper.url());
     let mut hosts = [1, 2, 3].map(|id| Host::new(dir.path(), id));
     hosts.iter().for_each(|host| host.configure(&zk(0)));
-    let (mut keys, mut last_index) = (Vec::<String>::new(), 0);
+    let (mut keys, mut last_index, mut epoch) = (Vec::<String>::new(), 0, 0);
     let is_run_here = |section: &&str| !section.starts_with(poison::TITLE) && !commands(section).is_empty();
     let sections = RUNBOOK.split("\n## ").skip(1).filter(is_run_here);
-    for (number, section) in (1..).zip(sections) {
+    for (number, section) in (1..).zip(std::iter::once(SETUP).chain(sections)) {
+        epoch += u32::from(section.contains("--epoch \"$EPOCH\""));
         hosts[2].configure(&hosts[0].zk());
         for (host, line) in commands(section) {
-            hosts[host].run(line, &zk(number)).await;
+            hosts[host].run(line, &zk(number), epoch).await;
         }
         let http = hosts[0].node.http;
         if section.starts_with("Restore\n") {
@@ -140,9 +145,6 @@ async fn every_procedure_keeps_the_data_and_indexes_only_rise() {
     for field in ["term", "last", "commit", "applied", "snapshot"] {
         assert_eq!(status["exact"][field], status[field].to_string());
     }
-    let completions = hosts[0].root.join("etc/bash_completion.d/bequest");
-    let script = r#"source "$0"; COMP_WORDS=(bequest restore --ep); COMP_CWORD=2; _bequest bequest --ep restore; echo "$COMPREPLY""#;
-    check(Process::builder("bash").args(["-c", script]).arg(completions), 0, "--epoch").await;
 }
 
 #[tokio::test]
@@ -170,5 +172,8 @@ async fn completions_exist_for_each_shell() {
     for shell in ["bash", "zsh", "Fish", "elvish", "powershell"] {
         check(bequest().args(["completions", shell]), 0, "data-dir").await;
     }
+    let script = r#"source <("$0" completions bash); COMP_WORDS=(bequest restore --ep); COMP_CWORD=2
+        _bequest bequest --ep restore; echo "$COMPREPLY""#;
+    check(Process::builder("bash").args(["-c", script, BEQUEST]), 0, "--epoch").await;
     check(bequest().args(["completions", "csh"]), 2, "possible values").await;
 }
