@@ -108,3 +108,10 @@ impl MemberLink {
         self.silent_for.filter(|_| self.stopped.is_none()).map(|_| super::status::Readiness { unready, takeover_time })
     }
 }
+
+#[doc(hidden)]
+impl From<&GroupDetails> for Service {
+    fn from(details: &GroupDetails) -> Self {
+        details.service
+    }
+}

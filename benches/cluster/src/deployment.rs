@@ -11,18 +11,15 @@ pub(crate) mod zookeeper;
 use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result};
 use bequest_harness::{network, Authority, Cluster, Ensemble, Etcd, ZooKeeperServerBuilder};
 
 use crate::run::Run;
 use disks::Disks;
 use nodes::Nodes;
 
-/// How long a system may take to have a leader and followers. Generous, for large logs on busy hosts.
-pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(10);
 const ETCD_MEMBERS: usize = 3;
 /// etcd keeps 100,000 entries in memory between its snapshots. Larger values than this would exhaust the memory.
 const ETCD_VALUE_BYTES_MAX: usize = 8 << 10;
@@ -210,20 +207,4 @@ pub(crate) fn etcd_settings(bytes: usize) -> &'static [&'static str] {
 
 pub(crate) fn etcd_addresses(etcd: &Etcd) -> Vec<SocketAddr> {
     etcd.members().iter().map(|member| member.address()).collect()
-}
-
-/// Calls `probe` until it returns a value or an error.
-pub(crate) async fn poll<T>(
-    what: &str,
-    timeout: Duration,
-    mut probe: impl AsyncFnMut() -> Result<Option<T>>,
-) -> Result<T> {
-    let began = Instant::now();
-    loop {
-        if let Some(value) = probe().await? {
-            return Ok(value);
-        }
-        ensure!(began.elapsed() < timeout, "timed out after {timeout:?} waiting for {what}");
-        tokio::time::sleep(POLL).await;
-    }
 }

@@ -4,6 +4,7 @@
 //! The open-loop load is in [`scheduled`].
 
 pub(crate) mod balanced;
+pub(crate) mod bare;
 pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod library;

@@ -11,8 +11,6 @@ use anyhow::{Context, Result};
 use bequest_harness::stats::Latencies;
 use serde::Serialize;
 
-use crate::load::micros;
-
 /// The unit of CPU times in `/proc`.
 pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
 const PROBES: usize = 200;
@@ -83,7 +81,7 @@ fn syncs(path: &Path) -> io::Result<Latencies> {
 fn time<T>(work: impl FnOnce() -> T) -> (u32, T) {
     let began = Instant::now();
     let result = work();
-    (micros(began.elapsed()), result)
+    (began.elapsed().as_micros().try_into().unwrap_or(u32::MAX), result)
 }
 
 /// A process's resident memory. Like the other figures of a process, it is 0 once the process has exited.

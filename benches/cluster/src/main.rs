@@ -16,6 +16,7 @@ mod node;
 mod options;
 mod report;
 mod run;
+mod wait;
 
 use std::process::ExitCode;
 

@@ -19,12 +19,12 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use crate::deployment::SETTLE_TIMEOUT;
 use crate::load::library::{Library, Sharded};
 use crate::load::values::{Values, SMALL_BYTES};
 use crate::load::{self, parallel, Case, Target, Timing};
 use crate::options::IN_FLIGHT_MAX;
 use crate::report::millis;
+use crate::wait::SETTLE_TIMEOUT;
 
 /// The name of a node's group if it has only one.
 pub(crate) const GROUP: &str = "bench";

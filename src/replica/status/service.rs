@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use bequest_recovery::planted;
 
 use crate::replica::event::NodeId;
-use crate::replica::output::GroupDetails;
 use crate::replica::NODES_MAX;
 
 /// The other members of a group, and whether each is known to serve its callers.
@@ -35,11 +34,6 @@ pub struct Service {
 }
 
 impl Service {
-    /// The view of the replica with these details.
-    pub fn of(details: &GroupDetails) -> Self {
-        details.service
-    }
-
     /// Whether this replica has not served since the link to its leader failed.
     pub fn is_cut_off(&self) -> bool {
         self.unreachable_leader.is_some()

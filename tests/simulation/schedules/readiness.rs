@@ -37,7 +37,7 @@ impl Stage {
     }
 
     fn services(&self, node: u64) -> Vec<Service> {
-        self.process(node).replicas.iter().map(|replica| Service::of(&replica.details)).collect()
+        self.process(node).replicas.iter().map(|replica| Service::from(&replica.details)).collect()
     }
 
     /// As `/readyz`.
@@ -45,7 +45,7 @@ impl Stage {
         let is_needed = Service::is_needed(&self.services(node));
         self.process(node).replicas.iter().all(|replica| {
             let lags = replica.details.reason_code == Some(ReasonCode::Lagging);
-            is_healthy(replica) || (is_needed && (lags || Service::of(&replica.details).is_cut_off()))
+            is_healthy(replica) || (is_needed && (lags || Service::from(&replica.details).is_cut_off()))
         })
     }
 

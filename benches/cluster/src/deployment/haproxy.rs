@@ -9,7 +9,7 @@ use bequest::security::ClientCredentials;
 use bequest_harness::{confine, free_address, HttpClient, Method, Process, StatusCode};
 use tokio::net::TcpStream;
 
-use super::{poll, SETTLE_TIMEOUT};
+use crate::wait::{poll, SETTLE_TIMEOUT};
 
 const SHIPPED: &str = include_str!("../../../../deploy/haproxy.cfg");
 const LOG: &str = "haproxy.log";

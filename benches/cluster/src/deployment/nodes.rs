@@ -9,11 +9,11 @@ use bequest::Limits;
 use bequest_harness::client::{Client, Status};
 use bequest_harness::{Cluster, Node};
 
-use super::{poll, SETTLE_TIMEOUT};
 use crate::load::balanced::{Balanced, Balancer};
 use crate::load::http::{Http, ToLeader};
 use crate::load::values::Values;
 use crate::load::writers::Writers;
+use crate::wait::{poll, SETTLE_TIMEOUT};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit on the writers' attempts that stay open.

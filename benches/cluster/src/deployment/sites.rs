@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{ensure, Context, Result};
 use bequest_harness::{confine, network};
 
-use super::poll;
+use crate::wait::poll;
 
 pub(crate) const SITES: [usize; 3] = [0, 1, 2];
 /// The site without a node has the lowest ZooKeeper id, as `deploy/zoo.cfg` advises.

@@ -11,7 +11,7 @@ use bequest_harness::ZooKeeperServer;
 use tokio::task::JoinSet;
 use zookeeper_client::{Client, Error};
 
-use crate::load::zookeeper::{connect, PERSISTENT};
+use crate::load::bare::{connect, PERSISTENT};
 use crate::machine::busy_threads;
 
 /// The usual limit on a warm-up.

@@ -21,7 +21,7 @@ use tonic_prost::ProstCodec;
 
 use super::values::{Values, SMALL_BYTES};
 use super::{lock, Target};
-use crate::deployment::{poll, SETTLE_TIMEOUT};
+use crate::wait::{poll, SETTLE_TIMEOUT};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// HTTP/2 flow control windows, in bytes.

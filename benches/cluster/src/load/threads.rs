@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc::{unbounded_channel, UnboundedSender};
 use tokio::sync::oneshot;
 
-use super::zookeeper::{connect, transact};
+use super::bare::{connect, transact};
 
 type Caller = oneshot::Sender<Result<()>>;
 

@@ -5,47 +5,25 @@ use std::time::Duration;
 
 use anyhow::{ensure, Context, Result};
 use bytes::Bytes;
-use zookeeper_client::{Acls, Client, CreateMode, CreateOptions, Error};
+use zookeeper_client::{Client, Error};
 
+use super::bare::{connect, connect_with, transact, BALLOT, PERSISTENT};
 use super::threads::Threads;
 use super::values::Values;
 use super::{lock, parallel, Case, Measured, Target, Timing};
 
-pub(crate) const PERSISTENT: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::anyone_all());
-/// The znode whose version every transaction checks.
-const BALLOT: &str = "/bare-ballot";
 const PARENT: &str = "/bare";
-const SESSION_TIMEOUT: Duration = Duration::from_secs(20);
 /// The nodes' default.
 const NODE_SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 const DELETES_PER_TRANSACTION: usize = 500;
 const DELETERS: usize = 4;
 const UPDATED_ZNODES: u64 = 64;
 
-pub(crate) async fn connect(servers: &str) -> Result<Client> {
-    connect_with(servers, SESSION_TIMEOUT).await
-}
-
-async fn connect_with(servers: &str, timeout: Duration) -> Result<Client> {
-    Client::connector().with_session_timeout(timeout).connect(servers).await.context("no session with ZooKeeper")
-}
-
 async fn create_if_missing(client: &Client, path: &str) -> Result<()> {
     match client.create(path, b"", &PERSISTENT).await {
         Ok(_) | Err(Error::NodeExists) => Ok(()),
         Err(error) => Err(error.into()),
     }
-}
-
-/// The equivalent of a leader's append or, without `create`, of its check before a read.
-pub(super) async fn transact(client: &Client, create: Option<(String, Bytes)>) -> Result<()> {
-    let mut writer = client.new_multi_writer();
-    writer.add_check_version(BALLOT, 0)?;
-    if let Some((path, value)) = &create {
-        writer.add_create(path, value, &PERSISTENT)?;
-    }
-    writer.commit().await?;
-    Ok(())
 }
 
 /// How bare transactions reach the server.

@@ -8,10 +8,10 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, Notify, OwnedSemaphorePermit};
 use tonic::Status;
 
-use super::inbox::{Batch, Sender};
+use super::inbox::{Batch, Phase, Sender};
 use super::index::{Index, StreamId, WatchKey};
 use super::responses::notice;
-use super::stream::{Phase, Stream, Watch, NO_WATCH};
+use super::stream::{Stream, Watch, NO_WATCH};
 use super::table::{move_to, Table};
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{WatchCreateRequest, WatchRequest, WatchResponse};

@@ -10,7 +10,6 @@ use prost::Message;
 use tonic::Status;
 
 use super::index::KeyRange;
-use super::stream::Phase;
 use crate::proto::event::EventType;
 use crate::proto::watch_create_request::FilterType;
 use crate::proto::{Event, WatchCreateRequest, WatchResponse};
@@ -91,6 +90,16 @@ impl Selection {
     pub(super) fn is_overtaken(&self, compacted: i64) -> bool {
         self.resumes_at.load(Relaxed) <= compacted
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Gets new revisions as they are committed.
+    Synced,
+    /// Gets the history from its next revision on.
+    Lagging,
+    /// Waits for room in the inbox.
+    Stalled,
 }
 
 /// One watch's share of a batch.

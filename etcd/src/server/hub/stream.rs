@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::inbox::{Item, Selection, Sender};
+use super::inbox::{Item, Phase, Selection, Sender};
 use super::index::KeyRange;
 use super::responses::notice;
 use crate::proto::WatchCreateRequest;
@@ -16,16 +16,6 @@ const RANGE_BYTES_MAX: usize = 8 << 10;
 
 /// Bounds the answers that a stream can save up while its watches lag.
 const PROGRESS_REQUESTS_MAX: usize = 16;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
-    /// Gets new revisions as they are committed.
-    Synced,
-    /// Gets the history from its next revision on.
-    Lagging,
-    /// Waits for room in the inbox.
-    Stalled,
-}
 
 pub(super) struct Watch {
     pub(super) selection: Arc<Selection>,

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::inbox::{Batch, Charges, Delivery};
+use super::inbox::{Batch, Charges, Delivery, Phase};
 use super::index::{Group, StreamId, WatchKey};
-use super::stream::{Phase, Stream, Watch};
+use super::stream::{Stream, Watch};
 
 /// The watches in [`Phase::Lagging`], by their next revision.
 pub(super) type Lagging = BTreeSet<(i64, WatchKey)>;

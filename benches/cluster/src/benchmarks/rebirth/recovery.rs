@@ -13,11 +13,12 @@ use super::time_rebirth;
 use crate::cost::Cost;
 use crate::deployment::nodes::Nodes;
 use crate::deployment::warm_up::{self, Compilers};
-use crate::deployment::{poll, Deployment};
+use crate::deployment::Deployment;
 use crate::load::values::SMALL_BYTES;
 use crate::load::{self, reader};
 use crate::options::size;
 use crate::report::{median, millis, Axis, Bound, Measure, Report, MIB};
+use crate::wait::poll;
 
 /// The allowance for starting processes, opening sessions and the first write.
 const FIXED_MS: f64 = 150.0;

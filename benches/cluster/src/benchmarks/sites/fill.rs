@@ -9,11 +9,11 @@ use bequest::etcd::proto::PutRequest;
 use bequest::limits::default_limits;
 use clap::Args;
 
-use crate::deployment::SETTLE_TIMEOUT;
 use crate::load::grpc::{self, Connection};
 use crate::load::values::Values;
 use crate::load::{self, Target};
 use crate::options::{size, size_in_words};
+use crate::wait::SETTLE_TIMEOUT;
 
 const VALUE_BYTES: usize = 256 << 10;
 const OVERWRITTEN_KEYS: u64 = 8;

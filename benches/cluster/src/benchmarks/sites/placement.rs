@@ -7,9 +7,9 @@ use anyhow::{bail, Result};
 use bequest_harness::{Ensemble, Mode};
 
 use crate::deployment::nodes::Nodes;
-use crate::deployment::poll;
 use crate::deployment::sites::{self, NODE_SITES, SITES, THIRD_SITE};
-use crate::load::zookeeper::connect;
+use crate::load::bare::connect;
+use crate::wait::poll;
 
 const ELECTION_ATTEMPTS: u32 = 10;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::results::{Figure, Figures};
 use crate::deployment::disks::Disks;
-use crate::deployment::{poll, sites};
+use crate::deployment::sites;
 use crate::load::balanced::{Balanced, Balancer};
 use crate::load::grpc::{self, Grpc};
 use crate::load::values::{Values, SMALL_BYTES};
@@ -18,6 +18,7 @@ use crate::load::writers::{Window, Writers, WRITERS};
 use crate::load::zookeeper::Sessions;
 use crate::load::{self, Case, Target, Timing};
 use crate::report::{median, millis};
+use crate::wait::poll;
 
 const IN_FLIGHT: usize = 2048;
 const CALLS: usize = 40;

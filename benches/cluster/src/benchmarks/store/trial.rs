@@ -13,10 +13,10 @@ use super::download::Source;
 use super::results::{Reborn, Writes};
 use crate::counters::Counters;
 use crate::deployment::nodes::Nodes;
-use crate::deployment::poll;
 use crate::load::reader;
 use crate::load::writers::{Window, WRITERS};
 use crate::machine::{busy_seconds, peak_resident_mib};
+use crate::wait::poll;
 
 const UPLOADED: &str = "bequest_store_sent_bytes_total";
 /// The load before a failover. Shorter terms would trigger the election back-off.
