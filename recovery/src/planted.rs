@@ -81,7 +81,6 @@ mod chosen {
         OldMessagesToANewLife: "what raft-rs has to say to a node's former life is sent to its new one",
         StaleProgress: "a leader goes on believing what a node's former life acknowledged",
         TermsFromPeers: "terms are believed from peers, not from the ballot alone",
-        TokenOfAnotherTerm: "a client is told of another entry at the index of its own",
         TrimByAppliedIndex: "a trim deletes what this leader has applied, whether a snapshot covers it or not",
         TrimmedFirstSegmentMayReturn: "a late copy of a trimmed first segment still fits behind the header",
         SweepWithoutFence: "a sweep deletes without checking the ballot",

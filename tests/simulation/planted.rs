@@ -63,12 +63,6 @@ fn by(bug: Bug) -> By {
             &[SuccessorKnowsNoCommit],
             "a_read_sees_what_was_replayed",
         ),
-        TokenOfAnotherTerm => By::Covered(
-            "Every way out of a leadership answers its callers `Unknown` before an entry of another term can take \
-                  the place of theirs (`Replica::release`).",
-            &[TokensOutliveLeadership],
-            "a_deposed_leader_answers_nothing_as_done",
-        ),
         TokensOutliveLeadership => By::Schedule("a_rejoined_replica_vacates_its_predecessors_ballot"),
         SuccessorKnowsNoCommit | TimeBeforeEvents | ToldBeforeZooKeeper => By::Cover,
         PassBehindWhatIsCommitted => By::Script("entries_and_the_order_to_fetch_in_one_step.txt"),

@@ -108,7 +108,7 @@ impl Leader {
             first_index: shared.log.last_index(),
             serving: false,
             ticked_at: cx.now,
-            proposals: Proposals::new(shared),
+            proposals: Proposals::default(),
             clock: has_clock.then(|| Clock::new(shared.log.last_index())),
             version: VersionRaiser::default(),
             marks: HighWaterMarks::default(),
@@ -431,7 +431,7 @@ impl RoleState for Leader {
     }
 
     fn leave(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        self.proposals.abandon(shared, cx);
+        self.proposals.abandon(cx);
         if self.serving {
             cx.push(Effect::Leadership(shared.info.number(), false));
             let cause = self.transfer.map_or(shared.status.condition().step_down_cause(), |transfer| transfer.cause);

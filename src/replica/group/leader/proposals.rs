@@ -33,14 +33,6 @@ pub(super) struct Proposals {
 }
 
 impl Proposals {
-    pub(super) fn new(shared: &mut Shared) -> Self {
-        let mut proposals = Self::default();
-        if planted!(TokensOutliveLeadership) {
-            proposals.waiters = std::mem::take(&mut shared.leaked_waiters);
-        }
-        proposals
-    }
-
     pub(super) fn waiters(&mut self) -> &mut Waiters {
         &mut self.waiters
     }
@@ -93,9 +85,9 @@ impl Proposals {
     }
 
     /// I7: the next leader may or may not adopt an uncommitted entry, so its outcome is unknown.
-    pub(super) fn abandon(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+    pub(super) fn abandon(&mut self, cx: &mut Context<'_>) {
         if planted!(TokensOutliveLeadership) {
-            shared.leaked_waiters = std::mem::take(&mut self.waiters);
+            return;
         }
         self.waiters.fail_all(cx, &ProposeError::Unknown);
     }

@@ -118,8 +118,6 @@ pub(crate) struct Shared {
     pub(super) hints: RecoveryHints,
     pub(super) service: ServiceWatch,
     pub(super) status: StatusReporter,
-    /// Always empty, except under the planted bug `TokensOutliveLeadership`.
-    pub(super) leaked_waiters: Waiters,
 }
 
 impl Shared {
@@ -154,7 +152,6 @@ impl Shared {
             hints: RecoveryHints::default(),
             service: ServiceWatch::default(),
             status: StatusReporter::default(),
-            leaked_waiters: Waiters::default(),
         }
     }
 
@@ -258,7 +255,7 @@ impl Shared {
 
     /// Processes what raft-rs has ready, for a role in which no caller waits for entries.
     pub(super) fn process_ready(&mut self, cx: &mut Context<'_>) -> Result<(), GroupError> {
-        self.log.process_ready(cx, &self.apply, &mut self.leaked_waiters, &mut self.forwarder).map(drop)
+        self.log.process_ready(cx, &self.apply, &mut Waiters::default(), &mut self.forwarder).map(drop)
     }
 
     /// I1: a read pass starts at the commit index, so entries that raft-rs still buffers must reach the log first.

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 
 use bequest_recovery::entry::Entry;
-use bequest_recovery::planted;
 
 use crate::error::ProposeError;
 use crate::replica::context::Context;
@@ -26,9 +25,6 @@ impl Waiters {
     }
 
     pub(crate) fn push(&mut self, index: u64, term: u64, token: Token) {
-        if planted!(TokensOutliveLeadership) {
-            self.0.retain(|waiter| waiter.index < index);
-        }
         let last = self.0.back().map_or(0, |waiter| waiter.index);
         assert!(last < index, "two callers for one entry: last={last} index={index}");
         self.0.push_back(Waiter { index, term, token });
@@ -37,7 +33,7 @@ impl Waiters {
     /// Returns the caller of the next committed entry. I7: a caller never gets the answer of another term's entry.
     pub(super) fn committed(&mut self, cx: &mut Context<'_>, entry: &Entry) -> Option<Token> {
         match self.take(entry.index) {
-            Some(waiter) if waiter.term == entry.term || planted!(TokenOfAnotherTerm) => Some(waiter.token),
+            Some(waiter) if waiter.term == entry.term => Some(waiter.token),
             Some(waiter) => {
                 cx.push(Effect::RefuseProposal(waiter.token, ProposeError::Unknown));
                 None
@@ -53,9 +49,6 @@ impl Waiters {
     }
 
     fn take(&mut self, index: u64) -> Option<Waiter> {
-        if planted!(TokensOutliveLeadership) {
-            self.0.retain(|waiter| waiter.index >= index);
-        }
         let first = self.0.front()?.index;
         assert!(first >= index, "a caller was skipped: first={first} index={index}");
         if first > index {
