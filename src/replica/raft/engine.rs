@@ -152,6 +152,10 @@ impl Engine {
 
     /// Lets a leader apply its committed entries up to `index` before its disk has them. raft-rs applies only what is
     /// reported as persisted, so this reports those writes to it. [`Self::persisted`] still waits for the disk.
+    ///
+    /// That breaks the contract of `on_persist_ready`, whose other effect is to count this node's copy towards a commit.
+    /// This is safe because every quorum needs witnesses, which acknowledge only what ZooKeeper has (I1). The messages
+    /// that wait for these writes stay in `unpersisted`, and a restart takes the missing entries from ZooKeeper.
     pub(crate) fn apply_ahead_of_disk(&mut self, index: u64) {
         if let Some(write) = self.unpersisted.iter().rfind(|write| write.last <= index).filter(|_| self.is_leader()) {
             self.raft.0.on_persist_ready(write.ready);
