@@ -1,5 +1,6 @@
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
+import java.io.File;
 import java.io.FilterInputStream;
 import java.io.IOException;
 import java.io.InputStream;
@@ -10,21 +11,31 @@ import java.net.InetSocketAddress;
 import java.net.NetworkInterface;
 import java.net.Socket;
 import java.net.SocketException;
+import java.nio.channels.FileChannel;
 import java.nio.channels.SocketChannel;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashSet;
 import java.util.List;
+import java.util.Locale;
 import java.util.Set;
+import java.util.concurrent.CancellationException;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import javax.security.sasl.SaslException;
 import org.apache.jute.BinaryInputArchive;
+import org.apache.jute.OutputArchive;
 import org.apache.zookeeper.Version;
 import org.apache.zookeeper.metrics.MetricsContext;
+import org.apache.zookeeper.server.DataNode;
+import org.apache.zookeeper.server.DataTree;
 import org.apache.zookeeper.server.ServerMetrics; // If this does not compile: FastFailover needs ZooKeeper 3.8 or 3.9.
+import org.apache.zookeeper.server.ZKDatabase;
+import org.apache.zookeeper.server.ZooKeeperServer;
 import org.apache.zookeeper.server.persistence.FileTxnSnapLog;
+import org.apache.zookeeper.server.persistence.Util;
 import org.apache.zookeeper.server.quorum.Election;
 import org.apache.zookeeper.server.quorum.FastLeaderElection;
 import org.apache.zookeeper.server.quorum.FastLeaderElection.Notification;
@@ -35,19 +46,23 @@ import org.apache.zookeeper.server.quorum.QuorumPeer;
 import org.apache.zookeeper.server.quorum.QuorumPeerMain;
 
 /**
- * Starts a ZooKeeper server that replaces a silent leader quickly and tolerates slow disks.
+ * Starts a ZooKeeper server that replaces a silent leader quickly, tolerates slow disks and paces its snapshots.
  *
  * <ul>
  * <li>ZooKeeper uses {@code syncLimit} both for silence and for a follower's fsync. This launcher raises it to at least
  *     10 s, and detects silence after {@code silenceLimit} ticks (5 unless zoo.cfg sets it).
  * <li>If zoo.cfg sets {@code hostProbePort}, a {@link HostWatch} detects the loss of the leader's host sooner.
  * <li>{@link Votes} ends an election without waiting for the lost leader's vote.
+ * <li>A {@link Pacer} spreads out each periodic snapshot, unless zoo.cfg sets {@code paceSnapshots=false}.
  * </ul>
  *
- * <p>It changes only timeouts, so servers with and without it can form an ensemble. See docs/guides/three-hosts.md.
+ * <p>It runs ZooKeeper's own jars, but overrides methods of their classes and replaces two private fields: the queue of
+ * an election's votes, and a follower's stream from its leader. Messages and files keep their formats, so servers with
+ * and without it can form an ensemble. See docs/guides/three-hosts.md.
  */
 public final class FastFailover {
     private static final int DISK_TIMEOUT_MS = 10_000;
+    private static final List<String> SETTINGS = List.of("silenceLimit", "hostProbePort", "paceSnapshots");
 
     private FastFailover() {
     }
@@ -81,6 +96,36 @@ public final class FastFailover {
         return Integer.parseInt(value);
     }
 
+    private static boolean isEnabled(String name) {
+        String value = System.getProperty("zookeeper." + name, "true");
+        if (!value.matches("(?i)true|false")) {
+            exit("invalid " + name + "=" + value + ": use true or false");
+        }
+        return Boolean.parseBoolean(value);
+    }
+
+    /** ZooKeeper accepts any key, so only a key that resembles one of the launcher's is known to be a mistake. */
+    private static void refuseMisspellings() {
+        for (String property : System.getProperties().stringPropertyNames()) {
+            String letters = property.toLowerCase(Locale.ROOT).replaceAll("zookeeper|fastfailover|[^a-z]", "");
+            for (String name : SETTINGS) {
+                if (!property.equals("zookeeper." + name) && resembles(letters, name.toLowerCase(Locale.ROOT), 2)) {
+                    exit("unknown setting " + property.replaceFirst("^zookeeper\\.", "") + ": write " + name
+                        + " in zoo.cfg");
+                }
+            }
+        }
+    }
+
+    /** Whether the words differ by at most so many inserted, deleted or replaced letters. */
+    private static boolean resembles(String a, String b, int edits) {
+        if (edits < 0 || a.isEmpty() || b.isEmpty()) {
+            return a.length() + b.length() <= edits;
+        }
+        return resembles(a.substring(1), b.substring(1), a.charAt(0) == b.charAt(0) ? edits : edits - 1)
+            || resembles(a.substring(1), b, edits - 1) || resembles(a, b.substring(1), edits - 1);
+    }
+
     private static Field privateField(Class<?> type, String name) throws NoSuchFieldException {
         Field field = type.getDeclaredField(name);
         field.setAccessible(true);
@@ -104,6 +149,7 @@ public final class FastFailover {
 
         @Override
         protected QuorumPeer getQuorumPeer() throws SaslException {
+            refuseMisspellings();
             return new Peer(setting("silenceLimit", 5, 2, 9999, " ticks"),
                 setting("hostProbePort", 0, 0, 65_535, ", where 0 disables the probes"));
         }
@@ -116,6 +162,7 @@ public final class FastFailover {
         private volatile long previousLeader = -1;
         private volatile HostWatch watch;
         private volatile boolean hasFallenBack;
+        private volatile Epoch epoch;
 
         Peer(int silenceLimit, int probePort) throws SaslException {
             this.silenceLimit = silenceLimit;
@@ -129,6 +176,28 @@ public final class FastFailover {
             ownId = id;
         }
 
+        @Override
+        public void setZKDatabase(ZKDatabase database) {
+            super.setZKDatabase(!isEnabled("paceSnapshots") ? database : new ZKDatabase(getTxnFactory()) {
+                @Override
+                public DataTree createDataTree() {
+                    return new PacedTree(Peer.this);
+                }
+            });
+        }
+
+        @Override
+        public void shutdown() {
+            endEpoch();
+            super.shutdown();
+        }
+
+        private void endEpoch() {
+            if (epoch != null) {
+                epoch.end.countDown();
+            }
+        }
+
         private int silenceTimeoutMs() {
             return silenceLimit * getTickTime();
         }
@@ -140,7 +209,7 @@ public final class FastFailover {
             MetricsContext metrics = ServerMetrics.getMetrics().getMetricsProvider().getRootContext();
             metrics.registerGauge("silence_timeout_ms", this::silenceTimeoutMs);
             metrics.registerGauge("host_probe_port", () -> watch != null && watch.isActive() ? probePort : 0);
-            metrics.registerGauge("host_timeout_ms", () -> watch != null && watch.isActive() ? watch.timeoutMs : 0);
+            metrics.registerGauge("host_timeout_ms", () -> watch == null ? 0 : watch.provenTimeoutMs());
             metrics.registerGauge("launcher_fallback", () -> hasFallenBack ? 1 : 0);
             super.start();
         }
@@ -149,9 +218,11 @@ public final class FastFailover {
         @Override
         public void setZabState(ZabState state) {
             super.setZabState(state);
+            endEpoch();
             if (state != ZabState.BROADCAST) {
                 return;
             }
+            epoch = new Epoch(getActiveServer());
             previousLeader = getLeaderId();
             if (follower != null) {
                 try {
@@ -217,6 +288,154 @@ public final class FastFailover {
         }
     }
 
+    /** The time for which a server serves between two elections. */
+    private static final class Epoch {
+        private final CountDownLatch end = new CountDownLatch(1);
+        private final ZooKeeperServer server;
+        private final long firstZxid;
+
+        Epoch(ZooKeeperServer server) {
+            this.server = server;
+            firstZxid = server.getLastProcessedZxid();
+        }
+    }
+
+    /** Paces periodic snapshots. A new leader's snapshot and the copy for a joining server run on other threads. */
+    private static final class PacedTree extends DataTree {
+        private final Peer peer;
+        private final ThreadLocal<Pacer> pacers = new ThreadLocal<>();
+        /** The next snapshot then runs at full speed, so that repeated interruptions cannot prevent all of them. */
+        private volatile boolean wasAbandoned;
+
+        PacedTree(Peer peer) {
+            this.peer = peer;
+        }
+
+        @Override
+        public void serialize(OutputArchive archive, String tag) throws IOException {
+            if (!Thread.currentThread().getName().equals("Snapshot Thread")) {
+                super.serialize(archive, tag);
+                return;
+            }
+            try (Pacer pacer = wasAbandoned ? null : Pacer.open(this, peer.epoch)) {
+                pacers.set(pacer);
+                wasAbandoned = true;
+                super.serialize(archive, tag);
+                wasAbandoned = false;
+            }
+        }
+
+        /** ZooKeeper passes a copy of the znode, and holds no znode's lock. */
+        @Override
+        public void serializeNodeData(OutputArchive archive, String path, DataNode node) throws IOException {
+            super.serializeNodeData(archive, path, node);
+            Pacer pacer = pacers.get();
+            if (pacer != null) {
+                pacer.wrote(path.length() + (node.getData() == null ? 0 : node.getData().length));
+            }
+        }
+    }
+
+    /**
+     * Syncs a snapshot's file and pauses after each MiB. Otherwise the kernel flushes the whole file at once, and every
+     * fsync on that disk waits for it.
+     *
+     * <p>The snapshot must end before the next one is due. It therefore pauses only while it is further along than the
+     * log, and also stops syncing once the log is nearly long enough for the next one.
+     *
+     * <p>An election abandons it, because a new leader would wait for it. That leaves an incomplete file, as a crash
+     * does, which ZooKeeper skips when it starts and does not count when it purges.
+     */
+    private static final class Pacer implements AutoCloseable {
+        private static final int STEP_BYTES = 1 << 20;
+        private static final int PAUSE_FACTOR = 5;
+        private static final long PAUSE_NANOS_MAX = MILLISECONDS.toNanos(40);
+        /** The share of snapCount and snapSizeLimitInKb within which it should end. The next can start at half. */
+        private static final double ROOM = 0.45;
+
+        private final DataTree tree;
+        private final Epoch epoch;
+        private final FileChannel file;
+        private final int acls;
+        private long written;
+        private long synced;
+        private long resumedAt = System.nanoTime();
+        private double usedRoom;
+
+        private Pacer(DataTree tree, Epoch epoch, FileChannel file) {
+            this.tree = tree;
+            this.epoch = epoch;
+            this.file = file;
+            acls = tree.aclCacheSize();
+        }
+
+        /** Returns null if the snapshot that this thread has begun must run at full speed. */
+        static Pacer open(DataTree tree, Epoch epoch) throws IOException {
+            // ZooKeeper 3.9.0 to 3.9.3 hold the server's lock, which an election and a client's sync() also need.
+            if (epoch == null || epoch.end.getCount() == 0 || Thread.holdsLock(epoch.server)) {
+                return null;
+            }
+            File file = epoch.server.getTxnLogFactory().findNRecentSnapshots(1).get(0);
+            // Such a file may overwrite the copy that the leader has sent, which this server's log cannot replace.
+            if (Util.getZxidFromName(file.getName(), "snapshot") <= epoch.firstZxid) {
+                return null;
+            }
+            return new Pacer(tree, epoch, FileChannel.open(file.toPath()));
+        }
+
+        void wrote(int bytes) throws IOException {
+            // The file begins with the ACLs. Some releases cannot load a znode with a newer one (ZOOKEEPER-4846).
+            if (tree.aclCacheSize() != acls) {
+                throw abandoned("the set of ACLs has changed");
+            }
+            written += bytes;
+            if (written - synced < STEP_BYTES) {
+                return;
+            }
+            synced = written;
+            await(0);
+            measureLog();
+            if (usedRoom < 1) {
+                file.force(false);
+                if (written >= usedRoom * tree.cachedApproximateDataSize()) {
+                    await(Math.min(PAUSE_FACTOR * (System.nanoTime() - resumedAt), PAUSE_NANOS_MAX));
+                }
+            }
+            resumedAt = System.nanoTime();
+        }
+
+        /** ZooKeeper restarts both counts whenever a snapshot is due. */
+        private void measureLog() {
+            ZKDatabase log = epoch.server.getZKDatabase();
+            usedRoom = Math.max(usedRoom, log.getTxnCount() / (ROOM * ZooKeeperServer.getSnapCount()));
+            // The size is read under the log's lock, which is held during each fsync.
+            if (usedRoom < 1 && ZooKeeperServer.getSnapSizeInBytes() > 0) {
+                usedRoom = Math.max(usedRoom, log.getTxnSize() / (ROOM * ZooKeeperServer.getSnapSizeInBytes()));
+            }
+        }
+
+        private void await(long nanos) {
+            try {
+                if (epoch.end.await(nanos, TimeUnit.NANOSECONDS)) {
+                    throw abandoned("this server has stopped serving");
+                }
+            } catch (InterruptedException error) {
+                throw abandoned("it was interrupted");
+            }
+        }
+
+        /** ZooKeeper logs this as a warning. It would exit on an IOException. */
+        private static CancellationException abandoned(String cause) {
+            return new CancellationException("FastFailover: abandoned a snapshot because " + cause
+                + "; the previous snapshot and the log still hold all data");
+        }
+
+        @Override
+        public void close() throws IOException {
+            file.close();
+        }
+    }
+
     /**
      * Tells a lost host from a paused JVM, and closes the connection to the leader if its host is lost.
      *
@@ -249,6 +468,8 @@ public final class FastFailover {
         private volatile int timeoutMs;
         /** The first routine probe has had its time. */
         private volatile boolean hasTestedRoute;
+        /** The last answered probe was accepted. A sidecar proxy on this host would also do that for a lost host. */
+        private volatile boolean isAccepted;
 
         HostWatch(Socket socket, InetSocketAddress target, int pingIntervalMs, int silenceTimeoutMs) {
             super("HostWatch");
@@ -273,6 +494,10 @@ public final class FastFailover {
 
         boolean isActive() {
             return isAlive() && hasTestedRoute && System.nanoTime() - suspendedUntil >= 0;
+        }
+
+        int provenTimeoutMs() {
+            return isActive() && !isAccepted ? timeoutMs : 0;
         }
 
         @Override
@@ -368,9 +593,10 @@ public final class FastFailover {
         }
 
         /** Returns whether the host has accepted or refused any of these probes, and ends them all if so. */
-        private static boolean takeAnswer(List<SocketChannel> probes) throws IOException {
+        private boolean takeAnswer(List<SocketChannel> probes) throws IOException {
             boolean isAnswered = probes.stream().anyMatch(HostWatch::isAnswered);
             if (isAnswered) {
+                isAccepted = probes.stream().anyMatch(SocketChannel::isConnected);
                 closeAll(probes);
             }
             return isAnswered;
@@ -478,6 +704,10 @@ public final class FastFailover {
             }
         }
 
+        /**
+         * The winner logs an error for this empty connection, with quorum SASL a failed authentication. It closes only
+         * that socket and keeps no count of failures, so the follower's real connection is not affected.
+         */
         private static boolean listens(QuorumPeer.QuorumServer server, int timeoutMs) {
             try (Socket socket = new Socket()) {
                 socket.connect(server.addr.getOne(), timeoutMs);

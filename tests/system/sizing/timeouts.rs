@@ -21,9 +21,9 @@ fn releases() -> impl Iterator<Item = ZooKeeperServerBuilder> {
 }
 
 /// Delays these system calls. ZooKeeper uses `fdatasync` for its log, and `fsync` during elections.
-fn slow(server: &ZooKeeperServerBuilder, calls: &str, delay: &str) -> ZooKeeperServerBuilder {
+pub(super) fn slow(server: &ZooKeeperServerBuilder, calls: &str, delay: &str) -> ZooKeeperServerBuilder {
     // With -D, the server remains this process's child.
-    let strace = format!("strace -D -f -qq --seccomp-bpf -o trace -e {calls} -e inject={calls}:delay_enter={delay}");
+    let strace = format!("strace -Dfy -qq --seccomp-bpf -o trace -e {calls} -e inject={calls}:delay_enter={delay}");
     server.clone().prefix(strace.split(' '))
 }
 
@@ -128,11 +128,17 @@ async fn the_launcher_refuses_an_unknown_release_and_an_invalid_limit() -> TestR
     let (status, output) = java.args(["-cp", &class_path, LAUNCHER, "zoo.cfg"]).run(SLOW_TIMEOUT).await?;
     assert!(status.code() == Some(2) && output.contains("3.10.0 is not supported: use 3.8 or 3.9"), "{output}");
 
-    for limit in ["1", "500ms"] {
+    for (key, value, expected) in [
+        ("silenceLimit", "1", "invalid silenceLimit=1: use 2 to 9999"),
+        ("silenceLimit", "500ms", "invalid silenceLimit=500ms: use 2 to 9999"),
+        ("paceSnapshots", "no", "invalid paceSnapshots=no: use true or false"),
+        ("silencelimit", "5", "unknown setting silencelimit: write silenceLimit"),
+        ("zookeeper.host_prob_port", "0", "unknown setting zookeeper.host_prob_port: write hostProbePort"),
+    ] {
         let [mut server, ..] = ensemble([&ZooKeeperServer::builder().launcher(true); 3], "")?;
-        server.add_setting("silenceLimit", limit)?;
-        let error = server.restart().await.expect_err("an invalid limit").to_string();
-        assert!(error.contains(&format!("invalid silenceLimit={limit}: use 2 to 9999")), "{error}");
+        server.add_setting(key, value)?;
+        let error = server.restart().await.expect_err("an invalid setting").to_string();
+        assert!(error.contains(expected), "{error}");
     }
     Ok(())
 }

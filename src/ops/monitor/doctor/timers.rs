@@ -91,10 +91,12 @@ fn launcher(check: &Check, Answers { mntr, .. }: &Answers, silence_ms: u64) -> O
     let port = mntr.number("zk_host_probe_port").filter(|port| *port > 0)?;
     (mntr.number(LAUNCHER_HOST_TIMEOUT) == Some(0)).then(|| {
         let message = format!(
-            "its probes of port {port} on the leader's host are lost or slow, so a lost host is noticed only after \
-             {silence_ms} ms"
+            "its probes of port {port} on the leader's host are lost, slow or accepted instead of refused, so a lost \
+             host may be noticed only after {silence_ms} ms"
         );
-        check.warning(message, format!("allow TCP port {port} between the servers, or set hostProbePort=0"))
+        let remedy =
+            format!("allow TCP port {port} between the servers, with no listener or proxy, or set hostProbePort=0");
+        check.warning(message, remedy)
     })
 }
 
