@@ -1,5 +1,6 @@
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
+import java.io.ByteArrayOutputStream;
 import java.io.File;
 import java.io.FilterInputStream;
 import java.io.IOException;
@@ -26,6 +27,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import javax.security.sasl.SaslException;
 import org.apache.jute.BinaryInputArchive;
+import org.apache.jute.BinaryOutputArchive;
 import org.apache.jute.OutputArchive;
 import org.apache.zookeeper.Version;
 import org.apache.zookeeper.metrics.MetricsContext;
@@ -35,6 +37,7 @@ import org.apache.zookeeper.server.ServerMetrics; // If this does not compile: F
 import org.apache.zookeeper.server.ZKDatabase;
 import org.apache.zookeeper.server.ZooKeeperServer;
 import org.apache.zookeeper.server.persistence.FileTxnSnapLog;
+import org.apache.zookeeper.server.persistence.SnapStream;
 import org.apache.zookeeper.server.persistence.Util;
 import org.apache.zookeeper.server.quorum.Election;
 import org.apache.zookeeper.server.quorum.FastLeaderElection;
@@ -352,27 +355,34 @@ public final class FastFailover {
         private static final long PAUSE_NANOS_MAX = MILLISECONDS.toNanos(40);
         /** The share of snapCount and snapSizeLimitInKb within which it should end. The next can start at half. */
         private static final double ROOM = 0.45;
+        /** Time uses up the room too, or slow syncs could stretch a snapshot without limit. */
+        private static final double ROOM_NANOS = 60e9;
 
         private final DataTree tree;
         private final Epoch epoch;
         private final FileChannel file;
-        private final int acls;
+        private final byte[] acls;
+        private final long startedAt = System.nanoTime();
         private long written;
         private long synced;
-        private long resumedAt = System.nanoTime();
+        private long resumedAt = startedAt;
         private double usedRoom;
 
-        private Pacer(DataTree tree, Epoch epoch, FileChannel file) {
+        private Pacer(DataTree tree, Epoch epoch, FileChannel file) throws IOException {
             this.tree = tree;
             this.epoch = epoch;
             this.file = file;
-            acls = tree.aclCacheSize();
+            acls = currentAcls();
         }
 
         /** Returns null if the snapshot that this thread has begun must run at full speed. */
         static Pacer open(DataTree tree, Epoch epoch) throws IOException {
             // ZooKeeper 3.9.0 to 3.9.3 hold the server's lock, which an election and a client's sync() also need.
             if (epoch == null || epoch.end.getCount() == 0 || Thread.holdsLock(epoch.server)) {
+                return null;
+            }
+            // ZooKeeper takes an incomplete compressed file for a valid one, and may purge the last complete one.
+            if (SnapStream.getStreamMode() != SnapStream.StreamMode.CHECKED) {
                 return null;
             }
             File file = epoch.server.getTxnLogFactory().findNRecentSnapshots(1).get(0);
@@ -384,16 +394,13 @@ public final class FastFailover {
         }
 
         void wrote(int bytes) throws IOException {
-            // The file begins with the ACLs. Some releases cannot load a znode with a newer one (ZOOKEEPER-4846).
-            if (tree.aclCacheSize() != acls) {
-                throw abandoned("the set of ACLs has changed");
-            }
             written += bytes;
             if (written - synced < STEP_BYTES) {
                 return;
             }
             synced = written;
             await(0);
+            usedRoom = Math.max(usedRoom, (System.nanoTime() - startedAt) / ROOM_NANOS);
             measureLog();
             if (usedRoom < 1) {
                 file.force(false);
@@ -401,7 +408,17 @@ public final class FastFailover {
                     await(Math.min(PAUSE_FACTOR * (System.nanoTime() - resumedAt), PAUSE_NANOS_MAX));
                 }
             }
+            // The file begins with the ACLs, and ZooKeeper may fail to load a znode with a newer one.
+            if (!Arrays.equals(acls, currentAcls())) {
+                throw abandoned("the set of ACLs has changed");
+            }
             resumedAt = System.nanoTime();
+        }
+
+        private byte[] currentAcls() throws IOException {
+            ByteArrayOutputStream bytes = new ByteArrayOutputStream();
+            tree.serializeAcls(BinaryOutputArchive.getArchive(bytes));
+            return bytes.toByteArray();
         }
 
         /** ZooKeeper restarts both counts whenever a snapshot is due. */

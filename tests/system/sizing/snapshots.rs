@@ -3,7 +3,7 @@
 use std::fs;
 
 use bequest_harness::{four_letter_word, Installation, Process, ZooKeeperServer};
-use zookeeper_client::{Acls, Client, CreateMode};
+use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 
 use crate::sizing::timeouts::slow;
 use crate::sizing::zoo_cfg::{ensemble, start};
@@ -42,7 +42,7 @@ async fn write_into_a_snapshot(paced: &ZooKeeperServer, next: &mut u32) -> TestR
     let (client, before) = (connect(paced).await, steps(paced));
     let mode = CreateMode::Persistent.with_acls(Acls::anyone_all());
     while *next < ZNODES || steps(paced) < before + 3 {
-        assert!(*next < 2_000, "no snapshot is paced");
+        assert!(*next < 4_000, "no snapshot is paced");
         let writes = (*next..*next + 8).map(async |number| {
             let mut writer = client.new_multi_writer();
             writer.add_create(&format!("/{number}"), &vec![number as u8; ZNODE_BYTES], &mode)?;
@@ -68,9 +68,16 @@ async fn plain_zookeeper_recovers_every_write_after_a_paced_snapshot_however_it_
         let settings = "snapSizeLimitInKb=196608\nsilenceLimit=100\n";
         let mut servers = ensemble([&slow(&server, "fdatasync", "100ms"), &server, &server], settings)?;
         let mut next = 0;
-        for end in ["crash", "election", "completion"] {
+        for end in ["crash", "election", "another ACL", "completion"] {
             start(&mut servers).await?;
+            let other = connect(&servers[1]).await;
+            other.set_acl("/zookeeper/quota", &[Acl::new(Permission::ADMIN, AuthId::anyone())], None).await?;
             write_into_a_snapshot(&servers[0], &mut next).await?;
+            if end == "another ACL" {
+                // The number of ACLs stays the same.
+                let acl = Acl::new(Permission::ADMIN | Permission::READ, AuthId::anyone());
+                other.set_acl("/zookeeper/quota", &[acl], None).await?;
+            }
             if end == "election" {
                 servers[1].kill().await?;
                 servers[2].kill().await?;
@@ -100,6 +107,26 @@ async fn plain_zookeeper_recovers_every_write_after_a_paced_snapshot_however_it_
                 process.kill().await?;
             }
         }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "starts two ensembles"]
+async fn a_snapshot_is_not_paced_if_that_is_turned_off_or_if_it_is_compressed() -> TestResult {
+    for setting in ["paceSnapshots=false", "snapshot.compression.method=gz"] {
+        let server = ZooKeeperServer::builder().launcher(true);
+        let settings = format!("snapCount=100\nsilenceLimit=100\n{setting}\n");
+        let mut servers = ensemble([&slow(&server, "fdatasync", "1ms"), &server, &server], &settings)?;
+        start(&mut servers).await?;
+        let client = connect(&servers[0]).await;
+        let files = || fs::read_dir(servers[0].dir().join("data/version-2")).expect("a directory").count();
+        let (before, mode) = (files(), CreateMode::PersistentSequential.with_acls(Acls::anyone_all()));
+        while files() == before {
+            client.create("/n", &vec![0; 100 << 10], &mode).await?;
+        }
+        eventually_within(SLOW_TIMEOUT, setting, async || require(is_writing(&servers[0]), |writes| !writes)).await;
+        assert_eq!(steps(&servers[0]), 0, "{setting}");
     }
     Ok(())
 }
