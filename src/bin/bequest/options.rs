@@ -139,9 +139,9 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "TIME", default_value = "150ms", value_parser = duration)]
     #[arg(env = "BEQUEST_ELECTION_TIMEOUT")]
     pub(crate) election_timeout: Duration,
-    /// Interval between heartbeats.
+    /// Interval between heartbeats. Also named `--heartbeat-interval`.
     #[arg(long, value_name = "TIME", default_value = "30ms", value_parser = duration, env = "BEQUEST_BEAT")]
-    #[arg(visible_alias = "heartbeat-interval")]
+    #[arg(alias = "heartbeat-interval")]
     pub(crate) beat: Duration,
     /// ZooKeeper session timeout to request. A failover does not wait for it.
     #[arg(long, value_name = "TIME", default_value = "6s", value_parser = duration, env = "BEQUEST_SESSION_TIMEOUT")]
