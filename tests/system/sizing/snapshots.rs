@@ -64,7 +64,7 @@ async fn plain_zookeeper_recovers_every_write_after_a_paced_snapshot_however_it_
         if ["3.9.0", "3.9.1", "3.9.2", "3.9.3"].contains(&installation.version().await?.as_str()) {
             continue;
         }
-        let server = ZooKeeperServer::builder().installation(installation.clone()).heap_mb(1024).launcher(true);
+        let server = ZooKeeperServer::builder().installation(installation.clone()).heap_mb(4096).launcher(true);
         let settings = "snapSizeLimitInKb=196608\nsilenceLimit=100\n";
         let mut servers = ensemble([&slow(&server, "fdatasync", "100ms"), &server, &server], settings)?;
         let mut next = 0;
@@ -93,7 +93,7 @@ async fn plain_zookeeper_recovers_every_write_after_a_paced_snapshot_however_it_
             let mut plain = Vec::new();
             for server in &servers {
                 let java = Process::builder(installation.java()).dir(server.dir()).log(server.dir().join("plain.log"));
-                let java = java.args(["-Xmx1g", "-XX:TieredStopAtLevel=1", "-cp"]).arg(installation.class_path());
+                let java = java.args(["-Xmx4g", "-XX:TieredStopAtLevel=1", "-cp"]).arg(installation.class_path());
                 plain.push(java.args(["org.apache.zookeeper.server.quorum.QuorumPeerMain", "zoo.cfg"]).spawn()?);
             }
             let client = connect(&servers[0]).await;
