@@ -168,7 +168,7 @@ pub(crate) struct Supervised {
     /// Time between SIGTERM and SIGKILL, at most half of --ttl [default: a fifth of --ttl]
     #[arg(long, value_name = "TIME", value_parser = duration, env = "BEQUEST_GRACE")]
     pub(crate) grace: Option<Duration>,
-    /// The program and its arguments. By default, it is started again whenever it exits.
+    /// The program and its arguments, after `--`. By default, it is started again whenever it exits.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }
