@@ -202,6 +202,7 @@ pub use {
 pub mod unstable {
     #[cfg(feature = "http")]
     pub use crate::port::announce_shutdown;
+    pub use crate::replica::safeguard::{safeguard, Safeguard};
     pub use crate::replica::status::service::Service;
     #[cfg(feature = "node-lite")]
     pub use crate::{node::listen, ops::monitor::doctor::members::add_missing_links};

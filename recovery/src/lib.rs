@@ -71,9 +71,7 @@ pub use zk::{address, bundle, keeper, model, queue};
 /// What the other crates of bequest need from this one. It may change in any release.
 #[doc(hidden)]
 pub mod unstable {
-    pub use crate::format::notes::corruption::{
-        add_corruption, is_corruption_accepted, remove_corruption, reported_corruption,
-    };
+    pub use crate::format::notes::trust::{Doubt, Trust};
     #[cfg(feature = "zookeeper")]
     pub use crate::zk::client::relay::accepts_request;
 }

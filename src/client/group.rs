@@ -12,6 +12,7 @@ use tokio::sync::{watch, Notify, Semaphore};
 use super::admission::{Admission, Flow, Refusal, Request, Waiting};
 use super::gate::Gate;
 use super::quota::Quota;
+use super::reporter::Reporter;
 use crate::busy::{Busy, BusyCause};
 use crate::command::{Command, Control, SessionRequest, COMMAND_OVERHEAD_BYTES_MAX};
 use crate::driver::apply::{Machine, ProposeAnswer, ProposeResult};
@@ -19,7 +20,6 @@ use crate::driver::event_loop::call::Call;
 use crate::driver::event_loop::inputs::Calls;
 use crate::driver::monitor::health::Observations;
 use crate::driver::monitor::status::ReplicaRole;
-use crate::driver::report_file::ReportFile;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::limits::PROPOSAL_BYTES_MAX;
 use crate::replica::event::GroupNumber;
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     pub(crate) stale_reads: Arc<Semaphore>,
     pub(crate) status: watch::Receiver<Observations>,
     pub(crate) role_changed: Arc<Notify>,
-    pub(crate) report_file: ReportFile,
+    pub(crate) reporter: Arc<Reporter>,
 }
 
 /// One replica's way to the event loop.
@@ -142,8 +142,7 @@ impl Group {
     }
 
     pub(super) fn report_corruption(&self, cause: String) {
-        self.shared.report_file.create(&cause);
-        self.shared.calls.send(Call::ReportCorruption { group: self.shared.number, cause });
+        self.shared.reporter.report(cause);
     }
 
     pub(super) fn command_bytes_max(&self) -> usize {

@@ -252,6 +252,8 @@ impl Client {
     /// The report survives a restart, for which the first call blocks to sync a small file. Only a rebuild, a start with
     /// an empty state or [`Admin::accept_state`](crate::Admin::accept_state) ends it. So report only what a checksum or
     /// the engine's integrity check confirms, and never an error that a request can provoke.
+    ///
+    /// A report through the handle of an earlier join counts against the state that this node has now.
     pub fn report_corruption(&self, cause: impl std::fmt::Display) {
         self.group.report_corruption(cause.to_string());
     }

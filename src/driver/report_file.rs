@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// The file exists while the report lasts, and holds its cause as text. An empty one is a report too.
 #[derive(Clone, Debug)]
-pub(crate) struct ReportFile(pub(super) PathBuf);
+pub(crate) struct ReportFile(pub(crate) PathBuf);
 
 impl ReportFile {
     /// Stores a report durably, unless there is one. The disk may be what has failed, so an error is only logged.
@@ -33,9 +33,11 @@ impl ReportFile {
         (applied > 0).then_some(cause)
     }
 
-    /// A report that a power loss brings back costs at most one more rebuild, so this does not sync.
+    /// Removes a report durably, because one that a power loss brought back would count against a sound state.
     pub(crate) fn remove(&self) {
-        self.log_failure("remove", fs::remove_file(&self.0), ErrorKind::NotFound);
+        let dir = self.0.parent().expect("the path has a directory");
+        let removed = fs::remove_file(&self.0).and_then(|()| File::open(dir)?.sync_all());
+        self.log_failure("remove", removed, ErrorKind::NotFound);
     }
 
     fn log_failure(&self, action: &str, result: io::Result<()>, expected: ErrorKind) {

@@ -31,6 +31,7 @@ use crate::state_machine::join_context::JoinContext;
 #[cfg(feature = "node")]
 use crate::state_machine::kv::KeyValue;
 
+use crate::client::reporter::Reporter;
 use crate::command::LARGE_PROPOSAL_BYTES_MAX;
 use crate::driver::apply::{Machine, Machines, Recovery, Safekeeping, Started};
 use crate::driver::event_loop::call::{Call, Join};
@@ -298,8 +299,8 @@ impl Node {
         }
         self.monitor.add_group(&name, status.clone());
         let safekeeping = Safekeeping::new(&self.settings.data_dir, self.id(), description);
-        let report_file = safekeeping.report_file();
-        let join = Join {
+        let reporter = Reporter::of(safekeeping.report_file());
+        let join = |report| Join {
             group: number,
             uuid,
             name: name.clone(),
@@ -309,11 +310,12 @@ impl Node {
             machine: machine.clone(),
             status: publisher,
             safekeeping,
-            report: report_file.recover(applied),
+            report,
             is_candidate: self.settings.is_candidate,
             uses_time,
         };
-        if !self.calls.send(Call::Join(Box::new(join))) {
+        let replica = (ReplicaCalls::new(self.calls.clone(), status.clone()), number);
+        if !reporter.join(replica, applied, |report| self.calls.send(Call::Join(Box::new(join(report))))) {
             return Err(self.why_ended().await);
         }
         // A candidate may not have read the WAL yet.
@@ -350,7 +352,7 @@ impl Node {
             stale_reads: Group::stale_reads(),
             status,
             role_changed,
-            report_file,
+            reporter,
         });
         self.monitor.add_handle(&group);
         Ok(group)

@@ -112,6 +112,7 @@ pub(crate) mod notice;
 mod options;
 pub mod output;
 mod raft;
+pub(crate) mod safeguard;
 pub mod status;
 
 pub use self::raft::engine::NODES_MAX;

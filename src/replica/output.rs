@@ -9,6 +9,7 @@ use bequest_recovery::record::{Addresses, Limits};
 use super::event::{Effect, GroupNumber, NodeId, Now, Token};
 use super::input::StoreCall;
 use super::notice::Notice;
+use super::safeguard::Safeguard;
 use super::status::service::Service;
 use super::status::{Divergence, FailoverCause, ReasonCode, StoreStatus, Unready};
 use crate::error::ProposeError;
@@ -68,8 +69,10 @@ pub struct GroupDetails {
     pub(crate) service: Service,
     /// The application has reported this replica's state as corrupt.
     pub(crate) is_reported: bool,
-    /// The index at which another member's state was reported as corrupt, while that report lasts.
-    pub(crate) peer_reported_at: Option<u64>,
+    /// The copy of the state that must precede an [`Effect::RestoreBegin`] of this step.
+    pub(crate) safeguard: Option<Safeguard>,
+    /// Set while the state may be better than the stored snapshots. It names the copy that a graceful stop makes.
+    pub(crate) saves_at_stop: Option<u64>,
     /// The state of the group's snapshot store, if it has one.
     pub store: Option<StoreStatus>,
     /// The members, once the group's metadata has been read. It is `None` with a status in which only counters changed.

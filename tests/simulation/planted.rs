@@ -25,6 +25,8 @@ enum By {
     Lives,
     /// By one of the first lives of this kind.
     LivesOf(&'static str),
+    /// By one of the first runs in which faults spread before their report.
+    LatentFaults,
     /// By this schedule: an invariant breaks in it.
     Schedule(&'static str),
     /// By this golden script: something else happens in it than is written there.
@@ -94,6 +96,9 @@ fn by(bug: Bug) -> By {
         DiscardedStateReturns => By::Schedule("a_discarded_state_does_not_return_from_an_old_disk"),
         DivergenceIgnoresSnapshots => By::Schedule("a_rebuild_ends_a_divergence"),
         RebuildNeedsNoEvidence => By::Schedule("a_failure_is_stored_and_a_repeated_one_replaces_only_a_corrupt_state"),
+        SnapshotsOutliveTheirDoubt | AuthorIsGuessed | RecoveryClearsTheDoubt | DivergedLeaderNeverYields => {
+            By::LatentFaults
+        }
         ReportedStateIsPublished => By::Schedule("a_reported_state_is_not_published_whenever_the_report_arrives"),
         NotesStayInMemory => By::Schedule("a_divergence_outlives_restores_restarts_and_wiped_disks"),
         DivergedStateIsRepaired => By::Schedule("a_diverged_replica_never_rebuilds_itself"),
@@ -193,7 +198,7 @@ fn searched(bug: Bug) -> (Option<&'static str>, u64) {
     match by(bug) {
         By::Lives => (None, RUNS_MAX),
         By::LivesOf(kind) => (Some(kind), RUNS_MAX),
-        By::Script(_) | By::Schedule(_) | By::Covered(..) | By::Cover => (None, 0),
+        By::LatentFaults | By::Script(_) | By::Schedule(_) | By::Covered(..) | By::Cover => (None, 0),
     }
 }
 
@@ -227,6 +232,11 @@ fn every_planted_bug_is_found() {
     check_each_bug(|bug| {
         let found = match by(bug) {
             By::Lives | By::LivesOf(..) => failing_run(bug),
+            By::LatentFaults => (0..RUNS_MAX).find_map(|seed| {
+                let play = || crate::operator::play_latent_faults(seed);
+                let failure = with(&[bug], play).err().filter(|_| with(&[], play).is_ok())?;
+                Some(format!("seed {seed}: {failure}"))
+            }),
             By::Schedule(name) => failing_schedule(&[bug], Some(name)),
             By::Script(name) => differing_script(&[bug], Some(name)),
             By::Covered(_, masks, name) => failing_schedule(&[&[bug], masks].concat(), Some(name)),

@@ -58,12 +58,16 @@ pub struct Marks {
     /// Snapshots below this index were to be replaced.
     #[prost(uint64, tag = "13")]
     pub snapshot_floor: u64,
+    /// The state was reported as corrupt, or descends from one that was.
+    #[prost(bool, tag = "14")]
+    pub is_in_doubt: bool,
 }
 
 impl Marks {
     /// Takes them from a group's notes.
     pub fn of(notes: &Notes) -> Self {
-        Self { version_hold: notes.version_hold, divergence: notes.divergence(), snapshot_floor: notes.snapshot_floor }
+        let (version_hold, snapshot_floor) = (notes.version_hold, notes.snapshot_floor);
+        Self { version_hold, divergence: notes.divergence(), snapshot_floor, is_in_doubt: false }
     }
 
     /// The notes of a group that is restored from the snapshot at `base`, and begins at `first_index`.
@@ -121,6 +125,13 @@ mod tests {
     use super::*;
 
     const FIXTURE: &[u8] = include_bytes!("fixtures/marks-1.bin");
+
+    #[test]
+    fn a_stored_doubt_opens() {
+        let fixture: &[u8] = include_bytes!("fixtures/marks-1-doubt.bin");
+        let marks = Marks { is_in_doubt: true, ..Marks::decode(FIXTURE).expect("marks") };
+        assert_eq!((marks.encode_to_vec(), Marks::decode(fixture)), (fixture.to_vec(), Ok(marks)));
+    }
 
     #[test]
     fn stored_marks_open_alone_and_behind_the_metadata() {

@@ -5,6 +5,10 @@
 //! During a divergence, every state and snapshot belongs to a *side*: the node whose state it descends from. A snapshot
 //! has the side of the leader of its term, and passes it to each replica that restores it. The divergence ends once an
 //! operator has chosen a side, and all members and both snapshots belong to it.
+//!
+//! Sides say which states are equal. The module `trust` says which of them may be corrupt.
+
+pub(crate) mod trust;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::record::{self, Record, RecordError, SnapshotName, Uuid, FORMAT};
+use trust::{Author, Corruption};
 
 /// The side of a state that is not known to equal any other. It is never the chosen one.
 const UNKNOWN: u64 = 0;
@@ -57,18 +62,15 @@ pub struct Notes {
     /// By node: its application's report that its state is corrupt.
     #[prost(btree_map = "uint64, message", tag = "12")]
     corruptions: BTreeMap<u64, Corruption>,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-struct Corruption {
-    #[prost(string, tag = "1")]
-    cause: String,
-    /// The node's applied index at the time of the report.
-    #[prost(uint64, tag = "2")]
-    index: u64,
-    /// An operator has overruled the report. Removing it would not say that, since older releases drop the field too.
-    #[prost(bool, tag = "3")]
-    is_accepted: bool,
+    /// Who has taken the snapshots, from this index up to the next key.
+    #[prost(btree_map = "uint64, message", tag = "13")]
+    authors: BTreeMap<u64, Author>,
+    /// By node: the reported snapshot that its state descends from, if any.
+    #[prost(btree_map = "uint64, uint64", tag = "14")]
+    recovered_from: BTreeMap<u64, u64>,
+    /// The highest index that a reported state is known to have reached.
+    #[prost(uint64, tag = "15")]
+    reported_until: u64,
 }
 
 /// An entry after which two replicas differ.
@@ -233,9 +235,9 @@ impl Notes {
         }
     }
 
-    /// Chooses the side that `node` has now, whatever its origin, and overrules a report that its state is corrupt.
+    /// Chooses the side that `node` has now, whatever its origin, and overrules any doubt about its state.
     pub fn accept(&mut self, node: u64) {
-        self.corruptions.entry(node).and_modify(|report| report.is_accepted = true);
+        trust::overrule(self, node);
         if !self.is_trusted(node) {
             self.chosen = Some(self.name_side(node));
         }
@@ -334,33 +336,6 @@ impl Notes {
     }
 }
 
-/// The applications' reports of corrupt states.
-pub(crate) mod corruption {
-    use super::{Corruption, Notes};
-
-    /// The cause and the index of the report against `node`, unless there is none or an operator has overruled it.
-    pub fn reported_corruption(notes: &Notes, node: u64) -> Option<(&str, u64)> {
-        notes.corruptions.get(&node).filter(|report| !report.is_accepted).map(|report| (&*report.cause, report.index))
-    }
-
-    /// Whether an operator has overruled a report, and `node` has yet to remove it.
-    pub fn is_corruption_accepted(notes: &Notes, node: u64) -> bool {
-        notes.corruptions.get(&node).is_some_and(|report| report.is_accepted)
-    }
-
-    /// Adds a report, unless `node` has one.
-    pub fn add_corruption(notes: &mut Notes, node: u64, cause: &str, index: u64) {
-        notes.corruptions.entry(node).or_insert_with(|| Corruption { cause: cause.into(), index, is_accepted: false });
-    }
-
-    /// Removes a report. If a snapshot has replaced the state, its index becomes the node's [`Notes::state_floor`].
-    pub fn remove_corruption(notes: &mut Notes, node: u64, snapshot: Option<u64>) {
-        notes.corruptions.remove(&node);
-        let floor = snapshot.max(notes.rebuilt.get(&node).copied());
-        notes.rebuilt.extend(floor.map(|floor| (node, floor)));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -449,17 +424,6 @@ mod tests {
         assert!(trusted(&notes).is_empty());
         rebuild(&mut notes, 2, 1, 6);
         assert_eq!(trusted(&notes), [1, 2]);
-    }
-
-    #[test]
-    fn stored_corruption_reports_open() {
-        let mut notes = Notes::default();
-        (1..=2).for_each(|node| corruption::add_corruption(&mut notes, node, "bad page", 7));
-        notes.accept(2);
-        let fixture: &[u8] = include_bytes!("fixtures/notes-1-corruptions.bin");
-        assert_eq!(notes.encode_for(GROUP), fixture);
-        assert_eq!([1, 2].map(|node| corruption::reported_corruption(&notes, node)), [Some(("bad page", 7)), None]);
-        assert_eq!(Notes::decode_for(&fixture.into(), GROUP), Ok(notes));
     }
 
     #[test]

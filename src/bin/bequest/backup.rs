@@ -240,6 +240,7 @@ fn describe(info: &BackupInfo) -> Row {
         ("committed_index", info.rescued.map_or(Value::Null, |rescued| rescued.committed_index.to_string().into())),
         ("version_hold", info.version_hold.into()),
         ("diverged_index", info.diverged_index.map(|index| index.to_string()).into()),
+        ("in_doubt", info.is_in_doubt.into()),
     ]);
     row.0.extend(describe_import(info));
     row
@@ -274,8 +275,12 @@ fn caveats(info: &BackupInfo) -> impl Iterator<Item = String> {
              backup reports that until you check its state and run `bequest group accept ID`."
         )
     });
+    let doubted =
+        "THE STATE MAY BE CORRUPT: it stems from a node whose state was reported as corrupt. Check its data, and \
+                   keep the earlier backups until then.";
     diverged
         .into_iter()
+        .chain(info.is_in_doubt.then(|| doubted.to_owned()))
         .chain(rescue_caveats(info))
         .chain(info.imported.into_iter().flat_map(import::caveats))
         .chain(dropped)

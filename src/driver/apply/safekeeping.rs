@@ -12,20 +12,19 @@ use prost::Message;
 use crate::driver::disk::DiskJob;
 use crate::driver::report_file::ReportFile;
 use crate::replica::output::GroupDetails;
+use crate::replica::safeguard::Safeguard;
 use crate::state_machine::applier::{Applier, SnapshotStream};
 use crate::state_machine::traits::MachineError;
 
-/// When a copy is made. Each is made once per divergence, so a state that has been replaced never overwrites it.
+/// When a copy is made. Most are made once per name, so a state that has been replaced never overwrites them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Occasion {
-    /// The divergence has been found. The copy is written beside further commands.
+    /// A divergence has been found. The copy is written beside further commands.
     Found,
     /// The replica stops, which discards a state in memory.
     Stopped,
     /// A snapshot is about to replace the state.
-    Replaced,
-    /// The same, for a state that is reported as corrupt. Its replacement may be corrupt in another place.
-    Reported,
+    Restore,
 }
 
 /// Where a replica's copies go, and the group that they describe.
@@ -37,7 +36,8 @@ pub(crate) struct Safekeeping {
     diverged_at: Option<u64>,
     marks: Option<Marks>,
     is_reported: bool,
-    peer_reported_at: Option<u64>,
+    safeguard: Option<Safeguard>,
+    saves_at_stop: Option<u64>,
 }
 
 impl Safekeeping {
@@ -49,7 +49,8 @@ impl Safekeeping {
             diverged_at: None,
             marks: None,
             is_reported: false,
-            peer_reported_at: None,
+            safeguard: None,
+            saves_at_stop: None,
         }
     }
 
@@ -65,7 +66,6 @@ impl Safekeeping {
 
     /// Returns the job that removes the [`ReportFile`], if the details show that the report has ended.
     pub(crate) fn track_reports(&mut self, details: &GroupDetails) -> Option<DiskJob> {
-        self.peer_reported_at = details.peer_reported_at;
         let was_reported = std::mem::replace(&mut self.is_reported, details.is_reported);
         (was_reported && !self.is_reported).then(|| DiskJob::EndReport(self.report_file()))
     }
@@ -78,6 +78,7 @@ impl Safekeeping {
         if let Some((_, limits)) = &details.level_and_limits {
             self.metadata.limits = limits.clone();
         }
+        (self.safeguard, self.saves_at_stop) = (details.safeguard, details.saves_at_stop);
         let index = details.divergence.map(|divergence| divergence.index);
         std::mem::replace(&mut self.diverged_at, index) != index && index.is_some()
     }
@@ -94,20 +95,23 @@ impl Safekeeping {
 
     /// Describes a copy, if this occasion needs one.
     pub(crate) fn copy(&self, occasion: Occasion) -> Option<Box<StateCopy>> {
-        let is_reported = occasion == Occasion::Replaced && self.is_reported && self.diverged_at.is_none();
-        let occasion = if is_reported { Occasion::Reported } else { occasion };
+        let safeguard = self.safeguard.filter(|_| occasion == Occasion::Restore);
         let name = match occasion {
             Occasion::Found => format!("{}.found", self.diverged_at?),
-            Occasion::Stopped => format!("{}.stopped", self.diverged_at?),
-            // The reported peer may have published that snapshot before its application found the fault.
-            Occasion::Replaced => format!("{}.replaced", self.diverged_at.or(self.peer_reported_at)?),
-            Occasion::Reported => "reported".to_owned(),
+            Occasion::Stopped => format!("{}.stopped", self.saves_at_stop?),
+            Occasion::Restore => match safeguard? {
+                Safeguard::Required(index) => format!("{index}.replaced"),
+                Safeguard::Precaution(index) => format!("{index}.earlier"),
+                Safeguard::Discarded => "reported".to_owned(),
+            },
         };
         let (path, metadata) = (self.path(&format!("{name}.backup")), self.metadata.clone());
         // An operator who restores one node's copy has chosen that side.
         let mut marks = self.marks.unwrap_or_default();
         marks.divergence = None;
-        Some(Box::new(StateCopy { path, node: self.node, metadata, marks, occasion }))
+        // The notes already have the doubt of the snapshot that is about to replace this state.
+        marks.is_in_doubt &= !matches!(safeguard, Some(Safeguard::Required(index)) if Some(index) != self.diverged_at);
+        Some(Box::new(StateCopy { path, node: self.node, metadata, marks, occasion, safeguard }))
     }
 }
 
@@ -118,12 +122,13 @@ pub(crate) struct StateCopy {
     metadata: Metadata,
     marks: Marks,
     pub(super) occasion: Occasion,
+    safeguard: Option<Safeguard>,
 }
 
 impl StateCopy {
     /// Takes a view of the state, and returns the job that saves it. There is none if nothing needs to be saved.
     pub(super) fn begin(mut self, applier: &mut Applier) -> Option<impl FnOnce() -> Result<(), String> + Send + use<>> {
-        if applier.applied() == 0 || (self.path.exists() && self.occasion != Occasion::Reported) {
+        if applier.applied() == 0 || (self.path.exists() && self.safeguard != Some(Safeguard::Discarded)) {
             return None;
         }
         // Repeated reports must not fill the disk, so only the first and the latest copy are kept.
@@ -143,8 +148,8 @@ impl StateCopy {
             };
             drop(fs::remove_file(&partial));
             tracing::error!(group, %path, %error, "cannot save a copy of the state");
-            // Such a state may be too corrupt to copy.
-            if self.occasion == Occasion::Reported {
+            // The snapshot has no more doubt than this state, which may be too corrupt to copy.
+            if matches!(self.safeguard, Some(Safeguard::Precaution(_) | Safeguard::Discarded)) {
                 return Ok(());
             }
             Err(format!(

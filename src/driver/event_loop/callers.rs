@@ -14,7 +14,7 @@ use crate::replica::output::GroupDetails;
 #[derive(Default)]
 pub(super) struct Callers {
     waiters: HashMap<Token, Waiter, ahash::RandomState>,
-    rebuilds: HashMap<Token, (GroupNumber, RebuildAnswer)>,
+    rebuilds: HashMap<Token, RebuildAnswer>,
     /// These are answered at the end of the current turn, so they need no token.
     member_requests: Vec<(GroupNumber, MembersAnswer)>,
     tokens: u64,
@@ -38,9 +38,9 @@ impl Callers {
         token
     }
 
-    pub(super) fn add_rebuild(&mut self, group: GroupNumber, answer: RebuildAnswer) -> Token {
+    pub(super) fn add_rebuild(&mut self, answer: RebuildAnswer) -> Token {
         let token = self.next_token();
-        self.rebuilds.insert(token, (group, answer));
+        self.rebuilds.insert(token, answer);
         token
     }
 
@@ -77,12 +77,8 @@ impl Callers {
         }
     }
 
-    pub(super) fn is_rebuilding(&self, group: GroupNumber) -> bool {
-        self.rebuilds.values().any(|(rebuilt, _)| *rebuilt == group)
-    }
-
     pub(super) fn answer_rebuild(&mut self, token: Token, result: Result<u64, RebuildError>) {
-        self.rebuilds.remove(&token).map(|(_, answer)| answer.send(result));
+        self.rebuilds.remove(&token).map(|answer| answer.send(result));
     }
 
     pub(super) fn answer_member_requests(&mut self, details: &BTreeMap<GroupNumber, GroupDetails>) {

@@ -205,10 +205,7 @@ impl Groups {
             }
             Effect::SnapshotAbandon { group, upload } => (group, MachineJob::SnapshotAbandon { upload }),
             Effect::RestoreBegin { group, restore } => {
-                // An operator who rebuilds a replica has decided against its state, which may be too corrupt to copy.
-                if !callers.is_rebuilding(group) {
-                    self.groups.get(&group).into_iter().for_each(|group| group.save(Occasion::Replaced));
-                }
+                self.groups.get(&group).into_iter().for_each(|group| group.save(Occasion::Restore));
                 (group, MachineJob::RestoreBegin { restore })
             }
             Effect::RestoreChunk { group, restore, chunk } => (group, MachineJob::RestoreChunk { restore, chunk }),

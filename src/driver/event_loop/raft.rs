@@ -316,7 +316,7 @@ impl EventLoop<'_> {
                 self.callers.add_member_request(group, answer);
             }
             Call::Rebuild { group, answer } => {
-                let token = self.callers.add_rebuild(group, answer);
+                let token = self.callers.add_rebuild(answer);
                 self.inputs.push(CoreInput::Group(group, GroupInput::Rebuild(token)));
             }
             Call::ReportCorruption { group, cause } => {

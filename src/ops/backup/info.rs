@@ -41,6 +41,8 @@ pub struct BackupInfo {
     /// The first index of an unresolved divergence. The backup may hold the wrong state, so a restored group reports
     /// the divergence until you [accept its state](crate::Admin::accept_state).
     pub diverged_index: Option<u64>,
+    /// The backup's state was [reported as corrupt](crate::Client::report_corruption), or descends from one that was.
+    pub is_in_doubt: bool,
 }
 
 /// The entries of a backup that a restore has left out.
@@ -95,6 +97,7 @@ impl BackupInfo {
         Self {
             version_hold,
             diverged_index,
+            is_in_doubt: marks.is_in_doubt,
             name,
             uuid,
             api,

@@ -6,6 +6,9 @@ use std::path::PathBuf;
 use bequest_recovery::admin::{self, AdminError, Transport};
 use bequest_recovery::backup::{Marks, Metadata};
 use bequest_recovery::export::{export, ExportError, Part};
+use bequest_recovery::notes::Notes;
+use bequest_recovery::record::SnapshotName;
+use bequest_recovery::unstable::{Doubt, Trust};
 
 use super::background::{self, Observer, Progress, Reporter, Stage};
 use super::error::BackupError;
@@ -60,7 +63,7 @@ impl BackupJob {
                 (admin.connection.operation(), StoreAccess::new(admin.connection.credentials()), |part: Part<'_>| {
                     sink.take(part)
                 });
-            let before = caller.block_on(read_marks(&zk, &group))??;
+            let before = caller.block_on(read_notes(&zk, &group))??;
             let summary = match caller.block_on(export(&zk, Some(&store), &group, Some(rand::random()), &mut take))? {
                 Ok(summary) => summary,
                 Err(ExportError::Sink(cause)) => return Err(output.error(cause)),
@@ -70,8 +73,11 @@ impl BackupJob {
                 tracing::warn!(group, %defect, "the newest snapshot is corrupt; the backup uses the previous one");
             }
             // A divergence that ended during the export may still be in its snapshot.
-            let mut marks = caller.block_on(read_marks(&zk, &group))??;
-            marks.divergence = before.divergence.or(marks.divergence);
+            let after = caller.block_on(read_notes(&zk, &group))??;
+            let mut marks = Marks::of(&after);
+            marks.divergence = before.divergence().or(marks.divergence);
+            let snapshot = SnapshotName { index: summary.base.index, term: summary.base.term };
+            marks.is_in_doubt = after.snapshot_doubt(snapshot) != Doubt::NONE;
             let metadata = Metadata::of(&summary.view, summary.end.term);
             let draft = sink.draft.expect("an export begins with a start");
             draft.writer.marked(marks).finish(&metadata).map(drop).map_err(|cause| output.error(cause))?;
@@ -81,16 +87,16 @@ impl BackupJob {
     }
 }
 
-async fn read_marks(zk: &impl Transport, group: &str) -> Result<Marks, BackupError> {
+async fn read_notes(zk: &impl Transport, group: &str) -> Result<Notes, BackupError> {
     let failed = |error: AdminError| BackupError::Export(error.into());
     match admin::notes(zk, &admin::read(zk, group).await.map_err(failed)?).await {
         Err(error @ AdminError::Record { .. }) => {
-            tracing::warn!(group, %error, "the backup holds the version, and does not show a divergence");
-            let mut marks = Marks::default();
-            marks.version_hold = Some(FIRST_VERSION);
-            Ok(marks)
+            tracing::warn!(group, %error, "the backup holds the version, and shows no divergence or corruption report");
+            let mut notes = Notes::default();
+            notes.version_hold = Some(FIRST_VERSION);
+            Ok(notes)
         }
-        notes => Ok(Marks::of(&notes.map_err(failed)?)),
+        notes => notes.map_err(failed),
     }
 }
 

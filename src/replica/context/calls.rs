@@ -100,6 +100,7 @@ pub(crate) enum Purpose {
 pub(crate) enum NotesCall {
     Read,
     Write,
+    Sync,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -279,7 +279,8 @@ impl RoleState for Candidate {
     }
 
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        if let Some(catch_up) = self.catch_up() {
+        if let Stage::Reading(catch_up) = &mut self.stage {
+            catch_up.install_if_loaded(shared, cx);
             catch_up.replay_early(shared, cx);
         }
     }

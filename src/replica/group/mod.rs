@@ -25,6 +25,7 @@ mod shared;
 mod starting;
 mod stopped;
 mod transitions;
+mod trust;
 
 use std::ops::ControlFlow::Break;
 
@@ -564,10 +565,11 @@ impl Replica {
             divergence: notes.divergence(env.config.node),
             bottleneck: reports.bottleneck(&env.facts).map(Into::into),
             rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
-            marks: notes.marks(),
+            marks: notes.marks(env.config.node),
             service: self.shared.service.view(&env.facts, env.now),
             is_reported: self.shared.rebuild.report().is_some(),
-            peer_reported_at: reported_state::of_peers(&self.shared, env.config.node),
+            safeguard: self.shared.rebuild.restoring.and_then(|restoring| restoring.safeguard),
+            saves_at_stop: trust::saves_at_stop(&self.shared, env.config.node),
             store: self.store_status(),
             members: None,
         }

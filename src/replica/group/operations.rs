@@ -9,7 +9,7 @@ use std::ops::ControlFlow::Break;
 use super::role::{RoleState, Step, Transition, STAY};
 use super::shared::Shared;
 use super::transitions::CurrentRole;
-use super::{reported_state, self_repair};
+use super::{self_repair, trust};
 use crate::error::{GroupError, RebuildError};
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Token};
@@ -42,43 +42,45 @@ pub(super) fn rebuild(role: &mut dyn RoleState, shared: &mut Shared, cx: &mut Co
             return STAY;
         }
     };
-    begin_rebuild(role, shared, cx, source, Some(token))
-}
-
-/// Rebuilds a corrupt state as soon as a peer can take over.
-pub(super) fn replace_corrupt_state(
-    role: &mut (dyn RoleState + 'static),
-    shared: &mut Shared,
-    cx: &mut Context<'_>,
-) -> Step {
-    if shared.rebuild.corruption().is_none() || !self_repair::is_allowed(shared, cx) {
-        return STAY;
-    }
-    match source(role, shared, cx) {
-        Ok(source) if shared.rebuild.is_paused(cx.now) => {
-            if role.leads() && shared.rebuild.take_retry(cx.now) {
-                role.transfer_to(shared, cx, source);
-            }
-            STAY
-        }
-        Ok(source) if shared.rebuild.take_retry(cx.now) => begin_rebuild(role, shared, cx, source, None),
-        _ => STAY,
-    }
-}
-
-fn begin_rebuild(
-    role: &mut dyn RoleState,
-    shared: &mut Shared,
-    cx: &Context<'_>,
-    source: NodeId,
-    token: Option<Token>,
-) -> Step {
-    shared.rebuild.begin(cx, token);
+    shared.rebuild.begin(cx, Some(token));
     if role.leads() {
         role.transfer_to(shared, cx, source);
         return STAY;
     }
     Break(Transition::Follow)
+}
+
+/// Has a replica whose state is in doubt yield the leadership to a sounder member, and then rebuild from it.
+pub(super) fn replace_corrupt_state(
+    role: &mut (dyn RoleState + 'static),
+    shared: &mut Shared,
+    cx: &mut Context<'_>,
+) -> Step {
+    if !cx.facts.sends_reports || !trust::is_in_doubt(shared, cx) {
+        return STAY;
+    }
+    if role.kind() == Role::Leader {
+        let peer = trust::better_leader(shared, cx).filter(|_| role.is_steady());
+        if let Some(peer) = peer.filter(|_| shared.rebuild.take_transfer_retry(cx.now)) {
+            role.transfer_to(shared, cx, peer);
+        }
+        return STAY;
+    }
+    if trust::leader_is_reported(shared, cx) {
+        // That explains an attempt that has failed, so it need not delay the next.
+        shared.rebuild.reset_retry();
+    }
+    let Ok(leader) = source(role, shared, cx) else { return STAY };
+    if shared.forwarding_term().is_some() {
+        shared.rebuild.transfer_succeeded();
+    }
+    let fails_verification = shared.rebuild.corruption().is_some() && shared.rebuild.report().is_none();
+    let helps = fails_verification || trust::prevails(shared, cx, leader);
+    if helps && self_repair::is_allowed(shared, cx) && shared.rebuild.take_retry(cx.now) {
+        shared.rebuild.begin(cx, None);
+        return Break(Transition::Follow);
+    }
+    STAY
 }
 
 /// The peer that leads, or that is to take over.
@@ -98,10 +100,11 @@ fn source(role: &dyn RoleState, shared: &Shared, cx: &Context<'_>) -> Result<Nod
         Role::Leader => {
             // A peer that shares this node's state is a source only if no member is known to have another.
             let is_any = !shared.info.peers(cx.config.node).any(|peer| repairs(&peer));
-            let best = engine.most_caught_up(peers().filter(|peer| is_any || repairs(peer)));
+            let best = engine
+                .most_caught_up(peers().filter(|peer| trust::is_source(shared, *peer) && (is_any || repairs(peer))));
             best.filter(|(_, sent)| *sent > 0).map(|(peer, _)| peer)
         }
-        Role::Follower if reported_state::leader_is_reported(shared, cx) => None,
+        Role::Follower if trust::leader_is_reported(shared, cx) => None,
         Role::Follower => {
             shared.ballot.other_leader(cx).and_then(|it| shared.running_peers(cx).find(|peer| *peer == it.node))
         }

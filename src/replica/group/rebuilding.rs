@@ -3,7 +3,7 @@
 //! It takes no entries meanwhile. The snapshot is therefore ahead of its state, whose index never goes back (I5). It
 //! still watches the leader, and takes over with its old state if that fails.
 //!
-//! A state is discarded without an operator only if the application has reported it, or if a copy of it fails verification
+//! A state is discarded without an operator only if the leader's has less doubt, or if a copy of it fails verification
 //! now. An earlier fault of a copy may have passed.
 
 use std::ops::ControlFlow::Break;
@@ -13,7 +13,7 @@ use bequest_recovery::planted;
 
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Shared};
-use super::{leader_watch, reported_state};
+use super::{leader_watch, trust};
 use crate::replica::context::Context;
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::message::{ForwardBody, FreshSnapshot};
@@ -38,10 +38,11 @@ impl Rebuilding {
         Self { nonce: cx.random.next(), request_at: cx.now, problem: None, check: None }
     }
 
-    /// Like [`new`](Self::new), but keeps a state that is sound, unless an operator or the application has decided against it.
+    /// Like [`new`](Self::new), but keeps a state that is sound, unless an operator or a report speaks against it.
     pub(super) fn checked(shared: &mut Shared, cx: &mut Context<'_>) -> Self {
-        let is_at_risk =
-            shared.apply.applied() > 0 && !shared.rebuild.is_requested() && shared.rebuild.report().is_none();
+        let is_outranked =
+            shared.ballot.other_leader(cx).is_some_and(|leader| trust::prevails(shared, cx, leader.node));
+        let is_at_risk = shared.apply.applied() > 0 && !shared.rebuild.is_requested() && !is_outranked;
         let check = (is_at_risk && !planted!(RebuildNeedsNoEvidence)).then(|| shared.snapshots.next_upload_id());
         if let Some(upload) = check {
             cx.push(Effect::SnapshotTake { group: shared.info.number(), upload, credit: 1 });
@@ -111,7 +112,7 @@ impl RoleState for Rebuilding {
 
     fn tick(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Step {
         self.check_leader(shared, cx)?;
-        if reported_state::leader_is_reported(shared, cx) {
+        if trust::leader_is_reported(shared, cx) {
             return give_up(shared, cx, "the leader's state is corrupt");
         }
         if shared.rebuild.is_overdue(cx) {

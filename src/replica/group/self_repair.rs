@@ -1,7 +1,9 @@
 //! Decides when a replica rebuilds its state (`shared/rebuild.rs`) without an operator.
 //!
-//! It does so if a copy of its state fails verification, if the application reports corruption, or if it cannot restore
-//! a snapshot. A failure that the state may have caused only has it verified at the next start, because a full disk looks
+//! It does so if a copy of its state fails verification, if the leader's state has less doubt (`trust.rs`), or if it
+//! cannot restore a snapshot.
+//!
+//! A failure that the state may have caused only has it verified at the next start, because a full disk looks
 //! the same. It never rebuilds itself during a divergence, when its state may be the only right one.
 //!
 //! A failed verification is repeated just before the request for a snapshot, because the fault may have passed. The
@@ -11,8 +13,8 @@
 use bequest_recovery::notes::Failure;
 use bequest_recovery::planted;
 
-use super::reported_state;
 use super::shared::{Change, Shared, CAUSE_CHARS_MAX};
+use super::{reported_state, trust};
 use crate::error::GroupError;
 use crate::replica::context::Context;
 
@@ -62,7 +64,7 @@ pub(super) fn note_report(shared: &mut Shared, cx: &mut Context<'_>) {
 pub(super) fn state_is_corrupt(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
     let cause = format!("the state is corrupt: {cause:.CAUSE_CHARS_MAX$}");
     note_failure(shared, cx, &cause, true);
-    shared.rebuild.state_is_corrupt(cx, format!("{cause}; it is rebuilt once another node can lead"));
+    shared.rebuild.state_is_corrupt(format!("{cause}; it is rebuilt once another node can lead"));
 }
 
 fn note_failure(shared: &mut Shared, cx: &mut Context<'_>, cause: &str, is_suspect: bool) {
@@ -90,7 +92,7 @@ pub(super) fn is_allowed(shared: &Shared, cx: &Context<'_>) -> bool {
 pub(super) fn begin_once(shared: &mut Shared, cx: &Context<'_>) -> bool {
     let term = shared.ballot.current().term;
     let tried = failure(shared, cx).map_or(0, |failure| failure.rebuild_term).max(shared.rebuild.automatic_term());
-    let has_source = shared.ballot.other_leader(cx).is_some() && !reported_state::leader_is_reported(shared, cx);
+    let has_source = shared.ballot.other_leader(cx).is_some() && !trust::leader_is_reported(shared, cx);
     let begins = is_allowed(shared, cx) && tried < term && has_source;
     if begins {
         shared.rebuild.begin_automatic(cx, term);

@@ -291,6 +291,7 @@ impl RoleState for Starting {
     fn prepare(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
         if let Self::CatchingUp(catch_up) = self {
             catch_up.release_reads(shared, cx);
+            catch_up.install_if_loaded(shared, cx);
             catch_up.replay_early(shared, cx);
         }
     }

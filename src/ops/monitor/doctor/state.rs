@@ -1,7 +1,7 @@
 //! Checks a group's state: whether its replicas agree, why they have failed, and whether it fits its limit.
 
 use bequest_recovery::admin::{self, AdminError, GroupView, MemberInfo};
-use bequest_recovery::unstable::reported_corruption;
+use bequest_recovery::unstable::Trust;
 
 use super::report::{Check, Finding};
 use super::server::Reached;
@@ -13,6 +13,9 @@ const OVERSIZE_REMEDY: &str = "raise the limit with `bequest group limits`, with
 const REPORTED_REMEDY: &str = "run it beside a member with a sound state, from which it is rebuilt. If there is none, \
     move its state away and restart it, or keep that state with `bequest group accept ID`. If the replicas have \
     diverged, run `bequest rebuild ID` for it instead";
+const RECOVERED_REMEDY: &str =
+    "start any member that is down, whose state may be sound. Otherwise check the data, and \
+    keep it with `bequest group accept ID` or restore a backup";
 
 pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberInfo]) -> Vec<Finding> {
     let (check, zk) = (|name| Check::new(name).group(&view.name), server.connection.operation());
@@ -33,8 +36,13 @@ pub(super) async fn check(server: &Reached, view: &GroupView, members: &[MemberI
     let is_served = members.iter().any(|member| member.is_running() && !notes.failures.contains_key(&member.node));
     for (node, cause) in failures(&notes, members) {
         let judge = if is_served { Check::warning } else { Check::error };
-        let remedy = if reported_corruption(&notes, node).is_some() { REPORTED_REMEDY } else { STOPPED_REMEDY };
+        let remedy = if notes.report(node).is_some() { REPORTED_REMEDY } else { STOPPED_REMEDY };
         findings.push(judge(&check("members"), format!("node {node} has failed: {cause}"), remedy));
+    }
+    for node in view.members().iter().filter(|node| notes.report(**node).is_none()) {
+        let index = notes.state_doubt(*node).recovered_from;
+        let message = format!("the state of node {node} descends from a snapshot of a corrupt node: index={index}");
+        findings.extend((index > 0).then(|| check("members").warning(message, RECOVERED_REMEDY)));
     }
     let held = |hold| check("group_version").ok(format!("an operator has forbidden a rise above version {hold}"));
     findings.extend(notes.version_hold.map(held));

@@ -16,12 +16,14 @@ mod transfer;
 use std::time::Duration;
 
 use bequest_recovery::catalog::Catalog;
+use bequest_recovery::entry::Position;
 use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::reader::{Reader, Tail};
+use bequest_recovery::record::SnapshotName;
 use bequest_recovery::{planted, store};
 
-use super::divergence;
 use super::shared::{BadObject, Condition, Shared};
+use super::trust::{self, Verdict};
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, StorePurpose, Usage};
 use crate::replica::event::{MachineEvent, Now};
@@ -96,10 +98,6 @@ impl CatchUp {
             self.give_up_rebuild(shared, cx, "the leader's snapshot is unreadable");
             return Ok(None);
         }
-        if shared.rebuild.is_running() && super::reported_state::leader_is_reported(shared, cx) {
-            self.give_up_rebuild(shared, cx, "the leader's state is corrupt");
-            return Ok(None);
-        }
         if tail.snapshot.is_none() {
             return Ok(Some(tail));
         }
@@ -107,7 +105,7 @@ impl CatchUp {
         if let Some(catalog) = catalog {
             return self.restore_from_store(shared, cx, tail, &catalog);
         }
-        if divergence::may_restore(shared, cx, tail.base.term) {
+        if trust::may_restore(shared, cx, snapshot_at(tail.base)) {
             self.restore = Some(Transfer::ZooKeeper(Restore::start(shared, cx, tail)));
         } else {
             self.read.retry_later(cx);
@@ -133,7 +131,7 @@ impl CatchUp {
         check_catalog(shared, catalog)?;
         match Route::choose(shared, cx, catalog, &tail) {
             Ok(route) if route.is_empty() => return Ok(Some(tail)),
-            Ok(route) if route.snapshot().is_some_and(|it| !divergence::may_restore(shared, cx, it.end.term)) => {
+            Ok(route) if route.snapshot().is_some_and(|it| !trust::may_restore(shared, cx, snapshot_at(it.end))) => {
                 self.read.retry_later(cx);
             }
             Ok(route) => self.restore = Some(Transfer::Store(Box::new(StoreRestore::start(shared, cx, tail, &route)))),
@@ -245,6 +243,19 @@ impl CatchUp {
         }
     }
 
+    /// Has the state machine install the snapshot that it has loaded, once the notes allow that.
+    pub(super) fn install_if_loaded(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
+        let Some(restore) = self.restore.as_mut().filter(|restore| restore.is_loaded()) else { return };
+        match trust::may_install(shared, cx) {
+            Verdict::Wait => {}
+            Verdict::Install => restore.install(shared, cx),
+            Verdict::StartOver => {
+                self.cancel_restore(shared, cx);
+                self.read.retry_later(cx);
+            }
+        }
+    }
+
     /// Replays what the current pass has read so far, if that is safe.
     pub(super) fn replay_early(&self, shared: &mut Shared, cx: &mut Context<'_>) {
         if !self.is_restoring() {
@@ -337,6 +348,10 @@ impl CatchUp {
     pub(super) fn idle_timeout(&self, cx: &Context<'_>) -> Option<Duration> {
         self.is_restoring().then_some(cx.config.election_timeout)
     }
+}
+
+fn snapshot_at(position: Position) -> SnapshotName {
+    SnapshotName { index: position.index, term: position.term }
 }
 
 /// Whether the pass leads to a snapshot at `floor` or later. It falls back to an older one if that is unreadable.

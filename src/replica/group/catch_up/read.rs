@@ -12,8 +12,8 @@ use super::throttle::Throttle;
 use crate::error::GroupError;
 use crate::replica::context::{Context, RoleCall, Usage, RETRY};
 use crate::replica::event::Now;
-use crate::replica::group::divergence;
 use crate::replica::group::shared::{wal_rolled_back, Condition, Shared};
+use crate::replica::group::trust;
 
 /// With more requests than this in flight, no segments are read speculatively.
 const READ_AHEAD_REQUESTS_MAX: usize = 1_000;
@@ -293,7 +293,7 @@ fn plan(shared: &Shared, cx: &Context<'_>, authority: Authority) -> Pass {
         sealed,
         committed: shared.log.verified(),
         restore: shared.rebuild.floor().is_some()
-            || divergence::is_discarded(shared, cx)
+            || trust::is_discarded(shared, cx)
             || shared.log.stored().is_some_and(|local| shared.apply.baseline() + 1 < local.entries.whole_from()),
         previous: false,
         certain: false,

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use bequest_recovery::keeper::{Outcome, Reply, Request, Urgency};
 use bequest_recovery::reader::Tail;
-use bequest_recovery::record::{Manifest, SnapshotName};
+use bequest_recovery::record::Manifest;
 use bytes::Bytes;
 
 use super::pin::Pin;
+use super::snapshot_at;
 use crate::replica::context::{Context, RoleCall, RETRY};
 use crate::replica::event::{Effect, Now};
-use crate::replica::group::divergence;
 use crate::replica::group::shared::Shared;
+use crate::replica::group::trust;
 
 /// How many chunks may be requested but not yet consumed by the state machine.
 const CHUNKS_IN_FLIGHT: usize = 8;
@@ -127,17 +128,22 @@ impl Restore {
         Ok(())
     }
 
-    /// Passes chunks to the state machine in order, and has it install the snapshot after the last one.
+    /// Passes chunks to the state machine in order.
     fn deliver(&mut self, shared: &Shared, cx: &mut Context<'_>) {
         let (group, restore) = (shared.info.number(), self.id);
         while let Some(chunk) = self.buffered.remove(&self.delivered) {
             self.delivered += 1;
             cx.push(Effect::RestoreChunk { group, restore, chunk });
         }
-        if self.consumed == self.manifest().chunks.len() && !self.finishing {
-            self.finishing = true;
-            cx.push(Effect::RestoreFinish { group, restore, applied: self.index() });
-        }
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
+        self.consumed == self.manifest().chunks.len() && !self.finishing
+    }
+
+    pub(super) fn install(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        self.finishing = true;
+        cx.push(Effect::RestoreFinish { group: shared.info.number(), restore: self.id, applied: self.index() });
     }
 
     pub(super) fn chunk_consumed(&mut self, shared: &Shared, cx: &mut Context<'_>) {
@@ -149,7 +155,7 @@ impl Restore {
 
     /// The state machine has installed the snapshot. Returns the tail to replay.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Box<Tail> {
-        divergence::restored(shared, cx, SnapshotName { index: self.index(), term: self.tail.base.term });
+        trust::restored(shared, cx, snapshot_at(self.tail.base));
         self.pin.release(shared, cx);
         self.tail
     }

@@ -23,6 +23,21 @@ impl Transfer {
         }
     }
 
+    /// Whether the state machine has consumed a whole snapshot, and has not been told to install it.
+    pub(super) fn is_loaded(&self) -> bool {
+        match self {
+            Self::ZooKeeper(restore) => restore.is_loaded(),
+            Self::Store(restore) => restore.is_loaded(),
+        }
+    }
+
+    pub(super) fn install(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        match self {
+            Self::ZooKeeper(restore) => restore.install(shared, cx),
+            Self::Store(restore) => restore.install(shared, cx),
+        }
+    }
+
     /// Returns the tail to replay, if it has been kept.
     pub(super) fn complete(self, shared: &mut Shared, cx: &mut Context<'_>) -> Option<Box<Tail>> {
         match self {

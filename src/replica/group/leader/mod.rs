@@ -592,7 +592,7 @@ impl RoleState for Leader {
 
     fn snapshot_request(&mut self, shared: &mut Shared, cx: &mut Context<'_>, peer: NodeId, nonce: u64) {
         // The peer must find the side of this snapshot in the notes. It repeats the request.
-        if self.transfer.is_none() && !shared.notes.has_unstored_sides() {
+        if self.transfer.is_none() && !shared.notes.has_unstored_origins() {
             self.snapshotter.request(shared, cx, peer, nonce);
         }
     }

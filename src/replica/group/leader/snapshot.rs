@@ -10,6 +10,7 @@ use bequest_recovery::archive::{Archive, ArchiveEvent};
 use bequest_recovery::ballot::wal_header;
 use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::reader::{Ask, Tail};
+use bequest_recovery::record::SnapshotName;
 use bequest_recovery::{planted, store};
 
 use super::append::Appender;
@@ -26,6 +27,7 @@ use super::spread::{Demand, Spread, WalSize};
 use crate::replica::context::{Context, StorePurpose};
 use crate::replica::event::{Effect, MachineEvent, NodeId, Now};
 use crate::replica::group::shared::{Report, Shared, VersionedBallot};
+use crate::replica::group::trust;
 use crate::replica::notice::{first_cause, Notice, SnapshotCause};
 use crate::replica::status::{StoreContents, StoreStatus};
 
@@ -36,6 +38,7 @@ const MOVES_PER_BYTE: u64 = 2;
 
 #[derive(Debug)]
 pub(super) struct Snapshotter {
+    term: u64,
     archive: Archive,
     schedule: Schedule,
     offloader: Option<Box<Offloader>>,
@@ -49,6 +52,8 @@ pub(super) struct Snapshotter {
     elected_at: Now,
     /// The state machine has been asked for a snapshot, and has not completed it.
     is_incomplete: bool,
+    /// The state machine has sent the last chunk, and the publication waits for the notes to name its author.
+    awaits_notes: bool,
     size: SnapshotSize,
     /// The application has reported the state as corrupt.
     is_withheld: bool,
@@ -64,6 +69,7 @@ impl Snapshotter {
         let schedule = Schedule::new(bytes_since_snapshot(shared));
         let (znode_repair, requests, queue) = Default::default();
         Self {
+            term: ballot.term,
             archive,
             schedule,
             offloader,
@@ -74,6 +80,7 @@ impl Snapshotter {
             is_overdue: true,
             elected_at: cx.now,
             is_incomplete: false,
+            awaits_notes: false,
             size: SnapshotSize::default(),
             is_withheld: false,
             started: None,
@@ -133,6 +140,14 @@ impl Snapshotter {
     pub(super) fn oldest_state(&self, shared: &Shared) -> u64 {
         let previous = shared.snapshots.previous_index();
         self.archive.catalog().map_or(previous, |catalog| catalog.snapshots[0].end.index.min(previous))
+    }
+
+    /// The snapshots that a restore chooses from. They are exact only while the archive is idle.
+    fn stored_states(&self) -> impl Iterator<Item = SnapshotName> + '_ {
+        let (catalog, pointer) = (self.archive.catalog(), self.archive.pointer());
+        let in_store = catalog.into_iter().flat_map(|catalog| &catalog.snapshots);
+        let in_zookeeper = [pointer.newest, pointer.previous].into_iter().flatten().filter(move |_| catalog.is_none());
+        in_store.map(|extent| SnapshotName { index: extent.end.index, term: extent.end.term }).chain(in_zookeeper)
     }
 
     /// If this node cannot write to the store: the size of the largest object that waits for it.
@@ -237,10 +252,16 @@ impl Snapshotter {
     /// Starts a snapshot if one is due, and continues listing and trimming. `index` is the one that it would have.
     pub(super) fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>, index: u64) -> Result<(), Exit> {
         let (group, is_full) = (shared.info.number(), self.schedule.wal_is_full(shared, &self.archive));
+        self.publish_if_attributed(shared, cx)?;
+        if self.archive.idle() {
+            trust::review_snapshots(shared, cx, self.stored_states());
+        }
         let is_early = self.schedule.take_early_turn(shared, cx, &self.archive, index);
         self.next_cause = self.due(shared, cx, index, is_early);
         self.is_overdue &= self.next_cause.is_some();
-        if let Some(cause) = self.next_cause.filter(|_| self.may_start(cx) && !self.size.has_refused(index)) {
+        // An engine can shrink its files without a write, and in a full WAL no write will come.
+        let is_futile = self.size.has_refused(index) && !is_full;
+        if let Some(cause) = self.next_cause.filter(|_| self.may_start(cx) && !is_futile) {
             let taken = shared.snapshots.newest().index.max(self.offloader.as_deref().map_or(0, Offloader::attempted));
             let can_wait = matches!(cause, SnapshotCause::WalGrowth | SnapshotCause::Early);
             if index > taken && (is_full || cx.calls.uploads.request(group, cx.now)) {
@@ -261,6 +282,16 @@ impl Snapshotter {
             return Ok(());
         }
         let output = self.archive.advance(cx.now.0);
+        self.handle(shared, cx, output)
+    }
+
+    /// I16: a snapshot is published only once the notes name its author, so that a later report can find it.
+    fn publish_if_attributed(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Exit> {
+        if !self.awaits_notes || shared.notes.has_unstored_origins() {
+            return Ok(());
+        }
+        self.awaits_notes = false;
+        let output = self.archive.end();
         self.handle(shared, cx, output)
     }
 
@@ -339,7 +370,7 @@ impl Snapshotter {
             shared.store_probe.expedite();
         }
         offloader.advance(shared, cx, &self.archive, demand);
-        if !self.schedule.is_taking() || !self.archive.idle() {
+        if !self.schedule.is_taking() || !self.archive.idle() || shared.notes.has_unstored_origins() {
             return Ok(());
         }
         let output = match offloader.take_catalog(shared, &self.archive, cx.now, is_full) {
@@ -391,7 +422,12 @@ impl Snapshotter {
         event: MachineEvent,
     ) -> Result<(), Exit> {
         match &event {
-            MachineEvent::SnapshotTaken { .. } => self.is_incomplete = true,
+            MachineEvent::SnapshotTaken { upload, applied } => {
+                self.is_incomplete = true;
+                if *upload == shared.snapshots.upload_id() && !self.is_withheld {
+                    trust::snapshot_taken(shared, cx, self.term, *applied, self.newest_state(shared));
+                }
+            }
             MachineEvent::SnapshotEnd { .. } => self.is_incomplete = false,
             _ => {}
         }
@@ -436,7 +472,11 @@ impl Snapshotter {
                 request_snapshot(shared, cx);
                 Default::default()
             }
-            MachineEvent::SnapshotEnd { upload } if upload == current => archive.end(),
+            MachineEvent::SnapshotEnd { upload } if upload == current => {
+                self.awaits_notes = true;
+                self.schedule.progressed(cx.now);
+                return self.publish_if_attributed(shared, cx);
+            }
             MachineEvent::SnapshotFailed { upload, message } if upload == current => archive.abandon(message),
             _ => return Ok(()),
         };
@@ -482,6 +522,7 @@ impl Snapshotter {
                 }
                 ArchiveEvent::Failed(cause) => {
                     cx.calls.uploads.ended(group);
+                    self.awaits_notes = false;
                     self.schedule.failed(cx.now, &cause);
                     self.queue.set_spread(None);
                     match &mut self.offloader {

@@ -8,6 +8,7 @@ use super::exit::Exit;
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Now};
 use crate::replica::group::shared::{Condition, Shared, VersionedBallot};
+use crate::replica::group::trust;
 use crate::replica::message::{Body, HandOver};
 use crate::replica::notice::{first_cause, StepDownCause};
 use crate::replica::status::Need;
@@ -37,6 +38,7 @@ impl Transfer {
             (cx.facts.shutting_down, StepDownCause::Shutdown),
             (shared.is_leaving || !shared.apply.is_candidate(), StepDownCause::Withdrawn),
             (shared.rebuild.corruption().is_some(), StepDownCause::Corrupt),
+            (target.is_some_and(|peer| trust::prevails(shared, cx, peer)), StepDownCause::Rebuild),
             (shared.rebuild.is_running(), StepDownCause::Rebuild),
             (shared.placement.is_transferring(shared.ballot.current().version), StepDownCause::Placement),
         ]);

@@ -7,7 +7,7 @@ use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::notes::{Failure, Notes};
 use bequest_recovery::planted;
 use bequest_recovery::record::SnapshotName;
-use bequest_recovery::unstable::{add_corruption, remove_corruption};
+use bequest_recovery::unstable::{Doubt, Trust};
 
 use super::info::GroupInfo;
 use crate::replica::context::{Context, NotesCall};
@@ -15,11 +15,26 @@ use crate::replica::event::NodeId;
 use crate::replica::status::{Divergence, Unready};
 use crate::state_machine::version::FIRST_VERSION;
 
+/// The report against a state that a more doubtful snapshot has replaced.
+const TAKEN_OVER: &str = "it may have a fault of the reported peer whose snapshot it restored";
+
+/// A snapshot that replaces this replica's state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replacement {
+    pub(crate) snapshot: SnapshotName,
+    /// The index of the state that it replaces.
+    pub(crate) applied: u64,
+    /// An operator has asked for it.
+    pub(crate) is_requested: bool,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     Diverged(Divergence),
     Led { term: u64 },
-    Restoring { term: u64, is_requested: bool },
+    Authored { term: u64, index: u64, newest: u64 },
+    Restoring(Replacement),
+    Installed(Replacement),
     Restored { snapshot: SnapshotName, is_requested: bool },
     Replayed,
     Resolve { members: Vec<u64>, term: u64, floor: u64 },
@@ -27,7 +42,7 @@ pub(crate) enum Change {
     Failed(Failure),
     Recovered,
     Reported { cause: String, index: u64 },
-    ReportEnded { snapshot: Option<u64> },
+    ReportEnded { index: u64 },
 }
 
 impl Change {
@@ -35,15 +50,25 @@ impl Change {
         match self {
             Self::Diverged(found) => notes.diverged([own.0, found.peer.0], found.index, found.of_state),
             Self::Led { term } => notes.led(own.0, *term),
-            Self::Restoring { term, is_requested } => notes.restoring(own.0, *term, *is_requested),
+            Self::Authored { term, index, newest } => notes.add_author(own.0, *term, *index, *newest),
+            Self::Restoring(Replacement { snapshot, applied, is_requested }) => {
+                notes.restoring(own.0, snapshot.term, *is_requested);
+                let cause = format!("{TAKEN_OVER}; the former state is saved in `diverged`");
+                notes.take_over(own.0, *snapshot, *applied, &cause);
+            }
+            Self::Installed(Replacement { snapshot, applied, .. }) => {
+                // The snapshot's author may have been reported during the installation, too late for a copy.
+                notes.take_over(own.0, *snapshot, *applied, TAKEN_OVER);
+                notes.relieve(own.0, *snapshot);
+            }
             Self::Restored { .. } if planted!(AnyRestoreEndsDivergence) => notes.divergences.clear(),
             Self::Restored { snapshot, is_requested } => notes.restored(own.0, *snapshot, *is_requested),
             Self::Replayed => notes.replayed(own.0),
             Self::Resolve { members, term, floor } => notes.resolve(members, *term, *floor),
             Self::ReplaceSnapshotsBelow(index) => notes.snapshot_floor = notes.snapshot_floor.max(*index),
             Self::Failed(failure) => drop(notes.failures.insert(own.0, failure.clone())),
-            Self::Reported { cause, index } => add_corruption(notes, own.0, cause, *index),
-            Self::ReportEnded { snapshot } => remove_corruption(notes, own.0, *snapshot),
+            Self::Reported { cause, index } => notes.add_report(own.0, cause, *index),
+            Self::ReportEnded { index } => notes.remove_report(own.0, *index),
             Self::Recovered => drop(notes.failures.remove(&own.0)),
         }
     }
@@ -58,6 +83,9 @@ pub(crate) struct NotesView {
     version: Option<i32>,
     has_read: bool,
     needs_read: bool,
+    /// The next read must follow a transaction, because the server may lag.
+    needs_sync: bool,
+    is_corrupt: bool,
     /// The last request failed, so the next waits for a poll.
     is_paused: bool,
     in_flight: bool,
@@ -66,6 +94,15 @@ pub(crate) struct NotesView {
 impl NotesView {
     pub(crate) fn get(&self) -> &Notes {
         &self.view
+    }
+
+    /// The notes as last read, without this replica's pending changes.
+    pub(crate) fn stored(&self) -> &Notes {
+        &self.stored
+    }
+
+    pub(crate) fn are_corrupt(&self) -> bool {
+        self.is_corrupt
     }
 
     pub(super) fn version(&self) -> Option<i32> {
@@ -77,18 +114,20 @@ impl NotesView {
         self.has_read || !cx.facts.sends_reports
     }
 
-    /// Whether the last [`refresh`](Self::refresh) has completed.
+    /// Whether the last [`refresh`](Self::refresh) or [`sync`](Self::sync) has completed.
     pub(crate) fn are_fresh(&self) -> bool {
-        !(self.needs_read || self.in_flight || self.is_paused)
+        !(self.needs_read || self.needs_sync || self.in_flight || self.is_paused)
     }
 
     pub(crate) fn are_stored(&self) -> bool {
         self.unstored.is_empty()
     }
 
-    /// Whether a change that may concern a divergence has yet to be stored.
-    pub(crate) fn has_unstored_sides(&self) -> bool {
-        !self.are_stored() && self.view.divergence().is_some() && !planted!(NotesStayInMemory)
+    /// Whether a change that may concern the side or the doubt of a state or a snapshot has yet to be stored.
+    pub(crate) fn has_unstored_origins(&self) -> bool {
+        let is_origin = |change: &Change| matches!(change, Change::Authored { .. } | Change::Restoring(_));
+        self.unstored.iter().any(|change| is_origin(change) || self.view.divergence().is_some())
+            && !planted!(NotesStayInMemory)
     }
 
     /// The group's divergence. It counts from when it is found until its end is stored.
@@ -99,10 +138,11 @@ impl NotesView {
         Some(Divergence { index: first.index, peer, of_state: first.of_state })
     }
 
-    pub(crate) fn marks(&self) -> Option<Marks> {
+    pub(crate) fn marks(&self, own: NodeId) -> Option<Marks> {
         let mut marks = Marks::of(&self.view);
         // A copy of this replica's state contains no stored snapshot.
         marks.snapshot_floor = 0;
+        marks.is_in_doubt = self.view.state_doubt(own.0) != Doubt::NONE;
         self.has_read.then_some(marks)
     }
 
@@ -129,12 +169,21 @@ impl NotesView {
         (self.needs_read, self.is_paused) = (true, false);
     }
 
+    /// Like [`refresh`](Self::refresh), but the read sees every change that ZooKeeper has acknowledged by now.
+    pub(crate) fn sync(&mut self) {
+        (self.needs_sync, self.is_paused) = (true, false);
+    }
+
     /// Reads or writes the znode, if that is due.
     pub(crate) fn advance(&mut self, cx: &mut Context<'_>, info: &GroupInfo) {
         if self.in_flight || self.is_paused || !cx.facts.sends_reports || !cx.facts.usable() || !info.is_identified() {
             return;
         }
-        if std::mem::take(&mut self.needs_read) {
+        if std::mem::take(&mut self.needs_sync) {
+            self.in_flight = true;
+            // Like every transaction, this one gets a check of the group's anchor.
+            info.call_notes(cx, NotesCall::Sync, Request::Multi(Vec::new()));
+        } else if std::mem::take(&mut self.needs_read) {
             self.in_flight = true;
             info.call_notes(cx, NotesCall::Read, Request::Get { path: info.paths().notes(), watch: false });
         } else if self.has_read && !self.are_stored() && !planted!(NotesStayInMemory) {
@@ -155,7 +204,9 @@ impl NotesView {
                 let had_read = std::mem::replace(&mut self.has_read, true);
                 self.version = found.as_ref().map(|(_, stat)| stat.version);
                 // Corrupt notes erase nothing that this replica knows. Its next change overwrites them.
-                if let Ok(stored) = found.map(|(bytes, _)| Notes::decode_for(&bytes, info.uuid())).transpose() {
+                let decoded = found.map(|(bytes, _)| Notes::decode_for(&bytes, info.uuid())).transpose();
+                self.is_corrupt = decoded.is_err();
+                if let Ok(stored) = decoded {
                     self.merge(cx, info, stored.unwrap_or_default());
                 } else if !had_read {
                     // They may have held the version.
@@ -166,6 +217,8 @@ impl NotesView {
                 NotesCall::Write,
                 Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion | Reason::NodeExists, .. }),
             ) => self.needs_read = true,
+            (NotesCall::Sync, Outcome::Ok(_)) => self.needs_read = true,
+            (NotesCall::Sync, _) => (self.needs_sync, self.is_paused) = (true, !self.needs_read),
             _ => self.is_paused = !self.needs_read,
         }
     }

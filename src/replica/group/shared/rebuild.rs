@@ -11,11 +11,14 @@
 use std::time::Duration;
 
 use bequest_recovery::backoff::Backoff;
+use bequest_recovery::unstable::Doubt;
 
+use super::notes::Replacement;
 use super::repair_wait::RepairWait;
 use crate::error::RebuildError;
 use crate::replica::context::Context;
 use crate::replica::event::{Now, Token};
+use crate::replica::safeguard::Safeguard;
 
 /// How long a rebuild waits for a leader or a snapshot store that does not work.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -33,13 +36,30 @@ struct Attempt {
     has_evidence: bool,
 }
 
+/// What was decided before a restore (`group/trust.rs`).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Restoring {
+    pub(crate) replacement: Replacement,
+    /// The snapshot's doubt at that time.
+    pub(crate) doubt: Doubt,
+    pub(crate) safeguard: Option<Safeguard>,
+    /// The snapshot is loaded, and the notes are being read once more.
+    pub(crate) is_rechecked: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Rebuild {
     attempt: Option<Attempt>,
     /// The term in which the last automatic rebuild began.
     automatic_term: u64,
-    /// Why the state must be replaced, and when to try again.
-    corruption: Option<(String, RepairWait)>,
+    /// Why the state must be replaced.
+    corruption: Option<String>,
+    /// When to try the next automatic rebuild, after one that has failed.
+    retry: Option<RepairWait>,
+    /// When to try the next transfer to a sounder member, after one that has failed.
+    transfer_retry: Option<RepairWait>,
+    /// The last restore that this replica has prepared, whether or not for a rebuild.
+    pub(crate) restoring: Option<Restoring>,
     /// The cause that the application has reported. No check of a copy can refute it.
     report: Option<String>,
     /// It has been repeated since the notes were last read.
@@ -62,8 +82,8 @@ impl Rebuild {
         self.automatic_term
     }
 
-    pub(crate) fn state_is_corrupt(&mut self, cx: &Context<'_>, cause: String) {
-        self.corruption.get_or_insert((cause, RepairWait::due(cx.now)));
+    pub(crate) fn state_is_corrupt(&mut self, cause: String) {
+        self.corruption.get_or_insert(cause);
         self.attempt.iter_mut().for_each(|attempt| attempt.has_evidence = true);
     }
 
@@ -72,9 +92,9 @@ impl Rebuild {
     }
 
     /// Takes the application's report. `status` describes it with its remedy.
-    pub(crate) fn reported(&mut self, cx: &Context<'_>, cause: String, status: String) {
-        (self.report, self.corruption) = (Some(cause), None);
-        self.state_is_corrupt(cx, status);
+    pub(crate) fn reported(&mut self, cause: String, status: String) {
+        (self.report, self.corruption, self.retry, self.transfer_retry) = (Some(cause), None, None, None);
+        self.state_is_corrupt(status);
     }
 
     pub(crate) fn report(&self) -> Option<&str> {
@@ -87,20 +107,33 @@ impl Rebuild {
 
     /// A copy of the state has passed its check.
     pub(crate) fn copy_is_sound(&mut self) {
-        self.corruption.take_if(|_| self.report.is_none());
+        if self.corruption.take_if(|_| self.report.is_none()).is_some() {
+            (self.retry, self.transfer_retry) = (None, None);
+        }
     }
 
     pub(crate) fn corruption(&self) -> Option<&str> {
-        self.corruption.as_ref().map(|(cause, _)| cause.as_str())
+        self.corruption.as_deref()
     }
 
-    pub(crate) fn is_paused(&self, now: Now) -> bool {
-        self.pause.is_some_and(|(since, pause)| now < since + pause)
-    }
-
-    /// Returns whether to try to replace a corrupt state now.
+    /// Returns whether to try an automatic rebuild now.
     pub(crate) fn take_retry(&mut self, now: Now) -> bool {
-        self.corruption.as_mut().is_some_and(|(_, wait)| wait.take_retry(now))
+        let is_paused = self.pause.is_some_and(|(since, pause)| now < since + pause);
+        !is_paused && self.retry.get_or_insert(RepairWait::due(now)).take_retry(now)
+    }
+
+    pub(crate) fn reset_retry(&mut self) {
+        self.retry = None;
+    }
+
+    /// Returns whether to try a transfer to a sounder member now.
+    pub(crate) fn take_transfer_retry(&mut self, now: Now) -> bool {
+        self.transfer_retry.get_or_insert(RepairWait::due(now)).take_retry(now)
+    }
+
+    /// Another member serves as leader, so transfers can succeed.
+    pub(crate) fn transfer_succeeded(&mut self) {
+        self.transfer_retry = None;
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -136,6 +169,7 @@ impl Rebuild {
             self.pause = Some((cx.now, recent.map_or(PAUSE.min, |(_, pause)| PAUSE.after(pause))));
         }
         self.copy_is_sound();
+        self.retry = None;
         self.floor().inspect(|_| self.end(cx, Ok(index))).is_some()
     }
 

@@ -20,16 +20,16 @@ use bequest_recovery::entry::Position;
 use bequest_recovery::pack::{LogPack, ObjectName, Pack};
 use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
-use bequest_recovery::record::SnapshotName;
 use bequest_recovery::store::Reply;
 use bytes::Bytes;
 
 use super::pin::Pin;
+use super::snapshot_at;
 use crate::error::GroupError;
 use crate::replica::context::Context;
 use crate::replica::event::{Apply, Effect, MachineEvent, Now};
-use crate::replica::group::divergence;
 use crate::replica::group::shared::{wal_rolled_back, BadObject, Condition, Shared};
+use crate::replica::group::trust;
 use crate::replica::status::RestoreProgress;
 use download::Download;
 pub(super) use history::check_catalog;
@@ -144,7 +144,7 @@ impl StoreRestore {
                 self.queued.retain(|chunks| *chunks > 0);
             }
             (MachineEvent::Restored { restore }, Stage::Installing { id, end }) if restore == id => {
-                divergence::restored(shared, cx, SnapshotName { index: end.index, term: end.term });
+                trust::restored(shared, cx, snapshot_at(end));
                 shared.apply.replayed_to(end);
                 self.stage = Stage::Replaying { position: end, is_verified: true };
             }
@@ -161,15 +161,21 @@ impl StoreRestore {
         self.advance(shared, cx)
     }
 
+    pub(super) fn is_loaded(&self) -> bool {
+        matches!(self.stage, Stage::Loading { packs_left: 0, .. }) && self.queued.is_empty()
+    }
+
+    pub(super) fn install(&mut self, shared: &Shared, cx: &mut Context<'_>) {
+        if let Stage::Loading { id, snapshot: Extent { end, .. }, .. } = self.stage {
+            cx.push(Effect::RestoreFinish { group: shared.info.number(), restore: id, applied: end.index });
+            self.stage = Stage::Installing { id, end };
+        }
+    }
+
     /// Passes packs to the state machine in order. Nothing is taken while it installs, so no failure can interrupt that.
     fn advance(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Result<(), Failure> {
         while self.queued.len() < QUEUED_MAX {
             match self.stage {
-                Stage::Loading { id, snapshot, packs_left: 0 } if self.queued.is_empty() => {
-                    let (group, end) = (shared.info.number(), snapshot.end);
-                    cx.push(Effect::RestoreFinish { group, restore: id, applied: end.index });
-                    self.stage = Stage::Installing { id, end };
-                }
                 Stage::Loading { packs_left: 0, .. } | Stage::Installing { .. } => break,
                 Stage::Loading { .. } | Stage::Replaying { .. } => {
                     let Some(next) = self.download.next() else { break };

@@ -4,10 +4,12 @@ use bequest_recovery::catalog::{total_bytes, Catalog, Extent};
 use bequest_recovery::entry::Position;
 use bequest_recovery::planted;
 use bequest_recovery::reader::Tail;
+use bequest_recovery::unstable::Trust;
 
 use crate::replica::context::Context;
-use crate::replica::group::divergence;
+use crate::replica::group::catch_up::snapshot_at;
 use crate::replica::group::shared::{BadObject, Shared};
+use crate::replica::group::trust;
 
 /// Where a restore begins.
 #[derive(Clone, Copy, Debug)]
@@ -25,13 +27,14 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// Returns the shortest route without an object that is known to be unreadable, or else such an object.
+    /// Returns the route with the least doubt, and of those the shortest. It avoids the objects that are known to be
+    /// unreadable. If no route does, the error names one.
     pub(crate) fn choose(shared: &Shared, cx: &Context<'_>, catalog: &Catalog, tail: &Tail) -> Result<Self, BadObject> {
         if let Some(route) = Self::for_rebuild(shared, catalog).filter(|_| !planted!(RebuildKeepsTheState)) {
             return Ok(route);
         }
         let from_state =
-            state_position(shared, tail).filter(|_| !divergence::is_discarded(shared, cx)).and_then(|position| {
+            state_position(shared, tail).filter(|_| !trust::is_discarded(shared, cx)).and_then(|position| {
                 Some(Self { origin: Origin::State(position), logs: catalog.logs_after(position.index)?.to_vec() })
             });
         let from_snapshot =
@@ -44,7 +47,10 @@ impl Route {
             routes.drain(..routes.len() - 1);
         }
         // The sort is stable, so a tie keeps the state.
-        routes.sort_by_key(Self::bytes);
+        let (notes, own) = (shared.notes.get(), shared.notes.get().state_doubt(cx.config.node.0));
+        routes.sort_by_key(|route| {
+            (route.snapshot().map_or(own, |snapshot| notes.snapshot_doubt(snapshot_at(snapshot.end))), route.bytes())
+        });
         let defect = |route: &Self| route.extents().find_map(|extent| shared.snapshots.bad_object(extent)).cloned();
         let mut first_defect = None;
         for route in routes {
