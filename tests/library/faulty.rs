@@ -37,6 +37,8 @@ struct Host {
     /// A copy grows for this many seconds.
     copy_seconds: usize,
     cannot_copy: bool,
+    /// How many copies have been begun.
+    copies: usize,
     /// A copy is this many bytes longer than the state.
     padding: usize,
     /// The next number is not stored.
@@ -133,6 +135,7 @@ impl DurableStateMachine for List {
     }
 
     fn snapshot(&mut self, to: PathBuf) -> Result<CopyJob> {
+        self.host().copies += 1;
         let (view, host) = (rmp_serde::to_vec(&self.contents)?, self.host().clone());
         Ok(Box::new(move || {
             for second in 0..host.copy_seconds {
@@ -176,10 +179,10 @@ impl DurableStateMachine for List {
     }
 }
 
-/// Two nodes, of which the first leads at the start.
+/// Two nodes, of which the first leads at the start. A third host is there for a new member.
 struct Pair {
     cluster: Cluster<Durable<List>>,
-    hosts: [Arc<Mutex<Host>>; 2],
+    hosts: [Arc<Mutex<Host>>; 3],
 }
 
 impl Pair {
@@ -188,7 +191,8 @@ impl Pair {
     }
 
     async fn start_with(hosts: [Host; 2], configure: fn(NodeBuilder) -> NodeBuilder) -> Result<Self> {
-        let hosts = hosts.map(|host| Arc::new(Mutex::new(host)));
+        let [first, second] = hosts;
+        let hosts = [first, second, Host::default()].map(|host| Arc::new(Mutex::new(host)));
         let shared = hosts.clone();
         let builder = Cluster::builder(move |node, dir| List::open(dir, &shared[node as usize - 1]))
             .limits(Limits { wal_bytes: 64 << 10, ..default_limits() })

@@ -7,12 +7,14 @@ use std::time::Duration;
 use bequest::apply::{Answer, Applier};
 use bequest::replica::event::{Apply, MachineEvent, Token};
 use bequest::replica::input::{MachineReport, TICK_INTERVAL};
+use bequest::unstable::Safeguard;
 use bytes::Bytes;
 
 use crate::ledger::Accounts;
 use crate::machine::{self, Lists, State, Took, Window};
 use crate::service::VERSION_MAX;
 use crate::timeline::Advance;
+use crate::truth::{Fact, StateFacts};
 
 /// Begins a chunk that only adds to a snapshot's size.
 const BALLAST: &str = "ballast";
@@ -23,7 +25,7 @@ pub enum Job {
     Apply(Vec<Apply>),
     Query(Token),
     Take { upload: u64, credit: u32 },
-    Begin(u64),
+    Begin(u64, Option<Safeguard>),
     Chunk(u64, Bytes),
     Finish { restore: u64, applied: u64 },
     Abandon(u64),
@@ -69,6 +71,8 @@ pub struct Host {
     pub ballast: Vec<usize>,
     /// Snapshots begin, and then send nothing.
     pub snapshots_hang: bool,
+    /// What has happened to the state since [`crate::truth`] last looked.
+    pub facts: Vec<Fact>,
 }
 
 impl Host {
@@ -91,6 +95,7 @@ impl Host {
             is_corrupt: false,
             ballast: Vec::new(),
             snapshots_hang: false,
+            facts: Vec::new(),
         }
     }
 
@@ -136,7 +141,12 @@ impl Host {
 
     /// Makes the next command leave a state that only the application can tell from a sound one.
     pub fn rot(&mut self) {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner).next_side = Some(machine::ROTTEN);
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).rots = true;
+    }
+
+    pub fn state(&self) -> StateFacts {
+        let found = self.list(machine::FAULT);
+        StateFacts { applied: self.applied(), is_faulty: found[0] == 1, origin: found[1] }
     }
 
     pub fn side(&self) -> u64 {
@@ -172,7 +182,7 @@ impl Host {
 
     /// Whether a snapshot is being taken over.
     pub fn restoring(&self) -> bool {
-        let taken = |job: &Job| matches!(job, Job::Begin(_) | Job::Finish { .. });
+        let taken = |job: &Job| matches!(job, Job::Begin(..) | Job::Finish { .. });
         self.restore.is_some() || self.jobs.iter().any(taken)
     }
 
@@ -240,13 +250,15 @@ impl Host {
             }
             Job::Query(token) => vec![Output::Query(token)],
             Job::Take { upload, credit } => self.take(upload, credit),
-            Job::Begin(restore) => {
+            Job::Begin(restore, safeguard) => {
+                self.facts.extend(safeguard.map(|safeguard| Fact::Saved(safeguard, self.state())));
                 self.restore = Some((restore, Vec::new()));
                 Vec::new()
             }
             Job::Chunk(number, chunk) => match &mut self.restore {
                 Some((restore, chunks)) if *restore == number => {
                     chunks.push(chunk);
+                    self.facts.push(Fact::TookChunk);
                     vec![Output::Event(MachineEvent::RestoreTook { restore: number })]
                 }
                 _ => Vec::new(),
@@ -312,6 +324,7 @@ impl Host {
         let Some((restore, chunks)) = self.restore.take_if(|(restore, _)| *restore == number) else {
             return Vec::new();
         };
+        let old = self.state();
         let result = self.applier.restore().map_err(|error| error.to_string()).and_then(|mut restoring| {
             let mut chunks = chunks.into_iter().filter(|chunk| !chunk.starts_with(BALLAST.as_bytes()));
             chunks.try_for_each(|chunk| restoring.write(chunk)).map_err(|error| error.to_string())?;
@@ -319,6 +332,7 @@ impl Host {
         });
         match result {
             Ok(()) => {
+                self.facts.push(Fact::Replaced { old, new: self.state() });
                 let output = [Output::Restored, Output::Event(MachineEvent::Restored { restore })];
                 output.into_iter().chain(self.deadline_change()).collect()
             }

@@ -22,8 +22,8 @@ const LEASES: u64 = u64::MAX - 1;
 const UPGRADES: u64 = u64::MAX - 2;
 /// Where a key is expected in a snapshot or a query: the side.
 pub const SIDE: u64 = u64::MAX - 3;
-/// The side of a state that is corrupt, although its answers, its digest and its copies pass every check.
-pub const ROTTEN: u64 = 1_000;
+/// Where a key is expected in a snapshot or a query: whether the state is faulty. A query also returns its origin.
+pub const FAULT: u64 = u64::MAX - 4;
 
 /// Expiries in group time, by the value that granted them.
 type Leases = BTreeMap<u64, Duration>;
@@ -38,6 +38,10 @@ pub struct State {
     pub upgrades: u64,
     /// Names the last injected divergence that this state descends from. Only an odd one changes the state's digest.
     pub side: u64,
+    /// The state is corrupt, although its answers, its digest and its copies pass every check.
+    pub is_faulty: bool,
+    /// The index of the last snapshot that it has restored.
+    pub origin: u64,
     pub rows: BTreeMap<Bytes, Bytes>,
 }
 
@@ -61,6 +65,8 @@ pub struct Window {
     pub spoils_answer: bool,
     /// Makes the next command move the state to this side.
     pub next_side: Option<u64>,
+    /// Makes the next command leave a faulty state.
+    pub rots: bool,
     /// The durable state to be written, if a batch ended since it was taken last.
     pub committed: Option<State>,
     /// Whether the machine says that it is ready to lead.
@@ -164,6 +170,8 @@ impl StateMachine for Lists {
         self.window().took.push(Took { index, key, value });
         let next_side = self.window().next_side.take();
         self.state.side = next_side.unwrap_or(self.state.side);
+        let rots = std::mem::take(&mut self.window().rots);
+        self.state.is_faulty |= rots;
         let is_spoiled = std::mem::take(&mut self.window().spoils_answer);
         bytes_of(&[index, 0][..1 + usize::from(is_spoiled)])
     }
@@ -234,6 +242,8 @@ impl StateMachine for Lists {
             }
         } else if key == SIDE {
             numbers.push(self.state.side);
+        } else if key == FAULT {
+            numbers.extend([self.state.is_faulty.into(), self.state.origin]);
         } else {
             numbers.extend(list(key));
         }
@@ -247,6 +257,7 @@ impl StateMachine for Lists {
             self.state.leases.clone(),
             self.state.upgrades,
             self.state.side,
+            self.state.is_faulty,
         )))
     }
 
@@ -258,6 +269,7 @@ impl StateMachine for Lists {
             leases: Leases::new(),
             upgrades: 0,
             side: 0,
+            is_faulty: false,
         }))
     }
 
@@ -270,7 +282,7 @@ fn bytes_of(numbers: &[u64]) -> Bytes {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>().into()
 }
 
-struct View(BTreeMap<u64, Vec<u64>>, Accounts, Leases, u64, u64);
+struct View(BTreeMap<u64, Vec<u64>>, Accounts, Leases, u64, u64, bool);
 
 // Values of one list in one chunk: small enough for many chunks, and an unchanged part of a list is an unchanged chunk.
 const CHUNK_VALUES: usize = 16;
@@ -293,6 +305,9 @@ impl Snapshot for View {
         if self.4 > 0 {
             chunk(bytes_of(&[SIDE, self.4]))?;
         }
+        if self.5 {
+            chunk(bytes_of(&[FAULT, 1]))?;
+        }
         if self.1.untouched() {
             return Ok(());
         }
@@ -307,6 +322,7 @@ struct Incoming<'a> {
     leases: Leases,
     upgrades: u64,
     side: u64,
+    is_faulty: bool,
 }
 
 impl Restore for Incoming<'_> {
@@ -320,6 +336,10 @@ impl Restore for Incoming<'_> {
         }
         if key == SIDE {
             self.side = from;
+            return Ok(());
+        }
+        if key == FAULT {
+            self.is_faulty = true;
             return Ok(());
         }
         if key == LEASES {
@@ -350,6 +370,8 @@ impl Restore for Incoming<'_> {
             leases: self.leases,
             upgrades: self.upgrades,
             side: self.side,
+            is_faulty: self.is_faulty,
+            origin: applied,
             rows,
         };
         machine.index.set(applied);

@@ -63,6 +63,7 @@ mod succession;
 mod timeline;
 mod trace;
 mod trouble;
+mod truth;
 mod wal;
 mod words;
 mod world;

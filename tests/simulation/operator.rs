@@ -1,9 +1,12 @@
 //! Random operator actions on groups of up to three members, between divergences, corrupt states, crashes and lost disks.
 //!
 //! I11 and I15 are checked after every step, and I12 is one of the actions. The operator knows which state is right, and never
-//! rebuilds a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`.
+//! rebuilds a member that has it. Each round ends with the runbook's remedy, which must lead to `ok`. [`latent`] adds faults
+//! that are reported only after they have spread.
 //!
 //! `BEQUEST_FIRST_SEED` and `BEQUEST_SEEDS` select the runs, and `BEQUEST_TRACE=1` traces them.
+
+mod latent;
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::time::Duration;
@@ -12,10 +15,8 @@ use bequest::replica::event::NodeId;
 use bequest::replica::input::{GroupInput, MachineReport};
 use bequest::{ReasonCode, Role};
 use bequest_recovery::admin::{accept_state, Change};
-use bequest_recovery::notes::Notes;
-use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::Pointer;
-use bequest_recovery::unstable::reported_corruption;
+use bequest_recovery::unstable::Trust;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -25,9 +26,9 @@ use crate::counts::Counts;
 use crate::death::Death;
 use crate::dice::Dice;
 use crate::host::Host;
-use crate::machine::ROTTEN;
 use crate::mix::{Micros, MILLI, OPERATED, SECOND};
 use crate::process::Replica;
+use crate::truth::{Truth, CAUSE};
 use crate::world::{Happening, Pid, Place, World};
 use crate::{genesis, quietly, said, setting, store};
 
@@ -50,6 +51,7 @@ enum Action {
     Kill,
     Restart,
     Wipe,
+    Rejoin,
     Write,
     FailOver,
 }
@@ -57,8 +59,8 @@ enum Action {
 const ACTIONS: &[Action] = {
     use Action::*;
     &[
-        Accept, Add, Add, Remove, Withdraw, Transfer, Rebuild, Rebuild, Start, Start, Kill, Restart, Wipe, Write,
-        Write, FailOver,
+        Accept, Add, Add, Remove, Withdraw, Transfer, Rebuild, Rebuild, Start, Start, Kill, Restart, Wipe, Rejoin,
+        Write, Write, FailOver,
     ]
 };
 
@@ -77,10 +79,19 @@ struct Operator {
     accepts_any: bool,
     /// All members have reported `ok` since the latest divergence.
     is_resolved: bool,
-    /// The sides of the stored snapshots, cached for this pointer.
-    stored: (Pointer, Vec<u64>),
+    /// The stored snapshots, cached for this pointer.
+    stored: (Pointer, Vec<Stored>),
     /// The members whose next command corrupts their state.
     unreported: Vec<u64>,
+    /// A fault has had time to spread, so snapshots and healthy members may have it.
+    has_latent_fault: bool,
+}
+
+/// What a stored snapshot really holds.
+#[derive(Clone, Copy, Debug)]
+struct Stored {
+    side: u64,
+    is_faulty: bool,
 }
 
 fn place(node: u64) -> Place {
@@ -91,7 +102,7 @@ impl Operator {
     fn new(seed: u64) -> Self {
         let mix = &OPERATED[seed as usize % OPERATED.len()];
         let mut world = World::empty(Dice::seeded(seed), mix, setting("BEQUEST_TRACE") == Some(1));
-        world.by_hand = true;
+        (world.by_hand, world.truth) = (true, Some(Truth::default()));
         let (random, actions) = (StdRng::seed_from_u64(seed), vec![format!("{} durable={}", mix.name, world.durable)]);
         Self {
             world,
@@ -104,10 +115,11 @@ impl Operator {
             is_resolved: true,
             stored: Default::default(),
             unreported: Vec::new(),
+            has_latent_fault: false,
         }
     }
 
-    fn run(&mut self) {
+    fn start(&mut self) {
         self.change(Change::Upgrade);
         if self.world.mix.store.is_some() {
             self.change(Change::MoveToStore(store::location()));
@@ -116,6 +128,10 @@ impl Operator {
             self.act(Action::Add, 3);
         }
         self.recover();
+    }
+
+    fn run(&mut self) {
+        self.start();
         for round in 1..=ROUNDS {
             if round == ROUNDS {
                 self.corrupt();
@@ -137,11 +153,11 @@ impl Operator {
         let (is_member, pid) = (self.world.is_member(node), self.pid(node));
         let has_joined = self.replica(node).is_some_and(|replica| replica.joined);
         let applies = match action {
-            Action::Accept => self.has_chosen_side(node) && self.has_caught_up(),
+            Action::Accept => self.has_chosen_side(node) && !self.is_rotten(node) && self.has_caught_up(),
             Action::Add => !is_member && pid.is_none(),
             Action::Remove => is_member && self.members().len() > 1,
             Action::Rebuild => has_joined && (self.is_resolved || !self.has_chosen_side(node)),
-            Action::Withdraw | Action::Transfer | Action::Write => has_joined,
+            Action::Withdraw | Action::Transfer | Action::Write | Action::Rejoin => has_joined,
             Action::Start => is_member && pid.is_none(),
             Action::Kill | Action::Restart | Action::Wipe | Action::FailOver => true,
         };
@@ -150,11 +166,7 @@ impl Operator {
         }
         self.log(&format!("{action:?}"), node);
         match action {
-            Action::Accept => {
-                let call = Call::new(async move |zk| accept_state(zk, &genesis::name(0), node).await);
-                call.complete(&mut self.world.zoo).expect("it is a member");
-                self.world.pump();
-            }
+            Action::Accept => self.accept(node),
             Action::Add => self.change(Change::Add(node)),
             Action::Remove => self.change(Change::Remove(node)),
             Action::Withdraw => self.tell(node, GroupInput::SetCandidate(false)),
@@ -165,6 +177,13 @@ impl Operator {
             Action::Wipe => {
                 self.kill(node);
                 self.world.disks.remove(&place(node));
+            }
+            Action::Rejoin => {
+                let pid = pid.expect("it runs");
+                self.world.leave(pid, 0, GroupInput::Leave);
+                self.until("the replica leaves", |this| this.replica(node).is_none_or(|it| !it.joined));
+                self.world.rejoin(pid, 0);
+                self.until("the replica joins", |this| this.replica(node).is_none_or(|it| it.joined));
             }
             Action::Write => (0..self.pick(&[1, 10, 40])).for_each(|_| self.write(node)),
             Action::FailOver => {
@@ -180,6 +199,17 @@ impl Operator {
         let longest = self.pick(&[20 * MILLI, 200 * MILLI, 600 * MILLI]);
         let pause = self.random.random_range(1..longest);
         self.pass(pause);
+    }
+
+    fn accept(&mut self, node: u64) {
+        let call = Call::new(async move |zk| accept_state(zk, &genesis::name(0), node).await);
+        call.complete(&mut self.world.zoo).expect("it is a member");
+        self.truth().accepted();
+        self.world.pump();
+    }
+
+    fn truth(&mut self) -> &mut Truth {
+        self.world.truth.as_mut().expect("these runs have the checker")
     }
 
     /// Moves one member's state to a new side. A third member may be down meanwhile.
@@ -224,16 +254,11 @@ impl Operator {
     }
 
     fn is_rotten(&self, node: u64) -> bool {
-        self.replica(node).is_some_and(|it| it.host.side() == ROTTEN)
+        self.replica(node).is_some_and(|it| it.host.state().is_faulty)
     }
 
     fn is_reported(&self, node: u64) -> bool {
-        reported_corruption(&self.notes(), node).is_some()
-    }
-
-    fn notes(&self) -> Notes {
-        let znode = self.world.zoo.head().get(&GroupPaths::new(&genesis::name(0)).notes());
-        znode.map(|it| Notes::decode_for(&it.data, genesis::uuid(0)).expect("they are intact")).unwrap_or_default()
+        self.world.notes().report(node).is_some()
     }
 
     /// I15: no snapshot holds a state that was reported as soon as it became corrupt.
@@ -242,11 +267,13 @@ impl Operator {
             let node = self.unreported.remove(found);
             self.report(node);
         }
-        assert!(!self.stored_sides().contains(&ROTTEN), "I15: a reported state was published");
+        let is_published = !self.has_latent_fault && self.stored().iter().any(|snapshot| snapshot.is_faulty);
+        assert!(!is_published, "I15: a reported state was published");
     }
 
     fn report(&mut self, node: u64) {
-        let report = MachineReport::ReportedCorrupt("bad checksum".to_owned());
+        self.truth().reporting(node);
+        let report = MachineReport::ReportedCorrupt(CAUSE.to_owned());
         self.world.report_machine(self.pid(node).expect("it runs"), 0, report);
     }
 
@@ -273,9 +300,9 @@ impl Operator {
             let members = self.members();
             let source = members.iter().copied().find(|node| self.has_chosen_side(*node)).unwrap_or(members[0]);
             self.log("Choose", source);
-            self.repeat("the transfer", |this| this.transfer(source), |this| this.world.leader() == this.pid(source));
             self.chosen = self.replica(source).expect("it runs").host.side();
-            self.act(Action::Accept, source);
+            self.accept(source);
+            self.repeat("the transfer", |this| this.transfer(source), |this| this.world.leader() == this.pid(source));
             for node in members.into_iter().filter(|node| *node != source) {
                 let pid = self.pid(node).expect("it runs");
                 self.world.replica_mut(pid, 0).lifecycle.rebuilt.clear();
@@ -284,8 +311,12 @@ impl Operator {
                 self.repeat("the rebuild", |this| this.world.rebuild(pid, 0), is_rebuilt);
             }
         }
+        latent::accept_what_no_member_can_repair(self);
         self.until("all members report ok", |this| this.replicas().all(is_ok));
-        assert!(!(1..=3).any(|node| self.is_rotten(node)), "I15: ok is reported with a corrupt state");
+        assert!(
+            self.has_latent_fault || !(1..=3).any(|node| self.is_rotten(node)),
+            "I15: ok is reported with a corrupt state"
+        );
         let side = self.replicas().next().expect("members run").host.side();
         (self.chosen, self.accepts_any, self.is_resolved) = (side, false, true);
     }
@@ -304,21 +335,20 @@ impl Operator {
             |it: &&Replica| matches!(it.role(), Role::Leader | Role::Follower) && it.host.applied() >= index;
         let are_chosen = self.replicas().filter(is_in_use).all(|replica| replica.host.side() == chosen);
         assert!(are_chosen, "I11: ok is reported with a state of a side that was not chosen");
-        let are_chosen = self.stored_sides().iter().all(|side| *side == chosen);
+        let are_chosen = self.stored().iter().all(|snapshot| snapshot.side == chosen);
         assert!(are_chosen, "I11: ok is reported with a snapshot of a side that was not chosen");
     }
 
-    fn stored_sides(&mut self) -> &[u64] {
+    fn stored(&mut self) -> &[Stored] {
         let (world, mirror) = (&self.world, &self.world.groups[0].mirror);
         if self.stored.0 != mirror.pointer {
             let names = [mirror.pointer.previous, mirror.pointer.newest].into_iter().flatten();
-            let sides = match mirror.published().next() {
-                Some(catalog) => catalog.snapshots.iter().map(|snapshot| world.restore(0, snapshot).side()).collect(),
-                None => names
-                    .map(|name| Host::restored(false, mirror.chunks(name, &world.zoo), name.index).side())
-                    .collect(),
+            let hosts: Vec<Host> = match mirror.published().next() {
+                Some(catalog) => catalog.snapshots.iter().map(|snapshot| world.restore(0, snapshot)).collect(),
+                None => names.map(|name| Host::restored(false, mirror.chunks(name, &world.zoo), name.index)).collect(),
             };
-            self.stored = (mirror.pointer.clone(), sides);
+            let stored = hosts.iter().map(|host| Stored { side: host.side(), is_faulty: host.state().is_faulty });
+            self.stored = (mirror.pointer.clone(), stored.collect());
         }
         &self.stored.1
     }
@@ -423,9 +453,10 @@ impl Operator {
     /// Records an action, with each running member's role, reason code and side before it.
     fn log(&mut self, action: &str, node: u64) {
         let millis = self.world.now / MILLI;
-        let mut line = format!("{millis} ms: {action} n{node}; snapshots={:?}", self.stored_sides());
+        let mut line = format!("{millis} ms: {action} n{node}; snapshots={:?}", self.stored());
         for (node, replica) in (1..=3).filter_map(|node| Some((node, self.replica(node)?))) {
-            line += &format!(" n{node}={:?}", (replica.role(), replica.details.reason_code, replica.host.side()));
+            let (code, host) = (replica.details.reason_code, &replica.host);
+            line += &format!(" n{node}={:?}", (replica.role(), code, host.side(), host.state()));
         }
         self.world.counts.one(action);
         self.world.note(&line, || line.clone());
@@ -437,25 +468,38 @@ fn is_ok(replica: &Replica) -> bool {
     replica.details.reason_code == Some(ReasonCode::Ok)
 }
 
-#[test]
-fn operator_actions_keep_the_invariants() {
-    let (first, seeds) = (setting("BEQUEST_FIRST_SEED").unwrap_or(0), setting("BEQUEST_SEEDS").unwrap_or(SEEDS));
+/// Plays the selected seeds, of which there are `default_seeds` unless the environment sets a number. A run of that many
+/// must reach each of the `outcomes`.
+fn play(run: fn(&mut Operator), default_seeds: u64, outcomes: &[&str]) {
+    let first = setting("BEQUEST_FIRST_SEED").unwrap_or(0);
+    let seeds = setting("BEQUEST_SEEDS").unwrap_or(default_seeds);
     let (mut counts, mut failed) = (Counts::default(), Vec::new());
     for seed in first..first + seeds {
         let mut operator = Operator::new(seed);
-        let result = quietly(|| catch_unwind(AssertUnwindSafe(|| operator.run())));
+        let result = quietly(|| catch_unwind(AssertUnwindSafe(|| run(&mut operator))));
         operator.world.trace.lines().for_each(|line| eprintln!("{line}"));
         counts.merge(&operator.world.counts);
         if let Err(payload) = result {
             operator.log("End", 0);
-            operator.actions.push(format!("{:?}", operator.notes()));
+            operator.actions.push(format!("{:?}", operator.world.notes()));
             println!("seed {seed}: {}\n  {}", said(&*payload), operator.actions.join("\n  "));
             failed.push(seed);
         }
     }
     assert!(failed.is_empty(), "replay with BEQUEST_SEEDS=1 and one of these as BEQUEST_FIRST_SEED: {failed:?}");
-    let outcomes = ["Choose", "NoSoundState", "rebuild completed", "ready standby took over"].map(String::from);
-    for what in ACTIONS.iter().map(|action| format!("{action:?}")).chain(outcomes) {
-        assert!(seeds < SEEDS || counts.get(&what) > 0, "never reached: {what}");
+    for what in ACTIONS.iter().map(|action| format!("{action:?}")).chain(outcomes.iter().map(ToString::to_string)) {
+        println!("{what}: {}", counts.get(&what));
+        assert!(seeds < default_seeds || counts.get(&what) > 0, "never reached: {what}");
     }
+}
+
+#[test]
+fn operator_actions_keep_the_invariants() {
+    play(Operator::run, SEEDS, &["Choose", "NoSoundState", "rebuild completed", "ready standby took over"]);
+}
+
+/// Plays one run with latent faults, and panics if it fails.
+#[cfg(planted)]
+pub fn play_latent_faults(seed: u64) {
+    latent::run(&mut Operator::new(seed));
 }

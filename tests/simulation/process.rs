@@ -389,7 +389,10 @@ impl World {
                 self.machine_output(pid, group, output);
             }
             Effect::SnapshotAbandon { group, upload } => process.replicas[group_of(group)].host.drop_upload(upload),
-            Effect::RestoreBegin { group, restore } => self.push_machine(pid, group, Job::Begin(restore)),
+            Effect::RestoreBegin { group, restore } => {
+                let safeguard = bequest::unstable::safeguard(&process.replicas[group_of(group)].details);
+                self.push_machine(pid, group, Job::Begin(restore, safeguard));
+            }
             Effect::RestoreChunk { group, restore, chunk } => self.push_machine(pid, group, Job::Chunk(restore, chunk)),
             Effect::RestoreFinish { group, restore, applied } => {
                 self.push_machine(pid, group, Job::Finish { restore, applied });

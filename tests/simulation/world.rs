@@ -206,6 +206,8 @@ pub struct World {
     pub held: Held,
     /// What happens, told in the protocol's words, where somebody listens.
     pub tale: Option<Tale>,
+    /// Which states and snapshots are really faulty, in runs that corrupt them.
+    pub truth: Option<crate::truth::Truth>,
     // Boxed, since a tree moves its entries about.
     queue: BTreeMap<(Micros, u64), Box<Happening>>,
     serial: u64,
@@ -276,6 +278,7 @@ impl World {
             service: Default::default(),
             held: Held::default(),
             tale: None,
+            truth: None,
             queue: BTreeMap::new(),
             serial: 0,
             dice,
@@ -316,6 +319,7 @@ impl World {
             }
             self.check_publications();
             self.tell_transactions();
+            self.check_truth();
             if done(self) {
                 return true;
             }

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use bequest::admin::RebuildError;
+use bequest::backup::{verify, BackupJob};
 use bequest::durable::Result;
-use bequest::ReasonCode;
+use bequest::{ReasonCode, ReplicaRole};
 
 use super::{Pair, SECOND};
 
@@ -113,16 +114,122 @@ async fn two_reported_states_stay_until_one_is_accepted_or_moved_away() -> Resul
     Ok(())
 }
 
-#[tokio::test]
-async fn the_sound_state_is_saved_before_a_snapshot_from_before_the_report_replaces_it() -> Result<()> {
+/// Node 1 publishes `[0]` while node 2, which has `[7]`, is down. Then node 1 is reported.
+async fn faulty_snapshots() -> Result<Pair> {
     let mut pair = garbled(&[1]).await?;
     pair.cluster.kill(2).await;
     pair.fill(1).await?;
     report(&pair, 1);
     pair.until("it is stored", async || pair.stored().await.is_ok_and(|found| !found.failures.is_empty())).await;
+    Ok(pair)
+}
+
+/// Starts node 2, which must restore a faulty snapshot. Returns the copy of its sound state.
+async fn overtake(pair: &mut Pair) -> Result<PathBuf> {
     pair.cluster.restart(2).await?;
     pair.until("it is in doubt", async || pair.status(2).reason.contains("the former state is saved")).await;
-    let backup = saved(&pair, 2, ".replaced.backup").ok_or("no copy")?;
-    assert_eq!(pair.restore(&backup).await?, Some(vec![7]));
+    assert_eq!(pair.read(2).await?, Some(vec![0]));
+    Ok(saved(pair, 2, ".replaced.backup").ok_or("no copy")?)
+}
+
+#[tokio::test]
+async fn the_sound_state_is_saved_before_a_snapshot_from_before_the_report_replaces_it() -> Result<()> {
+    let mut pair = faulty_snapshots().await?;
+    let backup = pair.host(1).dir.join("../group.backup");
+    assert!(BackupJob::new("test", &backup).run(&pair.cluster.admin()).await?.is_in_doubt);
+    assert!(verify(&backup).await?.is_in_doubt);
+    let copy = overtake(&mut pair).await?;
+    assert!(!verify(&copy).await?.is_in_doubt);
+    assert_eq!(pair.restore(&copy).await?, Some(vec![7]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_doubt_of_a_snapshot_outlives_the_membership_of_its_author() -> Result<()> {
+    let mut pair = faulty_snapshots().await?;
+    pair.cluster.kill(1).await;
+    pair.cluster.admin().add_member("test", 3).await?;
+    pair.cluster.admin().remove_member("test", 1).await?;
+    overtake(&mut pair).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_member_lets_writes_resume_and_does_not_pass_for_the_sound_one() -> Result<()> {
+    let mut pair = faulty_snapshots().await?;
+    pair.cluster.admin().add_member("test", 3).await?;
+    pair.cluster.restart(3).await?;
+    pair.fill(3).await?;
+    pair.until("node 1 is rebuilt", async || !pair.status(1).reason.contains("bad checksum")).await;
+    overtake(&mut pair).await?;
+    pair.fill(2).await?;
+    assert!(pair.status(2).reason.contains("the former state is saved"), "a copy of the same fault is no repair");
+    assert!(pair.cluster.admin().accept_state("test", 2).await?);
+    pair.codes_become([ReasonCode::Ok; 2]).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_state_that_was_recovered_from_its_own_faulty_snapshot_is_rebuilt_from_the_sound_member() -> Result<()> {
+    let mut pair = garbled(&[1]).await?;
+    pair.fill(1).await?;
+    pair.read(2).await?;
+    pair.cluster.kill(2).await;
+    report(&pair, 1);
+    pair.until("it is stored", async || pair.stored().await.is_ok_and(|found| !found.failures.is_empty())).await;
+    pair.cluster.wipe(1).await?;
+    pair.cluster.restart(1).await?;
+    assert_eq!(pair.read(1).await?, Some(vec![0]));
+    pair.cluster.restart(2).await?;
+    // Node 2 may have fallen behind the snapshots that replace the reported ones.
+    let is_kept = async || {
+        saved(&pair, 2, ".replaced.backup").is_some() || pair.read(1).await.is_ok_and(|state| state == Some(vec![7]))
+    };
+    pair.until("the sound state prevails or is saved", is_kept).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_report_after_a_restart_has_both_snapshots_replaced() -> Result<()> {
+    let mut pair = garbled(&[1]).await?;
+    pair.fill(1).await?;
+    pair.read(2).await?;
+    pair.cluster.restart(1).await?;
+    pair.codes_become([ReasonCode::Ok; 2]).await;
+    let (stored, term) = (async || pair.stored().await.map(|found| found.snapshots), pair.status(1).term);
+    report(&pair, 1);
+    both_hold(&pair, 7).await;
+    pair.until("both are new", async || stored().await.is_ok_and(|all| all.iter().all(|it| it.term >= term))).await;
+    assert_eq!(pair.rebirth().await?, Some(vec![7]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_reported_leader_yields_during_a_divergence_and_keeps_its_state() -> Result<()> {
+    let pair = Pair::start().await?;
+    pair.diverge(1, 7).await?;
+    report(&pair, 1);
+    pair.until("node 2 leads", async || pair.status(2).role == ReplicaRole::Leader).await;
+    assert_eq!(pair.read(1).await?, Some(vec![]));
+    pair.fill(2).await?;
+    pair.client(1).client().rebuild().await?;
+    both_hold(&pair, 7).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_report_through_the_handle_of_an_earlier_join_counts_at_once() -> Result<()> {
+    for restarts in [false, true] {
+        let mut pair = garbled(&[2]).await?;
+        let old = pair.client(2);
+        if restarts {
+            pair.cluster.restart(2).await?;
+        } else {
+            pair.cluster.rejoin("test", 2).await?;
+        }
+        old.client().report_corruption("bad checksum");
+        both_hold(&pair, 7).await;
+        pair.until("the report is removed", async || saved(&pair, 2, ".report").is_none()).await;
+    }
     Ok(())
 }

@@ -128,6 +128,24 @@ async fn a_state_far_above_its_limit_is_not_uploaded_until_the_limit_is_raised()
 }
 
 #[tokio::test]
+async fn a_snapshot_that_was_too_large_is_tried_again_although_no_write_fits_into_the_wal() -> Result<()> {
+    let mut pair = Pair::start().await?;
+    pair.cluster.kill(2).await;
+    pair.cluster.admin().set_limits("test", Limits { state_bytes: 1 << 20, ..pair.status(1).limits }).await?;
+    pair.host(1).padding = 5 << 20;
+    pair.push(1, 20 << 20).await?;
+    let hasty = pair.client(1).with_timeout(SECOND);
+    for bytes in [4000, 300, 0] {
+        while hasty.propose((0, "x".repeat(bytes))).await.is_ok() {}
+    }
+    let copies = pair.host(1).copies;
+    pair.until("it is refused again at the same index", async || pair.host(1).copies >= copies + 2).await;
+    assert!(pair.status(1).reason.contains("too large"));
+    pair.host(1).padding = 0;
+    pair.fill(1).await
+}
+
+#[tokio::test]
 async fn snapshots_resume_once_they_are_small_whatever_size_the_state_reports() -> Result<()> {
     for (reported, padding) in [(20 << 20, 5 << 20), (1, 45 << 20)] {
         let mut pair = Pair::start().await?;
