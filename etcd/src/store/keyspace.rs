@@ -87,11 +87,11 @@ impl Keyspace {
         if revision > self.meta.revision {
             return Err(StoreError::FutureRevision);
         }
-        self.retention.release(revision);
         if revision <= self.meta.compacted {
             return Err(StoreError::Compacted);
         }
         self.meta.compacted = revision;
+        self.retention.release(revision);
         Ok(())
     }
 

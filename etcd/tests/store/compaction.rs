@@ -86,6 +86,23 @@ fn a_client_can_compact_the_history_of_a_large_deletion() {
 }
 
 #[test]
+fn a_refused_compaction_leaves_the_retained_history() {
+    let mut replica = Replica::new(800_000);
+    (0..300).for_each(|_| drop(replica.run(put("k", vec![0; 871]))));
+    let (compacted, revision, events) = (replica.compacted(), replica.reader.revision(), replica.events_from(2));
+    assert!(compacted > 5 && events.is_ok());
+    for (target, refusal) in
+        [(5, StoreError::Compacted), (compacted, StoreError::Compacted), (revision + 1, StoreError::FutureRevision)]
+    {
+        assert_eq!(replica.try_run(compact(target)), Err(refusal));
+        replica.reader.defragment().expect("the store works");
+        assert_eq!(replica.events_from(2), events, "target={target}");
+    }
+    replica.run(compact(revision));
+    assert_eq!(replica.keys_at(revision - 1), Err(StoreError::Compacted));
+}
+
+#[test]
 fn compacted_rows_leave_the_disk() {
     let mut replica = Replica::new(AMPLE);
     let mut noise = 1_u32;

@@ -8,7 +8,7 @@ use bequest_etcd::proto::{Event, KeyValue, LeaseTimeToLiveRequest};
 use bequest_etcd::store::{Command, Interest, StoreError};
 use rand::Rng;
 
-use super::replica::{chunks_of, random_command, Replica, AMPLE};
+use super::replica::{chunks_of, compact, random_command, Replica, AMPLE};
 use super::requests::Requests;
 
 /// Small enough to refuse writes, to compact automatically, and never to do either.
@@ -127,6 +127,42 @@ fn check_replicas_agree(seed: u64, steps: usize) {
     }
 }
 
+/// The second replica gets only the accepted commands, at the same indexes and times.
+fn check_refusals_have_no_effect(seed: u64, steps: usize) {
+    let limit = LIMITS[seed as usize % LIMITS.len()];
+    let (mut all, mut accepted, mut requests) = (Replica::new(limit), Replica::new(limit), Requests::new(seed, 2));
+    // The alarm that reports a write beyond the state limit is left out.
+    let visible = |replica: &Replica| {
+        let (reader, oldest) = (&replica.reader, replica.reader.compacted());
+        let history = (oldest, replica.keys_at(oldest.max(1)), replica.events_from(oldest.max(0) + 1));
+        (history, reader.hash_kv(0), reader.size_bytes(), reader.leases(), replica.store.next_deadline())
+    };
+    let mut refusals = 0;
+    for step in 0..steps {
+        all.now += Duration::from_millis(requests.rng.random_range(0..200));
+        accepted.now = all.now;
+        let command = match requests.rng.random_bool(0.1) {
+            true => compact(all.compacted() - requests.rng.random_range(0..3)),
+            false => random_command(&mut requests),
+        };
+        match all.try_run(command.clone()) {
+            Ok(answer) => assert_eq!(accepted.run(command.clone()), answer, "seed={seed} step={step}"),
+            Err(_) => {
+                accepted.tick(all.now);
+                refusals += 1;
+            }
+        }
+        requests.revision = all.reader.revision();
+        assert_eq!(visible(&all), visible(&accepted), "seed={seed} step={step}: {command:?}");
+    }
+    assert!(refusals > steps / 10, "seed={seed}: the run did too little");
+}
+
+#[test]
+fn refused_commands_have_no_effect() {
+    (0..3).for_each(|seed| check_refusals_have_no_effect(seed, 400));
+}
+
 #[test]
 fn reads_events_and_sizes_follow_from_the_history() {
     (0..3).for_each(|seed| check_against_history(seed, 400));
@@ -143,5 +179,6 @@ fn many_random_logs_agree() {
     for seed in 3..100 {
         check_against_history(seed, 1_000);
         check_replicas_agree(seed, 1_000);
+        check_refusals_have_no_effect(seed, 400);
     }
 }
