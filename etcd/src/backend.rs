@@ -99,7 +99,7 @@ pub enum BackendError {
     /// The command may or may not have been committed.
     #[error("outcome unknown")]
     Unknown,
-    /// The target of a leadership transfer is not a member, or did not take over.
+    /// The target of a leadership transfer is not a member, or cannot take over. The leader stays.
     #[error("bad leader transferee")]
     BadTransferee,
     /// The replica has stopped or is shutting down.

@@ -89,7 +89,11 @@ impl Backend for GroupBackend {
     }
 
     fn transfer_leadership(&self, target: u64) -> Call<'_, ()> {
-        Box::pin(async move { self.client.election().transfer_to(target).await.map_err(of_election) })
+        Box::pin(async move {
+            let term = self.client.status().term;
+            let transferred = self.client.election().transfer_to(target).await;
+            transferred.map_err(|error| of_transfer(error, self.client.status().term > term))
+        })
     }
 
     fn describe_group(&self) -> Call<'_, Bytes> {
@@ -154,14 +158,34 @@ fn of_read(error: ReadError) -> BackendError {
     }
 }
 
+/// A transfer that has ended this node's term has had an effect, although its target does not lead.
+fn of_transfer(error: ElectionError, has_new_term: bool) -> BackendError {
+    match error {
+        ElectionError::NotElected { .. } if has_new_term => BackendError::Unknown,
+        error => of_election(error),
+    }
+}
+
 fn of_election(error: ElectionError) -> BackendError {
     match error {
         ElectionError::NotLeader { .. } => BackendError::NoLeader,
         ElectionError::NotAMember { .. }
         | ElectionError::Unreachable { .. }
         | ElectionError::NotElected { .. }
+        | ElectionError::TargetNotReady { .. }
         | ElectionError::TargetStopped { .. } => BackendError::BadTransferee,
         ElectionError::TimedOut(_) => BackendError::Unknown,
         _ => BackendError::Stopped,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transfer_counts_as_refused_only_if_the_leader_has_stayed() {
+        let failed = |has_new_term| of_transfer(ElectionError::NotElected { node: 2, leader: 1 }, has_new_term);
+        assert_eq!([false, true].map(failed), [BackendError::BadTransferee, BackendError::Unknown]);
     }
 }

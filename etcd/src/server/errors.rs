@@ -6,6 +6,9 @@ use crate::store::StoreError;
 use crate::{BackendError, ProposalError};
 
 const TOO_LARGE: &str = "etcdserver: request is too large";
+const NO_LEADER: &str = "etcdserver: no leader";
+const TIMED_OUT: &str = "etcdserver: request timed out";
+const STOPPED: &str = "etcdserver: server stopped";
 
 pub(super) fn too_large() -> Status {
     Status::invalid_argument(TOO_LARGE)
@@ -24,11 +27,11 @@ fn busy_because(cause: &str) -> Status {
 }
 
 pub(super) fn no_leader() -> Status {
-    Status::unavailable("etcdserver: no leader")
+    Status::unavailable(NO_LEADER)
 }
 
 pub(super) fn timed_out() -> Status {
-    Status::unavailable("etcdserver: request timed out")
+    Status::unavailable(TIMED_OUT)
 }
 
 pub(super) fn deadline_exceeded() -> Status {
@@ -36,7 +39,7 @@ pub(super) fn deadline_exceeded() -> Status {
 }
 
 pub(super) fn stopped() -> Status {
-    Status::unavailable("etcdserver: server stopped")
+    Status::unavailable(STOPPED)
 }
 
 /// A write had no effect because this node is starting or stopping. On this text alone, etcd's Go client repeats a
@@ -61,6 +64,18 @@ pub(super) fn mismatched_answer() -> Status {
 /// Whether a limit on size or load caused the failure.
 pub(super) fn is_refusal(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted || status.message() == TOO_LARGE
+}
+
+pub(super) fn is_no_leader(status: &Status) -> bool {
+    status.message() == NO_LEADER
+}
+
+/// Whether a client may conclude from the error that its call had no effect.
+///
+/// A call of several steps must not pass on such an error once an earlier step has had an effect, or a later one may.
+pub(super) fn denies_effect(status: &Status) -> bool {
+    !matches!(status.code(), Code::DeadlineExceeded | Code::Unknown | Code::Internal)
+        && !matches!(status.message(), TIMED_OUT | STOPPED)
 }
 
 pub(super) fn of_store(error: StoreError) -> Status {

@@ -20,8 +20,8 @@ use crate::proto::response_op::Response;
 use crate::proto::watch_create_request::FilterType;
 use crate::proto::watch_request::RequestUnion;
 use crate::proto::{
-    Compare, DeleteRangeRequest, KeyValue, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader,
-    TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    Compare, DeleteRangeRequest, KeyValue, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
+    ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use crate::store::{Answer, Command};
 
@@ -58,19 +58,32 @@ impl Queue {
         let mut place = caller.detach(|caller| self.clone().join(caller, lease, value)).await?;
         let mut revision = place.kv.mod_revision;
         if !place.is_owner {
-            revision = tokio::select! {
-                revision = self.wait(caller, &place.kv) => revision?,
-                status = caller.interruption() => return Err(status),
+            let waited = tokio::select! {
+                waited = self.wait(caller, &place.kv) => waited,
+                status = caller.interruption() => Err(status),
             };
+            revision = waited.map_err(after_joining)?;
         }
         place.cleanup.0 = None;
         Ok((place.kv, revision))
     }
 
-    async fn join(self, caller: Caller, mut lease: i64, value: Bytes) -> Result<Place, Status> {
-        if lease == 0 {
-            lease = lease::grant(caller.clone(), LeaseGrantRequest { ttl: DEFAULT_TTL_SECONDS, id: 0 }).await?.id;
+    async fn join(self, caller: Caller, lease: i64, value: Bytes) -> Result<Place, Status> {
+        if lease != 0 {
+            return self.write_key(&caller, lease, value).await;
         }
+        let id = lease::grant(caller.clone(), LeaseGrantRequest { ttl: DEFAULT_TTL_SECONDS, id: 0 }).await?.id;
+        match self.write_key(&caller, id, value).await {
+            // The refusal holds for the whole call only once the grant is undone.
+            Err(refusal) if errors::denies_effect(&refusal) => {
+                let revoked = caller.propose(Command::LeaseRevoke(LeaseRevokeRequest { id })).await;
+                Err(revoked.map_or_else(|_| errors::timed_out(), |_| refusal))
+            }
+            written => written,
+        }
+    }
+
+    async fn write_key(&self, caller: &Caller, lease: i64, value: Bytes) -> Result<Place, Status> {
         let key = Bytes::from([&self.prefix[..], format!("{lease:x}").as_bytes()].concat());
         // A repeated call keeps its position, but writes the key again to void the cleanup of the earlier call.
         let put = Request::RequestPut(PutRequest { key: key.clone(), value, lease, ..PutRequest::default() });
@@ -118,6 +131,14 @@ impl Queue {
     }
 }
 
+/// The error for a contender whose key has been written. Others have seen that key, so no refusal is true any more.
+fn after_joining(status: Status) -> Status {
+    if !errors::denies_effect(&status) {
+        return status;
+    }
+    Status::unavailable(format!("wait aborted: {}", status.message().trim_start_matches("etcdserver: ")))
+}
+
 /// A contender's key, and its removal from the queue.
 struct Place {
     kv: KeyValue,
@@ -136,7 +157,8 @@ impl Drop for Cleanup {
     }
 }
 
-/// Runs a transaction that deletes a contender's key. If the client gives up, the server tries once more without it.
+/// Runs a transaction that deletes a contender's key. If the client gives up, or the group does not commit it in time,
+/// the server tries once more without the client.
 pub(super) async fn leave(caller: Caller, key: Bytes, request: TxnRequest) -> Result<Option<ResponseHeader>, Status> {
     caller.check_write()?;
     let _open = caller.admit_essential()?;
@@ -146,9 +168,15 @@ pub(super) async fn leave(caller: Caller, key: Bytes, request: TxnRequest) -> Re
     let mut repetition = request.clone();
     repetition.compare.push(unchanged_since(key, caller.replica.reader.revision()));
     let mut cleanup = Cleanup(Some((caller.with_effort(Effort::Essential), repetition)));
-    let header = kv::txn(attempt, request).await?.message.header;
-    cleanup.0 = None;
-    Ok(header)
+    match kv::txn(attempt, request).await {
+        // The repetition may find a leader, so the outcome is open.
+        Err(status) if errors::is_no_leader(&status) => Err(errors::timed_out()),
+        Err(status) if !errors::denies_effect(&status) => Err(status),
+        settled => {
+            cleanup.0 = None;
+            settled.map(|reply| reply.message.header)
+        }
+    }
 }
 
 /// Guards a write that may commit after its client has given up, and must then not disturb the client's later calls.

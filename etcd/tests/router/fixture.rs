@@ -39,6 +39,8 @@ pub(crate) struct Log {
     pub(crate) holds_barriers: watch::Sender<bool>,
     /// Proposals fail with this, if it is set.
     pub(crate) failure: Mutex<Option<BackendError>>,
+    /// Only the next proposal fails with this.
+    pub(crate) next_failure: Mutex<Option<BackendError>>,
     /// The cause that accompanies a `failure` of `Busy`.
     pub(crate) busy_cause: Mutex<Option<&'static str>>,
     pub(crate) overloads: AtomicUsize,
@@ -57,6 +59,7 @@ impl Log {
             barriers: AtomicUsize::new(0),
             holds_barriers: watch::Sender::new(false),
             failure: Mutex::default(),
+            next_failure: Mutex::default(),
             busy_cause: Mutex::default(),
             overloads: AtomicUsize::new(0),
             _directory: directory,
@@ -92,7 +95,8 @@ impl Backend for Log {
     fn propose(&self, command: Bytes) -> BoxFuture<'_, Result<Bytes, BackendError>> {
         Box::pin(async move {
             self.barrier().await?;
-            self.failure.lock().unwrap().clone().map_or_else(|| Ok(self.apply(&command)), Err)
+            let failure = self.next_failure.lock().unwrap().take().or_else(|| self.failure.lock().unwrap().clone());
+            failure.map_or_else(|| Ok(self.apply(&command)), Err)
         })
     }
 

@@ -9,7 +9,7 @@ use bequest_etcd::store::Command;
 use bequest_etcd::{BackendError, ServerConfig};
 use futures::stream;
 use tokio::task::JoinHandle;
-use tonic::Status;
+use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use super::fixture::*;
@@ -145,6 +145,55 @@ async fn cleanups_renewals_and_revocations_outlast_refusals() {
         assert_eq!(tokio::join!(biased; refuse_twice(BackendError::Busy), renewal).1.unwrap().ttl, 60);
         let revocation = node.call::<LeaseRevokeResponse>(path::LEASE_REVOKE, LeaseRevokeRequest { id: 1 });
         tokio::join!(biased; refuse_twice(BackendError::Busy), revocation).1.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_refused_contender_leaves_no_lease() {
+    let node = Node::new();
+    node.log.set_state_limit(1);
+    let full = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
+    assert_eq!(node.refusal(path::LOCK, LockRequest { name: bytes("l"), lease: 0 }).await, full);
+    assert_eq!(node.refusal(path::CAMPAIGN, CampaignRequest { name: bytes("e"), ..Default::default() }).await, full);
+    assert_eq!(node.call::<LeaseLeasesResponse>(path::LEASE_LEASES, ()).await.unwrap().leases, []);
+}
+
+#[tokio::test]
+async fn a_contender_that_has_written_its_key_gets_no_refusal() {
+    let node = Node { needs_leader: true, ..Node::new() };
+    soon(contend(&node, node.grant(1).await).await).await.unwrap().unwrap();
+    let waiter = contend(&node, node.grant(2).await).await;
+    node.log.is_stalled.send_replace(true);
+    let status = soon(waiter).await.unwrap().unwrap_err();
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, "wait aborted: no leader"));
+
+    let node = Node::with(ServerConfig::default().watches_max(1));
+    soon(contend(&node, node.grant(1).await).await).await.unwrap().unwrap();
+    let (code, text) = node.refusal(path::LOCK, LockRequest { name: bytes("l"), lease: node.grant(2).await }).await;
+    assert!(code == Code::Unavailable && text.starts_with("wait aborted: too many watches"), "{code:?}: {text}");
+    until(async || node.count("l/").await == 1).await;
+}
+
+#[tokio::test]
+async fn a_release_is_repeated_only_if_its_outcome_was_reported_as_unknown() {
+    let leader = Some(LeaderKey { key: bytes("l/1"), rev: 2, ..Default::default() });
+    for (failure, text, keys) in [
+        (BackendError::NoLeader, "etcdserver: request timed out", 0),
+        (BackendError::Stopped, "there is no connection available", 1),
+    ] {
+        for path in [path::UNLOCK, path::RESIGN] {
+            let node = Node::new();
+            soon(contend(&node, node.grant(1).await).await).await.unwrap().unwrap();
+            *node.log.next_failure.lock().unwrap() = Some(failure.clone());
+            let refusal = match path {
+                path::UNLOCK => node.refusal(path, UnlockRequest { key: bytes("l/1") }).await,
+                _ => node.refusal(path, ResignRequest { leader: leader.clone() }).await,
+            };
+            assert_eq!(refusal.1, text);
+            // A repetition is a task on this thread, and the log commits at once.
+            tokio::task::yield_now().await;
+            assert_eq!(node.count("l/").await, keys, "{path} {failure:?}");
+        }
     }
 }
 
