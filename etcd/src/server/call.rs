@@ -196,7 +196,11 @@ impl Call {
             let Reply { message, memory } = before(deadline, handler(caller, request)).await?.into_reply(small);
             let size = prost::Message::encoded_len(&message);
             let lane = if memory.lane.is_some() { Lane::LargeRead } else { Lane::OrdinaryRead };
-            let encode = move || memory.fill(wire.encode(&message, size));
+            let encode = move || {
+                let encoded = wire.encode(&message, size);
+                drop(message);
+                memory.fill(encoded)
+            };
             Ok(wire.success(match size {
                 ..=INLINE_ENCODING_BYTES_MAX => encode(),
                 // The call may have had its effect, so the error must leave that open.

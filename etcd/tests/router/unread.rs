@@ -13,6 +13,7 @@ use futures::future::{join_all, try_join_all};
 use futures::{stream, FutureExt, Stream, StreamExt};
 use http::Response;
 use http_body_util::BodyExt;
+use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -147,6 +148,31 @@ async fn an_unread_list_holds_up_only_other_lists() {
     (0..5).for_each(|n| slow.log.run(Command::Put(put(&format!("list{n}"), vec![0; 1 << 20]))));
     let unread = leave_unread(&slow, path::RANGE, &framed(&prefix("list")), 3).await;
     assert_eq!((unread.len(), slow.count("k").await), (1, 1));
+}
+
+#[tokio::test]
+async fn the_part_of_a_list_that_has_been_read_makes_room_for_another() {
+    let config = ServerConfig::default().request_timeout(Duration::from_secs(600));
+    // Reads may take 6 MiB.
+    let (slow, mut random) = (Node::with(config.response_memory_bytes_max(8 << 20)), StdRng::seed_from_u64(1));
+    for n in 0..7 {
+        let mut value = vec![0; 1 << 20];
+        random.fill(&mut value[..]);
+        slow.log.run(Command::Put(put(&format!("list{n}"), value)));
+    }
+    let mut body = slow.post(path::RANGE, GRPC, framed(&prefix("list"))).await.into_body().into_data_stream();
+    let fast = slow.connect();
+    let mut list = Box::pin(fast.call::<RangeResponse>(path::RANGE, prefix("list")));
+    assert!(tokio::time::timeout(Duration::from_millis(500), &mut list).await.is_err());
+    let mut received = Vec::new();
+    while received.len() < 2 << 20 {
+        received.extend_from_slice(&soon(body.next()).await.unwrap().unwrap());
+    }
+    let list = list.await.unwrap();
+    while let Some(piece) = soon(body.next()).await {
+        received.extend_from_slice(&piece.unwrap());
+    }
+    assert!(list.kvs.len() == 7 && RangeResponse::decode(&received[5..]).unwrap() == list);
 }
 
 #[tokio::test]

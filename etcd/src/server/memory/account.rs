@@ -1,5 +1,6 @@
 //! One connection's use of response memory.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -20,10 +21,13 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 /// Responses are passed to the connection in pieces of this size, whose release shows its progress.
 const PIECE_BYTES: usize = 64 << 10;
 
+/// A response of more than two blocks is copied into blocks of this size, each of which is freed once it is sent.
+const BLOCK_BYTES: usize = 1 << 20;
+
 /// A connection with fewer open calls than this is never refused.
 const QUIET_CALLS: usize = 16;
 
-/// What a queued response takes beside its bytes.
+/// What a queued response or block takes beside its bytes.
 const OVERHEAD_BYTES: usize = 512;
 
 pub(in crate::server) struct Account {
@@ -36,7 +40,7 @@ pub(in crate::server) struct Account {
 }
 
 struct Backlog {
-    responses: usize,
+    blocks: usize,
     /// When the connection last made progress, or had nothing to read.
     since: Instant,
     bytes_since: usize,
@@ -44,7 +48,7 @@ struct Backlog {
 
 impl Account {
     pub(super) fn new(pools: Arc<Pools>, evicted: Option<watch::Sender<bool>>) -> Arc<Self> {
-        let backlog = Mutex::new(Backlog { responses: 0, since: Instant::now(), bytes_since: 0 });
+        let backlog = Mutex::new(Backlog { blocks: 0, since: Instant::now(), bytes_since: 0 });
         let lanes = LANE_WIDTHS.map(|width| Semaphore::new(if evicted.is_some() { width.div_ceil(2) } else { width }));
         Arc::new(Self { calls: Budget::new(QUIET_CALLS), lanes, pools, backlog, evicted })
     }
@@ -106,7 +110,7 @@ impl Account {
 
     fn is_silent_for(&self, time: Duration) -> bool {
         let backlog = lock(&self.backlog);
-        backlog.responses > 0 && backlog.since.elapsed() >= time
+        backlog.blocks > 0 && backlog.since.elapsed() >= time
     }
 }
 
@@ -137,17 +141,43 @@ impl Reservation {
         std::cmp::max_by_key(self, other, |reservation| reservation.bytes)
     }
 
-    /// Charges the actual size of the response instead, until the connection has dropped all of its pieces.
+    /// Charges the actual size of the response instead, and returns the memory as the connection drops its pieces.
+    ///
+    /// A large response takes twice its size meanwhile, so drop its message first.
     pub(in crate::server) fn fill(mut self, encoded: Vec<u8>) -> Pieces {
+        let remaining_bytes = encoded.len();
+        let blocks = if remaining_bytes <= 2 * BLOCK_BYTES {
+            [self.hold(encoded)].into()
+        } else {
+            self.resize(remaining_bytes + remaining_bytes.div_ceil(BLOCK_BYTES) * OVERHEAD_BYTES);
+            let copy = |block: &[u8]| self.split_off(block.len() + OVERHEAD_BYTES).hold(block.to_vec());
+            encoded.chunks(BLOCK_BYTES).map(copy).collect()
+        };
+        Pieces { blocks, offset: 0, remaining_bytes }
+    }
+
+    /// Like [`fill`](Self::fill), for a response that must be passed on in one piece.
+    pub(in crate::server) fn fill_whole(self, encoded: Vec<u8>) -> Bytes {
+        Bytes::from_owner(Piece { range: 0..encoded.len(), block: self.hold(encoded) })
+    }
+
+    /// Moves granted `bytes` to a reservation of their own, in the same class.
+    fn split_off(&mut self, bytes: usize) -> Self {
+        self.bytes -= bytes;
+        let (account, purpose, holder) = (self.account.clone(), self.purpose, self.holder);
+        Self { account, purpose, holder, bytes, ticket: None, lane: None }
+    }
+
+    fn hold(mut self, encoded: Vec<u8>) -> Arc<Block> {
         self.lane = None;
         self.resize(encoded.capacity() + OVERHEAD_BYTES);
         let mut backlog = lock(&self.account.backlog);
-        if backlog.responses == 0 {
+        if backlog.blocks == 0 {
             (backlog.since, backlog.bytes_since) = (Instant::now(), 0);
         }
-        backlog.responses += 1;
+        backlog.blocks += 1;
         drop(backlog);
-        Pieces { rest: 0..encoded.len(), response: Some(Arc::new(Unread { encoded, reservation: self })) }
+        Arc::new(Block { encoded, reservation: self })
     }
 
     fn resize(&mut self, bytes: usize) {
@@ -168,31 +198,30 @@ impl Drop for Reservation {
     }
 }
 
-struct Unread {
+/// An unread response, or a part of one.
+struct Block {
     encoded: Vec<u8>,
     reservation: Reservation,
 }
 
-impl Drop for Unread {
+impl Drop for Block {
     fn drop(&mut self) {
-        lock(&self.reservation.account.backlog).responses -= 1;
+        lock(&self.reservation.account.backlog).blocks -= 1;
     }
 }
 
 /// The bytes of a response that are not yet passed to the connection.
 pub(in crate::server) struct Pieces {
-    /// The last piece takes it, so that the memory is free once that is sent.
-    response: Option<Arc<Unread>>,
-    rest: Range<usize>,
+    /// The last piece of a block takes it, so that its memory is free once that is sent.
+    blocks: VecDeque<Arc<Block>>,
+    /// Where the next piece starts in the first block.
+    offset: usize,
+    remaining_bytes: usize,
 }
 
 impl Pieces {
     pub(in crate::server) fn remaining_bytes(&self) -> usize {
-        self.rest.len()
-    }
-
-    pub(in crate::server) fn into_one(self) -> Bytes {
-        self.response.map_or_else(Bytes::new, |response| Bytes::from_owner(Piece { response, range: self.rest }))
+        self.remaining_bytes
     }
 }
 
@@ -200,27 +229,31 @@ impl Iterator for Pieces {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let range = self.rest.start..self.rest.end.min(self.rest.start + PIECE_BYTES);
-        self.rest.start = range.end;
-        let response = if self.rest.is_empty() { self.response.take() } else { self.response.clone() }?;
-        Some(Bytes::from_owner(Piece { response, range }))
+        let block = self.blocks.front()?.clone();
+        let range = self.offset..block.encoded.len().min(self.offset + PIECE_BYTES);
+        (self.offset, self.remaining_bytes) = (range.end, self.remaining_bytes - range.len());
+        if range.end == block.encoded.len() {
+            self.blocks.pop_front();
+            self.offset = 0;
+        }
+        Some(Bytes::from_owner(Piece { block, range }))
     }
 }
 
 struct Piece {
-    response: Arc<Unread>,
+    block: Arc<Block>,
     range: Range<usize>,
 }
 
 impl AsRef<[u8]> for Piece {
     fn as_ref(&self) -> &[u8] {
-        &self.response.encoded[self.range.clone()]
+        &self.block.encoded[self.range.clone()]
     }
 }
 
 impl Drop for Piece {
     fn drop(&mut self) {
-        let mut backlog = lock(&self.response.reservation.account.backlog);
+        let mut backlog = lock(&self.block.reservation.account.backlog);
         backlog.bytes_since += self.range.len();
         if backlog.bytes_since >= PIECE_BYTES {
             (backlog.since, backlog.bytes_since) = (Instant::now(), 0);

@@ -128,7 +128,7 @@ pub(super) fn stream<R: Message>(responses: Replies<R>) -> Response {
     let lines = stream::unfold(Some(responses), |responses| async move {
         let mut responses = responses?;
         Some(match responses.next().await? {
-            Ok(Reply { message, memory }) => (memory.fill(result_line(&message)).into_one(), Some(responses)),
+            Ok(Reply { message, memory }) => (memory.fill_whole(result_line(&message)), Some(responses)),
             Err(status) => (error_line(&status).into(), None),
         })
     });
