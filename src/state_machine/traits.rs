@@ -41,6 +41,9 @@ impl MachineError {
 }
 
 /// A change to the library's rows in a durable state machine: an opaque key, and a value or `None` to delete it.
+///
+/// A key occurs at most once in one commit, so the changes may be stored in any order. A value may replace that of an
+/// earlier commit. A deletion may name a key that was never stored, which is no error.
 pub type RowChange = (Bytes, Option<Bytes>);
 
 /// The applied index and the library's rows, as a durable state machine last stored them.
@@ -253,7 +256,11 @@ pub trait StateMachine: Send + 'static {
     /// Enforcing the limit is up to the state machine. The leader also paces snapshots by this size, but refuses one only
     /// for its real size. A rescue fails unless it is given a limit of at least this size, or the state has its own.
     ///
-    /// Leave out free space if you can. A snapshot's real size includes any free pages that you copy.
+    /// Count what a snapshot must hold: the data, with its indexes and any history that you keep. Leave out caches,
+    /// journals and temporary copies, and free space if you can. An estimate is enough, and it may differ between replicas.
+    /// The length of the file will do if the engine reports nothing better, but it can cause the warning early.
+    ///
+    /// A snapshot's real size includes any free pages that you copy.
     fn state_size_bytes(&self) -> Option<u64> {
         None
     }

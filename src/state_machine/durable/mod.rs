@@ -47,7 +47,8 @@ pub trait DurableStateMachine: Sized + Send + 'static {
 
     /// Ends a batch, which may be empty. Must store its effects and the changes in `rows` atomically.
     ///
-    /// They need not be on disk on return, provided that a crash loses only the most recent whole batches.
+    /// They need not be on disk on return, provided that a crash loses only the most recent whole batches. No key
+    /// [occurs twice](RowChange) in `rows`.
     ///
     /// # Errors
     /// The group stops on this node.
@@ -97,11 +98,15 @@ pub trait DurableStateMachine: Sized + Send + 'static {
     /// The snapshot is tried again later.
     fn snapshot(&mut self, to: PathBuf) -> Result<CopyJob>;
 
-    /// Checks a closed copy for corruption, such as by the engine's integrity check, and leaves it as it was.
+    /// Checks a closed copy for corruption, such as by the engine's integrity check, and leaves its contents as they were.
     ///
     /// It is called before a snapshot is published, on that snapshot's thread, and before a received one is installed.
     /// Without it, a bad page on the leader's disk reaches every later snapshot, until you
     /// [report](crate::Client::report_corruption) it.
+    ///
+    /// An engine without a read-only mode may open the copy for writing: nothing else uses it, and its bytes may change
+    /// as long as its data and rows do not. Close it before you return, and leave no journal beside `path`, because the
+    /// library then uses whatever is at `path`. If the engine repairs the copy, return an error, as a repair can lose data.
     ///
     /// # Errors
     /// A leader publishes nothing, so its WAL fills. It is rebuilt once another node can lead, unless the group has
