@@ -11,7 +11,7 @@ use axum::routing::{get, post};
 use axum::{body::Bytes, http::StatusCode, Router};
 use bequest::limits::LARGE_PROPOSAL_BYTES_MAX;
 use bequest::session::SessionRequest;
-use bequest::{Node, ProposeError, TypedClient, TypedError, TypedStateMachine};
+use bequest::{http::HttpError, Node, TypedClient, TypedStateMachine};
 use serde_bytes::ByteBuf;
 use tokio::signal::unix::{signal, SignalKind};
 
@@ -52,7 +52,7 @@ impl TypedStateMachine for Objects {
 }
 
 type Handle = State<TypedClient<Objects>>;
-type Failure = (StatusCode, String);
+type Reply<T> = Result<T, HttpError>;
 
 #[derive(serde::Deserialize)]
 struct Numbers {
@@ -60,39 +60,25 @@ struct Numbers {
     sequence: Option<u64>,
 }
 
-async fn open_session(objects: Handle) -> Result<String, Failure> {
-    Ok(objects.open_session().await.map_err(failure)?.id().to_string())
+async fn open_session(objects: Handle) -> Reply<String> {
+    Ok(objects.open_session().await?.id().to_string())
 }
 
-async fn append(objects: Handle, name: Path<String>, numbers: Query<Numbers>, data: Bytes) -> Result<String, Failure> {
+async fn append(objects: Handle, name: Path<String>, numbers: Query<Numbers>, data: Bytes) -> Reply<String> {
     let command = (name.0, ByteBuf::from(data));
     let written = match (numbers.session, numbers.sequence) {
         (Some(session), Some(sequence)) => {
-            objects.propose_in_session(SessionRequest { session, sequence, lowest_open: sequence }, command).await
+            objects.propose_in_session(SessionRequest { session, sequence, lowest_open: sequence }, command).await?
         }
-        (None, None) => objects.propose(command).await,
-        _ => return Err((StatusCode::BAD_REQUEST, "give both session and sequence".into())),
+        (None, None) => objects.propose(command).await?,
+        _ => return Err(HttpError::new(StatusCode::BAD_REQUEST, "give both session and sequence")),
     };
-    let written = written.map_err(failure)?;
-    written.answer.map_or(Ok(written.index.to_string()), |cause| Err((StatusCode::INSUFFICIENT_STORAGE, cause)))
+    let full = |cause| Err(HttpError::new(StatusCode::INSUFFICIENT_STORAGE, cause));
+    written.answer.map_or(Ok(written.index.to_string()), full)
 }
 
-async fn read(objects: Handle, Path(name): Path<String>) -> Result<Vec<u8>, Failure> {
-    let object = objects.read(name).await.map_err(failure)?;
-    object.map(ByteBuf::into_vec).ok_or((StatusCode::NOT_FOUND, "no such object".into()))
-}
-
-fn failure(error: TypedError) -> Failure {
-    use ProposeError::{BadSessionRequest, ProposalTooLarge, SequenceReused, SessionGone, Superseded, Unknown};
-    let status = match error {
-        TypedError::Propose(Unknown) => StatusCode::GATEWAY_TIMEOUT,
-        TypedError::Propose(SessionGone { .. } | Superseded { .. } | SequenceReused { .. }) => StatusCode::CONFLICT,
-        TypedError::Propose(BadSessionRequest { .. }) => StatusCode::BAD_REQUEST,
-        TypedError::Propose(ProposalTooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
-        TypedError::Propose(_) | TypedError::Read(_) => StatusCode::SERVICE_UNAVAILABLE,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    (status, error.to_string())
+async fn read(objects: Handle, Path(name): Path<String>) -> Reply<Vec<u8>> {
+    objects.read(name).await?.map(ByteBuf::into_vec).ok_or(HttpError::new(StatusCode::NOT_FOUND, "no such object"))
 }
 
 #[tokio::main]

@@ -2,8 +2,8 @@
 use std::collections::BTreeMap;
 
 use axum::extract::{Path, State};
-use axum::{http::StatusCode, routing::get, Router};
-use bequest::{Node, ProposeError, TypedClient, TypedError, TypedStateMachine};
+use axum::{routing::get, Router};
+use bequest::{http::HttpError, Node, TypedClient, TypedStateMachine};
 use tokio::signal::unix::{signal, SignalKind};
 
 /// The holder of each reserved seat.
@@ -32,25 +32,16 @@ impl TypedStateMachine for Seats {
     }
 }
 
-type Reply = Result<String, (StatusCode, String)>;
+type Reply = Result<String, HttpError>;
 
 async fn reserve(State(seats): State<TypedClient<Seats>>, Path(seat): Path<String>, guest: String) -> Reply {
-    let holder = seats.propose(Reserve { seat, guest }).await.map_err(failure)?.answer;
+    let holder = seats.propose(Reserve { seat, guest }).await?.answer;
     Ok(format!("reserved for {holder}\n"))
 }
 
 async fn look_up(State(seats): State<TypedClient<Seats>>, Path(seat): Path<String>) -> Reply {
-    let holder = seats.read(seat).await.map_err(failure)?;
+    let holder = seats.read(seat).await?;
     Ok(holder.map_or("free\n".to_owned(), |holder| format!("reserved for {holder}\n")))
-}
-
-fn failure(error: TypedError) -> (StatusCode, String) {
-    let status = match error {
-        TypedError::Propose(ProposeError::Unknown) => StatusCode::GATEWAY_TIMEOUT,
-        TypedError::Propose(ProposeError::ProposalTooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    (status, format!("{error}\n"))
 }
 
 #[tokio::main]

@@ -75,7 +75,7 @@
 //! |---|---|---|
 //! | `node-lite` | [`Node`], for your own state machine | no |
 //! | `node` (default) | `node-lite` and a key-value store on RocksDB (`Node::join_key_value`) | yes |
-//! | `http` (default) | `node-lite` and `NodeBuilder::http`: a port for probes, metrics and the `bequest` commands | no |
+//! | `http` (default) | `node-lite`, `NodeBuilder::http` (a port for probes, metrics and the `bequest` commands) and the module `http` | no |
 //! | `etcd` (default) | `node`, `http` and the module `etcd`: etcd's v3 API and coordination recipes | yes |
 //! | `object-store` (default) | `node-lite` and snapshot stores on S3 or in a shared directory (`config::StoreSettings`) | no |
 //! | `kerberos` | `node-lite` and Kerberos authentication to ZooKeeper, on the system's GSSAPI library | libclang |
@@ -104,6 +104,8 @@ pub mod durable;
 mod error;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+#[cfg(feature = "http")]
+pub mod http;
 pub mod limits;
 #[cfg(feature = "node-lite")]
 pub mod monitor;

@@ -34,7 +34,7 @@ async fn serve() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [zk, id, http] = &arguments[..] else { return Err("usage: append_log ZK ID HTTP".into()) };
 
-    let replica = service::Replica::default();
+    let replica = service::Replica::new();
     let routes = service::routes(replica.clone());
     let port = HttpPort::new(http).routes(move |operator| operator.merge(routes.clone()));
     let node = Node::builder(id.parse()?).zookeeper(zk).listen("127.0.0.1:0").data_dir(format!("node-{id}"));
@@ -42,7 +42,7 @@ async fn serve() -> Result<(), Box<dyn std::error::Error>> {
     let log = durable::join(&node, "log", "append-log", |context| Log::open(&context.dir().join("log"))).await?;
 
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let log = replica.get_or_init(|| log);
+    replica.set(log.clone());
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

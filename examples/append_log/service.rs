@@ -6,15 +6,13 @@
 //!
 //! After status 504, any part of the body may have been appended. Every other error means that this attempt appended nothing.
 
-use std::sync::{Arc, OnceLock};
-
 use axum::extract::{DefaultBodyLimit, Path, State};
-use axum::http::{header::RETRY_AFTER, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::Router;
 use bequest::durable::DurableClient;
-use bequest::{Bytes, ProposeError, TypedError};
+use bequest::http::{ClientSlot, HttpError};
+use bequest::{Bytes, TypedError};
 use futures::{stream, StreamExt};
 use serde_bytes::ByteBuf;
 
@@ -26,22 +24,22 @@ const WINDOW: usize = 32;
 /// It replaces axum's default of 2 MB.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
-/// It is empty until the node has joined the group.
-pub(crate) type Replica = Arc<OnceLock<DurableClient<Log>>>;
+pub(crate) type Replica = ClientSlot<DurableClient<Log>>;
+type Reply<T> = Result<T, HttpError>;
 
 pub(crate) fn routes(replica: Replica) -> Router {
     let routes = Router::new().route("/producers/{producer}/{first}", post(append));
     routes.route("/records/{offset}", get(read)).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)).with_state(replica)
 }
 
-async fn append(State(replica): State<Replica>, Path((producer, first)): Path<(String, u64)>, body: Bytes) -> Response {
-    let Some(log) = replica.get() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
+async fn append(replica: State<Replica>, Path((producer, first)): Path<(String, u64)>, body: Bytes) -> Reply<String> {
+    let log = replica.get()?;
     // The body may be a repetition, so it is not added. Snapshots still succeed up to twice the limit.
     let status = log.client().status();
     let (bytes, limit) = (status.state_bytes.unwrap_or(0).max(body.len() as u64), status.state_bytes_limit);
     if bytes > limit {
-        let text = format!("the log is full: bytes={bytes} limit={limit}; raise it with `bequest group limits`\n");
-        return (StatusCode::INSUFFICIENT_STORAGE, text).into_response();
+        let text = format!("the log is full: bytes={bytes} limit={limit}; raise it with `bequest group limits`");
+        return Err(HttpError::new(StatusCode::INSUFFICIENT_STORAGE, text));
     }
     let records: Vec<&[u8]> = body.chunks(RECORD_BYTES).collect();
     let propose = |at: usize| {
@@ -52,50 +50,39 @@ async fn append(State(replica): State<Replica>, Path((producer, first)): Path<(S
     while stored < records.len() {
         let mut results = stream::iter(stored..records.len()).map(propose).buffered(WINDOW);
         while let Some(result) = results.next().await {
-            match result.map(|committed| committed.answer) {
-                Ok(Outcome::Appended | Outcome::Duplicate) => stored += 1,
+            match result.map_err(|error| failure(stored, error))?.answer {
+                Outcome::Appended | Outcome::Duplicate => stored += 1,
                 // The record overtook an earlier one of this request. Send it and its successors again.
-                Ok(Outcome::OutOfOrder { expected }) if expected >= first => break,
-                Ok(Outcome::OutOfOrder { expected }) => {
-                    return (StatusCode::CONFLICT, format!("expected sequence={expected}\n")).into_response();
+                Outcome::OutOfOrder { expected } if expected >= first => break,
+                Outcome::OutOfOrder { expected } => {
+                    return Err(HttpError::new(StatusCode::CONFLICT, format!("expected sequence={expected}")));
                 }
-                Err(error) if stored > 0 || error == ProposeError::Unknown.into() => return incomplete(stored, &error),
-                Err(error) => return refusal(&error),
             }
         }
     }
-    format!("records={stored}\n").into_response()
+    Ok(format!("records={stored}\n"))
 }
 
-async fn read(State(replica): State<Replica>, Path(offset): Path<usize>) -> Response {
-    let Some(log) = replica.get() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
-    match log.read(offset).await {
-        Ok(Some(Ok(record))) => record.into_vec().into_response(),
-        Ok(Some(Err(corruption))) => {
+async fn read(replica: State<Replica>, Path(offset): Path<usize>) -> Reply<Vec<u8>> {
+    let log = replica.get()?;
+    match log.read(offset).await.map_err(|error| failure(0, error))? {
+        Some(Ok(record)) => Ok(record.into_vec()),
+        Some(Err(corruption)) => {
             log.client().report_corruption(&corruption);
-            (StatusCode::SERVICE_UNAVAILABLE, format!("{corruption}; try the other node\n")).into_response()
+            Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, format!("{corruption}; try the other node")))
         }
-        Ok(None) => StatusCode::NOT_FOUND.into_response(),
-        Err(error) => refusal(&error),
+        None => Err(HttpError::new(StatusCode::NOT_FOUND, "no such record")),
     }
 }
 
-fn incomplete(stored: usize, error: &TypedError) -> Response {
-    (StatusCode::GATEWAY_TIMEOUT, format!("{error}; records={stored} are confirmed, so repeat the request\n"))
-        .into_response()
-}
-
-fn refusal(error: &TypedError) -> Response {
-    if let TypedError::Propose(ProposeError::ProposalTooLarge { .. }) = error {
-        return (StatusCode::PAYLOAD_TOO_LARGE, format!("{error}\n")).into_response();
-    }
-    let busy_cause = match error {
-        TypedError::Propose(error) => error.busy_cause(),
-        TypedError::Read(error) => error.busy_cause(),
-        _ => None,
-    };
-    match busy_cause {
-        Some(cause) => (StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, "1")], format!("{cause}\n")).into_response(),
-        None => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
+/// The error of a request that has already stored this many records.
+fn failure(stored: usize, error: TypedError) -> HttpError {
+    match HttpError::from(error) {
+        error if stored > 0 || error.status() == StatusCode::GATEWAY_TIMEOUT => {
+            let text = format!("{error}; records={stored} are confirmed, so repeat the request");
+            HttpError::new(StatusCode::GATEWAY_TIMEOUT, text)
+        }
+        error if error.busy_cause().is_some() => error.with_status(StatusCode::TOO_MANY_REQUESTS),
+        error => error,
     }
 }

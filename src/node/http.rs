@@ -77,8 +77,8 @@ impl HttpPort {
     /// `/health`, return `own.fallback_service(routes)`, where `own` is your router. A replaced health check needs no
     /// credentials either. The `bequest` commands call `/health`, `/status`, `/leader/transfer` and `/rebuild`.
     ///
-    /// You set the routes before the node opens, but get a client only from the join. Let your handlers read the client
-    /// from a `OnceLock` that you fill after the join, and answer with 503 while it is empty.
+    /// You set the routes before the node opens, but get a client only from the join. Pass it to your handlers in a
+    /// [`ClientSlot`](crate::http::ClientSlot).
     pub fn routes(self, extend: impl Fn(Router) -> Router + Send + Sync + 'static) -> Self {
         Self { extend: Some(Arc::new(extend)), ..self }
     }

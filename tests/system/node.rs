@@ -16,6 +16,7 @@ mod log_memory;
 mod membership;
 mod refusals;
 mod rejoin;
+mod routes;
 mod spread;
 mod store_admin;
 mod store_status;

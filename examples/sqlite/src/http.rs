@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
 use bequest::durable::DurableClient;
-use bequest::{ProposeError, TypedError};
+use bequest::http::HttpError;
 use serde_json::{json, Value};
 use tokio::sync::SetOnce;
 
@@ -27,13 +27,7 @@ pub fn sql_routes(replica: Replica) -> Router {
 async fn execute(State(replica): State<Replica>, body: Bytes) -> Result<Json<Value>, Reply> {
     let transaction = serde_json::from_slice(&body).map_err(bad_request)?;
     let (database, _) = replica.wait().await;
-    let written = database.propose(transaction).await.map_err(|error| match error {
-        TypedError::Codec(_) => bad_request(error),
-        TypedError::Propose(ProposeError::ProposalTooLarge { .. }) => failure(StatusCode::PAYLOAD_TOO_LARGE, error),
-        TypedError::Propose(ProposeError::Unknown) => failure(StatusCode::GATEWAY_TIMEOUT, error),
-        TypedError::Propose(_) => unavailable(error),
-        _ => failure(StatusCode::INTERNAL_SERVER_ERROR, error),
-    })?;
+    let written = database.propose(transaction).await.map_err(failed)?;
     Ok(Json(json!({ "index": written.index, "results": written.answer.map_err(bad_request)? })))
 }
 
@@ -41,7 +35,7 @@ async fn query(State(replica): State<Replica>, body: Bytes) -> Result<Json<Value
     let statement = serde_json::from_slice(&body).map_err(bad_request)?;
     let (database, readers) = replica.wait().await;
     // After the barrier, the local file has every write that any node acknowledged before this request.
-    let index = database.client().barrier().await.map_err(unavailable)?;
+    let index = database.client().barrier().await.map_err(failed)?;
     let outcome = readers.clone().query(statement).await;
     if matches!(&outcome, Err(Error::Local(error)) if verify::is_corruption(error)) {
         let (client, readers) = (database.client().clone(), readers.clone());
@@ -52,6 +46,12 @@ async fn query(State(replica): State<Replica>, body: Bytes) -> Result<Json<Value
         Error::Local(_) => failure(StatusCode::INTERNAL_SERVER_ERROR, error),
     })?;
     Ok(Json(json!({ "index": index, "columns": outcome.columns, "rows": outcome.rows })))
+}
+
+/// A failed call has the library's status, and this service's format.
+fn failed(error: impl Into<HttpError>) -> Reply {
+    let error = error.into();
+    failure(error.status(), error)
 }
 
 fn bad_request(error: impl ToString) -> Reply {

@@ -32,9 +32,9 @@ fn append(sequence: u64) -> Append {
 async fn serve(log: DurableClient<Log>, timeout: Duration) -> TestResult<SocketAddr> {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    tokio::spawn(async move {
-        axum::serve(listener, service::routes(std::sync::Arc::new(log.with_timeout(timeout).into()))).await
-    });
+    let replica = service::Replica::new();
+    replica.set(log.with_timeout(timeout));
+    tokio::spawn(async move { axum::serve(listener, service::routes(replica)).await });
     Ok(address)
 }
 

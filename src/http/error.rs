@@ -1,0 +1,133 @@
+//! The HTTP status of each error of a call. The matches have no wildcard, so that a new error needs a decision here.
+
+use axum::http::{header, StatusCode};
+use axum::response::{IntoResponse, Response};
+
+use crate::busy::BusyCause;
+#[cfg(feature = "node")]
+use crate::KvClientError;
+use crate::{ProposeError, ReadError, TypedError};
+
+/// A failed request. Return it from a handler, in which `?` then converts the errors of every client.
+///
+/// | Status | Errors | Did a write take effect? |
+/// |---|---|---|
+/// | 400 | `BadSessionRequest`, `Codec`, `Query`, `Invalid` | No |
+/// | 409 | `SessionGone`, `Superseded`, `SequenceReused`, `OtherGroup` | Not this attempt |
+/// | 412 | `Conflict` | No |
+/// | 413 | `ProposalTooLarge` | No |
+/// | 500 | `AnswerLost` | Yes, so it must not be repeated |
+/// | 500 | `WrongMachine` | Possibly |
+/// | 503 | `NotLeader`, `Busy`, `Stopped`, `ShuttingDown`, `LevelTooLow`, `Unreadable`, an empty [slot](super::ClientSlot) | No |
+/// | 504 | `Unknown` | Possibly |
+/// | 507 | `StateFull` | No |
+///
+/// The response is the message as one line of plain text. It has `Retry-After` for `Busy` and for an empty slot. For
+/// another format, build your own from [`status`](Self::status) and `to_string`.
+///
+/// The status describes one call. A handler that makes several writes must not report a refusal once one has succeeded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+#[non_exhaustive]
+pub struct HttpError {
+    status: StatusCode,
+    message: String,
+    busy_cause: Option<BusyCause>,
+    is_starting: bool,
+}
+
+impl HttpError {
+    /// Returns an error of the service's own.
+    pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into(), busy_cause: None, is_starting: false }
+    }
+
+    /// Returns the status of the response.
+    pub fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    /// Replaces the status of the response.
+    #[must_use]
+    pub fn with_status(self, status: StatusCode) -> Self {
+        Self { status, ..self }
+    }
+
+    /// Returns the cause if the call failed with `Busy`.
+    pub fn busy_cause(&self) -> Option<BusyCause> {
+        self.busy_cause
+    }
+
+    pub(super) fn starting() -> Self {
+        let message = "node is starting; try again later, or use another node";
+        Self { is_starting: true, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, message) }
+    }
+}
+
+impl IntoResponse for HttpError {
+    fn into_response(self) -> Response {
+        let retry = (self.is_starting || self.busy_cause.is_some()).then_some([(header::RETRY_AFTER, "1")]);
+        (self.status, retry, self.message + "\n").into_response()
+    }
+}
+
+impl From<ProposeError> for HttpError {
+    fn from(error: ProposeError) -> Self {
+        let status = match error {
+            ProposeError::Unknown => StatusCode::GATEWAY_TIMEOUT,
+            ProposeError::NotLeader { .. }
+            | ProposeError::Busy { .. }
+            | ProposeError::Stopped(_)
+            | ProposeError::ShuttingDown
+            | ProposeError::LevelTooLow { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            ProposeError::SessionGone { .. }
+            | ProposeError::Superseded { .. }
+            | ProposeError::SequenceReused { .. }
+            | ProposeError::OtherGroup { .. } => StatusCode::CONFLICT,
+            ProposeError::BadSessionRequest { .. } => StatusCode::BAD_REQUEST,
+            ProposeError::ProposalTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        };
+        Self { busy_cause: error.busy_cause(), ..Self::new(status, error.to_string()) }
+    }
+}
+
+impl From<ReadError> for HttpError {
+    fn from(error: ReadError) -> Self {
+        let status = match error {
+            ReadError::NotLeader { .. }
+            | ReadError::Busy { .. }
+            | ReadError::Unreadable { .. }
+            | ReadError::Stopped(_)
+            | ReadError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
+            ReadError::Query { .. } => StatusCode::BAD_REQUEST,
+        };
+        Self { busy_cause: error.busy_cause(), ..Self::new(status, error.to_string()) }
+    }
+}
+
+impl From<TypedError> for HttpError {
+    fn from(error: TypedError) -> Self {
+        let status = match error {
+            TypedError::Propose(error) => return error.into(),
+            TypedError::Read(error) => return error.into(),
+            TypedError::Codec(_) => StatusCode::BAD_REQUEST,
+            TypedError::AnswerLost { .. } | TypedError::WrongMachine { .. } => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+#[cfg(feature = "node")]
+impl From<KvClientError> for HttpError {
+    fn from(error: KvClientError) -> Self {
+        let status = match error {
+            KvClientError::Propose(error) => return error.into(),
+            KvClientError::Read(error) => return error.into(),
+            KvClientError::Conflict { .. } => StatusCode::PRECONDITION_FAILED,
+            KvClientError::StateFull { .. } => StatusCode::INSUFFICIENT_STORAGE,
+            KvClientError::Invalid { .. } => StatusCode::BAD_REQUEST,
+            KvClientError::WrongMachine => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Self::new(status, error.to_string())
+    }
+}
