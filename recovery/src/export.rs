@@ -370,7 +370,10 @@ impl<'a, Z: Session, O: ObjectStore, S: FnMut(Part<'_>) -> io::Result<()>> Expor
         let in_wal = |index, what| Defect::znode(self.view.paths().wals(), index, what);
         let rolled_back = |index| Err(in_wal(index, "the WAL went backwards while it was read").into());
         match end {
-            End::Done(_) => Ok(Attempt::Complete),
+            End::Done(tail) => Ok(match tail.lost_wal(self.view.ballot.term) {
+                Some(what) => Attempt::Wal(Defect::znode(self.view.paths().wals(), tail.end.index + 1, what)),
+                None => Attempt::Complete,
+            }),
             End::Lost | End::Again(_) => Ok(Attempt::Interrupted),
             End::Damaged { path, index, what, snapshot: true } => {
                 Ok(Attempt::Snapshot(Defect::znode(path, index, what)))

@@ -2,10 +2,15 @@
 
 use bytes::Bytes;
 
+use crate::ballot::wal_header;
 use crate::format::api::encode_genesis;
+use crate::format::entry::{Entry, Position};
+use crate::format::epoch::first_index;
 use crate::format::level::{Configuration, StoredBallot};
 use crate::format::path::{self, GroupPaths, WalName};
-use crate::format::record::{self, Ballot, Genesis, Limits, Pointer, Uuid, WalHeader, FORMAT};
+use crate::format::record::{self, Ballot, Genesis, Limits, Pointer, Uuid, FORMAT};
+use crate::format::segment;
+use crate::planted;
 use crate::store::Location;
 use crate::zk::keeper::{Op, Request};
 
@@ -75,8 +80,10 @@ fn create_group(name: &str, uuid: Uuid, genesis: Bytes, config: Option<Configura
 
 pub(crate) fn group_operations(name: &str, uuid: Uuid, genesis: Bytes, config: Option<Configuration>) -> Vec<Op> {
     let paths = GroupPaths::new(name);
-    let mut ops = vec![create(paths.genesis(), genesis), create(paths.ballot(), first_ballot(uuid, config, 0))];
-    ops.extend(create_empty_log(&paths, uuid));
+    let ballot = first_ballot(uuid, config, 0);
+    let mut ops = vec![create(paths.genesis(), genesis), create(paths.ballot(), ballot.encode())];
+    ops.extend(paths.parents().map(|parent| create(parent, Bytes::new())));
+    ops.extend([create(paths.wal(WalName::ROOT), wal_header(&ballot)), create_pointer(&paths, uuid)]);
     ops.extend(create_anchor(&paths, uuid));
     ops
 }
@@ -86,20 +93,33 @@ pub(crate) fn genesis_record(uuid: Uuid, voters: &[u64], limits: Limits, api: Op
     encode_genesis(&genesis, api)
 }
 
-pub(crate) fn first_ballot(uuid: Uuid, config: Option<Configuration>, term: u64) -> Bytes {
-    StoredBallot::new(Ballot { uuid: uuid.to_bytes(), term, vacant: true, ..Ballot::default() }, config).encode()
+pub(crate) fn first_ballot(uuid: Uuid, config: Option<Configuration>, term: u64) -> StoredBallot {
+    StoredBallot::new(Ballot { uuid: uuid.to_bytes(), term, vacant: true, ..Ballot::default() }, config)
 }
 
-pub(crate) fn create_empty_log(paths: &GroupPaths, uuid: Uuid) -> [Op; 6] {
-    let header = WalHeader { format: FORMAT, uuid: uuid.to_bytes(), ..WalHeader::default() };
-    let pointer = Pointer { format: FORMAT, uuid: uuid.to_bytes(), ..Pointer::default() };
+pub(crate) fn create_pointer(paths: &GroupPaths, uuid: Uuid) -> Op {
+    create(paths.pointer(), record::seal(&Pointer { format: FORMAT, uuid: uuid.to_bytes(), ..Pointer::default() }))
+}
+
+/// The first term of a log in `epoch`, for a transaction that replaces this version of the ballot.
+///
+/// No earlier group of the same name has had this term or a higher one in that epoch, so no WAL's name returns: each
+/// seal raises both the term and the version by one, and the version never restarts.
+pub(crate) fn first_term(epoch: u64, ballot_version: i32) -> u64 {
+    first_index(epoch) + if planted!(TermsRestart) { 0 } else { u64::from(ballot_version.unsigned_abs()) }
+}
+
+/// Creates the WAL of a [`first_ballot`], with a no-op after `base`.
+///
+/// The first leader ends the last WAL that has a segment. Without one, it would write below [`WalName::ROOT`].
+pub(crate) fn create_first_wal(paths: &GroupPaths, uuid: Uuid, ballot: &Ballot, base: Position) -> [Op; 3] {
+    let (wal, index) = (WalName { term: ballot.term, node: ballot.node }, base.index + 1);
+    let no_op = Entry { index, term: wal.term, ..Entry::default() };
+    let (segment, _) = segment::encode(uuid, wal.term, 0, base, vec![no_op]);
     [
-        create(paths.wals(), Bytes::new()),
-        create(paths.wal(WalName::ROOT), record::seal(&header)),
-        create(paths.chunks(), Bytes::new()),
-        create(paths.manifests(), Bytes::new()),
-        create(paths.pointer(), record::seal(&pointer)),
-        create(paths.pins(), Bytes::new()),
+        create(paths.wal(wal), wal_header(ballot)),
+        create(paths.bucket(wal, 0), Bytes::new()),
+        create(paths.segment(wal, 0, index), segment),
     ]
 }
 

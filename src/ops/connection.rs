@@ -145,7 +145,10 @@ impl Connection {
 
     /// Converts a path within the cluster to an absolute one.
     pub(super) fn path(&self, path: &str) -> String {
-        format!("{}{path}", self.root)
+        match path {
+            "/" if !self.root.is_empty() => self.root.clone(),
+            _ => format!("{}{path}", self.root),
+        }
     }
 
     /// Makes the paths of these operations absolute.

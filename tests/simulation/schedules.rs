@@ -17,6 +17,7 @@ mod lives;
 mod load;
 mod membership;
 mod passes;
+mod paths;
 mod placement;
 mod readiness;
 mod reads;
@@ -69,6 +70,9 @@ schedules! {
     reads::a_read_is_not_confirmed_by_what_was_asked_before_it,
     reads::a_deposed_leader_answers_nothing_as_done,
     backup::only_one_of_two_restores_to_different_indexes_succeeds,
+    paths::no_path_is_reused_however_groups_come_and_go,
+    paths::a_rebirth_refuses_a_server_that_has_lost_the_last_wal,
+    paths::a_group_serves_again_once_its_anchor_is_replaced,
     anchors::a_delayed_vacate_does_not_change_a_recreated_group,
     anchors::a_delayed_seal_does_not_change_a_recreated_group,
     anchors::a_delayed_append_does_not_change_a_recreated_group,

@@ -82,7 +82,7 @@ impl Mirror {
         let genesis = zoo.head().get(paths.genesis()).expect("the group exists");
         let genesis: Genesis = record::open(&genesis.data, None).expect("genesis is well-formed");
         let initial = Configuration::new(&genesis.voters, genesis.limits.unwrap_or_default());
-        Self {
+        let mut mirror = Self {
             uuid: Uuid::from_slice(&genesis.uuid).expect("genesis has a uuid"),
             followed: zoo.log().len(),
             ballot: (stored.record, ballot.version),
@@ -101,7 +101,12 @@ impl Mirror {
             is_deleted: false,
             is_reused: false,
             registered: BTreeMap::new(),
+        };
+        // A group that reuses a name begins with a segment.
+        for (path, znode) in zoo.head().below(&mirror.paths.wals()) {
+            mirror.created(path, &znode.data, None, &mut Counts::default());
         }
+        mirror
     }
 
     /// Where the log in ZooKeeper ends.
@@ -302,8 +307,8 @@ impl Mirror {
     /// A process registers, where this is a registration.
     fn registers(&mut self, path: &str, data: &Bytes) {
         let node = path.strip_prefix(NODES).and_then(|rest| number(rest.strip_prefix('/')?, 20));
-        // An administrator creates and deletes an empty znode to check that a node has never registered.
-        if let Some(node) = node.filter(|_| !data.is_empty()) {
+        // The injected bug must be found by the model.
+        if let Some(node) = node.filter(|_| !(data.is_empty() && bequest_recovery::planted!(RegistrationDeleted))) {
             let registration: Registration = record::open(data, None).expect("registrations are well-formed");
             self.registered.insert(node, registration.incarnation);
         }

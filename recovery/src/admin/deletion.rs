@@ -3,6 +3,9 @@
 //! Every transaction is fenced by the tombstone's version, so anyone can resume after a crash, and a late request
 //! cannot harm the next group. The ballot is never removed: its version would restart, and old fences would pass again.
 //!
+//! The parents of the WALs, chunks, manifests and pins stay too, and the next group's WALs have new names, because
+//! ZooKeeper can lose the children of a znode that was deleted and created again.
+//!
 //! Only the tombstone records where a deleted group's objects are. Its name therefore cannot be reused until
 //! [`release_store`] has marked them as dealt with.
 
@@ -10,11 +13,12 @@ use bytes::Bytes;
 
 use super::error::AdminError;
 use super::rules::Change;
-use super::transport::{children, refused_path, transact, Transport};
-use super::view::{read, GroupView};
+use super::transport::{children, get, refused_path, transact, Transport};
+use super::view::{read, GroupView, ATTEMPTS_MAX};
+use crate::format::entry::Position;
 use crate::format::level::{Configuration, StoredBallot};
 use crate::format::record::{Limits, Uuid};
-use crate::genesis::{create_empty_log, first_ballot, first_configuration, genesis_record};
+use crate::genesis::{create_first_wal, create_pointer, first_ballot, first_configuration, first_term, genesis_record};
 use crate::planted;
 use crate::store::Location;
 use crate::zk::keeper::{Op, Reason, Refusal};
@@ -39,39 +43,65 @@ pub async fn reuse_name(
     store: Option<&Location>,
 ) -> Result<bool, AdminError> {
     let genesis = genesis_record(uuid, members, limits.clone(), api);
-    replace_deleted(zk, view, uuid, genesis, first_configuration(members, limits, store), 0).await
+    replace_deleted(zk, view, uuid, genesis, first_configuration(members, limits, store)).await
 }
 
-/// As [`reuse_name`], with any genesis, configuration and first term.
+/// As [`reuse_name`], with any genesis and configuration.
 pub(crate) async fn replace_deleted(
     zk: &impl Transport,
     view: &GroupView,
     uuid: Uuid,
     genesis: Bytes,
     config: Configuration,
-    term: u64,
 ) -> Result<bool, AdminError> {
     let Some(old) = view.ballot.config.as_ref().filter(|_| view.ballot.is_deleted()) else { return Ok(false) };
     if let Some(url) = view.snapshot_store().filter(|_| !old.is_store_released) {
         let (name, url, cause) = (view.name.clone(), url.to_owned(), "its deletion is unfinished".to_owned());
         return Err(AdminError::ObjectsRemain { name, url, uuid: view.uuid, cause });
     }
-    purge(zk, view).await?;
-    let paths = view.paths();
+    let (paths, is_restoring) = (view.paths(), config.is_restoring);
     // A node that was down during the deletion still needs its tombstone.
     let config = Configuration { tombstones: old.tombstones.clone(), ..config };
-    let mut ops = vec![
-        Op::Set { path: paths.ballot(), data: first_ballot(uuid, Some(config), term), version: view.version },
-        view.rewrite_genesis(genesis),
-        Op::Delete { path: paths.anchor(view.uuid), version: None },
-        Op::Create { path: paths.anchor(uuid), data: Bytes::new(), ephemeral: false },
-    ];
-    ops.extend(create_empty_log(&paths, uuid));
-    match transact(zk, &ops).await? {
-        Ok(()) => Ok(true),
-        Err(Refusal { op: 0, .. }) => Ok(false),
-        Err(refusal) => Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) }),
+    // A restore begins its log later. Until then the old term stays, so its epoch is known if the restore is discarded.
+    let term = if is_restoring { view.ballot.term } else { first_term(0, view.version) };
+    let ballot = first_ballot(uuid, Some(config), term);
+    let mut refusals = 0;
+    loop {
+        purge(zk, view).await?;
+        let mut ops = vec![
+            Op::Set { path: paths.ballot(), data: ballot.encode(), version: view.version },
+            view.rewrite_genesis(genesis.clone()),
+            Op::Delete { path: paths.anchor(view.uuid), version: None },
+            create_empty(paths.anchor(uuid)),
+            create_pointer(&paths, uuid),
+        ];
+        for parent in paths.parents() {
+            ops.push(require_parent(zk, parent).await?);
+        }
+        // Only the anchor fences a replica's notes, so they can follow the purge. This fails if they have.
+        ops.extend([create_empty(paths.notes()), Op::Delete { path: paths.notes(), version: None }]);
+        if !is_restoring {
+            ops.extend(create_first_wal(&paths, uuid, &ballot, Position::START));
+        }
+        match transact(zk, &ops).await? {
+            Ok(()) => return Ok(true),
+            Err(Refusal { op: 0, .. }) => return Ok(false),
+            Err(_) if refusals < ATTEMPTS_MAX => refusals += 1,
+            Err(refusal) => return Err(AdminError::Inconsistent { path: refused_path(&ops, refusal) }),
+        }
     }
+}
+
+/// Returns an operation that leaves `path` in place, or fails. The purge of release 0.1.5 and earlier deletes it.
+async fn require_parent(zk: &impl Transport, path: String) -> Result<Op, AdminError> {
+    Ok(match get(zk, &path).await? {
+        Some((_, stat)) => Op::Check { path, version: stat.version },
+        None => create_empty(path),
+    })
+}
+
+fn create_empty(path: String) -> Op {
+    Op::Create { path, data: Bytes::new(), ephemeral: false }
 }
 
 /// Writes the tombstone of a group without a leader, unless its ballot has changed since `view`. Read it again.
@@ -112,18 +142,24 @@ pub async fn release_store(zk: &impl Transport, name: &str, uuid: Uuid) -> Resul
     }
 }
 
-/// Removes everything of a deleted group but its genesis, ballot and anchor. Nodes need those to find the tombstone.
+/// Removes a deleted group's data. Nodes need its genesis, ballot and anchor to find the tombstone.
 pub(super) async fn purge(zk: &impl Transport, view: &GroupView) -> Result<(), AdminError> {
     if !view.ballot.is_deleted() {
         return Err(AdminError::Conflict { name: view.name.clone() });
     }
     let paths = view.paths();
-    let mut stack = vec![paths.pins(), paths.pointer(), paths.manifests(), paths.chunks(), paths.wals()];
+    let mut stack = Vec::from_iter(paths.parents().into_iter().chain([paths.pointer()]));
+    let kept = if planted!(ParentsDeleted | BallotDeleted) { Vec::new() } else { paths.parents().to_vec() };
     while let Some(parent) = stack.last() {
         let names = children(zk, parent).await?;
         let mut targets: Vec<_> = names.iter().map(|name| format!("{parent}/{name}")).collect();
-        targets.push(parent.clone());
-        match delete(zk, view, &targets).await? {
+        let is_kept = kept.contains(parent);
+        targets.extend((!is_kept).then(|| parent.clone()));
+        let progress = match delete(zk, view, &targets).await? {
+            Progress::Done if is_kept => confirm_empty(zk, view, parent).await?,
+            progress => progress,
+        };
+        match progress {
             Progress::Done => drop(stack.pop()),
             Progress::Missing(path) if path == *parent => drop(stack.pop()),
             Progress::HasChildren(path) if path != *parent => stack.push(path),
@@ -152,14 +188,37 @@ async fn delete(zk: &impl Transport, view: &GroupView, targets: &[String]) -> Re
     for batch in targets.chunks(BATCH_MAX) {
         let mut ops = vec![view.check_ballot(), view.check_anchor()];
         ops.extend(batch.iter().map(|path| Op::Delete { path: path.clone(), version: None }));
-        let Err(refusal) = transact(zk, &ops).await? else { continue };
-        let path = refused_path(&ops, refusal);
-        return match (refusal.op, refusal.reason) {
-            (0, _) => Ok(Progress::Fenced),
-            (1, _) => Err(AdminError::Inconsistent { path }),
-            (_, Reason::NotEmpty) => Ok(Progress::HasChildren(path)),
-            _ => Ok(Progress::Missing(path)),
-        };
+        if let Err(refusal) = transact(zk, &ops).await? {
+            return refused(&ops, refusal);
+        }
     }
     Ok(Progress::Done)
+}
+
+/// Checks that a znode has no children, which a listing from a lagging server cannot show.
+///
+/// Only a deletion tests that. The last operation contradicts the first, so the transaction is always rolled back.
+async fn confirm_empty(zk: &impl Transport, view: &GroupView, path: &str) -> Result<Progress, AdminError> {
+    let ops = [
+        view.check_ballot(),
+        view.check_anchor(),
+        Op::Delete { path: path.to_owned(), version: None },
+        Op::Check { path: view.paths().ballot(), version: i32::from(view.version == 0) },
+    ];
+    match transact(zk, &ops).await? {
+        Err(Refusal { op: 3, .. }) => Ok(Progress::Done),
+        Err(refusal) => refused(&ops, refusal),
+        Ok(()) => Err(AdminError::Inconsistent { path: path.to_owned() }),
+    }
+}
+
+/// Interprets the refusal of a transaction that checks the ballot and the anchor, and then deletes.
+fn refused(ops: &[Op], refusal: Refusal) -> Result<Progress, AdminError> {
+    let path = refused_path(ops, refusal);
+    match (refusal.op, refusal.reason) {
+        (0, _) => Ok(Progress::Fenced),
+        (1, _) => Err(AdminError::Inconsistent { path }),
+        (_, Reason::NotEmpty) => Ok(Progress::HasChildren(path)),
+        _ => Ok(Progress::Missing(path)),
+    }
 }

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use super::deletion::purge;
 use super::error::AdminError;
 use super::rules::Change;
-use super::transport::{conflict, refused_path, Transport};
-use super::view::{read, registration, GroupView, ATTEMPTS_MAX};
+use super::transport::{conflict, get, refused_path, Transport};
+use super::view::{read, registration, unreadable, GroupView, ATTEMPTS_MAX};
 use crate::format::api::encode_genesis;
-use crate::format::level::{Configuration, StoredBallot};
+use crate::format::level::{encode_placeholder, Configuration, StoredBallot};
 use crate::format::path;
-use crate::format::record::{self, Ballot, Genesis};
+use crate::format::record::{self, Ballot, Cluster, Genesis};
 use crate::genesis::create_anchor;
 use crate::planted;
 use crate::zk::keeper::{Op, Outcome, Request};
@@ -109,15 +109,28 @@ async fn transaction(
 async fn require_support(zk: &impl Transport, node: u64, ballot: &StoredBallot) -> Result<Vec<Op>, AdminError> {
     let (path, required) = (path::node(node), ballot.level());
     match registration(zk, node).await? {
+        Some(found) if !found.has_started() => Ok(vec![Op::Check { path, version: found.version }]),
         Some(found) if found.level < required => Err(AdminError::OlderRelease { node, level: found.level, required }),
         Some(found) if ballot.snapshot_store().is_some() && !found.has_store_client => {
             Err(AdminError::NoStoreClient { node })
         }
         Some(found) => Ok(vec![Op::Check { path, version: found.version }]),
-        // ZooKeeper cannot check that a znode is absent, except by creating it.
-        None => Ok(vec![
-            Op::Create { path: path.clone(), data: Bytes::new(), ephemeral: false },
-            Op::Delete { path, version: Some(0) },
-        ]),
+        None => create_placeholder(zk, node).await,
     }
+}
+
+/// ZooKeeper cannot check that a znode is absent, except by creating it. The registration must then stay, because it
+/// will have children.
+async fn create_placeholder(zk: &impl Transport, node: u64) -> Result<Vec<Op>, AdminError> {
+    let create = |path, data| Op::Create { path, data, ephemeral: false };
+    if planted!(RegistrationDeleted) {
+        return Ok(vec![create(path::node(node), Bytes::new()), Op::Delete { path: path::node(node), version: None }]);
+    }
+    let (bytes, _) = get(zk, "/").await?.ok_or(AdminError::NoSuchCluster)?;
+    let cluster: Cluster = record::open(&bytes, None).map_err(unreadable("/".to_owned()))?;
+    Ok(vec![
+        create(path::node(node), encode_placeholder(cluster.uuid)),
+        create(path::challenges(node), Bytes::new()),
+        create(path::answers(node), Bytes::new()),
+    ])
 }

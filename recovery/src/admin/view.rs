@@ -130,6 +130,13 @@ pub(super) struct Registered {
     incarnation: u64,
 }
 
+impl Registered {
+    /// Returns `false` for a placeholder.
+    pub(super) fn has_started(&self) -> bool {
+        self.incarnation > 0
+    }
+}
+
 /// Reads a group, which may be a deleted one. The result was current at some moment during the call.
 ///
 /// # Errors
@@ -234,7 +241,8 @@ pub async fn members(zk: &impl Transport, name: &str) -> Result<Vec<MemberInfo>,
     }
     let mut members = Vec::new();
     for &node in view.members() {
-        let (registered, live) = (registration(zk, node).await?, get(zk, &path::live(node)).await?);
+        let registered = registration(zk, node).await?.filter(Registered::has_started);
+        let live = get(zk, &path::live(node)).await?;
         let (is_live, is_leader) = (live.is_some(), view.holder() == Some(node));
         let report = live.zip(registered.as_ref());
         let replica = report.and_then(|((data, _), found)| replicas::decode(&data, found.incarnation, name).ok()?);
@@ -266,6 +274,6 @@ async fn require_cluster(zk: &impl Transport) -> Result<(), AdminError> {
     exists(zk, GROUPS).await?.then_some(()).ok_or(AdminError::NoSuchCluster)
 }
 
-fn unreadable(path: String) -> impl FnOnce(RecordError) -> AdminError {
+pub(super) fn unreadable(path: String) -> impl FnOnce(RecordError) -> AdminError {
     |error| AdminError::Record { path, error }
 }

@@ -22,17 +22,15 @@ use super::tail::Tail;
 use super::upload::{self, Destination, Stop};
 use crate::admin::transport::{refused_path, transact};
 use crate::admin::{self, AdminError, GroupView, Transport};
-use crate::ballot::wal_header;
 use crate::export::{ObjectStore, StoreError};
 use crate::format::catalog::{seal_manifest, Catalog, Extent};
-use crate::format::entry::{Entry, EntryHash, Position};
+use crate::format::entry::{EntryHash, Position};
 use crate::format::epoch::{epoch_of, first_index, EPOCH_MAX};
-use crate::format::level::{are_members, Configuration, StoredBallot, MEMBERS_MAX, STATE_BYTES_MAX};
+use crate::format::level::{are_members, Configuration, MEMBERS_MAX, STATE_BYTES_MAX};
 use crate::format::pack::{UploadId, PACK_BYTES};
-use crate::format::path::{valid_group_name, WalName};
-use crate::format::record::{self, Ballot, Limits, Manifest, Pointer, SnapshotName, Uuid, FORMAT};
-use crate::format::segment;
-use crate::genesis::{genesis_record, group_operations};
+use crate::format::path::valid_group_name;
+use crate::format::record::{self, Limits, Manifest, Pointer, SnapshotName, Uuid, FORMAT};
+use crate::genesis::{create_first_wal, first_ballot, first_term, genesis_record, group_operations};
 use crate::planted;
 use crate::snapshot::archive::CHUNKS_MAX;
 use crate::store::Location;
@@ -323,8 +321,7 @@ impl Plan {
                 _ if view.ballot.has_tombstone(uuid) => return Err(AdminError::Deleted { name: name() }.into()),
                 _ if view.ballot.is_deleted() => {
                     check_epoch(self.epoch, view.ballot.term)?;
-                    // The term is kept so that its epoch stays known if this restore is discarded.
-                    admin::replace_deleted(zk, &view, uuid, genesis.clone(), config.clone(), view.ballot.term).await?;
+                    admin::replace_deleted(zk, &view, uuid, genesis.clone(), config.clone()).await?;
                 }
                 _ if *id == config.restore_id[..ID_BYTES] => return Ok(view),
                 Some(found) if are_states && found.is_restoring => admin::delete_if_unchanged(zk, &view).await?,
@@ -378,12 +375,8 @@ impl Plan {
     async fn publish(&self, zk: &impl Transport, view: &GroupView, manifest: Bytes) -> Result<(), RestoreError> {
         let (paths, uuid, base) = (view.paths(), view.uuid.to_bytes(), self.base(view));
         let first = base.index;
-        let record = Ballot { uuid: uuid.clone(), term: first, vacant: true, ..Ballot::default() };
         let config = view.ballot.config.clone().map(|config| Configuration { is_restoring: false, ..config });
-        let (ballot, wal) = (StoredBallot::new(record, config), WalName { term: first, node: 0 });
-        // A reader accepts a snapshot only if a segment continues it.
-        let no_op = Entry { index: first + 1, term: first, ..Entry::default() };
-        let (segment, _) = segment::encode(view.uuid, first, 0, base, vec![no_op]);
+        let ballot = first_ballot(view.uuid, config, first_term(self.epoch, view.version));
         let newest = Some(SnapshotName { index: first, term: first });
         let pointer = Pointer { format: FORMAT, uuid, newest, previous: None };
         let create = |path, data| Op::Create { path, data, ephemeral: false };
@@ -393,10 +386,9 @@ impl Plan {
             view.check_anchor(),
             create(paths.manifest(first, first), manifest),
             Op::Set { path: paths.pointer(), data: record::seal(&pointer), version: 0 },
-            create(paths.wal(wal), wal_header(&ballot)),
-            create(paths.bucket(wal, 0), Bytes::new()),
-            create(paths.segment(wal, 0, first + 1), segment),
         ];
+        // A reader accepts a snapshot only if a segment continues it.
+        ops.extend(create_first_wal(&paths, view.uuid, &ballot, base));
         ops.extend((notes != Default::default()).then(|| create(paths.notes(), notes.encode_for(view.uuid))));
         match transact(zk, &ops).await? {
             Ok(()) | Err(Refusal { op: 0, .. }) => Ok(()),

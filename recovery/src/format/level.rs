@@ -207,6 +207,13 @@ pub fn encode_registration_with(registration: &Registration, has_store_client: b
     record::seal_extended(registration, &RegistrationExtension { level: LEVEL_MAX, has_store_client })
 }
 
+/// Encodes the registration that an administrator creates for a node that has never been started.
+///
+/// Its incarnation is 0 and it has no addresses. It advertises everything, so that it is no obstacle to older tools.
+pub(crate) fn encode_placeholder(cluster: Bytes) -> Bytes {
+    encode_registration_with(&Registration { format: FORMAT, uuid: cluster, ..Registration::default() }, true)
+}
+
 /// Returns whether a registration that [`decode_registration`] accepts says that its node can use a snapshot store.
 pub fn has_store_client(registration: &Bytes) -> bool {
     RegistrationExtension::decode(registration.clone()).is_ok_and(|extension| extension.has_store_client)

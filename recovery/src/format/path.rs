@@ -1,4 +1,6 @@
 //! Names of the znodes, all of them deterministic.
+//!
+//! Only the path of a leaf may be used again after its deletion. ZooKeeper can lose the children of any other.
 
 use crate::format::record::Uuid;
 
@@ -45,12 +47,12 @@ pub fn answer(node: u64, challenger: u64) -> String {
 pub struct WalName {
     /// Term of the leadership.
     pub term: u64,
-    /// Its node; 0 for the root WAL that genesis makes.
+    /// Its node; 0 for a WAL that was created with its group.
     pub node: u64,
 }
 
 impl WalName {
-    /// The empty WAL every group begins with.
+    /// The empty WAL that the first group of each name begins with.
     pub const ROOT: Self = Self { term: 0, node: 0 };
 
     /// Reads a name as [`GroupPaths::wal`] writes its last part.
@@ -114,6 +116,11 @@ impl GroupPaths {
     /// The ballot.
     pub fn ballot(&self) -> String {
         format!("{}/ballot", self.root)
+    }
+
+    /// The parents that every group of this name shares. They are never deleted.
+    pub(crate) fn parents(&self) -> [String; 4] {
+        [self.wals(), self.chunks(), self.manifests(), self.pins()]
     }
 
     /// Parent of the WALs.

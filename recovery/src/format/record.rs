@@ -287,7 +287,7 @@ records! {
     Cluster("cluster" []) {}
     /// A node's registration.
     Registration("registration" [incarnation]) {
-        /// Incarnation, counted from 1.
+        /// Incarnation, counted from 1. It is 0 in the placeholder of a node that has never been started.
         #[prost(uint64, tag = "3")]
         incarnation: u64,
         /// Random number of the process.

@@ -5,9 +5,13 @@
 //! how far each server has applied the log of transactions, which connection breaks, what of its requests stays in a
 //! server's socket to be applied *later*, and which session expires. So a simulation can bring about every order of
 //! events a real ensemble can, and a seed repeats it.
+//!
+//! The model panics if a transaction reuses the path of a deleted znode, and either znode has children. A real server
+//! can lose such children when it restarts.
 
 mod fault;
 mod frame;
+mod reuse;
 mod tree;
 mod watch;
 
@@ -18,6 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub use self::fault::Backup;
 pub use self::frame::{frame_bytes, JUTE_MAX_BUFFER};
+use self::reuse::PathHistory;
 use self::tree::Touched;
 pub use self::tree::{Tree, Znode};
 use self::watch::Watches;
@@ -152,6 +157,8 @@ pub struct ZooModel {
     sessions: BTreeMap<SessionId, Session>,
     sockets: Vec<Socket>,
     generation: u64,
+    /// `None` if paths may be reused.
+    paths: Option<PathHistory>,
 }
 
 impl ZooModel {
@@ -165,7 +172,14 @@ impl ZooModel {
             sessions: BTreeMap::new(),
             sockets: Vec::new(),
             generation: 0,
+            paths: Some(PathHistory::default()),
         }
+    }
+
+    /// Stops checking that no parent's path is reused.
+    #[doc(hidden)]
+    pub fn allow_reused_paths(&mut self) {
+        self.paths = None;
     }
 
     /// The tree with every committed transaction in it.
@@ -365,7 +379,10 @@ impl ZooModel {
         }
         let lost = self.cut(id, 0);
         self.session(id).closed = true;
-        self.head.close(id);
+        let closed = self.head.close(id);
+        if let Some(paths) = &mut self.paths {
+            closed.iter().for_each(|ephemeral| paths.record_deletion(&ephemeral.path));
+        }
         self.commit(id, Change::Closed);
         lost
     }
@@ -413,6 +430,9 @@ impl ZooModel {
     fn write(&mut self, id: SessionId, ops: &[Op]) -> Outcome {
         match self.head.apply(id, ops, self.zxid + 1) {
             Ok(_) => {
+                if let Some(paths) = &mut self.paths {
+                    paths.record(ops);
+                }
                 self.commit(id, Change::Multi(ops.to_vec()));
                 Outcome::Ok(Reply::Done)
             }

@@ -1,6 +1,7 @@
 //! Level-2 formats, and administration under lost replies, races and crashes, on the ZooKeeper model.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::task::{Context, Poll, Waker};
 
@@ -9,7 +10,7 @@ use bequest_recovery::api;
 use bequest_recovery::ballot::vacate_stored;
 use bequest_recovery::catalog::{seal_manifest, Catalog, Extent};
 use bequest_recovery::entry::{EntryHash, Position};
-use bequest_recovery::genesis::{cluster_parents, found_group, found_group_with_store, DEFAULT_LIMITS};
+use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group, found_group_with_store, DEFAULT_LIMITS};
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request};
 use bequest_recovery::level::{
     decode_registration, encode_registration, encode_registration_with, has_store_client, Configuration, StoredBallot,
@@ -62,7 +63,7 @@ impl Zoo {
     fn with_group(creation: Request) -> Self {
         let mut model = ZooModel::new(1);
         let zoo = Self { session: model.connect(0), model: model.into(), last_id: Cell::new(1) };
-        zoo.put("/".into(), Bytes::new());
+        zoo.put("/".into(), cluster_record(UUID));
         zoo.write(Request::Multi(cluster_parents()));
         zoo.write(creation);
         zoo
@@ -242,11 +243,79 @@ fn an_older_release_that_registers_during_a_change_blocks_it() {
 }
 
 #[test]
+fn a_member_that_has_never_been_started_gets_a_placeholder_that_blocks_nothing() {
+    let zoo = Zoo::at_level(2);
+    for change in [Change::Add(3), Change::Remove(3), Change::Add(3), move_to(STORE)] {
+        assert_eq!(zoo.change(change), Ok(true));
+    }
+    let stored = zoo.model.borrow().head().get(&path::node(3)).expect("a registration").clone();
+    assert_eq!(
+        (stored.data, Vec::from_iter(stored.children)),
+        (fixture("placeholder"), vec!["answer".into(), "challenge".into()])
+    );
+    let members = ready(admin::members(&zoo, "g")).expect("members");
+    assert!(members.iter().all(|member| member.level.is_none() && member.addresses.is_none()), "{members:?}");
+}
+
+#[test]
+fn a_name_is_reused_whenever_the_purge_of_an_older_release_removes_its_parents() {
+    let paths = GroupPaths::new("g");
+    let parents = [paths.wals(), paths.chunks(), paths.manifests(), paths.pins()];
+    for removed in 1..=parents.len() {
+        for step in 0.. {
+            let (zoo, requests) = (Zoo::at_level(2), Cell::new(0));
+            zoo.change(Change::Delete(UUID)).expect("deleted");
+            let racing = Via(|request: Request| {
+                if requests.replace(requests.get() + 1) == step {
+                    parents[..removed].iter().for_each(|parent| zoo.model.borrow_mut().tamper(parent, None));
+                }
+                Ok(zoo.execute(&request))
+            });
+            assert_eq!(
+                ready(admin::reuse_name(&racing, &zoo.view(), OTHER, &[5], DEFAULT_LIMITS, None, None)),
+                Ok(true)
+            );
+            assert!(parents.iter().all(|parent| zoo.group_znodes().contains(parent)), "removed={removed} step={step}");
+            if requests.get() <= step {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn the_next_group_inherits_neither_late_notes_nor_what_a_stale_listing_hides() {
+    let paths = GroupPaths::new("g");
+    for step in 0.. {
+        let (zoo, requests) = (Zoo::at_level(2), Cell::new(0));
+        zoo.change(Change::Delete(UUID)).expect("deleted");
+        let left = [paths.wal(WalName { term: 7, node: 1 }), paths.chunk(&[1; 32]), paths.manifest(1, 1)];
+        left.iter().for_each(|path| zoo.put(path.clone(), Bytes::new()));
+        let listed = RefCell::new(BTreeSet::new());
+        let lagging = Via(|request: Request| {
+            if requests.replace(requests.get() + 1) == step {
+                zoo.put(paths.notes(), Bytes::new());
+            }
+            Ok(match &request {
+                Request::Children { path, .. } if listed.borrow_mut().insert(path.clone()) => {
+                    Outcome::Ok(Reply::Children(Some(Vec::new())))
+                }
+                _ => zoo.execute(&request),
+            })
+        });
+        assert_eq!(ready(admin::reuse_name(&lagging, &zoo.view(), OTHER, &[5], DEFAULT_LIMITS, None, None)), Ok(true));
+        let znodes = zoo.group_znodes();
+        assert!(!znodes.iter().any(|path| left.contains(path) || *path == paths.notes()), "step={step}: {znodes:?}");
+        if requests.get() <= step {
+            break;
+        }
+    }
+}
+
+#[test]
 fn an_upgrade_installs_a_missing_anchor() {
     let (zoo, paths) = (Zoo::at_level(1), GroupPaths::new("g"));
-    zoo.write(Request::Multi(
-        [paths.anchor(UUID), paths.anchor_parent()].map(|path| Op::Delete { path, version: None }).into(),
-    ));
+    zoo.model.borrow_mut().tamper(&paths.anchor_parent(), None);
     assert_eq!(zoo.change(Change::Upgrade), Ok(true));
     assert!(zoo.group_znodes().contains(&paths.anchor(UUID)));
 }
@@ -291,7 +360,9 @@ fn a_deletion_resumes_after_any_crash_and_its_late_requests_spare_the_next_group
         });
         let finished = ready(admin::change(&crashing, "g", &Change::Delete(UUID), 99)).is_ok();
         zoo.change(Change::Delete(UUID)).expect("resumed");
-        assert_eq!(zoo.group_znodes(), [paths.ballot(), paths.anchor_parent(), paths.anchor(UUID)]);
+        let (id, anchor) = (paths.anchor_parent(), paths.anchor(UUID));
+        let kept = [paths.ballot(), paths.chunks(), id, anchor, paths.pins(), paths.manifests(), paths.wals()];
+        assert_eq!(zoo.group_znodes(), kept);
 
         assert_eq!(ready(admin::reuse_name(&zoo, &zoo.view(), OTHER, &[5], DEFAULT_LIMITS, None, None)), Ok(true));
         let before = zoo.group_znodes();

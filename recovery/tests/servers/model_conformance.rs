@@ -148,6 +148,7 @@ async fn run_script(zk: Endpoint, owner: &Client, seed: u64, reached: &mut BTree
     owner.create(&format!("{chroot}{LOCKED}"), b"", &locked).await.expect("the server takes writes");
 
     let mut zoo = ZooModel::new(1);
+    zoo.allow_reused_paths();
     let operator = zoo.connect(0);
     zoo.execute(operator, &Request::Multi(vec![create("/", b""), create(LOCKED, b"")]));
     zoo.deny(LOCKED, true);

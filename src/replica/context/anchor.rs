@@ -48,10 +48,10 @@ impl Guard {
         (*op == self.op).then(|| GroupError::Damaged {
             path: paths.anchor(self.uuid),
             index: 0,
-            what: format!(
-                "the group was deleted or re-created; if only this znode was changed, delete {} and restart",
-                paths.anchor_parent()
-            ),
+            what:
+                "the group was deleted or re-created; if this error returns after a restart, replace this znode with \
+                   an empty one"
+                    .to_owned(),
         })
     }
 }

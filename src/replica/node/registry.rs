@@ -319,6 +319,10 @@ impl Registry {
                 return Some(News::Stop(NodeError::Record { path, what: error.to_string() }));
             }
         };
+        if is_placeholder(&found) {
+            self.register(cx, 1, Some(stat.version));
+            return None;
+        }
         if found.nonce == cx.config.nonce {
             self.record = Some((found, stat.version));
             return self.registered(cx, stat.version);
@@ -348,8 +352,13 @@ impl Registry {
             return None;
         };
         // A damaged registration of a peer is the peer's trouble; it is found again at the next poll.
-        let found: Registration = record::open(&bytes, self.cluster).ok()?;
+        let found: Registration = record::open(&bytes, self.cluster).ok().filter(|found| !is_placeholder(found))?;
         let incarnation = Incarnation(found.incarnation);
         Some(News::Peer { peer, incarnation, addresses: found.addresses.unwrap_or_default() })
     }
+}
+
+/// Whether an administrator has created this registration, for a node that has never been started.
+fn is_placeholder(registration: &Registration) -> bool {
+    registration.incarnation == 0
 }

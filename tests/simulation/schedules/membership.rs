@@ -86,6 +86,8 @@ pub fn a_delayed_vacate_does_not_change_a_group_that_reuses_the_name() {
         let old = stage.view();
         stage.0.hostile = true;
         stage.0.groups[0].mirror.is_replaced = true;
+        // The injected bug must be found by the harm that it does.
+        stage.0.zoo.allow_reused_paths();
         if matches!(stage.0.reconfigure(Change::Delete(old.uuid)), Err(AdminError::NoSuchGroup { .. })) {
             stage.execute(&admin::found_group(&old.name, NEW_UUID, &[3], default_limits()));
         }

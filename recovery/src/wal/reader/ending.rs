@@ -24,11 +24,17 @@ impl Reader {
         let pushed = pushed.and_then(|()| rest.into_iter().try_for_each(|mut item| chain.push(&mut item)));
         let must_close = self.must_close();
         let verdict = match pushed.and_then(|()| chain.finish()) {
-            Ok(chain) if !must_close => {
-                self.found = Some(Box::new(self.tail(chain)));
-                return;
+            Ok(chain) => {
+                let tail = Box::new(self.tail(chain));
+                match self.pass.sealed.and_then(|term| tail.lost_wal(term.saturating_sub(1))) {
+                    Some(what) => return self.damaged(self.pass.paths.wals(), tail.end.index + 1, what, false),
+                    None if must_close => End::Done(tail),
+                    None => {
+                        self.found = Some(tail);
+                        return;
+                    }
+                }
             }
-            Ok(chain) => End::Done(Box::new(self.tail(chain))),
             Err(Break::Behind { found }) => End::Behind { found },
             Err(Break::Diverged { index }) if self.snapshot.is_none() => End::Diverged { index },
             Err(Break::Diverged { index }) => End::Damaged {

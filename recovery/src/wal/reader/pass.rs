@@ -1,9 +1,12 @@
 //! The input and the result of a read pass.
 
+use std::collections::BTreeSet;
+
 use super::listing::WalInventory;
 use crate::format::entry::{Entry, EntryHash, Position};
 use crate::format::path::{GroupPaths, WalName};
 use crate::format::record::{Manifest, Pointer, Uuid};
+use crate::planted;
 use crate::wal::place::Place;
 
 /// What a pass reads, and for whom.
@@ -50,6 +53,20 @@ pub struct Tail {
     pub newest_is_damaged: bool,
     /// Bytes read.
     pub bytes: u64,
+}
+
+impl Tail {
+    /// Describes a WAL that is missing between the last segment and the ballot of `term`.
+    ///
+    /// Every seal creates the WAL of the next term, and a trim deletes only WALs that precede a segment. A missing one
+    /// may have held acknowledged entries, and no end marker needs to show that.
+    pub(crate) fn lost_wal(&self, term: u64) -> Option<String> {
+        let listed = self.wals.iter().map(|wal| wal.name).chain(self.empty.iter().copied());
+        let terms: BTreeSet<u64> = listed.map(|wal| wal.term).filter(|term| *term > self.last.wal.term).collect();
+        let lost = (self.last.wal.term..term).rev().map(|before| before + 1).find(|term| !terms.contains(term));
+        let lost = lost.filter(|_| !planted!(LostWalIgnored))?;
+        Some(format!("the WAL of term {lost} is missing"))
+    }
 }
 
 /// How a pass ended.

@@ -41,8 +41,12 @@ impl ZooModel {
         self.answer(id, server, request_id, Outcome::Refused(refusal));
     }
 
-    /// An operator's hand: overwrites a znode, or removes it with everything below it (`None`).
+    /// An operator's hand: overwrites a znode, or removes it with everything below it (`None`). Removed paths may be
+    /// used again.
     pub fn tamper(&mut self, path: &str, data: Option<Bytes>) {
+        if let (Some(paths), None) = (&mut self.paths, &data) {
+            paths.forget_deletions(path);
+        }
         self.zxid += 1;
         for server in 0..self.servers.len() {
             self.catch_up(server);
@@ -71,6 +75,9 @@ impl ZooModel {
         // A restarted ensemble counts on in a new epoch.
         self.zxid = next_epoch(backup.zxid);
         self.log.clear();
+        if let Some(paths) = &mut self.paths {
+            paths.forget_deletions("/");
+        }
         self.sockets.clear();
         for server in &mut self.servers {
             *server = Server { tree: self.head.clone(), applied: 0 };

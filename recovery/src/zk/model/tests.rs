@@ -414,3 +414,28 @@ fn a_hand_in_the_tree_is_seen_by_every_server() {
         Some((Bytes::from("foreign"), 1, 0))
     );
 }
+
+#[test]
+#[should_panic(expected = "reused path: /a has had children")]
+fn a_parent_may_not_be_created_again() {
+    let (mut zoo, session) = ensemble(1);
+    multi(&mut zoo, session, &[create("/a/b", ""), delete("/a/b", None), delete("/a", None)]);
+    multi(&mut zoo, session, &[create("/a", "")]);
+}
+
+#[test]
+#[should_panic(expected = "reused path: /a was deleted before")]
+fn a_leaf_that_was_created_again_may_not_get_children() {
+    let (mut zoo, session) = ensemble(1);
+    assert_eq!(multi(&mut zoo, session, &[delete("/a", None), create("/a", "")]), DONE);
+    multi(&mut zoo, session, &[create("/a/b", "")]);
+}
+
+#[test]
+fn leaves_and_refused_transactions_reuse_no_path() {
+    let (mut zoo, session) = ensemble(1);
+    assert_eq!(multi(&mut zoo, session, &[delete("/a", None), check("/", 7)]), refused(1, Reason::BadVersion));
+    for _ in 0..2 {
+        assert_eq!(multi(&mut zoo, session, &[create("/a/b", ""), delete("/a/b", None)]), DONE);
+    }
+}

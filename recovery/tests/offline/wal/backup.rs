@@ -262,7 +262,7 @@ impl Target {
         assert_eq!(found.chunks, [vec![header.seal()], fixture_chunks(), vec![tail.seal()]].concat());
         assert_eq!(
             (found.base.index, found.base.term, summary.end.index, view.ballot.term),
-            (first, first, first + 1, first)
+            (first, first, first + 1, first + u64::from(view.version.unsigned_abs()) - 1)
         );
         assert_eq!(
             Metadata { name: "source".into(), uuid: UUID.to_bytes(), ..Metadata::of(&view, 3) },
@@ -347,7 +347,7 @@ fn a_restore_that_is_deleted_at_any_step_fails_and_leaves_no_data() {
         if is_deleted.get() {
             deletions += 1;
             assert!(matches!(restored, Err(RestoreError::Admin(AdminError::Deleted { .. }))), "{step}: {restored:?}");
-            assert!(!target.znodes().iter().any(|(path, ..)| path.contains("chunks")), "step={step}");
+            assert!(!target.znodes().iter().any(|(path, ..)| path.contains("chunks/")), "step={step}");
         }
         if sent.get() <= step {
             break;

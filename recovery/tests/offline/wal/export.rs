@@ -198,3 +198,14 @@ fn a_pin_that_the_leader_may_not_read_does_not_stop_its_snapshots() {
     let manifests = busy.world.zoo.head().iter().filter(|(path, _)| path.contains("/snapshots/")).count();
     assert_eq!((busy.world.tail_of_observer().base, manifests), (busy.leader.writer.end(), 2));
 }
+
+#[test]
+fn a_group_whose_wals_are_lost_is_not_exported_as_empty() {
+    let mut world = World::new();
+    let (mut writer, _) = world.lead(1);
+    world.append(&mut writer, 3);
+    world.zoo.tamper(&world.paths.wals(), None);
+    world.zoo.tamper(&world.paths.wals(), Some(Bytes::new()));
+    let error = export_quietly(&mut world).expect_err("lost");
+    assert!(matches!(&error, ExportError::Corrupt(defect) if defect.what == "the WAL of term 1 is missing"), "{error}");
+}

@@ -214,3 +214,20 @@ fn what_is_known_locally_is_not_read_again() {
     assert_eq!(tail.entries.len(), 1);
     assert_eq!(tail.base, position);
 }
+
+#[test]
+fn a_lost_wal_without_an_end_marker_before_it_is_damage_for_every_later_leader() {
+    let mut world = World::new();
+    let (mut writer, _) = world.lead(1);
+    world.append(&mut writer, 3);
+    world.zoo.tamper(&world.paths.bucket(WalName::ROOT, 0), None);
+    world.zoo.tamper(&world.paths.wal(WalName { term: 1, node: 1 }), None);
+    for node in [2, 1, 2] {
+        world.seal(node);
+        let end = world.read(true, Position::START);
+        assert!(
+            matches!(&end, End::Damaged { index: 1, what, .. } if what == "the WAL of term 1 is missing"),
+            "{end:?}"
+        );
+    }
+}
