@@ -14,6 +14,7 @@ mod host_loss;
 mod identity;
 mod large;
 mod legacy_path;
+mod lost_children;
 mod missing;
 pub(crate) mod names;
 mod namespaces;
