@@ -205,7 +205,7 @@ pub mod unstable {
     #[cfg(feature = "http")]
     pub use crate::port::announce_shutdown;
     pub use crate::replica::safeguard::{safeguard, Safeguard};
-    pub use crate::replica::status::service::Service;
+    pub use crate::replica::status::service::{BalancerCheck, Service};
     #[cfg(feature = "node-lite")]
     pub use crate::{node::listen, ops::monitor::doctor::members::add_missing_links};
 }

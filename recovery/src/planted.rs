@@ -176,22 +176,21 @@ mod chosen {
         ShutdownAbandonsForwardedWrites: "a follower shuts down before it knows the outcome of its forwarded writes",
         ReadyByRole: "a replica is healthy because it leads or knows a live leader, although nothing moves",
         ReadyOnlyInEveryGroup: "a node that alone serves one group is unready because it cannot serve another",
+        ClientsNeverReturn: "a node with a corrupt state keeps sending clients to a peer that has died since",
+        AnyLackingGroupFailsTheCheck: "a node sends its clients away for a group that no peer serves either",
     }
 
     thread_local! {
-        // A bit for each.
-        static CHOSEN: Cell<u128> = const { Cell::new(0) };
+        static CHOSEN: [Cell<bool>; Bug::ALL.len()] = const { [const { Cell::new(false) }; Bug::ALL.len()] };
     }
-
-    const _: () = assert!(Bug::ALL.len() <= u128::BITS as usize, "a bit for each");
 
     /// Plants these bugs in everything this thread does from now on, and no other.
     pub fn choose(bugs: &[Bug]) {
-        CHOSEN.set(bugs.iter().fold(0, |chosen, bug| chosen | 1 << *bug as u32));
+        CHOSEN.with(|chosen| Bug::ALL.iter().for_each(|bug| chosen[*bug as usize].set(bugs.contains(bug))));
     }
 
     /// Whether it is planted on this thread.
     pub fn is_chosen(bug: Bug) -> bool {
-        CHOSEN.get() & 1 << bug as u32 != 0
+        CHOSEN.with(|chosen| chosen[bug as usize].get())
     }
 }

@@ -36,7 +36,7 @@ pub enum Input {
     ClientTransactions(u64),
     /// Frees a stopped replica, once its requests have ended. It then counts towards no timeout or budget.
     Release(GroupNumber),
-    /// Forgets the peers that have no link and are members of no hosted group. It visits every group.
+    /// Forgets the peers that have no link and are members of no hosted group, and outdated reports. It visits every group.
     ForgetPeers,
 }
 

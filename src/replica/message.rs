@@ -11,6 +11,8 @@ use super::event::Incarnation;
 pub(crate) const FORWARDING: u64 = 1;
 /// The feature bit of a node whose replicas send a [`Body::Report`].
 pub(crate) const REPORTS: u64 = 2;
+/// The feature bit of a node that passes the check of load balancers, even without some groups, unless a peer serves more.
+pub(crate) const SUBSTITUTES: u64 = 4;
 
 /// One message on a link.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -29,7 +29,7 @@
 //! | I11 | After a divergence, no member reports `ok` while a state or snapshot is of a side that was not chosen. |
 //! | I12 | If a settled group reports a ready standby, killing its leader leads to an acknowledged write. |
 //! | I13 | A node on which a lasting fault makes small calls fail reports itself unhealthy within 8 s, and stays so. |
-//! | I14 | While every group commits under such a fault, some node is ready and keeps a load balancer's clients. |
+//! | I14 | While every group commits under such a fault, some node is ready. A node that serves a group fails a load balancer's check only while a running peer passes it. |
 //! | I15 | A state that its application has reported as corrupt is not published, unless an operator accepts it. |
 //!
 //! # One write

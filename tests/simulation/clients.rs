@@ -463,6 +463,7 @@ impl World {
 
     fn proposal_answered(&mut self, pid: Pid, group: usize, token: Token, answer: &Answer) {
         let purpose = self.answered(group, pid, token);
+        self.processes.entry(pid).and_modify(|process| process.backend.has_written = true);
         if self.answers_elsewhere(pid, group, token.0, false) {
             return;
         }

@@ -107,6 +107,7 @@ impl World {
         });
         assert!(is_acknowledged, "I12: a standby was reported ready, but no write succeeds: {}", self.situation());
         self.counts.one("ready standby took over");
+        self.must_keep_clients();
     }
 
     /// Damage that no node can repair outlasts the other faults, so a repair by the operator renews the timeout.

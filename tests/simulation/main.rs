@@ -17,6 +17,7 @@ extern crate bequest_planted as bequest;
 mod admin;
 mod aim;
 mod backwards;
+mod balancer;
 mod blows;
 mod clients;
 mod clock;

@@ -143,6 +143,9 @@ fn by(bug: Bug) -> By {
         ShutdownAbandonsForwardedWrites => By::Schedule("a_shutdown_completes_forwarded_writes"),
         ReadyByRole => By::Schedule("a_healthy_node_serves_whatever_is_wrong_with_the_link"),
         ReadyOnlyInEveryGroup => By::Schedule("some_node_is_ready_while_every_group_commits"),
+        ClientsNeverReturn | AnyLackingGroupFailsTheCheck => {
+            By::Schedule("some_node_keeps_its_clients_whatever_befalls_the_replicas")
+        }
         AnySnapshotIsFresh => By::Schedule("an_old_answer_completes_no_rebuild"),
         ReplayKeepsItsSide => By::Schedule("a_replayed_state_is_not_taken_for_a_copy"),
         RebuildKeepsTheState => By::Schedule("a_rebuild_ends_a_divergence"),

@@ -12,6 +12,7 @@ use bequest_recovery::keeper::KeeperEvent;
 use bequest_recovery::record::Addresses;
 use rand::Rng;
 
+use crate::balancer::Backend;
 use crate::blows::Blow;
 use crate::clock::Clock;
 use crate::compat;
@@ -54,6 +55,7 @@ pub struct Process {
     pub inbox: Vec<Input>,
     pub calls: CallChecker,
     pub meter: Meter,
+    pub backend: Backend,
     /// The revision of group 0 when the process started.
     pub first_revision: u64,
     pub step_due: bool,
@@ -148,6 +150,7 @@ impl World {
             inbox: Vec::new(),
             calls: CallChecker::default(),
             meter: Meter::default(),
+            backend: Backend::default(),
             first_revision: self.groups[0].mirror.configurations.current().revision,
             step_due: false,
             wake_serial: 0,
@@ -221,6 +224,9 @@ impl World {
 
     pub fn join(&mut self, pid: Pid, group: usize) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
+        if self.balancer.unjoined.contains(&(process.place.node, group)) {
+            return;
+        }
         if process.paused {
             process.frozen.push(Happening::Join(pid, group));
             return;
@@ -304,7 +310,8 @@ impl World {
             compat::handle(&mut process.core, now, inputs, self.groups.len())
         } else {
             // A store's state and the version change without a status.
-            let inspected = process.replicas.iter().filter(|_| self.mix.store.is_some() || self.mix.has_releases);
+            let is_due = process.backend.take_sample(self.now) || self.mix.store.is_some() || self.mix.has_releases;
+            let inspected = process.replicas.iter().filter(|_| is_due);
             let inputs = inputs.into_iter().chain(inspected.map(|replica| Input::Inspect(replica.number)));
             // The driver's timer may ask for this in any step.
             process.core.handle(now, inputs.chain((!self.mix.is_legacy).then_some(Input::ForgetPeers)))

@@ -7,6 +7,7 @@
 mod anchors;
 mod append_failures;
 mod backup;
+mod balancer;
 mod busy;
 mod cap;
 mod elections;
@@ -147,6 +148,10 @@ schedules! {
     service::a_divergence_outlives_restores_restarts_and_wiped_disks,
     service::the_version_waits_for_a_stopped_replica,
     service::both_snapshots_follow_a_rise_whenever_the_leader_dies,
+    balancer::a_reported_node_that_is_the_last_one_keeps_its_clients,
+    balancer::a_stopped_group_moves_clients_only_to_a_peer_that_serves_it,
+    balancer::a_node_is_starting_only_while_a_peer_serves_the_group_that_it_lacks,
+    balancer::some_node_keeps_its_clients_whatever_befalls_the_replicas,
     readiness::a_healthy_node_serves_whatever_is_wrong_with_the_link,
     readiness::a_link_that_keeps_resetting_does_not_recover,
     readiness::a_healthy_node_serves_whichever_part_of_a_node_hangs,

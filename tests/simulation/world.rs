@@ -175,6 +175,7 @@ pub struct World {
     pub keepers: crate::keeper::Keepers,
     pub groups: Vec<Group>,
     pub service: crate::service::Service,
+    pub balancer: crate::balancer::Balancer,
     pub operations: Operations,
     pub counts: Counts,
     pub trace: Trace,
@@ -276,6 +277,7 @@ impl World {
             waiting: Waiting::default(),
             by_hand: false,
             service: Default::default(),
+            balancer: Default::default(),
             held: Held::default(),
             tale: None,
             truth: None,
@@ -318,6 +320,7 @@ impl World {
                 group.mirror.follow(&self.zoo, &mut self.counts);
             }
             self.check_publications();
+            self.check_balancer();
             self.tell_transactions();
             self.check_truth();
             if done(self) {

@@ -24,7 +24,7 @@ pub(crate) struct Observations {
     pub(crate) version_min: u32,
     pub(crate) marks: Option<bequest_recovery::backup::Marks>,
     pub(crate) bottleneck: Option<ProposeError>,
-    pub(super) service: Service,
+    pub(crate) service: Service,
     pub(super) core_stalled: bool,
     /// How often the core has stalled.
     pub(super) stalls: u64,

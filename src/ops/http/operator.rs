@@ -1,6 +1,5 @@
 //! What the operator's routes know about their node, from before it is open.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use axum::extract::Query;
@@ -20,6 +19,7 @@ use crate::ops::monitor::handle::Monitor;
 use crate::ops::monitor::metrics::encode_text;
 use crate::ops::monitor::overview::GroupOverview;
 use crate::port::PortServer;
+use crate::replica::status::service::BalancerCheck;
 use crate::replica::status::{Mode, ReasonCode};
 use crate::security::{PeerTls, ZooKeeperSecurity};
 
@@ -52,8 +52,7 @@ pub struct Operator {
     pub(super) sole: Option<Arc<dyn SoleGroup>>,
     pub(super) monitor: OnceLock<Monitor>,
     pub(super) port: OnceLock<PortServer>,
-    /// A load balancer's check has found that every required group has served.
-    pub(super) has_started: AtomicBool,
+    pub(super) balancer: BalancerCheck,
     zookeeper_address: String,
     registry: RwLock<Registry>,
     joined: Gauge,
@@ -99,7 +98,7 @@ impl Operator {
             sole,
             monitor: OnceLock::new(),
             port: OnceLock::new(),
-            has_started: AtomicBool::new(false),
+            balancer: BalancerCheck::default(),
             zookeeper_address,
             registry: registry.into(),
             joined,

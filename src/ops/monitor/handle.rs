@@ -40,7 +40,34 @@ struct Groups {
     retired: Option<(String, Option<String>)>,
 }
 
+/// A required group that has no running replica.
+#[cfg(feature = "http")]
+struct Missing<'a> {
+    name: &'a str,
+    /// The error, unless its join is yet to come or in progress.
+    failure: Option<String>,
+    /// The view of its stopped replica, if it has one.
+    last: Service,
+}
+
 impl Groups {
+    #[cfg(feature = "http")]
+    fn missing(&self) -> impl Iterator<Item = Missing<'_>> {
+        let joined: HashMap<_, _> = self.joined.iter().map(|(name, seen)| (name, seen)).collect();
+        self.required.iter().filter_map(move |(name, failure)| {
+            let missing = |failure, last| Missing { name, failure, last };
+            let Some(seen) = joined.get(name) else { return Some(missing(failure.clone(), Service::default())) };
+            let seen = seen.borrow();
+            match seen.status().stopped? {
+                // A new join has removed the old replica's handle.
+                cause if cause.releases_node() => {
+                    (!self.handles.contains_key(name)).then(|| missing(None, seen.service))
+                }
+                cause => Some(missing(Some(cause.to_string()), seen.service)),
+            }
+        })
+    }
+
     /// With a cause, the group is reported as absent.
     fn forget(&mut self, name: &str, cause: Option<String>) {
         self.retired.take_if(|(other, _)| other == name);
@@ -105,12 +132,27 @@ impl Monitor {
         groups.joined.iter().filter(|(name, _)| only.is_none_or(|only| only == name)).map(replica).collect()
     }
 
-    /// Which members serve each group, or the one with this name. This is far cheaper than [`Self::replicas`].
+    /// Which members serve each group that runs or is required, or the one with this name. This is far cheaper than
+    /// [`Self::replicas`].
+    ///
+    /// # Errors
+    /// The reason code, if there are replicas and none of them has a current view.
     #[cfg(feature = "http")]
-    pub(crate) fn services(&self, only: Option<&str>) -> Vec<Result<Service, ReasonCode>> {
+    pub(crate) fn services(&self, only: Option<&str>) -> Result<Vec<Service>, ReasonCode> {
         let groups = lock(&self.groups);
         let selected = groups.joined.iter().filter(|(name, _)| only.is_none_or(|only| only == name));
-        selected.map(|(_, seen)| seen.borrow().service()).collect()
+        let found = Vec::from_iter(selected.map(|(_, seen)| seen.borrow().service()));
+        let mut services = Vec::from_iter(found.iter().flatten().copied());
+        if let (Some(Err(code)), []) = (found.first(), &services[..]) {
+            return Err(*code);
+        }
+        if only.is_none() {
+            services.extend(groups.missing().map(|Missing { failure, last, .. }| match failure {
+                Some(_) => last.stopped(),
+                None => Service::default(),
+            }));
+        }
+        Ok(services)
     }
 
     pub(crate) fn zookeeper(&self) -> ZooKeeperOverview {
@@ -155,16 +197,7 @@ impl Monitor {
     /// Returns the first required group that has no running replica, and the error if it has failed.
     #[cfg(feature = "http")]
     pub(crate) fn first_missing(&self) -> Option<(String, Option<String>)> {
-        let groups = lock(&self.groups);
-        let joined: HashMap<_, _> = groups.joined.iter().map(|(name, seen)| (name, seen)).collect();
-        groups.required.iter().find_map(|(name, failure)| {
-            let Some(seen) = joined.get(name) else { return Some((name.clone(), failure.clone())) };
-            match seen.borrow().status().stopped? {
-                // A new join has removed the old replica's handle.
-                cause if cause.releases_node() => (!groups.handles.contains_key(name)).then(|| (name.clone(), None)),
-                cause => Some((name.clone(), Some(cause.to_string()))),
-            }
-        })
+        lock(&self.groups).missing().next().map(|missing| (missing.name.to_owned(), missing.failure))
     }
 
     pub(super) fn has_no_replica(&self) -> bool {

@@ -11,6 +11,7 @@ use super::fast_timers::FastTimers;
 use super::pace::Pace;
 use super::sizes::Sizes;
 use super::store::StoreSettings;
+use super::unjoined::Unjoined;
 use crate::replica::event::{Config, GroupNumber, Incarnation, NodeId, Now};
 
 /// Of the time between two looks at a group's ballot, for each group there is.
@@ -40,6 +41,7 @@ pub(crate) struct Peer {
     pub(crate) features: Option<u64>,
     /// The fast timeout that its last heartbeat allowed.
     pub(crate) fast_timeout: Option<Duration>,
+    pub(crate) unjoined: Unjoined,
 }
 
 impl Peer {
@@ -194,6 +196,12 @@ impl Facts {
         } else {
             many + many * (group.0 % 16) / 16
         }
+    }
+
+    /// Forgets the reports of unjoined groups that have not been repeated for three polls.
+    pub(crate) fn expire_unjoined(&mut self, now: Now, config: &Config) {
+        let timeout = self.poll(config.poll, GroupNumber(0)) * 3;
+        self.peers.values_mut().for_each(|peer| peer.unjoined.expire(now, timeout));
     }
 
     pub(crate) fn incarnation(&self) -> Option<Incarnation> {

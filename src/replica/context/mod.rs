@@ -15,6 +15,7 @@ pub(crate) mod plan;
 mod random;
 pub(crate) mod sizes;
 mod store;
+mod unjoined;
 mod verification;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use bequest_recovery::keeper::{Request, Urgency};
 use bequest_recovery::pack::PACK_BYTES;
 
 use super::event::{Config, Effect, GroupNumber, NodeId, Now, Token};
-use super::message::{Body, Envelope, REPORTS};
+use super::message::{Body, Envelope, REPORTS, SUBSTITUTES};
 use super::notice::Notice;
 use super::Options;
 use crate::error::RebuildError;
@@ -144,7 +145,7 @@ impl Context<'_> {
         if let (Some(own), Some(theirs)) = (self.facts.incarnation(), self.facts.link(peer)) {
             let mut envelope = Envelope::new(own, theirs, body);
             if self.facts.sends_reports {
-                envelope.features |= REPORTS;
+                envelope.features |= REPORTS | SUBSTITUTES;
             }
             self.push(Effect::Send { peer, message: envelope.encoded() });
         }

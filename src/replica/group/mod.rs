@@ -566,7 +566,7 @@ impl Replica {
             bottleneck: reports.bottleneck(&env.facts).map(Into::into),
             rate_caps: [caps.bytes_per_second, caps.transactions_per_second],
             marks: notes.marks(env.config.node),
-            service: self.shared.service.view(&env.facts, env.now),
+            service: self.shared.service.view(env),
             is_reported: self.shared.rebuild.report().is_some(),
             safeguard: self.shared.rebuild.restoring.and_then(|restoring| restoring.safeguard),
             saves_at_stop: trust::saves_at_stop(&self.shared, env.config.node),

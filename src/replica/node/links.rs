@@ -102,7 +102,7 @@ fn link_up(env: &mut Environment, replicas: &mut Replicas, peer: NodeId, incarna
     state.pace.begin(env.now);
     state.echo.relinked(env.facts.heartbeat_number);
     state.armed = true;
-    state.features = None;
+    (state.features, state.unjoined) = Default::default();
     env.facts.fast.relinked(peer);
     replicas.each(env, |replica, cx| replica.link_up(cx, peer, incarnation));
 }
@@ -157,7 +157,11 @@ fn receive(env: &mut Environment, replicas: &mut Replicas, placement: &mut Place
         Some(Body::Fetch(ballot)) => {
             replicas.with_uuid(env, &ballot.group, |replica, cx| replica.asked_to_catch_up(cx, peer, ballot.version));
         }
-        Some(Body::Report(report)) => replicas.peer_report(env, peer, report),
+        Some(Body::Report(report)) => {
+            let replica = replicas.roster().group(&report.group).and_then(|group| replicas.get(group));
+            state.unjoined.received(env.now, &report, replica.is_some_and(|replica| !replica.is_stopped()));
+            replicas.peer_report(env, peer, report);
+        }
         Some(Body::Digests(digests)) => {
             replicas.with_uuid(env, &digests.group, |replica, cx| replica.peer_digests(cx, peer, &digests));
         }

@@ -126,6 +126,7 @@ impl Core {
 
     /// No replica has Raft progress for such a peer, so it is new to this node if it becomes a member again (I4).
     fn forget_peers(&mut self) -> Vec<NodeId> {
+        self.env.facts.expire_unjoined(self.env.now, &self.env.config);
         let facts = &self.env.facts;
         let known = self.registry.peers().chain(facts.peers.keys().copied());
         let mut unused = BTreeSet::from_iter(known.filter(|peer| !facts.is_linked(*peer)));

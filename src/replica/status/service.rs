@@ -1,14 +1,30 @@
 //! Compares a node with its peers over all its groups, because a load balancer can only move a client as a whole.
+//!
+//! A node that serves a group gives up its clients only to a *substitute*: a peer that serves all that the node does,
+//! and more. That is a strict order, so some running node has no substitute and keeps its clients (I14).
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bequest_recovery::planted;
 
+use super::ReasonCode;
 use crate::replica::event::NodeId;
 use crate::replica::NODES_MAX;
 
-/// The other members of a group, and whether each is known to serve its callers.
-pub(crate) type Peers = [Option<(NodeId, bool)>; NODES_MAX];
+/// Another member of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Peer {
+    pub(crate) node: NodeId,
+    /// There is current evidence that it serves this group well.
+    pub(crate) serves: bool,
+    /// How many groups it serves that this node is a member of, but does not run.
+    pub(crate) unjoined: u32,
+    /// Its release fails the check of load balancers for any group that has stopped or not started on it.
+    pub(crate) needs_every_group: bool,
+}
+
+pub(crate) type Peers = [Option<Peer>; NODES_MAX];
 
 /// How a replica's callers fare.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,15 +33,28 @@ pub(crate) enum Callers {
     /// They have waited only briefly, or would wait on the peers too.
     #[default]
     Waiting,
-    /// They have kept waiting while a peer served.
+    /// They have kept waiting while a peer served. This outlasts gaps in the evidence.
     BetterOffElsewhere,
 }
 
-/// Which members serve a group, as one replica sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Presence {
+    #[default]
+    Unjoined,
+    Running,
+    Stopped,
+}
+
+/// Which members serve a group, as one replica sees it. The default stands for a group that is yet to be joined.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Service {
+    pub(crate) presence: Presence,
     pub(crate) callers: Callers,
     pub(crate) peers: Peers,
+    /// It completes calls, even if its state is corrupt or its node has lost ZooKeeper.
+    pub(crate) answers: bool,
+    /// It began to answer long enough ago for the evidence of its peers to have arrived.
+    pub(crate) has_answered: bool,
     pub(crate) has_served: bool,
     pub(crate) leads: bool,
     /// Its only fault is that it has stopped applying, so recently that its callers should still wait.
@@ -34,14 +63,15 @@ pub struct Service {
 }
 
 impl Service {
+    /// The same view, after the replica has stopped or its join has failed.
+    #[must_use]
+    pub fn stopped(self) -> Self {
+        Self { presence: Presence::Stopped, callers: Callers::Waiting, answers: false, ..self }
+    }
+
     /// Whether this replica has not served since the link to its leader failed.
     pub fn is_cut_off(&self) -> bool {
         self.unreachable_leader.is_some()
-    }
-
-    /// Whether a peer serves all that the node with these replicas does, and a group in which its callers keep waiting.
-    pub fn is_better_elsewhere(node: &[Self]) -> bool {
-        has_substitute(node, |callers| callers == Callers::BetterOffElsewhere)
     }
 
     /// Whether the node serves a group that a peer does not, and no peer serves more. It must then stay ready (I14).
@@ -49,31 +79,87 @@ impl Service {
         if planted!(ReadyOnlyInEveryGroup) {
             return false;
         }
-        let mut peers = served(node).flat_map(|group| group.peers.iter().flatten().map(move |peer| (group, peer.0)));
-        let unreachable = unreachable_leaders(node);
-        peers.any(|(group, peer)| !group.is_served_by(peer, &unreachable))
-            && !has_substitute(node, |callers| callers != Callers::Served)
+        let is_served = |group: &Self| group.callers == Callers::Served;
+        let covers = |peer: &NodeId| serves_all(node, *peer, is_served);
+        let members = node.iter().filter(|group| is_served(group)).flat_map(Self::peers).map(|peer| peer.node);
+        !BTreeSet::from_iter(members).iter().all(covers)
+            && !serving_any(node, |group| !is_served(group)).iter().any(covers)
     }
 
-    /// A peer that this node cannot reach as a leader presumably cannot forward its calls to this node either.
-    fn is_served_by(&self, peer: NodeId, unreachable: &BTreeSet<NodeId>) -> bool {
-        self.peers.contains(&Some((peer, true))) && !(self.leads && unreachable.contains(&peer))
+    fn peers(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.iter().flatten()
+    }
+
+    fn is_running(&self) -> bool {
+        self.presence == Presence::Running
     }
 }
 
-/// The groups that the node serves. One without other members is not what clients come to a load balancer for.
-fn served(node: &[Service]) -> impl Iterator<Item = &Service> {
-    node.iter().filter(|group| group.callers == Callers::Served && group.peers[0].is_some())
+/// Decides whether a node keeps the clients of a load balancer.
+#[derive(Debug, Default)]
+pub struct BalancerCheck {
+    /// Every group has served. A node that starts has no clients to lose, but one that joins a further group has.
+    has_started: AtomicBool,
 }
 
-/// Whether a peer that serves one of the failing groups also serves every group that this node does.
-fn has_substitute(node: &[Service], is_failing: impl Fn(Callers) -> bool) -> bool {
-    let peers = node.iter().filter(|group| is_failing(group.callers)).flat_map(|group| group.peers).flatten();
-    let peers = BTreeSet::from_iter(peers.filter_map(|(peer, serves)| serves.then_some(peer)));
-    let unreachable = unreachable_leaders(node);
-    peers.into_iter().any(|peer| served(node).all(|group| group.is_served_by(peer, &unreachable)))
+impl BalancerCheck {
+    /// Judges a node by all the groups that it runs or is required to run.
+    ///
+    /// # Errors
+    /// Why clients should use another node.
+    pub fn judge(&self, node: &[Service]) -> Result<(), &'static str> {
+        let has_served = !node.is_empty() && node.iter().all(|group| group.has_served);
+        let has_started = self.has_started.fetch_or(has_served, Ordering::Relaxed) || has_served;
+        let is_stopped = |group: &Service| group.presence == Presence::Stopped;
+        let is_lacking = |group: &Service| is_stopped(group) || !(has_started || group.has_served);
+        let has_clients = node.iter().any(|group| group.is_running() && (has_started || group.has_answered));
+        // Only a node that serves nothing may act on old evidence.
+        let has_lost_clients = (!node.iter().any(|group| group.answers) || planted!(ClientsNeverReturn))
+            && node.iter().any(|group| group.callers == Callers::BetterOffElsewhere);
+        let is_incomplete = planted!(AnyLackingGroupFailsTheCheck) && node.iter().any(is_lacking);
+        if has_clients && !has_lost_clients && !is_incomplete && !has_substitute(node, is_lacking) {
+            Ok(())
+        } else if node.iter().any(is_stopped) {
+            Err(ReasonCode::Stopped.as_str())
+        } else if has_started && has_clients {
+            Err("better_elsewhere")
+        } else {
+            Err(ReasonCode::Starting.as_str())
+        }
+    }
 }
 
-fn unreachable_leaders(node: &[Service]) -> BTreeSet<NodeId> {
-    node.iter().filter_map(|group| group.unreachable_leader).collect()
+/// Whether a peer serves every group in which this node answers, and one that is lacking or served badly here.
+fn has_substitute(node: &[Service], is_lacking: impl Fn(&Service) -> bool) -> bool {
+    let mut better = serving_any(node, |group| is_lacking(group) || group.callers == Callers::BetterOffElsewhere);
+    let peers = || node.iter().flat_map(Service::peers);
+    if node.iter().any(&is_lacking) {
+        better.extend(peers().filter(|peer| peer.unjoined > 0).map(|peer| peer.node));
+    }
+    better.into_iter().any(|better| match peers().find(|peer| peer.node == better) {
+        Some(peer) if peer.needs_every_group => {
+            let is_unjoined = |group: &&Service| !group.is_running() || (group.peers[0].is_none() && !group.has_served);
+            let unjoined = node.iter().filter(is_unjoined).count();
+            let is_shared = |group: &Service| group.answers || group.peers().any(|peer| peer.node == better);
+            peer.unjoined as usize >= unjoined && serves_all(node, better, is_shared)
+        }
+        _ => serves_all(node, better, |group| group.answers),
+    })
 }
+
+/// The peers that serve one of the selected groups.
+fn serving_any(node: &[Service], is_selected: impl Fn(&Service) -> bool) -> BTreeSet<NodeId> {
+    let peers = node.iter().filter(|group| is_selected(group)).flat_map(Service::peers);
+    peers.filter(|peer| peer.serves).map(|peer| peer.node).collect()
+}
+
+/// Whether the peer serves all selected groups. One without other members is not what clients of a balancer come for.
+fn serves_all(node: &[Service], peer: NodeId, is_selected: impl Fn(&Service) -> bool) -> bool {
+    // A peer that this node cannot reach as a leader presumably cannot forward its calls to this node either.
+    let is_unreachable = node.iter().any(|group| group.unreachable_leader == Some(peer));
+    let mut groups = node.iter().filter(|group| is_selected(group) && group.peers[0].is_some());
+    groups.all(|group| group.peers().any(|it| it.node == peer && it.serves) && !(group.leads && is_unreachable))
+}
+
+#[cfg(test)]
+mod tests;

@@ -49,9 +49,8 @@ impl Stage {
         })
     }
 
-    /// As `/health?balancer`.
     fn keeps_clients(&self, node: u64) -> bool {
-        !Service::is_better_elsewhere(&self.services(node))
+        self.process(node).balancer_check().is_ok()
     }
 
     fn must_keep_clients(&mut self, nodes: &[u64], commands: &str, millis: u64) {

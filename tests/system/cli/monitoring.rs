@@ -1,5 +1,6 @@
 //! Metrics, the status page, `bequest status`, `bequest doctor`, `bequest drill` and `bequest rebuild`.
 
+mod balancer;
 mod browser;
 pub(crate) mod doctor;
 mod drill;

@@ -28,9 +28,10 @@ use bequest_recovery::planted;
 
 use super::condition::Stall;
 use super::{lag, Shared};
-use crate::replica::context::{Context, Facts};
-use crate::replica::event::{NodeId, Now};
-use crate::replica::status::service::{Callers, Peers, Service};
+use crate::replica::context::{Context, Environment, Facts};
+use crate::replica::event::{Config, NodeId, Now};
+use crate::replica::message::SUBSTITUTES;
+use crate::replica::status::service::{Callers, Peer, Peers, Presence, Service};
 use crate::replica::status::{Need, Readiness, Role, Unready};
 
 /// For how long a peer must do better. Nodes notice a failover or a shared fault, and its end, at different moments.
@@ -57,62 +58,91 @@ pub(crate) struct ServiceWatch {
     service: Service,
     /// Since when a peer has served while this replica has not.
     behind_since: Option<Now>,
+    first_answered_at: Option<Now>,
+    /// The leader that is known to work.
+    leader: Option<NodeId>,
 }
 
 impl ServiceWatch {
-    /// A node that has lost ZooKeeper for a whole session, and all its peers too, can get no evidence. It assumes that
-    /// it is the one that is cut off, unless the peers have refused its connections.
-    pub(crate) fn view(&self, facts: &Facts, now: Now) -> Service {
-        let peers = self.service.peers;
-        let may_run = |(peer, _): &(NodeId, bool)| facts.peers.get(peer).is_some_and(|it| it.armed);
-        if facts.cut_off(now)
-            && peers.iter().flatten().any(may_run)
-            && !peers.iter().flatten().any(|peer| is_reachable(facts, peer.0))
-        {
-            let peers = peers.map(|peer| peer.map(|(node, _)| (node, true)));
-            return Service { callers: Callers::BetterOffElsewhere, peers, ..self.service };
+    /// Adds what changes without a step of this replica.
+    pub(crate) fn view(&self, Environment { config, facts, now, .. }: &Environment) -> Service {
+        let (mut service, grace) = (self.service, grace(config));
+        service.has_answered = self.first_answered_at.is_some_and(|at| now.since(at) >= grace);
+        for peer in service.peers.iter_mut().flatten() {
+            let Some(known) = facts.peers.get(&peer.node) else { continue };
+            // The reports of a frozen peer stay until its link stalls.
+            let is_heard = is_reachable(facts, peer.node) && now.since(known.heard) < grace;
+            peer.serves &= is_heard || self.leader == Some(peer.node);
+            peer.unjoined = if is_heard { known.unjoined.count() } else { 0 };
+            peer.needs_every_group = known.features.is_none_or(|features| features & SUBSTITUTES == 0);
         }
-        self.service
+        if service.presence == Presence::Stopped {
+            return service.stopped();
+        }
+        if is_isolated(facts, *now, &service.peers) {
+            service.peers.iter_mut().flatten().for_each(|peer| peer.serves = true);
+            (service.callers, service.answers) = (Callers::BetterOffElsewhere, false);
+        }
+        service
     }
 
-    /// `grace` is `None` while this replica serves.
-    fn update(&mut self, now: Now, peers: Peers, grace: Option<Duration>) {
-        let is_behind = grace.is_some() && peers.iter().flatten().any(|(_, serves)| *serves);
+    /// `grace` is `None` while this replica serves. `is_refuted` says that every peer has reported that it does not.
+    fn update(&mut self, now: Now, peers: Peers, grace: Option<Duration>, is_refuted: bool) {
+        let is_behind = grace.is_some() && peers.iter().flatten().any(|peer| peer.serves);
         self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
         let service = &mut self.service;
         service.callers = match (grace, self.behind_since) {
             (None, _) => Callers::Served,
             (Some(grace), Some(since)) if now.since(since) >= grace => Callers::BetterOffElsewhere,
             // A gap in the evidence must not bring clients back.
-            _ if service.callers == Callers::BetterOffElsewhere => return,
+            _ if service.callers == Callers::BetterOffElsewhere && !is_refuted => Callers::BetterOffElsewhere,
             _ => Callers::Waiting,
         };
         service.peers = peers;
         service.has_served |= grace.is_none();
+        self.first_answered_at = self.first_answered_at.or(service.answers.then_some(now));
     }
+}
+
+/// A node that has lost ZooKeeper for a whole session, and all its peers too, can get no evidence. It assumes that it is
+/// the one that is cut off, unless the peers have refused its connections.
+fn is_isolated(facts: &Facts, now: Now, peers: &Peers) -> bool {
+    let peers = || peers.iter().flatten().map(|peer| peer.node);
+    facts.cut_off(now)
+        && peers().any(|peer| facts.peers.get(&peer).is_some_and(|it| it.armed))
+        && !peers().any(|peer| is_reachable(facts, peer))
 }
 
 /// Returns why this replica's callers are not served, and updates the comparison with its peers.
 pub(super) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: Readiness) -> Option<Obstacle> {
     let obstacle = obstacle(shared, cx, role);
-    if !cx.facts.sends_reports || !shared.info.is_identified() {
+    if !cx.facts.sends_reports {
+        return obstacle;
+    }
+    let before = shared.service.service;
+    shared.service.service.presence = if role == Role::Stopped { Presence::Stopped } else { Presence::Running };
+    if !shared.info.is_identified() {
         return obstacle;
     }
     let is_stuck = role == Role::Follower && shared.lag.is_stuck();
     let grace = if obstacle.is_some() || is_stuck || matches!(own.unready, Some(Unready::Corrupt | Unready::Recovering))
     {
-        Some(grace(cx))
+        Some(grace(cx.config))
     } else {
         // The peers may need this much longer to notice that ZooKeeper is silent.
-        (!cx.facts.connected).then(|| grace(cx) + cx.facts.session_timeout * 2 / 5)
+        (!cx.facts.connected).then(|| grace(cx.config) + cx.facts.session_timeout * 2 / 5)
     };
-    let (before, peers) = (shared.service.service, peers(shared, cx, role, obstacle));
+    let leader = working_leader(shared, cx, role, obstacle);
+    let peers = peers(shared, cx, leader);
+    let is_refuted = grace.is_some() && peers.iter().flatten().all(|peer| reports_no_service(shared, cx, peer.node));
     // The last two signs come before a link counts as stalled.
     let is_cut_off = matches!(obstacle, Some(Obstacle::LeaderUnreachable(_)))
         || shared.detector.holder_is_unreachable(cx)
         || (is_stuck && shared.lag.awaits_entries());
     let unreachable = shared.ballot.holder().filter(|_| is_cut_off).map(|holder| NodeId(holder.node));
-    shared.service.update(cx.now, peers, grace);
+    shared.service.service.answers = obstacle.is_none() && !is_stuck && !shared.is_replaying(cx.facts);
+    shared.service.leader = leader;
+    shared.service.update(cx.now, peers, grace, is_refuted);
     let service = &mut shared.service.service;
     service.is_briefly_stuck = is_stuck && obstacle.is_none();
     service.leads = role == Role::Leader;
@@ -123,35 +153,52 @@ pub(super) fn judge(shared: &mut Shared, cx: &mut Context<'_>, role: Role, own: 
     obstacle.or((is_stuck && service.callers == Callers::BetterOffElsewhere).then_some(Obstacle::Lagging))
 }
 
-fn grace(cx: &Context<'_>) -> Duration {
-    GRACE.max(cx.config.beat * 4)
+fn grace(config: &Config) -> Duration {
+    GRACE.max(config.beat * 4)
 }
 
 fn is_reachable(facts: &Facts, peer: NodeId) -> bool {
     facts.is_linked(peer) && !facts.is_link_stalled(peer)
 }
 
-/// A peer serves if some leader works, and the peer reports that it keeps up. A leader whose reports cannot arrive
-/// is taken to serve.
-fn peers(shared: &Shared, cx: &Context<'_>, role: Role, obstacle: Option<Obstacle>) -> Peers {
+fn working_leader(shared: &Shared, cx: &Context<'_>, role: Role, obstacle: Option<Obstacle>) -> Option<NodeId> {
     let leader_works = match obstacle {
+        // It no longer watches the leader.
+        _ if role == Role::Stopped => return None,
         Some(Obstacle::LeaderUnreachable(_)) => true,
         _ if role == Role::Leader => cx.facts.connected,
         // A dead leader's last heartbeat must expire within the grace.
-        _ => shared.detector.silent_for(cx) < grace(cx) / 2 || shared.detector.holder_is_unreachable(cx),
+        _ => shared.detector.silent_for(cx) < grace(cx.config) / 2 || shared.detector.holder_is_unreachable(cx),
     };
     let holder = shared.ballot.holder().map(|holder| NodeId(holder.node)).filter(|_| leader_works);
-    let leader = shared.ballot.newer_holder(cx.now).or(holder);
+    shared.ballot.newer_holder(cx.now).or(holder)
+}
+
+/// A peer serves if some leader works, and the peer reports that it keeps up. A leader whose reports cannot arrive
+/// is taken to serve. A replica that has stopped or not yet answered may not know the leader, so it counts a peer that
+/// could lead.
+fn peers(shared: &Shared, cx: &Context<'_>, leader: Option<NodeId>) -> Peers {
+    let watch = &shared.service;
+    let is_outside = watch.service.presence == Presence::Stopped || watch.first_answered_at.is_none();
+    let need = leader.map(|_| Need::Working).or(is_outside.then_some(Need::Rebuild));
     let lag_max = lag::SAMPLE.max(shared.lag.takeover_time() / 2);
     let serves = |peer| {
         if !is_reachable(cx.facts, peer) {
             return leader == Some(peer);
         }
         let readiness = shared.reports.readiness(cx.facts, &shared.notes, peer);
-        leader.is_some() && readiness.is_some_and(|it| it.meets(Need::Working) && it.takeover_time < lag_max)
+        readiness.zip(need).is_some_and(|(it, need)| it.meets(need) && it.takeover_time < lag_max)
     };
     let mut peers = shared.info.peers(cx.config.node);
-    std::array::from_fn(|_| peers.next().map(|peer| (peer, serves(peer))))
+    let peer = |node| Peer { node, serves: serves(node), unjoined: 0, needs_every_group: false };
+    std::array::from_fn(|_| peers.next().map(peer))
+}
+
+/// Whether the peer itself has said that it does not serve well. A report that is merely missing is a gap.
+fn reports_no_service(shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool {
+    let has_reported = shared.reports.takeover_time(cx.facts, peer).is_some();
+    let readiness = shared.reports.readiness(cx.facts, &shared.notes, peer);
+    is_reachable(cx.facts, peer) && readiness.is_none_or(|it| has_reported && !it.meets(Need::Working))
 }
 
 fn obstacle(shared: &Shared, cx: &Context<'_>, role: Role) -> Option<Obstacle> {

@@ -57,10 +57,10 @@ async fn one_port_serves_every_group_through_a_restart_and_a_rebirth() -> TestRe
     for round in 1..=3 {
         let nodes = [open(&cluster, 1, one.clone()).await?, open(&cluster, 2, two.clone()).await?];
         assert_eq!([ask("/livez").await.status, ask("/readyz").await.status], [200, 503]);
+        assert_eq!(ask("/health?balancer").await.text(), "starting\n");
         join(&nodes, GROUP).await?;
         assert_eq!(ask("/leader").await.status, 200);
         assert_eq!(probes(&nodes[0]).await, UNREADY);
-        assert_eq!(ask("/health?balancer").await.text(), "starting\n");
         assert!(ask("/health").await.text().contains("group later: not joined yet"));
         assert_eq!(ask("/health?group=later").await.json()["error"], "not_joined");
         let later = join(&nodes, "later").await?;
@@ -132,11 +132,12 @@ async fn a_stopped_group_fails_readiness_but_not_liveness_until_it_is_left() -> 
         ("/livez?group=later", 503),
         ("/readyz", 503),
         ("/readyz?group=orders", 200),
-        ("/health?balancer", 503),
+        ("/health?balancer&group=later", 503),
         ("/health?balancer&group=orders", 200),
     ] {
         assert_eq!(send(port, "GET", path, &[], b"").await.status, status, "{path}");
     }
+    get_until(port, "/health?balancer", |response| response.status == 200).await;
     node.leave("later").await?;
     assert_eq!(send(port, "GET", "/readyz", &[], b"").await.status, 200);
     node.join_typed("later", Sum::default()).await?;

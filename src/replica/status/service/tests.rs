@@ -1,0 +1,100 @@
+//! The check of load balancers, on every combination of conditions of two nodes with three groups.
+
+use super::*;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Condition {
+    Sound,
+    /// It answers, and has served well before.
+    Reported,
+    ReportedSinceItsStart,
+    Rebuilding,
+    Starting,
+    Unjoined,
+    FailedToJoin,
+    Stopped,
+}
+
+use Condition::*;
+
+type Node = [Condition; 3];
+
+fn nodes() -> impl Iterator<Item = Node> {
+    const ALL: [Condition; 8] =
+        [Sound, Reported, ReportedSinceItsStart, Rebuilding, Starting, Unjoined, FailedToJoin, Stopped];
+    (0..8 * 8 * 8).map(|number| [number % 8, number / 8 % 8, number / 64].map(|digit| ALL[digit]))
+}
+
+fn answers(condition: Condition) -> bool {
+    matches!(condition, Sound | Reported | ReportedSinceItsStart)
+}
+
+/// Judges a node whose callers have been better off on the peer wherever they are not served well.
+fn judge(own: Node, peer: Option<Node>, needs_every_group: bool) -> Result<(), &'static str> {
+    let serves = |group: usize| peer.is_some_and(|peer| peer[group] == Sound);
+    let unjoined =
+        (0..3).filter(|group| matches!(own[*group], Unjoined | FailedToJoin | Stopped) && serves(*group)).count();
+    let view = |group: usize| {
+        let (condition, mut peers) = (own[group], Peers::default());
+        peers[0] = Some(Peer { node: NodeId(2), serves: serves(group), unjoined: unjoined as u32, needs_every_group });
+        let callers = match (condition, peer) {
+            (Sound, _) => Callers::Served,
+            (_, Some(_)) if !serves(group) => Callers::Waiting,
+            _ => Callers::BetterOffElsewhere,
+        };
+        let running = Service {
+            presence: Presence::Running,
+            callers,
+            peers,
+            answers: answers(condition),
+            has_answered: condition != Starting,
+            has_served: !matches!(condition, Starting | ReportedSinceItsStart),
+            ..Service::default()
+        };
+        match condition {
+            Unjoined => Service::default(),
+            FailedToJoin => Service::default().stopped(),
+            Stopped => running.stopped(),
+            _ => running,
+        }
+    };
+    BalancerCheck::default().judge(&[0, 1, 2].map(view))
+}
+
+#[test]
+fn a_node_that_answers_fails_only_while_its_peer_passes() {
+    for own in nodes().filter(|own| own.iter().copied().any(answers)) {
+        assert_eq!(judge(own, None, false), Ok(()), "{own:?} alone");
+        for peer in nodes().filter(|peer| judge(own, Some(*peer), false).is_err()) {
+            assert_eq!(judge(peer, Some(own), false), Ok(()), "{own:?} beside {peer:?}");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_answers_leaves_its_clients_to_an_older_release_only_if_that_serves_every_group() {
+    for own in nodes().filter(|own| own.iter().copied().any(answers)) {
+        for peer in nodes().filter(|peer| judge(own, Some(*peer), true).is_err()) {
+            assert_eq!(peer, [Sound; 3], "{own:?}");
+        }
+    }
+}
+
+#[test]
+fn a_node_with_any_fault_fails_beside_a_sound_peer() {
+    for (own, is_older) in nodes().flat_map(|own| [(own, false), (own, true)]) {
+        let has = |conditions: &[Condition]| own.iter().any(|condition| conditions.contains(condition));
+        let causes = [
+            (has(&[Stopped, FailedToJoin]), "stopped"),
+            (has(&[Unjoined, Starting, ReportedSinceItsStart]), "starting"),
+            (has(&[Reported, Rebuilding]), "better_elsewhere"),
+        ];
+        let cause = causes.into_iter().find_map(|(holds, cause)| holds.then_some(cause));
+        assert_eq!(judge(own, Some([Sound; 3]), is_older).err(), cause, "{own:?}");
+    }
+}
+
+#[test]
+fn a_group_that_has_stopped_everywhere_hides_no_other_fault() {
+    assert!(judge([Stopped, Sound, Rebuilding], Some([Stopped, Sound, Sound]), false).is_err());
+}
