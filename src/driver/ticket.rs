@@ -23,6 +23,21 @@ pub(crate) struct Admitted {
 pub(crate) struct Served {
     /// How long the state machine took to commit the call's batch.
     pub(crate) commit_time: Duration,
+    /// What the replica had applied with this call, if that is a write.
+    pub(crate) applied: Option<Applied>,
+}
+
+/// The running totals of a replica's applied entries, whichever node proposed them. They wrap around.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Applied {
+    pub(crate) entries: usize,
+    pub(crate) bytes: usize,
+}
+
+impl Applied {
+    pub(crate) fn add(&mut self, bytes: usize) {
+        (self.entries, self.bytes) = (self.entries.wrapping_add(1), self.bytes.wrapping_add(bytes));
+    }
 }
 
 pub(crate) trait Issuer: Send + Sync {

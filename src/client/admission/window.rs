@@ -4,7 +4,11 @@
 //! smaller window lowers only the part of that latency which the load causes. The rest is the *base*, the latency of a
 //! call that is alone. Under a steady load no call is alone, so a *probe* lets the window run empty from time to time.
 //!
-//! Only durations are measured, so this works for any bottleneck: a link, a disk, a rate cap or the state machine.
+//! The size follows from durations, so this works for any bottleneck: a link, a disk, a rate cap or the state machine.
+//!
+//! A write that waits behind another node's writes looks like one in a slow group. If both nodes took it for that, each
+//! would enlarge its window because of the other's. The log shows the difference, so such a write is *crowded*: it
+//! raises the base only in a regular probe, and never opens the window quickly.
 //!
 //! All nodes probe at the same multiples of the wall clock. If the clocks of two busy nodes differ by more than about
 //! 100 ms, a quiet caller's latency can therefore rise to a large part of its timeout.
@@ -15,7 +19,7 @@
 use std::time::{Duration, Instant};
 
 use super::load::Load;
-use crate::driver::ticket::{Admitted, Served};
+use crate::driver::ticket::{Admitted, Applied, Served};
 
 const INITIAL: usize = 64 << 10;
 /// One fast call can open the window this far, as after a pause.
@@ -40,6 +44,7 @@ struct Sample {
     commit_time: Duration,
     /// The cost in flight at its start or at its end, whichever is higher. Later calls may have shared its batch.
     load: usize,
+    is_crowded: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +56,8 @@ struct Probe {
     /// The first such call from this time on ends the probe.
     until: Instant,
     began: Instant,
+    /// The other nodes probe too.
+    is_regular: bool,
     /// When the first call of the probe ended. Calls that are still in flight then are held up, as by a full WAL.
     drained: Option<Instant>,
 }
@@ -68,10 +75,12 @@ pub(super) struct Window {
     served_at: Instant,
     latency: Duration,
     batch_time: Duration,
+    /// What the replica had applied at the last answer.
+    applied: Option<Applied>,
     /// While the window shrinks: the call with the highest load since it began to.
     peak: Option<Sample>,
     probe: Option<Probe>,
-    /// There has been no probe since the start or since a jump of the base.
+    /// There has been no probe and no crowded call since the start or since a jump of the base.
     is_opening: bool,
 }
 
@@ -86,6 +95,7 @@ impl Window {
             served_at: now,
             latency: Duration::ZERO,
             batch_time: Duration::ZERO,
+            applied: None,
             peak: None,
             probe: None,
             is_opening: true,
@@ -129,7 +139,13 @@ impl Window {
     ) {
         let latency = now.duration_since(admitted.at).max(Duration::from_micros(1));
         let load = admitted.load.max(in_flight.cost());
-        let sample = Sample { admitted, latency, commit_time: served.commit_time, load };
+        // After a pause, most of the entries since the last answer were applied before this call began.
+        let before =
+            std::mem::replace(&mut self.applied, served.applied).filter(|_| admitted.at <= self.served_at + latency);
+        let others =
+            before.zip(served.applied).map_or(0, |(before, after)| cost_between(before, after, admitted.bytes));
+        let sample = Sample { admitted, latency, commit_time: served.commit_time, load, is_crowded: others > INITIAL };
+        self.is_opening &= !sample.is_crowded;
         // During a probe, a small call may run beside a large one.
         let is_alone = admitted.calls.max(in_flight.calls) <= 1 + usize::from(self.probe.is_some());
         let previous = std::mem::replace(&mut self.served_at, now);
@@ -152,7 +168,7 @@ impl Window {
         let is_jump = silence > (admitted.timeout / 8).max(latency / 2).max(2 * admitted.previous_latency);
         if latency < self.base || (is_alone && self.probe.is_none()) {
             (self.base, self.commit_time) = (latency, commit_time);
-        } else if is_jump && silence > self.base {
+        } else if is_jump && silence > self.base && !sample.is_crowded {
             (self.base, self.commit_time, self.is_opening) = (silence, commit_time, true);
         }
     }
@@ -180,14 +196,16 @@ impl Window {
         let due = self.origin.map_or(previous, |from| from + interval * (now - from).div_duration_f64(interval) as u32);
         // The calls that a stall of a quick group has left waiting are no surge, and a probe would prolong their wait.
         let is_stall = self.batch_time > QUEUEING && sample.admitted.previous_latency < QUEUEING;
-        let until = if due > previous && !is_stall && !(self.is_opening && self.is_unloaded(&sample)) {
+        let is_regular = due > previous && !is_stall && !(self.is_opening && self.is_unloaded(&sample));
+        let until = if is_regular {
             // By then, the others' calls have ended too.
             due + sample.latency.mul_f64(1.75)
         } else {
             // The window has shrunk far, or is about to, which helps only if the base is still right.
             self.peak.filter(|peak| self.size < peak.load / 4).map(|_| now)?
         };
-        Some(Probe { peak: self.peak.take().unwrap_or(sample), fastest: None, until, began: now, drained: None })
+        let peak = self.peak.take().unwrap_or(sample);
+        Some(Probe { peak, fastest: None, until, began: now, is_regular, drained: None })
     }
 
     fn continue_probe(&mut self, now: Instant, mut probe: Probe, sample: Sample, is_alone: bool) {
@@ -198,7 +216,9 @@ impl Window {
         if is_alone {
             let fastest = probe.fastest.filter(|fastest| fastest.latency < sample.latency).unwrap_or(sample);
             self.probe = (now < probe.until).then_some(Probe { fastest: Some(fastest), ..probe });
-            (self.base, self.commit_time) = (fastest.latency, fastest.commit_time);
+            if probe.is_regular || !fastest.is_crowded {
+                (self.base, self.commit_time) = (fastest.latency, fastest.commit_time);
+            }
             // The peak may be the first call of a burst, which began beside no load and so supports next to none.
             let floor = if probe.peak.latency <= self.base * ROUND_TRIPS { INITIAL } else { 0 };
             (self.size, self.sized_at) = (self.supported(&probe.peak).max(floor).min(probe.peak.load), now);
@@ -236,6 +256,12 @@ impl Window {
     fn memory(&self) -> Duration {
         3 * (self.latency + QUEUEING)
     }
+}
+
+/// The cost of the entries between two answers, without the second answer's own.
+fn cost_between(before: Applied, after: Applied, own_bytes: usize) -> usize {
+    let calls = after.entries.wrapping_sub(before.entries).saturating_sub(1);
+    Load { calls, bytes: after.bytes.wrapping_sub(before.bytes).saturating_sub(own_bytes) }.cost()
 }
 
 impl Sample {

@@ -23,7 +23,7 @@ use super::safekeeping::{Occasion, StateCopy};
 use crate::busy::Busy;
 use crate::driver::inbox::{Inbox, Input};
 use crate::driver::sync::lock;
-use crate::driver::ticket::Served;
+use crate::driver::ticket::{Applied, Served};
 use crate::error::{GroupError, ReadError};
 use crate::replica::event::{Apply, Event, GroupNumber, MachineEvent};
 use crate::replica::input::{MachineReport, TICK_INTERVAL};
@@ -85,6 +85,7 @@ pub(super) struct Worker {
     writers: Vec<JoinHandle<()>>,
     activity: Activity,
     commit_time: Duration,
+    totals: Applied,
 }
 
 // A snapshot being uploaded. Dropping the credit sender cancels it.
@@ -146,6 +147,7 @@ impl Worker {
             writers,
             activity: Activity::default(),
             commit_time: Duration::ZERO,
+            totals: Applied::default(),
         }
     }
 
@@ -284,18 +286,22 @@ impl Worker {
             count == LIST_ENTRIES_MAX || time >= time_max
         };
         let mut indexes = Vec::with_capacity(answers.len());
-        let entries = entries.inspect(|apply| indexes.extend(apply.token.map(|_| apply.entry.index)));
+        let mut totals = self.totals;
+        let entries = entries.inspect(|apply| {
+            totals.add(apply.entry.data.len());
+            indexes.extend(apply.token.map(|_| (apply.entry.index, totals)));
+        });
         let mut changes = Recorder::new(&self.shared.changes);
         match applier
             .apply_observed(entries, enough, &mut |index, command, answer| changes.record(index, command, answer))
         {
             Ok(results) => {
-                self.commit_time = began.elapsed() - time;
+                (self.commit_time, self.totals) = (began.elapsed() - time, totals);
                 changes.flush();
                 self.shared.record_size(applier);
-                for (index, (_, result)) in indexes.into_iter().zip(results) {
+                for ((index, totals), (_, result)) in indexes.into_iter().zip(results) {
                     if let Some(answer) = answers.next().expect("one answer for each token") {
-                        answer.succeed(index, result, Served { commit_time: self.commit_time });
+                        answer.succeed(index, result, Served { commit_time: self.commit_time, applied: Some(totals) });
                     }
                 }
                 self.report_applied(applier);

@@ -8,6 +8,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
+use crate::driver::ticket::Applied;
 
 pub(super) const MAX: Load = Load { calls: 8192, bytes: 16 << 20 };
 
@@ -27,6 +28,8 @@ pub(super) struct Group {
     pub(super) outages: Vec<Range<f64>>,
     /// During this time the WAL is nearly full, which holds up the large calls.
     pub(super) full: Range<f64>,
+    /// What the wall clock of each node shows at the start.
+    pub(super) clocks: [f64; 2],
 }
 
 impl Group {
@@ -129,6 +132,7 @@ struct World<'a> {
     unserved: VecDeque<usize>,
     is_serving: bool,
     answered_at: f64,
+    applied: Applied,
 }
 
 /// Returns all calls, in the order of their arrival.
@@ -142,11 +146,13 @@ pub(super) fn run_plain_queue(group: &Group, callers: &[Caller]) -> Vec<Call> {
 
 impl<'a> World<'a> {
     fn new(group: &'a Group, callers: &'a [Caller], nodes: usize) -> Self {
-        let (origin, (events, calls, unserved)) = (Instant::now(), Default::default());
+        let (events, calls, unserved) = Default::default();
+        let origin = Instant::now() + Duration::from_secs_f64(group.clocks[0].max(group.clocks[1]));
+        let policy = |node: usize| Policy::new(Some(origin - Duration::from_secs_f64(group.clocks[node])), origin, MAX);
         Self {
             group,
             callers,
-            policies: (0..nodes).map(|_| Policy::new(Some(origin), origin, MAX)).collect(),
+            policies: (0..nodes).map(policy).collect(),
             origin,
             now: 0.0,
             events,
@@ -157,6 +163,7 @@ impl<'a> World<'a> {
             unserved,
             is_serving: false,
             answered_at: 0.0,
+            applied: Applied::default(),
         }
     }
 
@@ -177,8 +184,13 @@ impl<'a> World<'a> {
                 Event::Serve => self.serve(),
                 Event::Answer(call, commit_time) => {
                     let node = self.callers[self.calls[call].caller].node;
+                    self.applied.add(self.calls[call].bytes);
                     if let Some(admitted) = self.calls[call].admitted {
-                        self.policies[node].finish(now, admitted, Some(Served { commit_time }));
+                        self.policies[node].finish(
+                            now,
+                            admitted,
+                            Some(Served { commit_time, applied: Some(self.applied) }),
+                        );
                     }
                     self.calls[call].answered = self.now;
                     self.end(call, Outcome::Served);

@@ -273,20 +273,19 @@ fn bottlenecks() -> [(Group, usize); 8] {
     ]
 }
 
-/// Offers three times the capacity on each of `nodes`. Returns the useful share of the capacity, and the quiet calls.
-fn surge(group: &Group, bytes: usize, nodes: usize) -> (f64, Vec<Call>) {
-    let each = group.time_for(bytes);
-    let busy = |node| Caller { node, ..Caller::new(Pace::Open(1, each / 3.0), bytes, 1.0 + 3.3 * node as f64..40.0) };
-    let quiet = Caller::new(Pace::Open(1, 0.5), 100, 0.0..40.0);
-    let calls = run(group, &Vec::from_iter([quiet].into_iter().chain((0..nodes).map(busy))));
-    let useful = calls.iter().filter(|call| call.outcome == Outcome::Served && (10.0..40.0).contains(&call.ended));
-    (useful.map(|call| group.time_for(call.bytes)).sum::<f64>() / 30.0, of(&calls, 0).cloned().collect())
+/// Runs busy callers beside a quiet one. Returns the useful share of the capacity, and the quiet calls.
+fn surge(group: &Group, busy: &[Caller], measured: Range<f64>) -> (f64, Vec<Call>) {
+    let calls = run(group, &[&[Caller::new(Pace::Open(1, 0.5), 100, 0.0..measured.end)], busy].concat());
+    let useful = calls.iter().filter(|call| call.outcome == Outcome::Served && measured.contains(&call.ended));
+    let work: f64 = useful.map(|call| group.time_for(call.bytes)).sum();
+    (work / (measured.end - measured.start), of(&calls, 0).cloned().collect())
 }
 
 #[test]
 fn a_surge_keeps_the_capacity_and_spares_a_quiet_caller() {
     for (group, bytes) in bottlenecks() {
-        let (useful, quiet) = surge(&group, bytes, 1);
+        let busy = Caller::new(Pace::Open(1, group.time_for(bytes) / 3.0), bytes, 1.0..40.0);
+        let (useful, quiet) = surge(&group, &[busy], 10.0..40.0);
         assert!(
             useful > 0.8 && failed(&quiet) == 0 && slowest(&quiet) < 0.75,
             "{group:?} {useful} {}",
@@ -298,9 +297,32 @@ fn a_surge_keeps_the_capacity_and_spares_a_quiet_caller() {
 #[test]
 fn surges_on_two_nodes_do_not_take_each_other_for_a_slow_group() {
     // With slower commands, the second node's first window alone takes over half of the timeout.
-    for (group, bytes) in bottlenecks().into_iter().filter(|(group, _)| group.per_call < 0.05) {
-        let (useful, quiet) = surge(&group, bytes, 2);
-        assert!(useful > 0.8 && failed(&quiet) == 0, "{group:?} {useful} {}", slowest(&quiet));
+    let groups = Vec::from_iter(bottlenecks().into_iter().filter(|(group, _)| group.per_call < 0.05));
+    let harmed = Vec::from_iter(draws().zip(groups.iter().cycle()).filter_map(|((seed, mut draw), (group, bytes))| {
+        let clock = draw.0.random_range(1.0..65.0);
+        let group = Group { clocks: [clock, clock + draw.0.random_range(-0.05..0.05)], ..group.clone() };
+        let busy = [0, 1].map(|node| {
+            let pace = Pace::Open(1, group.time_for(*bytes) / draw.scale(1.5..4.0));
+            Caller { node, ..Caller::new(pace, *bytes, draw.0.random_range(1.0..8.0)..40.0) }
+        });
+        let (useful, quiet) = surge(&group, &busy, 10.0..40.0);
+        let failed = failed(&quiet);
+        (useful <= 0.8 || failed > 0).then(|| format!("seed={seed} useful={useful:.2} failed={failed}"))
+    }));
+    assert!(harmed.is_empty(), "{harmed:#?}");
+}
+
+#[test]
+fn a_sudden_latency_does_no_harm_while_both_nodes_write() {
+    for delay in [0.15, 0.7, 1.5] {
+        let group = Group { delay, slowness: vec![(2.0, 0.02), (2.001, 1.0)], ..Group::default() };
+        for (pace, bytes, from) in
+            [(Pace::Open(1, 0.05), 16 << 10, 0.0), (Pace::Closed(100), 4_000, 1.9), (Pace::Closed(100), 4_000, 3.0)]
+        {
+            let caller =
+                |node| Caller { node, timeout: 10.0, ..Caller::new(pace, bytes, from + 0.013 * node as f64..30.0) };
+            assert_eq!(failed(&run(&group, &[0, 1].map(caller))), 0, "delay={delay} {pace:?} from={from}");
+        }
     }
 }
 
