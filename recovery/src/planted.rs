@@ -164,6 +164,7 @@ mod chosen {
         AnyFollowerHasTheStore: "a leader transfers its leadership to a follower that cannot write to the store",
         LiveOutlivesOtherSessions: "a node never checks that its `live` znode still exists",
         OddGroupIsSpread: "a node that leads one group more than its peer transfers it",
+        SpreadCountsHeartbeats: "a node counts only the ballots in a peer's heartbeats, and gives it too many groups",
         LoadCountsAsDistance: "a busy leader forgets its fastest transaction",
         FirstStoreAnswerSuffices: "a leader transfers its leadership to a follower that is first to see an outage end",
         SmallProbeProvesRoom: "a follower tests a full store with a small object only",

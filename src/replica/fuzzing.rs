@@ -260,7 +260,7 @@ mod tests {
             forward(ForwardBody::ReadRequest(ReadIndex { origin: 9, number: 1, index: 0 })),
             forward(ForwardBody::ReadReply(ReadIndex { origin: 9, number: 1, index: u64::MAX })),
             Body::Beat(Beat { best_latency_micros: Some(22_000), ..Beat::default() }),
-            Body::LeadRequest(LeadRequest { ballots: vec![version], median_latency_micros: 11_000 }),
+            Body::LeadRequest(LeadRequest { ballots: vec![version], median_latency_micros: 11_000, leads: 0 }),
             Body::HandOver(HandOver { group: group.clone(), version: 4, is_placement: true }),
             Body::Report(ReplicaReport {
                 group: group.clone(),

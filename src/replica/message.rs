@@ -156,6 +156,9 @@ pub(crate) struct LeadRequest {
     /// The median duration of the sender's ZooKeeper transactions, or the maximum if it spreads leaders.
     #[prost(uint64, tag = "2")]
     pub(crate) median_latency_micros: u64,
+    /// How many ballots the sender holds or is taking. Older releases do not say.
+    #[prost(uint64, tag = "3")]
+    pub(crate) leads: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

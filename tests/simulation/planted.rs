@@ -138,6 +138,7 @@ fn by(bug: Bug) -> By {
         FirstStoreAnswerSuffices => By::Schedule("the_end_of_an_outage_moves_no_leadership"),
         LiveOutlivesOtherSessions => By::Schedule("a_live_znode_that_an_abandoned_session_takes_is_created_again"),
         OddGroupIsSpread => By::Schedule("an_odd_group_stays_where_it_is"),
+        SpreadCountsHeartbeats => By::Schedule("slow_seals_cause_no_further_round"),
         LoadCountsAsDistance => By::Schedule("load_on_the_leader_moves_no_leadership"),
         RejoinKeepsItsTags => By::Schedule("a_rejoined_replica_is_not_answered_for_its_predecessor"),
         ShutdownAbandonsForwardedWrites => By::Schedule("a_shutdown_completes_forwarded_writes"),

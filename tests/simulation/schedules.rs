@@ -128,6 +128,7 @@ schedules! {
     placement::many_groups_move_with_one_measurement,
     spread::leaders_spread_again_after_a_rolling_restart_and_a_rebirth,
     spread::an_odd_group_stays_where_it_is,
+    spread::slow_seals_cause_no_further_round,
     spread::several_leaders_do_not_overload_one_new_node,
     spread::no_group_moves_between_nodes_with_different_policies,
     spread::no_group_is_spread_to_a_standby_that_is_not_ready,

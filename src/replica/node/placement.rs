@@ -70,7 +70,8 @@ impl Placement {
         };
         let ballots: Vec<_> = beat.leading.iter().filter(is_wanted).cloned().collect();
         if !ballots.is_empty() {
-            cx.send(peer, Body::LeadRequest(LeadRequest { ballots, median_latency_micros }));
+            let leads = replicas.roster().active().len() as u64;
+            cx.send(peer, Body::LeadRequest(LeadRequest { ballots, median_latency_micros, leads }));
         }
     }
 
@@ -85,7 +86,7 @@ impl Placement {
         let allowed = match self {
             Self::Near(near) if near.grants(&env.context(), request) => TRANSFERS_MAX,
             // This node's heartbeats carry no latency, so the other policy never asks it.
-            Self::Spread(spread) => spread.share(&env.context(), replicas, peer).min(TRANSFERS_MAX),
+            Self::Spread(spread) => spread.share(&env.context(), replicas, peer, request).min(TRANSFERS_MAX),
             Self::Off | Self::Near(_) => 0,
         };
         let mut transfers = 0;

@@ -1,5 +1,7 @@
 //! Spreading leaders: when groups move to a node that leads fewer, and when they must not.
 
+use std::time::Duration;
+
 use bequest::replica::event::NodeId;
 use bequest::replica::input::GroupInput::{SetCandidate, TransferTo};
 use bequest::replica::status::FailoverCause;
@@ -53,6 +55,19 @@ pub fn an_odd_group_stays_where_it_is() {
             assert_eq!(stage.moves(), stage.0.groups.len() as u64 / 2);
         });
     }
+}
+
+/// Node 2 asks while node 1 still lists all its ballots. When the request arrives, node 1 knows that it has lost half of
+/// them, and node 2's heartbeats have listed none for over a second.
+pub fn slow_seals_cause_no_further_round() {
+    const PATIENT: Mix = Mix { adjust: |config, _| config.election_timeout = Duration::from_secs(2), ..SPREAD };
+    stage(&PATIENT, |stage| {
+        stage.lead_all_on_n1();
+        stage.play("start n2; until n2 succeeds; hold n1 replies; hold n2 replies; pass 1150ms");
+        stage.play("hold n1 messages; pass 550ms; release n1 replies; pass 20ms; release n1 messages; pass 10ms");
+        stage.must_be_spread_after("release n2 replies; pass 8s");
+        assert_eq!(stage.moves(), 3);
+    });
 }
 
 pub fn several_leaders_do_not_overload_one_new_node() {

@@ -12,7 +12,7 @@ use bequest_recovery::planted;
 
 use crate::replica::context::Context;
 use crate::replica::event::{NodeId, Now};
-use crate::replica::message::Beat;
+use crate::replica::message::{Beat, LeadRequest};
 use crate::replica::node::replicas::Replicas;
 
 /// How long a peer's count must stay the same, and the time between two rounds. Heartbeats show a transfer late.
@@ -49,10 +49,12 @@ impl Spread {
     }
 
     /// How many groups to transfer to a peer that asks now.
-    pub(super) fn share(&self, cx: &Context<'_>, replicas: &Replicas, peer: NodeId) -> usize {
+    pub(super) fn share(&self, cx: &Context<'_>, replicas: &Replicas, peer: NodeId, request: &LeadRequest) -> usize {
         let is_calm = |peer: &&Peer| cx.now >= self.next_round_at.max(peer.changed_at + HOLD);
         let Some(peer) = self.peers.get(&peer).filter(is_calm) else { return 0 };
-        let (mut own, mut theirs) = (0, peer.leads);
+        // Heartbeats omit a ballot whose holder waits for ZooKeeper, although this node may already have lost it.
+        let stated = if planted!(SpreadCountsHeartbeats) { 0 } else { request.leads.min(u32::MAX.into()) as usize };
+        let (mut own, mut theirs) = (0, peer.leads.max(stated));
         for replica in replicas.iter().filter(|replica| replica.leads()) {
             if replica.is_transferring() {
                 theirs += 1;
