@@ -37,8 +37,8 @@ impl GroupVersion {
             return Err(GroupError::Failed { message });
         }
         let version = Self { supported, row: VERSION_ROW.take_from(rows)? };
-        // A new group gets its version from its second entry.
-        if applied > 1 {
+        // A new group gets its version from the entry after its first no-op, or after two if it reuses a name.
+        if applied > 2 {
             version.require(version.current(), applied)?;
         }
         Ok(version)

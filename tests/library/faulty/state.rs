@@ -192,6 +192,21 @@ async fn a_held_version_allows_a_rollback_and_its_rise_replaces_the_snapshots() 
 }
 
 #[tokio::test]
+async fn a_group_that_reuses_a_name_starts_at_the_lowest_supported_version() -> Result<()> {
+    let mut pair = Pair::start().await?;
+    pair.delete().await?;
+    for node in [1, 2] {
+        let mut host = pair.host(node);
+        (host.upgrades, host.dropped_versions) = (2, 2);
+    }
+    pair.cluster.admin().create(bequest::admin::GroupBuilder::new("test", &[1, 2])).await?;
+    assert_eq!(pair.rebirth().await?, Some(vec![]));
+    pair.push(1, 7).await?;
+    assert_eq!((pair.rebirth().await?, pair.status(1).version), (Some(vec![7]), 3));
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_few_slow_commands_cause_a_snapshot() -> Result<()> {
     let pair = Pair::start().await?;
     pair.host(1).apply_time = SECOND;

@@ -78,6 +78,8 @@ pub(super) struct Leader {
     first_index: u64,
     /// That entry is committed.
     serving: bool,
+    /// No other leader has logged anything.
+    is_first: bool,
     ticked_at: Now,
     proposals: Proposals,
     /// Set if the state machine uses group time and the level allows it.
@@ -103,10 +105,13 @@ impl Leader {
     pub(super) fn new(shared: &mut Shared, cx: &Context<'_>, failover: Failover, tail: &Tail) -> Self {
         let has_clock = shared.apply.uses_time() && failover.ballot().level() >= Control::LEVEL;
         shared.led_from = shared.log.last_index();
+        // A group that reuses a name is created with a no-op, in a WAL of no node.
+        let created = u64::from(tail.last.wal.node == 0 && tail.end.index == 1);
         Self {
             elected_at: cx.now,
             first_index: shared.log.last_index(),
             serving: false,
+            is_first: shared.log.last_index() == created + 1,
             ticked_at: cx.now,
             proposals: Proposals::default(),
             clock: has_clock.then(|| Clock::new(shared.log.last_index())),
@@ -422,7 +427,7 @@ impl RoleState for Leader {
     }
 
     fn start(&mut self, shared: &mut Shared, cx: &mut Context<'_>) {
-        if self.first_index == 1 {
+        if self.is_first {
             self.version.start_group(shared);
         }
         proposals::propose_state_limit(shared, self.failover.ballot());

@@ -14,7 +14,7 @@ pub(super) struct VersionRaiser {
 }
 
 impl VersionRaiser {
-    /// Starts a new group at the lowest version that this node supports. The entry must directly follow the group's first.
+    /// Starts a new group at the lowest version that this node supports. The entry must precede every command.
     pub(super) fn start_group(&mut self, shared: &mut Shared) {
         let lowest = *shared.apply.supported_versions().start();
         if lowest > FIRST_VERSION && shared.info.level() >= Control::LEVEL {
