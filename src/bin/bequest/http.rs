@@ -56,6 +56,8 @@ pub(crate) struct Service {
     name: String,
     /// Whether requests are forwarded to the leader instead of being redirected.
     forward: bool,
+    /// Whether a request that this node cannot answer is redirected to the leader instead of being refused.
+    redirect: bool,
     group: SetOnce<Group>,
     /// How long a call of etcd's API waits for `group`.
     join_timeout: Duration,
@@ -75,6 +77,7 @@ impl Service {
             node,
             name,
             forward: false,
+            redirect: true,
             group: SetOnce::new(),
             join_timeout: Duration::ZERO,
             has_caught_up: AtomicBool::new(false),
@@ -87,6 +90,10 @@ impl Service {
 
     pub(crate) fn with_forwarding(self, forward: bool) -> Self {
         Self { forward, ..self }
+    }
+
+    pub(crate) fn with_redirects(self, redirect: bool) -> Self {
+        Self { redirect, ..self }
     }
 
     pub(crate) fn with_join_timeout(self, join_timeout: Duration) -> Self {

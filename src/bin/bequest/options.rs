@@ -154,6 +154,10 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_FORWARD")]
     #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "false", default_missing_value = "true")]
     pub(crate) forward: bool,
+    /// Redirect a request that only the leader can answer. If false it gets 503, which no client takes for a success.
+    #[arg(long, value_name = "BOOL", value_parser = values::boolean, env = "BEQUEST_REDIRECT")]
+    #[arg(action = ArgAction::Set, num_args = 0..=1, default_value = "true", default_missing_value = "true")]
+    pub(crate) redirect: bool,
     /// Suspect a silent leader after this time, or `off`. The flag alone means 30ms. Both nodes must enable it.
     /// Without the flag it is 60ms, or off if --election-timeout is above its default or at most 60ms.
     #[arg(long, value_name = "TIME", value_parser = fast_failover, env = "BEQUEST_FAST_FAILOVER")]

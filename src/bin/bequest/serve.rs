@@ -41,7 +41,8 @@ pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> 
     let port = PortServer::new(security.clients.clone());
     let keeper = options.place.cluster.without_credentials();
     let service = Service::new(options.node, options.place.group.clone(), Arc::clone(&log_lines_dropped));
-    let service = Arc::new(service.with_forwarding(options.forward).with_join_timeout(etcd_config(&options).timeout()));
+    let service = service.with_forwarding(options.forward).with_redirects(options.redirect);
+    let service = Arc::new(service.with_join_timeout(etcd_config(&options).timeout()));
     let operator = Arc::new(Operator::new(options.node, keeper, Some(service.clone())));
     operator.register(DroppedLines(log_lines_dropped));
     operator.register_port(&port, security.peers.clone(), security.zookeeper.clone());

@@ -1,9 +1,9 @@
-//! `serve --forward` and `serve --fast-failover`.
+//! `serve --forward`, `serve --redirect` and `serve --fast-failover`.
 
 use bequest_harness::{Close, Framing, Proxy};
 use serde_json::json;
 
-use crate::support::http::{get_until, send};
+use crate::support::http::{get_until, send, Answer};
 use crate::support::processes::ProcessCluster;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,12 +59,29 @@ async fn a_caller_on_the_surviving_node_sees_no_failover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarding_follower_without_a_link_redirects() {
+    let (response, location) = put_without_a_link(&["--forward"]).await;
+    assert_eq!((response.status, response.header("location")), (307, Some(location.as_str())), "{}", response.text());
+}
+
+/// `curl -f` takes a redirect for a success.
+#[tokio::test(flavor = "multi_thread")]
+async fn with_the_shipped_settings_a_write_that_is_not_stored_fails() {
+    let settings = include_str!("../../../deploy/bequest.env");
+    assert!(settings.contains("\nBEQUEST_FORWARD=true\n") && settings.contains("\nBEQUEST_REDIRECT=false\n"));
+    let (response, _) = put_without_a_link(&["--forward", "--redirect=false"]).await;
+    assert_eq!((response.status, response.header("location")), (503, None), "{}", response.text());
+    assert_eq!(response.json()["error"], "no_leader");
+}
+
+/// Returns the response of a follower that is cut off from its leader, and the key's URL on the leader.
+async fn put_without_a_link(options: &[&str]) -> (Answer, String) {
     let mut cluster = ProcessCluster::prepare(&[]).await;
     let mut proxies = Vec::new();
     for node in &mut cluster.nodes {
         let proxy = Proxy::start(node.listen, Framing::Raw).await.expect("a proxy");
         let address = proxy.address().to_string();
-        node.options.extend(["--forward", "--election-timeout=1s", "--advertise", &address].map(String::from));
+        node.options.extend(["--election-timeout=1s", "--advertise", &address].map(String::from));
+        node.options.extend(options.iter().copied().map(String::from));
         node.start();
         get_until(node.http, "/kv", |response| response.status == 200).await;
         proxies.push(proxy);
@@ -80,7 +97,6 @@ async fn a_forwarding_follower_without_a_link_redirects() {
         get_until(node.http, "/health?balancer", |response| response.status == status).await;
     }
     let response = send(nodes[1].http, "PUT", "/kv/x", &[], b"1").await;
-    let location = format!("http://{}/kv/x", nodes[0].http);
-    assert_eq!((response.status, response.header("location")), (307, Some(location.as_str())), "{}", response.text());
     assert_eq!(send(nodes[0].http, "GET", "/kv/x", &[], b"").await.status, 404);
+    (response, format!("http://{}/kv/x", nodes[0].http))
 }

@@ -226,7 +226,13 @@ fn expected(condition: Condition) -> Result<Option<Option<Bytes>>, Refusal> {
 
 fn store<'a>(service: &'a Service, uri: &'a Uri) -> Result<Store<'a>, Refusal> {
     let target = uri.path_and_query().map_or("/", |target| target.as_str());
-    Ok(Store { group: service.group()?, forward: service.forward, node: service.node, target })
+    Ok(Store {
+        group: service.group()?,
+        forward: service.forward,
+        redirect: service.redirect,
+        node: service.node,
+        target,
+    })
 }
 
 fn bad_query(rejection: QueryRejection) -> Refusal {

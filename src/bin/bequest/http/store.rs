@@ -15,6 +15,7 @@ const ATTEMPTS_MAX: usize = 16;
 pub(super) struct Store<'a> {
     pub(super) group: &'a Group,
     pub(super) forward: bool,
+    pub(super) redirect: bool,
     pub(super) node: u64,
     /// The request's path and query, for a redirect to the leader.
     pub(super) target: &'a str,
@@ -28,7 +29,7 @@ impl Store<'_> {
         } else {
             self.group.propose(command).await
         };
-        let response = response.map_err(|error| Refusal::of_proposal(error, self.node, self.target))?;
+        let response = response.map_err(|error| self.allowed(Refusal::of_proposal(error, self.node, self.target)))?;
         // The command was applied, so a response that cannot be decoded leaves the outcome unknown.
         match KvResponse::try_from(response).map_err(|_| Refusal::Unknown)?.response {
             Some(Response::Done(done)) => Ok(done.index),
@@ -95,8 +96,16 @@ impl Store<'_> {
                 if self.forward { self.group.client().read(query).await } else { self.group.read(query).await };
             answer.map(|answer| (applied, answer))
         };
-        let (index, answer) = result.map_err(|error| Refusal::of_read(error, self.node, self.target))?;
+        let (index, answer) = result.map_err(|error| self.allowed(Refusal::of_read(error, self.node, self.target)))?;
         Ok((index, KvAnswer::try_from(answer).map_err(|_| undecodable())?.answer))
+    }
+
+    /// Replaces a redirect if those are turned off.
+    fn allowed(&self, refusal: Refusal) -> Refusal {
+        match refusal {
+            Refusal::NotLeader { .. } if !self.redirect => Refusal::NoLeader,
+            refusal => refusal,
+        }
     }
 }
 
