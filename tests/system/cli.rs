@@ -10,6 +10,7 @@ mod dev;
 mod differential;
 mod etcd;
 mod forward;
+mod gateway;
 mod haproxy;
 mod health;
 mod hosts;

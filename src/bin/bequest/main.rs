@@ -7,6 +7,7 @@ mod completions;
 mod dev;
 mod doctor;
 mod drill;
+mod gateway;
 mod group;
 mod host;
 mod http;
@@ -95,6 +96,9 @@ fn execute(command: Command, log: &Log) -> Result<ExitCode> {
         return recipes::run(recipe);
     }
     host::take()?;
+    if let Command::Gateway(options) = command {
+        return gateway::gateway(options).map(|()| ExitCode::SUCCESS);
+    }
     let runtime = tokio::runtime::Runtime::new().context("cannot start the async runtime")?;
     match command {
         Command::Init(options) => runtime.block_on(init::init(options)),
@@ -109,7 +113,7 @@ fn execute(command: Command, log: &Log) -> Result<ExitCode> {
         Command::Group(command) => runtime.block_on(group::group(command)),
         Command::Secure(options) => runtime.block_on(secure::secure(options)),
         Command::Upgrade(place) => runtime.block_on(group::upgrade(place)),
-        Command::Recipe(_) => unreachable!("handled above"),
+        Command::Recipe(_) | Command::Gateway(_) => unreachable!("handled above"),
         Command::Backup(options) => runtime.block_on(backup::backup(options)),
         Command::Entries(options) => runtime.block_on(backup::entries(options)),
         Command::Restore(options) => runtime.block_on(backup::restore(options)),

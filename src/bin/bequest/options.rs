@@ -5,6 +5,7 @@ mod backup;
 mod cap;
 mod environment;
 mod errors;
+mod gateway;
 mod monitor;
 mod place;
 pub(crate) mod recipes;
@@ -21,6 +22,7 @@ use clap::{ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub(crate) use admin::{Api, Delete, Format, Group, Init, Leader, Level, LimitOptions, Member, MemberChange, Store};
 pub(crate) use backup::{Backup, Entries, Restore};
+pub(crate) use gateway::Gateway;
 pub(crate) use monitor::{Doctor, Drill, Inspect, Rebuild};
 pub(crate) use place::{Cluster, Place};
 pub(crate) use security::ClientSecurity;
@@ -67,6 +69,12 @@ pub(crate) enum Command {
     /// Run a node that serves the group's API: keys over HTTP, or etcd's. SIGTERM or SIGINT shuts it down gracefully.
     #[command(after_help = VALUES_HELP)]
     Serve(Serve),
+    /// Give clients without failover logic one address: copy their connections to the leader, and close those of a node
+    /// that has failed. Run one on each client's host. Needs no ZooKeeper.
+    ///
+    /// The clients' TLS and credentials pass through unchanged. --cacert and the other security options are for the
+    /// gateway's own requests for /status, which need only read access.
+    Gateway(Gateway),
     /// Run a temporary ZooKeeper and two nodes on this host, until Ctrl-C.
     Dev(Dev),
     /// Print the group's leader. Without --watch, exits with status 3 if there is none.
@@ -255,7 +263,8 @@ fn normalize(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
         if text.starts_with('-') {
             text.split('=').next().unwrap_or_default().clone_into(&mut flag);
         }
-        let continues_list = ["--voters", "--zk", "--endpoints"].contains(&flag.as_str()) && !text.starts_with('-');
+        let continues_list =
+            ["--voters", "--zk", "--endpoints", "--targets"].contains(&flag.as_str()) && !text.starts_with('-');
         let is_name = text == flag || flag.is_empty();
         match normalized.last_mut() {
             Some(last) if continues_list && last.as_encoded_bytes().ends_with(b",") => {

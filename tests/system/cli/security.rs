@@ -6,6 +6,7 @@ mod embedded;
 mod etcd;
 mod files;
 mod formats;
+mod gateway;
 mod kerberos;
 mod monitoring;
 mod peers;

@@ -201,7 +201,7 @@ struct NodeFlags {
 }
 
 /// An alias, so that clap treats the list as one value.
-type EndpointList = Vec<String>;
+pub(super) type EndpointList = Vec<String>;
 
 impl FromArgMatches for Nodes {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
@@ -229,7 +229,7 @@ impl Args for Nodes {
     }
 }
 
-fn endpoints(text: &str) -> Result<EndpointList, String> {
+pub(super) fn endpoints(text: &str) -> Result<EndpointList, String> {
     let endpoint = |text: &str| parse_endpoint(text).map(|_| text.to_owned()).map_err(|error| error.to_string());
     values::text(text)?.split(',').map(str::trim).map(endpoint).collect()
 }

@@ -136,14 +136,20 @@ impl NodeSecurity {
 
 impl ClientSecurity {
     pub(crate) fn load(&self) -> Result<ClientCredentials> {
+        Ok(self.load_with_tls()?.0)
+    }
+
+    /// Also returns the TLS settings, for a command that dials by itself.
+    pub(crate) fn load_with_tls(&self) -> Result<(ClientCredentials, Option<ClientTls>)> {
         let mut credentials = ClientCredentials::default();
-        if let Some(tls) = client_tls(("--cacert", &self.cacert), ("--cert", &self.cert), ("--key", &self.key))? {
-            credentials = credentials.with_tls(tls);
+        let tls = client_tls(("--cacert", &self.cacert), ("--cert", &self.cert), ("--key", &self.key))?;
+        if let Some(tls) = &tls {
+            credentials = credentials.with_tls(tls.clone());
         }
         if let Some(path) = &self.token_file {
             credentials = credentials.with_token_file(path)?;
         }
-        Ok(credentials)
+        Ok((credentials, tls))
     }
 }
 

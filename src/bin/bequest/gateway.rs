@@ -1,0 +1,158 @@
+//! `bequest gateway`: a TCP proxy that gives clients without failover logic one address for a group.
+//!
+//! A task per node polls its status (`poll`, `report`). After each poll, `decision` says where new connections go and
+//! whose connections are closed. A task per client dials a node (`router`, `address`) and copies bytes (`relay`).
+
+mod address;
+mod decision;
+mod poll;
+mod relay;
+mod report;
+mod router;
+
+use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure, Context, Result};
+use bequest::etcd::client::parse_endpoint;
+use bequest::unstable::listen;
+use rustix::process::{getrlimit, Resource};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, Semaphore};
+use tokio::time::{sleep, timeout, Instant};
+
+use self::address::Address;
+use self::poll::Poller;
+use self::router::Router;
+use crate::options::Gateway;
+use crate::signals;
+
+/// The first clients wait this long for a leader to be found, because a connection stays on its node.
+const STARTUP_WAIT: Duration = Duration::from_millis(500);
+/// Descriptors for the status connections, name lookups and the runtime.
+const OWN_FILES: u64 = 64;
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs a gateway until SIGTERM or SIGINT.
+///
+/// # Errors
+/// If its settings are invalid, or it cannot listen.
+pub(crate) fn gateway(options: Gateway) -> Result<()> {
+    // One thread copies more than a group can serve, and needs no wake-ups between threads.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("cannot start the async runtime")?;
+    let outcome = runtime.block_on(run(options));
+    // A name lookup may hang.
+    runtime.shutdown_background();
+    outcome
+}
+
+async fn run(options: Gateway) -> Result<()> {
+    let (credentials, tls) = options.security.load_with_tls()?;
+    let endpoints = addresses("--endpoints", &options.endpoints)?;
+    if let Some(endpoint) = options.endpoints.iter().find(|it| parse_endpoint(it).is_ok_and(|(is_tls, _)| is_tls)) {
+        ensure!(tls.is_some(), "{endpoint} uses TLS, but no CA certificate is configured; pass --cacert");
+    }
+    let targets = options.targets.as_ref().map(|targets| addresses("--targets", targets)).transpose()?;
+    if let Some(given) = targets.as_ref().map(Vec::len) {
+        let needed = endpoints.len();
+        ensure!(given == needed, "--targets needs one address for each endpoint: given={given} needed={needed}");
+    }
+    let shutdown = signals::shutdown()?;
+    let listener = bind(&options.listen).await?;
+    let own = listener.local_addr().context("cannot listen for clients")?;
+    let resolve = |all: Vec<&str>| all.into_iter().map(|it| Address::new(it, own)).collect::<Result<Vec<_>>>();
+    let endpoints = resolve(endpoints)?;
+    let router = Arc::new(Router::new(targets.map_or_else(|| Ok(endpoints.clone()), resolve)?));
+
+    let (reports, received) = mpsc::channel(endpoints.len());
+    for (node, endpoint) in endpoints.into_iter().enumerate() {
+        let poller = Poller::new(endpoint, options.group.as_deref(), credentials.clone(), tls.clone());
+        tokio::spawn(poller.run(node, reports.clone()));
+    }
+    let connections_max = connections_max(options.connections);
+    tracing::info!(address = %own, connections_max, "listening");
+    tokio::select! {
+        () = router.follow(received) => Err(anyhow!("defect: the status polls have ended")),
+        never = accept(listener, &router, connections_max) => match never {},
+        () = shutdown => Ok(()),
+    }
+}
+
+/// Returns each `HOST:PORT` without its scheme.
+fn addresses<'a>(flag: &str, list: &'a [String]) -> Result<Vec<&'a str>> {
+    let mut addresses: Vec<&str> = Vec::new();
+    for text in list {
+        let (_, address) = parse_endpoint(text)?;
+        let is_new = !addresses.iter().any(|other| other.eq_ignore_ascii_case(address));
+        ensure!(is_new, "{flag} has {address} twice; name each node once");
+        addresses.push(address);
+    }
+    Ok(addresses)
+}
+
+async fn bind(listen: &str) -> Result<TcpListener> {
+    let unresolved = || format!("cannot resolve --listen {listen}; use a name or address of this host");
+    let addresses = tokio::net::lookup_host(listen).await.with_context(unresolved)?;
+    let address = addresses.min_by_key(SocketAddr::is_ipv6).with_context(unresolved)?;
+    let listener = listen::bind(address).await.map_err(|error| {
+        anyhow!("cannot listen for clients: address={address} cause={error}; {} (--listen)", listen::remedy(&error))
+    })?;
+    // All clients reconnect at once after a failover. The kernel reduces this backlog to its own limit.
+    let _ = socket2::SockRef::from(&listener).listen(i32::MAX);
+    Ok(listener)
+}
+
+/// Clients must not take the descriptors that the status connections need.
+fn connections_max(wanted: u64) -> usize {
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let possible = files.saturating_sub(OWN_FILES) / 2;
+    if possible < wanted {
+        tracing::warn!(
+            wanted,
+            possible,
+            files,
+            "too few file descriptors for --connections; raise them with `ulimit -n`, or LimitNOFILE in a systemd unit"
+        );
+    }
+    wanted.min(possible) as usize
+}
+
+async fn accept(listener: TcpListener, router: &Arc<Router>, connections_max: usize) -> Infallible {
+    let _ = timeout(STARTUP_WAIT, router.found_leader()).await;
+    let (places, mut warned_at) = (Arc::new(Semaphore::new(connections_max)), None::<Instant>);
+    let mut warn = |message: String| {
+        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            warned_at = Some(Instant::now());
+            tracing::warn!("{message}");
+        }
+    };
+    loop {
+        match listener.accept().await {
+            Ok((client, _)) => {
+                let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+                    warn(format!("refusing connections: limit={connections_max}; close some, or raise --connections"));
+                    relay::reset(client);
+                    continue;
+                };
+                let router = Arc::clone(router);
+                tokio::spawn(async move {
+                    match router.connect().await {
+                        Some((node, closing)) => relay::relay(client, node, closing.wait()).await,
+                        None => relay::reset(client),
+                    }
+                    drop(place);
+                });
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
+            Err(error) => {
+                warn(format!("cannot accept a connection: {error}"));
+                sleep(ACCEPT_RETRY).await;
+            }
+        }
+    }
+}

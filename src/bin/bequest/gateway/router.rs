@@ -1,0 +1,109 @@
+//! Carries out the decisions: dials the nodes in their order, and closes the connections of a failed one.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use super::address::Address;
+use super::decision::{decide, Observations, Standing};
+use super::report::Report;
+
+/// How long a node is dialled alone, before the next one is dialled too.
+const HEAD_START: Duration = Duration::from_millis(500);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Router {
+    targets: Vec<Target>,
+    /// The nodes to dial, best first.
+    routes: watch::Sender<Vec<(usize, Standing)>>,
+}
+
+struct Target {
+    address: Address,
+    /// Each connection holds a receiver, and closes when this sender is dropped.
+    connections: Mutex<watch::Sender<()>>,
+}
+
+/// Tells one connection that it must close.
+pub(super) struct Closing(watch::Receiver<()>);
+
+impl Closing {
+    pub(super) async fn wait(mut self) {
+        let _ = self.0.changed().await;
+    }
+}
+
+impl Router {
+    pub(super) fn new(addresses: Vec<Address>) -> Self {
+        let routes = watch::Sender::new(decide(&Observations::new(addresses.len())).routes);
+        let targets = addresses.into_iter().map(|address| Target { address, connections: Mutex::default() });
+        Self { targets: targets.collect(), routes }
+    }
+
+    /// Decides after each poll. `None` is a poll that failed.
+    pub(super) async fn follow(&self, mut polls: mpsc::Receiver<(usize, Option<Report>)>) {
+        let (mut observations, mut announced) = (Observations::new(self.targets.len()), None);
+        while let Some((node, report)) = polls.recv().await {
+            observations.record(node, report);
+            let decision = decide(&observations);
+            let (best, standing) = decision.routes[0];
+            if standing != Standing::Unreachable && announced.replace(best) != Some(best) {
+                tracing::info!(to = %self.targets[best].address, reason = %standing, "sending new connections");
+            }
+            self.routes.send_replace(decision.routes);
+            for (node, reason) in decision.closed {
+                let target = &self.targets[node];
+                let count = std::mem::take(&mut *target.connections()).receiver_count();
+                if count > 0 {
+                    tracing::warn!(to = %target.address, count, %reason, "closing connections");
+                }
+            }
+        }
+    }
+
+    pub(super) async fn found_leader(&self) {
+        drop(self.routes.subscribe().wait_for(|routes| routes[0].1 == Standing::Leads).await);
+    }
+
+    /// Connects to the best node that accepts. No byte has been sent yet, so trying another is safe.
+    pub(super) async fn connect(&self) -> Option<(TcpStream, Closing)> {
+        let (mut tried, mut dials) = (Vec::new(), FuturesUnordered::new());
+        loop {
+            let next = self.routes.borrow().iter().map(|(node, _)| *node).find(|node| !tried.contains(node));
+            tried.extend(next);
+            dials.extend(next.map(|node| self.targets[node].dial()));
+            tokio::select! {
+                ended = dials.next() => if let Some(connected) = ended? {
+                    return Some(connected);
+                },
+                () = sleep(HEAD_START) => {}
+            }
+        }
+    }
+}
+
+impl Target {
+    fn connections(&self) -> MutexGuard<'_, watch::Sender<()>> {
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn dial(&self) -> Option<(TcpStream, Closing)> {
+        let mut closing = self.connections().subscribe();
+        let dialled = tokio::select! {
+            biased;
+            _ = closing.changed() => return None,
+            dialled = timeout(DIAL_TIMEOUT, self.address.connect()) => dialled,
+        };
+        match dialled.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(stream) => Some((stream, Closing(closing))),
+            Err(error) => {
+                tracing::debug!(to = %self.address, %error, "cannot connect a client");
+                None
+            }
+        }
+    }
+}
