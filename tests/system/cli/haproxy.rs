@@ -15,8 +15,8 @@ use crate::support::{skipped, TestResult};
 const SHIPPED: &str = include_str!("../../../deploy/haproxy.cfg");
 const CHECK: &str = "/health?balancer";
 
-/// Starts HAProxy in front of these nodes, with one setting replaced.
-async fn haproxy(cluster: &ProcessCluster, nodes: [SocketAddr; 2], change: [&str; 2]) -> Option<(Process, SocketAddr)> {
+/// Starts HAProxy in front of these nodes, which it checks at the path `check`.
+async fn haproxy(cluster: &ProcessCluster, nodes: [SocketAddr; 2], check: &str) -> Option<(Process, SocketAddr)> {
     // Debian installs it outside an ordinary user's `PATH`.
     let program = Some("/usr/sbin/haproxy").filter(|path| std::path::Path::new(path).exists()).unwrap_or("haproxy");
     if let Some(refusal) = probe_failure(program, &["-v"]).await {
@@ -25,7 +25,7 @@ async fn haproxy(cluster: &ProcessCluster, nodes: [SocketAddr; 2], change: [&str
     }
     let (proxy, mut settings) = (address(), SHIPPED.to_owned());
     let [bind, first, second] = [proxy, nodes[0], nodes[1]].map(|address| address.to_string());
-    for [from, to] in [["127.0.0.1:2379", &bind], ["zoo2:8101", &first], ["zoo3:8101", &second], change] {
+    for [from, to] in [["127.0.0.1:2379", &bind], ["zoo2:8101", &first], ["zoo3:8101", &second], [CHECK, check]] {
         assert!(settings.contains(from), "{from}");
         settings = settings.replace(from, to);
     }
@@ -41,7 +41,7 @@ async fn haproxy(cluster: &ProcessCluster, nodes: [SocketAddr; 2], change: [&str
 #[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_cut_off_at_a_stopped_node_even_if_no_node_passes_the_check() -> TestResult {
     let mut cluster = ProcessCluster::pair(&[], &["--forward"]).await;
-    let failing = [CHECK, "/health?group=other"];
+    let failing = "/health?group=other";
     let Some((haproxy, proxy)) = haproxy(&cluster, cluster.addresses(), failing).await else { return Ok(()) };
     haproxy.wait_for_log("Running on backup", TIMEOUT).await?;
     let (_, follower) = cluster.settled().await;
@@ -53,8 +53,6 @@ async fn no_write_is_cut_off_at_a_stopped_node_even_if_no_node_passes_the_check(
     Ok(())
 }
 
-/// A busy test machine can delay any response.
-const PATIENT: [&str; 2] = ["40ms", "500ms"];
 const PUT: &str = r#"{"key":"aw=="}"#;
 
 /// Returns once a node waits for the body of a put.
@@ -70,7 +68,7 @@ async fn begin_put(proxy: SocketAddr) -> TestResult<TcpStream> {
 async fn a_frozen_node_loses_its_connections_and_one_that_shuts_down_completes_its_requests() -> TestResult {
     let mut cluster = ProcessCluster::single(&["--api", "etcd"]).await;
     let node = cluster.http();
-    let Some((haproxy, proxy)) = haproxy(&cluster, [node; 2], PATIENT).await else { return Ok(()) };
+    let Some((haproxy, proxy)) = haproxy(&cluster, [node; 2], CHECK).await else { return Ok(()) };
     let mut put = begin_put(proxy).await?;
     cluster.nodes[0].process().pause().await?;
     tokio::time::timeout(TIMEOUT, put.read_u8()).await?.expect_err("HAProxy closes the connection");

@@ -1,4 +1,4 @@
-//! HAProxy with the settings of `deploy/haproxy.cfg`, in front of either bequest or etcd.
+//! HAProxy with the fast checks of `benches/cluster/haproxy.cfg`, in front of either bequest or etcd.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::wait::{poll, SETTLE_TIMEOUT};
 
-const SHIPPED: &str = include_str!("../../../../deploy/haproxy.cfg");
+const SETTINGS: &str = include_str!("../../haproxy.cfg");
 const LOG: &str = "haproxy.log";
 /// Until a new HAProxy has seen several checks succeed, fewer failures than usual mark a server as down.
 const WARM_UP: Duration = Duration::from_millis(500);
@@ -56,10 +56,10 @@ pub(crate) fn removals(dir: &Path) -> usize {
     std::fs::read_to_string(dir.join(LOG)).map_or(0, |log| log.matches(" is DOWN").count())
 }
 
-/// The shipped settings with these addresses. Each line for the file's first node is repeated for every server.
+/// The settings with these addresses. Each line for the file's first node is repeated for every server.
 fn settings(address: SocketAddr, servers: &[SocketAddr], is_tls: bool) -> String {
     let (tls, mut lines) = (if is_tls { " check-ssl verify none" } else { "" }, Vec::new());
-    for line in SHIPPED.lines().filter(|line| !line.contains("zoo3")) {
+    for line in SETTINGS.lines().filter(|line| !line.contains("zoo3")) {
         match line.split_once("2 zoo2:8101") {
             Some((name, options)) => {
                 lines.extend(
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_settings_keep_the_shipped_health_check_and_none_of_the_addresses() {
+    fn the_settings_keep_the_health_check_and_none_of_the_addresses() {
         let [proxy, servers @ ..] = [1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let settings = settings(proxy, &servers, false);
         for part in ["GET /health?balancer\n", "bind 127.0.0.1:1\n", "node2 127.0.0.1:4\n", "127.0.0.1:4 backup"] {

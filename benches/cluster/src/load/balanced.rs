@@ -1,4 +1,4 @@
-//! Clients as the three-host guide recommends them: each has one connection through HAProxy, and a request timeout.
+//! Clients without failover logic: each has one connection through HAProxy, and a request timeout.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -48,7 +48,7 @@ impl Options {
         };
         report.about(format!(
             "{MEASURE}: the downtime of the worst-off client; each has one connection through HAProxy with \
-             deploy/haproxy.cfg, and replaces it if it is closed or a write takes {:?}",
+             checks every 40 ms, and replaces it if it is closed or a write takes {:?}",
             self.client_timeout
         ));
         report.about(
