@@ -28,6 +28,8 @@ pub mod secrets;
 #[cfg(feature = "node")]
 pub mod settings;
 pub mod source;
+#[cfg(feature = "node")]
+pub mod statuses;
 pub mod stores;
 #[cfg(feature = "node")]
 pub mod typed;

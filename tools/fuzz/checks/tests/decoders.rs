@@ -112,6 +112,23 @@ fn settings_are_parsed_without_a_panic() {
 }
 
 #[test]
+fn the_gateway_reads_any_response_without_a_panic() {
+    use rand::{Rng, SeedableRng};
+
+    let (mut rng, seeds) = (rand::rngs::StdRng::seed_from_u64(1), statuses::status_seeds());
+    replay("statuses", statuses::statuses, &seeds);
+    let mut outcomes = [0; 2];
+    for seed in seeds.iter().cycle().take(3000) {
+        let mut input = seed.clone();
+        for _ in 0..rng.random_range(1..4) {
+            input[rng.random_range(0..seed.len())] = seed[rng.random_range(0..seed.len())];
+        }
+        outcomes[usize::from(statuses::statuses(&input))] += 1;
+    }
+    assert!(!outcomes.contains(&0), "{outcomes:?}");
+}
+
+#[test]
 fn files_of_secrets_are_parsed_without_a_panic_and_never_quoted() {
     replay("secrets", secrets::secrets, &secrets::secret_seeds());
 }

@@ -1,0 +1,27 @@
+//! The nodes' responses to `bequest gateway`.
+
+use crate::source::Source;
+use report::{Check, Status};
+
+#[allow(dead_code, reason = "the program uses all of it")]
+#[path = "../../../../src/bin/bequest/gateway/report.rs"]
+mod report;
+
+/// Returns whether the rest is a status. The first byte selects the response's code.
+pub fn statuses(data: &[u8]) -> bool {
+    let mut source = Source::new(data);
+    let (code, body) = ([200, 400, 401, 404, 503][usize::from(source.pick(5))], source.rest());
+    let status = Status::parse(code, &body);
+    for message in [status.as_ref().err(), Check::parse(code, &body).as_ref().err()].into_iter().flatten() {
+        assert!(message.len() < 1000 && !message.contains(char::is_control), "unfit for a log: {message:?}");
+    }
+    status.ok().flatten().inspect(|status| assert!(!status.lost.contains(&status.id), "{status:?}")).is_some()
+}
+
+/// The status of `bequest serve`, that of an embedded node, and a refusal.
+pub fn status_seeds() -> Vec<Vec<u8>> {
+    let group = r#""role":"leader","term":2,"healthy":true,"mode":"solo","reason_code":"peer_unreachable",
+        "succession":{"detect_us":120000},"members":[{"node":1,"connected":true},{"node":2,"stopped":"why"}]"#;
+    let (sole, embedded) = (format!("\0{{\"node\":1,{group}}}"), format!("\0{{\"node\":1,\"groups\":[{{{group}}}]}}"));
+    vec![sole.into(), embedded.into(), "\u{1}use https://\r\n".into()]
+}
