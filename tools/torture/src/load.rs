@@ -55,7 +55,7 @@ const SURGE_TIMEOUTS_MS: [u64; 4] = [20, 100, 300, 1000];
 /// How clients behave.
 #[derive(Clone, Debug)]
 pub(crate) struct Manner {
-    /// Where the nodes are.
+    /// Where the nodes are, and any gateway to them.
     pub(crate) nodes: Vec<SocketAddr>,
     /// How many clients there are.
     pub(crate) clients: u64,

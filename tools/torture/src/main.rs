@@ -8,6 +8,7 @@ mod chain;
 mod edn;
 mod etcd;
 mod fault;
+mod gateway;
 mod history;
 mod http;
 mod limits;
@@ -115,7 +116,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
     };
     let shared = Shared::new(clock);
     let manner = Manner {
-        nodes: world.addresses().to_vec(),
+        nodes: world.client_addresses(),
         clients: options.clients,
         pause: options.pause,
         timeout: options.timeout,
@@ -168,7 +169,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
         world.fail(format!("invalid response: {wrong}"));
     }
     for defect in world.defects() {
-        world.fail(format!("defect in a node's log: {defect}"));
+        world.fail(format!("defect in a log: {defect}"));
     }
     let verdict = verdict::judge(&records, &last);
     let served = nemesis.served;
@@ -213,6 +214,7 @@ async fn torment(options: &Options, inside: &Result<(), String>, dir: &Path, see
     tell_kinds(&kinds, &nemesis);
     print_surges(&records);
     println!("checks in which a follower served writes and reads: {}", nemesis.follower_checks);
+    println!("checks in which the gateway led to the leader: {}", nemesis.gateway_checks);
     let api = if options.api == Api::Etcd { " --api etcd" } else { "" };
     let store = match store {
         Some(StoreKind::S3) => " --snapshot-store s3",

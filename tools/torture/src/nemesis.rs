@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use bequest_harness::client::Client;
 use bequest_harness::{confine, Close, ControlGroup, Process, Proxy};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -58,6 +59,8 @@ pub(crate) struct Nemesis {
     pub(crate) served: bool,
     /// Recoveries after which the follower was seen to serve both writes and reads.
     pub(crate) follower_checks: u32,
+    /// Recoveries after which a new connection through the gateway was seen to reach the leader.
+    pub(crate) gateway_checks: u32,
 }
 
 /// A step of a fault.
@@ -82,6 +85,7 @@ impl Nemesis {
             rounds: Vec::new(),
             served: false,
             follower_checks: 0,
+            gateway_checks: 0,
         }
     }
 
@@ -165,6 +169,7 @@ impl Nemesis {
         self.rounds.push(round);
         if self.served {
             self.check_follower(world, load, patience).await;
+            self.check_gateway(world, patience).await;
         }
         Ok(())
     }
@@ -189,6 +194,23 @@ impl Nemesis {
                 return world
                     .fail(format!("node {} follows but served no write or no read in {timeout:?}", follower + 1));
             }
+        }
+    }
+
+    /// Requires the gateway to send new connections to the leader. Clients would otherwise just avoid a broken one.
+    async fn check_gateway(&mut self, world: &mut World, timeout: Duration) {
+        let began = Instant::now();
+        while let Some(gateway) = &world.gateway {
+            let found = Client::new(timeout).status(gateway.address).await.map(|status| status.role);
+            if found.as_ref().is_ok_and(|role| role == "leader") {
+                self.gateway_checks += 1;
+                return;
+            }
+            if began.elapsed() > timeout || !gateway.process.is_running() {
+                let log = gateway.process.log_tail();
+                return world.fail(format!("the gateway does not lead to the leader: {found:?}\n{log}"));
+            }
+            tokio::time::sleep(SUPERVISE).await;
         }
     }
 

@@ -34,6 +34,9 @@ pub(crate) struct Options {
     /// Never runs the nodes with --forward. By default, three of every four starts use it.
     #[arg(long)]
     pub(crate) no_forward: bool,
+    /// Runs no `bequest gateway`. By default, clients use one beside the nodes' own addresses.
+    #[arg(long)]
+    pub(crate) no_gateway: bool,
     /// Runs the nodes with --fast-failover.
     #[arg(long)]
     pub(crate) fast_failover: bool,

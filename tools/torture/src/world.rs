@@ -13,6 +13,7 @@ use bequest_harness::{
 };
 
 use super::fault::Kind;
+use super::gateway::Gateway;
 use super::history::{Clock, Moment};
 use super::limits;
 use super::network::{self, Cable};
@@ -82,6 +83,7 @@ pub(crate) struct Node {
 pub(crate) struct World {
     // Dropped in this order: nodes first.
     pub(crate) nodes: [Node; 2],
+    pub(crate) gateway: Option<Gateway>,
     pub(crate) ensemble: Ensemble,
     /// Which ZooKeeper servers are meant to be down.
     pub(crate) down: [bool; 3],
@@ -147,13 +149,27 @@ impl World {
             }
             nodes.push(Node::new(inner, options, &place, disk, dir.join("logs")));
         }
-        let (Ok(nodes), Ok(peers)) = (nodes.try_into(), peers.try_into()) else {
+        let (Ok(nodes), Ok(peers)) = (<[Node; 2]>::try_from(nodes), peers.try_into()) else {
             unreachable!("two of each were made")
         };
         let (events, failures) = (Vec::new(), Vec::new());
         let http = Client::new(STATUS_LIMIT);
-        let mut world =
-            Self { nodes, ensemble, down: [false; 3], keepers, peers, store, http, releases, clock, events, failures };
+        let addresses = nodes.each_ref().map(|node| node.inner.http);
+        let gateway = (!options.no_gateway).then(|| Gateway::start(&program, addresses, dir)).transpose()?;
+        let mut world = Self {
+            nodes,
+            gateway,
+            ensemble,
+            down: [false; 3],
+            keepers,
+            peers,
+            store,
+            http,
+            releases,
+            clock,
+            events,
+            failures,
+        };
         for node in &mut world.nodes {
             node.start()?;
         }
@@ -206,6 +222,11 @@ impl World {
     /// The nodes' HTTP addresses.
     pub(crate) fn addresses(&self) -> [SocketAddr; 2] {
         self.nodes.each_ref().map(|node| node.inner.http)
+    }
+
+    /// The nodes' HTTP addresses, and the gateway's.
+    pub(crate) fn client_addresses(&self) -> Vec<SocketAddr> {
+        self.addresses().into_iter().chain(self.gateway.as_ref().map(|gateway| gateway.address)).collect()
     }
 
     /// The error with which a node stopped its group; `None` if it did not, or does not respond.
@@ -262,16 +283,14 @@ impl World {
     /// What logs tell of defects, but for lives that had no memory.
     pub(crate) fn defects(&self) -> Vec<String> {
         let mut found = Vec::new();
-        for node in &self.nodes {
-            for life in 1..=node.life {
-                let path = node.log(life);
-                if path.with_extension("starved").exists() {
-                    continue;
-                }
-                let text = std::fs::read_to_string(&path).unwrap_or_default();
-                let lines = text.lines().filter(|line| DEFECTS.iter().any(|word| line.contains(word)));
-                found.extend(lines.map(|line| format!("{}: {line}", path.display())));
+        let logs = self.nodes.iter().flat_map(|node| (1..=node.life).map(|life| node.log(life)));
+        for path in logs.chain(self.gateway.as_ref().map(|gateway| gateway.log.clone())) {
+            if path.with_extension("starved").exists() {
+                continue;
             }
+            let text = std::fs::read_to_string(&path).unwrap_or_default();
+            let lines = text.lines().filter(|line| DEFECTS.iter().any(|word| line.contains(word)));
+            found.extend(lines.map(|line| format!("{}: {line}", path.display())));
         }
         found
     }

@@ -49,9 +49,10 @@ async fn two_real_nodes_stay_linearizable_and_lose_nothing_under_a_nemesis() {
         ));
     }
 
-    let checks =
-        output.lines().find_map(|line| line.strip_prefix("checks in which a follower served writes and reads: "));
-    assert!(checks.is_some_and(|checks| checks != "0"), "{output}");
+    for what in ["a follower served writes and reads", "the gateway led to the leader"] {
+        let checks = output.lines().find_map(|line| line.strip_prefix(&format!("checks in which {what}: ")));
+        assert!(checks.is_some_and(|checks| checks != "0"), "{output}");
+    }
 
     let last = output.lines().last().unwrap_or_default();
     println!("{last}");

@@ -1,0 +1,24 @@
+//! `bequest gateway` in front of both nodes. Clients use it as a third address.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use bequest_harness::{free_address, Process};
+
+#[derive(Debug)]
+pub(crate) struct Gateway {
+    pub(crate) address: SocketAddr,
+    pub(crate) log: PathBuf,
+    pub(crate) process: Process,
+}
+
+impl Gateway {
+    /// No fault hits it, and nothing restarts it: it must find the nodes again by itself.
+    pub(crate) fn start(program: &Path, nodes: [SocketAddr; 2], dir: &Path) -> Result<Self> {
+        let (address, log) = (free_address()?, dir.join("gateway.log"));
+        let options = [format!("--listen={address}"), format!("--endpoints={},{}", nodes[0], nodes[1])];
+        let process = Process::builder(program).arg("gateway").args(options).env("BEQUEST_LOG", "info");
+        Ok(Self { address, process: process.log(&log).spawn()?, log })
+    }
+}
