@@ -1,6 +1,7 @@
 //! Starts the servers of every benchmark: ZooKeeper, bequest's nodes and etcd. Dropping a server kills it.
 
 pub(crate) mod disks;
+mod gateway;
 pub(crate) mod haproxy;
 pub(crate) mod nodes;
 pub(crate) mod sites;
@@ -123,12 +124,17 @@ impl<'a> Deployment<'a> {
             if let Some(authority) = &self.authority {
                 let issued = authority.secure_node(node);
                 authority.secure_zookeeper_client(node, &issued);
-                // The certificate must also be valid for HAProxy's address.
+                // The certificate must also be valid for a proxy's address.
                 let names = [&format!("bequest-node-{}", node.id), &node.http.ip().to_string(), "127.0.0.1"];
                 authority.issue(&format!("node-{}", node.id), &names);
             }
         }
         Ok(Nodes::new(cluster, place, self.run.seed))
+    }
+
+    /// Starts `bequest gateway` in front of running nodes.
+    pub(crate) async fn gateway(&self, nodes: &Nodes) -> Result<gateway::Gateway> {
+        gateway::Gateway::start(&nodes.cluster, self.authority.as_ref(), &self.dir).await
     }
 
     /// The options of an embedded node, whose cluster and directory are called `name`.

@@ -1,5 +1,5 @@
-//! `soak`: full load and no fault. Fails if the default timers cause a failover or a ZooKeeper election, or make
-//! HAProxy remove a node.
+//! `soak`: full load through `bequest gateway`, and no fault. Fails if the default timers cause a failover or a ZooKeeper
+//! election, if the gateway closes connections, or if HAProxy removes a node.
 
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,7 @@ use crate::report::{Axis, Measure, Report};
 use crate::run::Run;
 
 const INTERVAL: Duration = Duration::from_secs(10);
+const CLOSINGS: &str = "times that the gateway closed connections";
 const REMOVALS: &str = "nodes removed by HAProxy";
 const MEASURES: [Measure<Sample>; 5] = [
     ("writes", "1/s", |sample| sample.per_second),
@@ -89,7 +90,8 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     for (quota, node) in quotas.iter().zip(&nodes.cluster.nodes) {
         quota.add(node.process()?.pid()).map_err(anyhow::Error::msg)?;
     }
-    let client = nodes.leader_client(state / bytes as u64).await?;
+    let gateway = deployment.gateway(&nodes).await?;
+    let client = nodes.client_through(gateway.address, state / bytes as u64).await?;
     let (servers, credentials) = (nodes.cluster.addresses(), &nodes.cluster.nodes[0].credentials);
     let balancer = match haproxy::program() {
         Some(program) => Some(haproxy::start(&program, &servers, credentials, &run.dir).await?),
@@ -116,13 +118,14 @@ pub(super) async fn run(options: &Options, run: &Run, report: &mut Report) -> Re
     let ended = ended.await;
     report.about("two nodes of `bequest serve` with its defaults; three ZooKeeper servers");
     report.about(format!(
-        "{in_flight} puts of {bytes} bytes in flight over HTTP, on a state of {}",
+        "{in_flight} puts of {bytes} bytes in flight over HTTP through `bequest gateway`, on a state of {}",
         size_in_words(state)
     ));
     if let Some(cores) = cpu_quota {
         let throttled: Vec<_> = quotas.iter().filter_map(ControlGroup::throttled_periods).collect();
         report.about(format!("{cores} cores per node; throttled periods: {throttled:?}"));
     }
+    report.ratio(CLOSINGS, [gateway.closings()? as f64], Some(AtMost(0.0)));
     if balancer.is_some() {
         report.ratio(REMOVALS, [haproxy::removals(&run.dir) as f64], (!run.common.quick).then_some(AtMost(0.0)));
     } else {

@@ -140,6 +140,14 @@ impl Nodes {
         Ok(Arc::new(ToLeader { http, leader: self.leader().await?.into() }))
     }
 
+    /// Like [`Nodes::leader_client`], but it reaches the present leader through the proxy at `front`.
+    pub(crate) async fn client_through(&self, front: SocketAddr, keys: u64) -> Result<Arc<ToLeader>> {
+        let (mut http, leader) =
+            (Http { keys: keys.max(1), digits: 12, ..self.http(self.timeout) }, self.leader().await?);
+        http.servers[leader] = front;
+        Ok(Arc::new(ToLeader { http, leader: leader.into() }))
+    }
+
     fn client(&self, timeout: Duration) -> Client {
         Client::with_tls(timeout, self.cluster.nodes[0].credentials.clone())
     }
