@@ -142,7 +142,7 @@ async fn accept(listener: TcpListener, router: &Arc<Router>, connections_max: us
                 let router = Arc::clone(router);
                 tokio::spawn(async move {
                     match router.connect().await {
-                        Some((node, closing)) => relay::relay(client, node, closing.wait()).await,
+                        Some(upstream) => relay::relay(client, upstream).await,
                         None => relay::reset(client),
                     }
                     drop(place);

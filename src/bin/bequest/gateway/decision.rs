@@ -7,7 +7,7 @@
 //! |---|---|
 //! | Is briefly silent, or says that it does not serve | Leads and serves, and says that it has lost or replaced it |
 //! | Fails its check, which it does only once a peer serves better | Serves |
-//! | Is silent for seconds | Passes its check |
+//! | Is silent for seconds, also towards its clients | Passes its check |
 //!
 //! Silence is counted in the answers of the other nodes. It does not grow while the gateway is paused or cut off from
 //! all of them, and it grows more slowly on a congested link.
@@ -101,6 +101,13 @@ impl Observations {
             let is_outage = self.others(at).filter_map(Node::status).any(|status| status.lacks_zookeeper);
             let node = &mut self.0[at];
             node.shares_outage = node.is_unserved() && (node.shares_outage || is_outage);
+        }
+    }
+
+    /// Records that node `at` has sent bytes to a client. An overloaded node may do that while its polls time out.
+    pub(super) fn record_traffic(&mut self, at: usize) {
+        for missed in &mut self.0[at].missed {
+            *missed = BRIEF_SILENCE.min(*missed);
         }
     }
 

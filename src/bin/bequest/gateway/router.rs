@@ -1,15 +1,16 @@
 //! Carries out the decisions: dials the nodes in their order, and closes the connections of a failed one.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::address::Address;
 use super::decision::{decide, Observations, Standing};
+use super::relay::Upstream;
 use super::report::Report;
 
 /// How long a node is dialled alone, before the next one is dialled too.
@@ -26,21 +27,18 @@ struct Target {
     address: Address,
     /// Each connection holds a receiver, and closes when this sender is dropped.
     connections: Mutex<watch::Sender<()>>,
-}
-
-/// Tells one connection that it must close.
-pub(super) struct Closing(watch::Receiver<()>);
-
-impl Closing {
-    pub(super) async fn wait(mut self) {
-        let _ = self.0.changed().await;
-    }
+    /// Whether it has sent bytes to a client since the last decision.
+    has_sent: Arc<AtomicBool>,
 }
 
 impl Router {
     pub(super) fn new(addresses: Vec<Address>) -> Self {
         let routes = watch::Sender::new(decide(&Observations::new(addresses.len())).routes);
-        let targets = addresses.into_iter().map(|address| Target { address, connections: Mutex::default() });
+        let targets = addresses.into_iter().map(|address| Target {
+            address,
+            connections: Mutex::default(),
+            has_sent: Arc::default(),
+        });
         Self { targets: targets.collect(), routes }
     }
 
@@ -49,6 +47,11 @@ impl Router {
         let (mut observations, mut announced) = (Observations::new(self.targets.len()), None);
         while let Some((node, report)) = polls.recv().await {
             observations.record(node, report);
+            for (node, target) in self.targets.iter().enumerate() {
+                if target.has_sent.swap(false, Ordering::Relaxed) {
+                    observations.record_traffic(node);
+                }
+            }
             let decision = decide(&observations);
             let (best, standing) = decision.routes[0];
             if standing != Standing::Unreachable && announced.replace(best) != Some(best) {
@@ -70,7 +73,7 @@ impl Router {
     }
 
     /// Connects to the best node that accepts. No byte has been sent yet, so trying another is safe.
-    pub(super) async fn connect(&self) -> Option<(TcpStream, Closing)> {
+    pub(super) async fn connect(&self) -> Option<Upstream> {
         let (mut tried, mut dials) = (Vec::new(), FuturesUnordered::new());
         loop {
             let next = self.routes.borrow().iter().map(|(node, _)| *node).find(|node| !tried.contains(node));
@@ -91,7 +94,7 @@ impl Target {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn dial(&self) -> Option<(TcpStream, Closing)> {
+    async fn dial(&self) -> Option<Upstream> {
         let mut closing = self.connections().subscribe();
         let dialled = tokio::select! {
             biased;
@@ -99,7 +102,7 @@ impl Target {
             dialled = timeout(DIAL_TIMEOUT, self.address.connect()) => dialled,
         };
         match dialled.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(stream) => Some((stream, Closing(closing))),
+            Ok(node) => Some(Upstream { node, closing, has_sent: Arc::clone(&self.has_sent) }),
             Err(error) => {
                 tracing::debug!(to = %self.address, %error, "cannot connect a client");
                 None

@@ -55,7 +55,11 @@ async fn without_any_status_bytes_half_closes_and_resets_pass_up_to_the_limit() 
     let (mut client, mut server) = connect(&gateway, &service).await?;
     let (mut other_client, mut other_server) = connect(&gateway, &service).await?;
     let (mut reset_client, reset_server) = connect(&gateway, &service).await?;
-    assert_is_reset(&mut TcpStream::connect(gateway.address).await?).await;
+    match TcpStream::connect(gateway.address).await {
+        Ok(mut refused) => assert_is_reset(&mut refused).await,
+        // The reset can arrive before this task sees that it has connected.
+        Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
+    }
     gateway.process.wait_for_log("refusing connections: limit=3", TIMEOUT).await?;
 
     for (first, second) in [(&mut client, &mut server), (&mut other_server, &mut other_client)] {
