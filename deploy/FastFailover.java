@@ -61,7 +61,7 @@ import org.apache.zookeeper.server.quorum.QuorumPeerMain;
  *
  * <p>It runs ZooKeeper's own jars, but overrides methods of their classes and replaces two private fields: the queue of
  * an election's votes, and a follower's stream from its leader. Messages and files keep their formats, so servers with
- * and without it can form an ensemble. See docs/guides/three-hosts.md.
+ * and without it can form an ensemble. See docs/reference/zookeeper.md.
  */
 public final class FastFailover {
     private static final int DISK_TIMEOUT_MS = 10_000;

@@ -3,4 +3,5 @@
 mod build_scripts;
 mod faults;
 mod readme;
+mod setup;
 mod surface;

@@ -47,7 +47,7 @@ pub(super) fn timers(check: &Check, answers: &Answers, tick_max: u64) -> Vec<Fin
             format!("{settings}, disks that stall for {disk_ms} ms cause elections and stop all writes{seen}");
         let ticks = DISK_MS_ADVISED.max(slowest_ms).div_ceil(tick);
         let remedy = format!(
-            "set syncLimit={ticks} on every server; docs/guides/three-hosts.md#timeouts explains the effect on failovers"
+            "set syncLimit={ticks} on every server; docs/reference/zookeeper.md#timeouts explains the effect on failovers"
         );
         findings.push(check.warning(message, remedy));
     } else if silence_ms > SILENCE_MS_MAX.max(slowest_ms.saturating_mul(2)) {
