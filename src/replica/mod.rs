@@ -31,6 +31,9 @@
 //! | I13 | A node on which a lasting fault makes small calls fail reports itself unhealthy within 8 s, and stays so. |
 //! | I14 | While every group commits under such a fault, some node is ready. A node that serves a group fails a load balancer's check only while a running peer passes it. |
 //! | I15 | A state that its application has reported as corrupt is not published, unless an operator accepts it. |
+//! | I16 | No snapshot of a reported state replaces a sound state without a saved copy, and the replica says so. |
+//! | I17 | A replica that restores a snapshot which no report concerns counts as sound. |
+//! | I18 | While a sound, current member runs, is linked and may lead, writes resume without an operator. |
 //!
 //! # One write
 //!

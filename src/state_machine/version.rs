@@ -38,7 +38,7 @@ impl GroupVersion {
         }
         let version = Self { supported, row: VERSION_ROW.take_from(rows)? };
         // A new group gets its version from the entry after its first no-op, or after two if it reuses a name.
-        if applied > 2 {
+        if applied > 2 || (applied == 2 && version.current() > FIRST_VERSION) {
             version.require(version.current(), applied)?;
         }
         Ok(version)

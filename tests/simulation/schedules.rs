@@ -173,6 +173,7 @@ schedules! {
     standby::a_bound_waits_only_briefly_for_a_hung_or_frozen_standby,
     standby::a_corrupt_state_is_rebuilt_whenever_its_node_restarts,
     standby::a_reported_state_is_not_published_whenever_the_report_arrives,
+    standby::snapshots_and_restores_end_although_polls_overlap,
     standby::repeated_reports_cause_ever_fewer_rebuilds,
     standby::a_diverged_replica_never_rebuilds_itself,
     standby::a_failure_is_stored_and_a_repeated_one_replaces_only_a_corrupt_state,

@@ -10,13 +10,15 @@ use crate::replica::context::Context;
 
 /// Takes a report. A repetition counts only if an operator has accepted the state, which the notes may not show yet.
 pub(super) fn report(shared: &mut Shared, cx: &mut Context<'_>, cause: &str) {
-    if shared.rebuild.report().is_some() {
+    if shared.rebuild.report().is_some() && !is_only_a_warning(shared, cx) {
         shared.rebuild.is_report_repeated = true;
         return shared.notes.refresh();
     }
     let (cause, node) = (format!("{cause:.CAUSE_CHARS_MAX$}").replace(char::is_control, " "), cx.config.node.0);
+    let is_warning = is_only_a_warning(shared, cx) && shared.notes.get().report(node) == Some(&cause);
+    let withholds = if is_warning { "" } else { "takes no snapshots, and " };
     let status = format!(
-        "the state is corrupt: {cause}; it takes no snapshots, and is rebuilt once a sound node can lead. If there is \
+        "the state is corrupt: {cause}; it {withholds}is rebuilt once a sound node can lead. If there is \
          none, move this state away and restart, or keep it with `bequest group accept {node}`. If the replicas \
          have diverged, run `bequest rebuild {node}` instead"
     );
@@ -41,7 +43,10 @@ pub(super) fn reconcile(shared: &mut Shared, cx: &mut Context<'_>) -> Option<Str
             report(shared, cx, &cause);
             return Some(cause);
         }
-        (None, Some(cause)) if shared.notes.are_known(cx) => {
+        (noted, Some(cause))
+            if shared.notes.are_known(cx)
+                && noted.is_none_or(|noted| noted != cause && is_only_a_warning(shared, cx)) =>
+        {
             let cause = cause.to_owned();
             shared.note(cx, Change::Reported { cause: cause.clone(), index });
             return Some(cause);
@@ -49,6 +54,13 @@ pub(super) fn reconcile(shared: &mut Shared, cx: &mut Context<'_>) -> Option<Str
         _ => {}
     }
     None
+}
+
+/// Whether this replica has taken over a snapshot that was recovered, but not reported. Its state is then as good as its
+/// peers', so it is published. A report of its own application replaces that warning.
+fn is_only_a_warning(shared: &Shared, cx: &Context<'_>) -> bool {
+    let (notes, node) = (shared.notes.get(), cx.config.node.0);
+    notes.has_taken_over(node) && !notes.state_doubt(node).is_reported
 }
 
 fn end(shared: &mut Shared, cx: &mut Context<'_>) {

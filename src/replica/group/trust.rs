@@ -25,7 +25,12 @@ pub(super) fn is_in_doubt(shared: &Shared, cx: &Context<'_>) -> bool {
     shared.rebuild.corruption().is_some() || doubt(shared, cx.config.node) != Doubt::NONE
 }
 
-/// Whether a member publishes its state, so that others can be rebuilt from it.
+/// I15: whether this replica's state must not be published.
+pub(super) fn is_reported(shared: &Shared, cx: &Context<'_>) -> bool {
+    doubt(shared, cx.config.node).is_reported
+}
+
+/// Whether others can be rebuilt from a member.
 pub(super) fn is_source(shared: &Shared, node: NodeId) -> bool {
     shared.notes.get().report(node.0).is_none()
 }
@@ -40,7 +45,7 @@ pub(super) fn prevails(shared: &Shared, cx: &Context<'_>, peer: NodeId) -> bool 
     doubt(shared, peer) < doubt(shared, cx.config.node) && is_source(shared, peer)
 }
 
-/// The follower to which this leader should yield. A corrupt leader yields to any source, because it cannot trim the WAL.
+/// The follower to which this leader should yield. A corrupt leader yields to any source, because it may be unable to trim the WAL.
 pub(super) fn better_leader(shared: &Shared, cx: &Context<'_>) -> Option<NodeId> {
     if planted!(DivergedLeaderNeverYields) && shared.divergence(cx).is_some() {
         return None;
@@ -49,7 +54,8 @@ pub(super) fn better_leader(shared: &Shared, cx: &Context<'_>) -> Option<NodeId>
     let least = sources().map(|peer| doubt(shared, peer)).min()?;
     let (peer, sent) = shared.log.engine().most_caught_up(sources().filter(|peer| doubt(shared, *peer) == least))?;
     // A follower that has just recovered its state has announced newer notes.
-    let is_better = shared.rebuild.corruption().is_some() || (prevails(shared, cx, peer) && shared.notes.are_fresh());
+    let is_better =
+        shared.rebuild.corruption().is_some() || (prevails(shared, cx, peer) && !shared.notes.are_outdated());
     (is_better && sent > 0).then_some(peer)
 }
 
@@ -136,7 +142,7 @@ pub(super) fn may_install(shared: &mut Shared, cx: &mut Context<'_>) -> Verdict 
         shared.notes.sync();
     }
     let Restoring { replacement, doubt, .. } = *restoring;
-    if !shared.notes.are_fresh() {
+    if !shared.notes.are_synced() {
         return Verdict::Wait;
     }
     if replacement.applied > 0 && shared.notes.get().snapshot_doubt(replacement.snapshot) > doubt {

@@ -164,6 +164,12 @@ async fn a_new_member_lets_writes_resume_and_does_not_pass_for_the_sound_one() -
     overtake(&mut pair).await?;
     pair.fill(2).await?;
     assert!(pair.status(2).reason.contains("the former state is saved"), "a copy of the same fault is no repair");
+    // It is as good a standby as the others.
+    pair.cluster.kill(1).await;
+    pair.cluster.kill(3).await;
+    pair.fill(2).await?;
+    pair.cluster.restart(1).await?;
+    pair.cluster.restart(3).await?;
     assert!(pair.cluster.admin().accept_state("test", 2).await?);
     pair.codes_become([ReasonCode::Ok; 2]).await;
     Ok(())

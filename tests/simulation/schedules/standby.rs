@@ -1,5 +1,7 @@
 //! Replicas that run but could not serve, and their repair.
 
+use std::time::Duration;
+
 use bequest::replica::event::{Event, MachineEvent};
 use bequest::replica::input::MachineReport;
 use bequest::{ReasonCode, Role};
@@ -10,7 +12,7 @@ use bequest_recovery::record;
 use super::{stage, Stage};
 use crate::genesis;
 use crate::golden::stage::CALM;
-use crate::mix::{Machines, Mix, MILLI, SECOND};
+use crate::mix::{delay, Machines, Mix, MILLI, SECOND};
 use crate::process::number;
 
 const PLAIN: Mix = Mix { has_releases: true, ..CALM };
@@ -141,6 +143,22 @@ pub fn a_reported_state_is_not_published_whenever_the_report_arrives() {
             stage.must_recover();
         });
     }
+}
+
+pub fn snapshots_and_restores_end_although_polls_overlap() {
+    const HASTY: Mix = Mix {
+        keeper: delay(10 * MILLI, 10 * MILLI),
+        adjust: |config, _| config.poll = Duration::from_millis(5),
+        ..PLAIN
+    };
+    stage(&HASTY, |stage| {
+        stage.play("start n1; until n1 leads; propose n1; until answered");
+        stage.0.report_machine(stage.pid(1), 0, MachineReport::SnapshotFloor(2));
+        stage.play("pass 2s");
+        assert!(stage.0.groups[0].mirror.pointer.previous.is_some(), "I8: the snapshots are not published");
+        stage.play("kill n1; start n2; until n2 leads");
+        assert_eq!(stage.restores(), 1);
+    });
 }
 
 pub fn repeated_reports_cause_ever_fewer_rebuilds() {

@@ -46,6 +46,18 @@ fn stored_groups(cluster: &Cluster, id: u64) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_an_operator_with_another_identity_has_added_can_start() -> TestResult {
+    let (cluster, admin) = start(&[1], default_limits()).await?;
+    let (_node1, _) = cluster.lead(1).await?;
+    let operator = Admin::connect(&cluster.url.replace("zk://", "zk://operator:secret@")).await?;
+    assert!(operator.add_member(GROUP, 2).await?);
+    assert_eq!(admin.members(GROUP).await?.len(), 2);
+    let (_node2, two) = cluster.join(2).await?;
+    assert!(put(&two, "key", 1).await);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn every_member_is_replaced_under_load_without_losing_a_write() -> TestResult {
     let (cluster, admin) = start(&[1, 2], small_limits()).await?;
     let ((_node1, one), (_node2, two)) = (cluster.join(1).await?, cluster.join(2).await?);

@@ -41,7 +41,7 @@ pub(super) struct Author {
     doubt: Doubt,
 }
 
-/// A report against a node's state. While it lasts, that state is neither published nor rebuilt from.
+/// A report against a node's state. While it lasts, no replica is rebuilt from that state.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Corruption {
     #[prost(string, tag = "1")]
@@ -83,7 +83,7 @@ pub trait Trust {
     /// Records that `node`, as leader of `term`, takes a snapshot at `index`. `newest` is the index of the last published one.
     fn add_author(&mut self, node: u64, term: u64, index: u64, newest: u64);
 
-    /// Adds the report of an application whose state is at `index`, unless `node` has one.
+    /// Adds the report of an application whose state is at `index`, unless that state counts as reported already.
     fn add_report(&mut self, node: u64, cause: &str, index: u64);
 
     /// Removes the report against a state that has reached `index`.
@@ -152,7 +152,7 @@ impl Trust for Notes {
     }
 
     fn add_report(&mut self, node: u64, cause: &str, index: u64) {
-        if self.corruptions.contains_key(&node) {
+        if self.corruptions.get(&node).is_some_and(|known| known.is_accepted) || self.state_doubt(node).is_reported {
             return;
         }
         self.corruptions.insert(node, Corruption { cause: cause.into(), index, is_accepted: false, taken_over: None });

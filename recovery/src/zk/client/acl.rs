@@ -16,8 +16,10 @@ use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error, Permission}
 use super::config::Config;
 use super::search::Ensemble;
 use super::security::Security;
+use crate::format::level::decode_registration;
 use crate::format::path::{GROUPS, NODES};
 use crate::zk::address::Address;
+use crate::zk::keeper::Op;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Bounds the load that [`find_unprotected`] puts on ZooKeeper each time a node starts.
@@ -101,6 +103,21 @@ async fn create_parent(client: &Client, above: &str, path: &str) -> Result<(), E
         warn!(path, from = above, "could not copy the whole ACL to a new parent znode; set it if the znode is shared");
     }
     Ok(())
+}
+
+/// The ACL for a transaction that creates a node's placeholder, which is that of the registrations' parent.
+///
+/// The node must replace the placeholder, and may have another identity than the operator. Returns `None` for any other
+/// transaction, or if this session cannot read the whole ACL.
+pub(super) async fn of_placeholder(client: &Client, ops: &[Op]) -> Result<Option<Vec<Acl>>, Error> {
+    let parent = ops.iter().find_map(|op| {
+        let Op::Create { path, data, .. } = op else { return None };
+        let parent = path.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| parent.ends_with(NODES))?;
+        decode_registration(data).is_ok_and(|(found, _)| found.incarnation == 0).then_some(parent)
+    });
+    let Some(parent) = parent else { return Ok(None) };
+    let acl = unless_refused(client.get_acl(parent).await)?.map(|(acl, _)| acl);
+    Ok(acl.filter(|acl| !acl.is_empty() && !acl.iter().any(is_masked)))
 }
 
 async fn protect_root(client: &Client, root: &str) -> Result<(), Error> {

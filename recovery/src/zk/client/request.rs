@@ -171,6 +171,12 @@ async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
     if let Err((op, reason)) = check_limits(client.path(), ops) {
         return Answer::refused(op, reason);
     }
+    // This waits only for an administrator's transaction, which has no other request to overtake it.
+    let inherited = match super::acl::of_placeholder(client, ops).await {
+        Ok(inherited) => inherited,
+        Err(error) => return Answer::unknown(&error),
+    };
+    let acls = inherited.as_deref().map_or(acls, Acls::new);
     for (index, op) in ops.iter().enumerate() {
         if let Err(error) = add(&mut writer, acls, op) {
             return reason(&error).map_or_else(|| Answer::unknown(&error), |reason| Answer::refused(index, reason));
@@ -221,7 +227,7 @@ fn is_local_session(op: Option<&Op>, error: &Error) -> bool {
         && matches!(error, Error::UnexpectedErrorCode(EPHEMERAL_ON_LOCAL_SESSION) | Error::SessionExpired)
 }
 
-fn add(writer: &mut MultiWriter<'_>, acls: Acls<'static>, op: &Op) -> Result<(), Error> {
+fn add(writer: &mut MultiWriter<'_>, acls: Acls<'_>, op: &Op) -> Result<(), Error> {
     match op {
         Op::Check { path, version } => writer.add_check_version(path, *version),
         Op::Create { path, data, ephemeral } => {

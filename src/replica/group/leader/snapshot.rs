@@ -208,7 +208,7 @@ impl Snapshotter {
         if planted!(ReportedStateIsPublished) {
             return Ok(());
         }
-        self.is_withheld = shared.rebuild.report().is_some();
+        self.is_withheld = trust::is_reported(shared, cx);
         let is_affected = match &mut self.offloader {
             Some(offloader) => offloader.withhold_snapshots(shared, cx, self.is_withheld),
             None => self.is_withheld,

@@ -479,7 +479,7 @@ impl Shared {
     /// Takes a peer's report.
     pub(super) fn peer_report(&mut self, peer: NodeId, report: ReplicaReport) {
         if report.standing.and_then(|standing| standing.notes_version) > self.notes.version() {
-            self.notes.refresh();
+            self.notes.mark_outdated();
         }
         self.reports_mut().received(peer, report);
     }

@@ -59,7 +59,10 @@ impl Change {
             Self::Installed(Replacement { snapshot, applied, .. }) => {
                 // The snapshot's author may have been reported during the installation, too late for a copy.
                 notes.take_over(own.0, *snapshot, *applied, TAKEN_OVER);
-                notes.relieve(own.0, *snapshot);
+                // Only then can the next start tell the old state from the new one.
+                if snapshot.index > *applied {
+                    notes.relieve(own.0, *snapshot);
+                }
             }
             Self::Restored { .. } if planted!(AnyRestoreEndsDivergence) => notes.divergences.clear(),
             Self::Restored { snapshot, is_requested } => notes.restored(own.0, *snapshot, *is_requested),
@@ -74,6 +77,14 @@ impl Change {
     }
 }
 
+/// The progress of a read that follows a transaction, because the server may lag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SyncStep {
+    Due,
+    Sent,
+    Reading,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct NotesView {
     view: Notes,
@@ -83,8 +94,11 @@ pub(crate) struct NotesView {
     version: Option<i32>,
     has_read: bool,
     needs_read: bool,
-    /// The next read must follow a transaction, because the server may lag.
-    needs_sync: bool,
+    sync: Option<SyncStep>,
+    /// The last request was a read, so a write may go next, however often polls ask for another read.
+    has_just_read: bool,
+    /// A peer has reported a newer version since the last read.
+    is_outdated: bool,
     is_corrupt: bool,
     /// The last request failed, so the next waits for a poll.
     is_paused: bool,
@@ -114,9 +128,9 @@ impl NotesView {
         self.has_read || !cx.facts.sends_reports
     }
 
-    /// Whether the last [`refresh`](Self::refresh) or [`sync`](Self::sync) has completed.
+    /// Whether the last [`refresh`](Self::refresh) has completed.
     pub(crate) fn are_fresh(&self) -> bool {
-        !(self.needs_read || self.needs_sync || self.in_flight || self.is_paused)
+        !(self.needs_read || self.in_flight || self.is_paused)
     }
 
     pub(crate) fn are_stored(&self) -> bool {
@@ -171,7 +185,22 @@ impl NotesView {
 
     /// Like [`refresh`](Self::refresh), but the read sees every change that ZooKeeper has acknowledged by now.
     pub(crate) fn sync(&mut self) {
-        (self.needs_sync, self.is_paused) = (true, false);
+        (self.sync, self.is_paused) = (Some(SyncStep::Due), false);
+    }
+
+    /// Whether the last [`sync`](Self::sync) has completed.
+    pub(crate) fn are_synced(&self) -> bool {
+        self.sync.is_none()
+    }
+
+    /// A peer has seen a newer version.
+    pub(super) fn mark_outdated(&mut self) {
+        self.is_outdated = true;
+        self.refresh();
+    }
+
+    pub(crate) fn are_outdated(&self) -> bool {
+        self.is_outdated
     }
 
     /// Reads or writes the znode, if that is due.
@@ -179,14 +208,16 @@ impl NotesView {
         if self.in_flight || self.is_paused || !cx.facts.sends_reports || !cx.facts.usable() || !info.is_identified() {
             return;
         }
-        if std::mem::take(&mut self.needs_sync) {
-            self.in_flight = true;
+        let can_write = self.has_read && !self.are_stored() && !planted!(NotesStayInMemory);
+        let write_is_next = std::mem::take(&mut self.has_just_read) && can_write;
+        if self.sync == Some(SyncStep::Due) {
+            (self.sync, self.in_flight) = (Some(SyncStep::Sent), true);
             // Like every transaction, this one gets a check of the group's anchor.
             info.call_notes(cx, NotesCall::Sync, Request::Multi(Vec::new()));
-        } else if std::mem::take(&mut self.needs_read) {
-            self.in_flight = true;
+        } else if self.needs_read && !write_is_next {
+            (self.needs_read, self.in_flight) = (false, true);
             info.call_notes(cx, NotesCall::Read, Request::Get { path: info.paths().notes(), watch: false });
-        } else if self.has_read && !self.are_stored() && !planted!(NotesStayInMemory) {
+        } else if can_write {
             let (path, data) = (info.paths().notes(), self.view.encode_for(info.uuid()));
             let write = match self.version {
                 Some(version) => Op::Set { path, data, version },
@@ -201,6 +232,8 @@ impl NotesView {
         self.in_flight = false;
         match (call, outcome) {
             (NotesCall::Read, Outcome::Ok(Reply::Data(found))) => {
+                self.sync.take_if(|step| *step == SyncStep::Reading);
+                (self.has_just_read, self.is_outdated) = (true, false);
                 let had_read = std::mem::replace(&mut self.has_read, true);
                 self.version = found.as_ref().map(|(_, stat)| stat.version);
                 // Corrupt notes erase nothing that this replica knows. Its next change overwrites them.
@@ -217,8 +250,12 @@ impl NotesView {
                 NotesCall::Write,
                 Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion | Reason::NodeExists, .. }),
             ) => self.needs_read = true,
-            (NotesCall::Sync, Outcome::Ok(_)) => self.needs_read = true,
-            (NotesCall::Sync, _) => (self.needs_sync, self.is_paused) = (true, !self.needs_read),
+            (NotesCall::Sync, Outcome::Ok(_)) => {
+                // A sync that was requested meanwhile needs a transaction of its own.
+                self.sync = self.sync.map(|step| if step == SyncStep::Sent { SyncStep::Reading } else { step });
+                self.needs_read = true;
+            }
+            (NotesCall::Sync, _) => (self.sync, self.is_paused) = (Some(SyncStep::Due), !self.needs_read),
             _ => self.is_paused = !self.needs_read,
         }
     }

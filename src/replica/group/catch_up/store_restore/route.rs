@@ -49,7 +49,16 @@ impl Route {
         // The sort is stable, so a tie keeps the state.
         let (notes, own) = (shared.notes.get(), shared.notes.get().state_doubt(cx.config.node.0));
         routes.sort_by_key(|route| {
-            (route.snapshot().map_or(own, |snapshot| notes.snapshot_doubt(snapshot_at(snapshot.end))), route.bytes())
+            let doubt = route.snapshot().map_or(own, |snapshot| {
+                let doubt = notes.snapshot_doubt(snapshot_at(snapshot.end));
+                // I5: less doubt is no reason to take the state back to an earlier index.
+                if snapshot.end.index > shared.apply.applied().max(shared.apply.baseline()) {
+                    doubt
+                } else {
+                    doubt.max(own)
+                }
+            });
+            (doubt, route.bytes())
         });
         let defect = |route: &Self| route.extents().find_map(|extent| shared.snapshots.bad_object(extent)).cloned();
         let mut first_defect = None;
