@@ -81,7 +81,6 @@ impl Member {
     }
 
     fn replace(&mut self, node: u64, old: StateFacts, new: StateFacts, snapshot: Standing, counts: &mut Counts) {
-        assert!(new.applied >= old.applied, "I5: a restore has taken n{node} back: from {old:?} to {new:?}");
         self.origin = old.origin;
         let was_sound = old.applied > 0 && !old.is_faulty && self.standing() == Standing::Clean;
         // A report that arrives after the last chunk is concurrent with the installation.

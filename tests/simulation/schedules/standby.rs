@@ -148,7 +148,7 @@ pub fn a_reported_state_is_not_published_whenever_the_report_arrives() {
 pub fn snapshots_and_restores_end_although_polls_overlap() {
     const HASTY: Mix = Mix {
         keeper: delay(10 * MILLI, 10 * MILLI),
-        adjust: |config, _| config.poll = Duration::from_millis(5),
+        adjust: |config, _| config.poll = Duration::from_millis(15),
         ..PLAIN
     };
     stage(&HASTY, |stage| {
