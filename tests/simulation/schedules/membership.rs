@@ -108,7 +108,8 @@ pub fn an_older_release_cannot_erase_the_configuration() {
         let znode = stage.0.zoo.head().get(&paths.ballot()).expect("the group has a ballot");
         if let Ok(old) = record::open::<Ballot>(&znode.data, None) {
             let new = Ballot { term: old.term + 1, node: 2, vacant: false, ..old };
-            let seal = ballot::seal(&paths, &new, znode.version, 0);
+            let registration = stage.0.zoo.head().get(&bequest_recovery::path::node(2)).expect("node 2 has run");
+            let seal = ballot::seal(&paths, &new, znode.version, registration.version);
             stage.execute(&seal);
         }
         assert_eq!(stage.view().members(), [1], "an older release undid a removal");
