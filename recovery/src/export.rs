@@ -28,6 +28,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use crate::admin::transport::{exists, get};
 use crate::admin::{self, AdminError, GroupView, Transport};
 use crate::format::catalog::{total_bytes, Catalog};
+use crate::format::compression::open_chunk;
 use crate::format::entry::{Entry, Position};
 use crate::format::pack::{ObjectName, Pack};
 use crate::format::record::ChunkName;
@@ -466,9 +467,9 @@ async fn read_chunk(
     if found.is_none() && exists(zk, &path).await? {
         found = get(zk, &path).await?;
     }
-    let what = match found {
-        Some((chunk, _)) if blake3::hash(&chunk).as_bytes()[..] == name.hash[..] => return Ok(Ok(chunk)),
-        Some(_) => "chunk does not match its hash",
+    let what = match found.map(|(stored, _)| open_chunk(&stored, name)) {
+        Some(Some(chunk)) => return Ok(Ok(chunk)),
+        Some(None) => "chunk does not match its hash",
         None => "chunk missing",
     };
     Ok(Err(Defect::znode(path, index, what)))

@@ -2,6 +2,7 @@
 
 pub mod api;
 pub mod catalog;
+pub(crate) mod compression;
 pub mod entry;
 pub mod epoch;
 pub mod level;

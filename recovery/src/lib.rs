@@ -32,7 +32,7 @@
 //! | top level | [`genesis`], [`ballot`] | Bootstrap and fencing transactions |
 //! | `store/` | `store` | Access to an object store |
 //! | `zk/` | [`keeper`], [`address`], [`queue`], [`bundle`], [`model`], `zookeeper` | Access to ZooKeeper |
-//! | `format/` | [`path`], [`record`], `level`, `api`, [`segment`], [`entry`], `catalog`, `pack`, `replicas`, `notes` | Names and contents of znodes and objects |
+//! | `format/` | [`path`], [`record`], `level`, `api`, [`segment`], [`entry`], `compression`, `catalog`, `pack`, `replicas`, `notes` | Names and contents of znodes and objects |
 //! | top level | `backoff` | Retry delays |
 //!
 //! # Features
@@ -71,6 +71,9 @@ pub use zk::{address, bundle, keeper, model, queue};
 /// What the other crates of bequest need from this one. It may change in any release.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::admin::creation::{members_read_compressed, NewGroup};
+    pub use crate::format::compression::{compress, open_chunk, plain_len, plain_record};
+    pub use crate::format::level::abilities::encode_own_registration;
     pub use crate::format::notes::trust::{Doubt, Trust};
     #[cfg(feature = "zookeeper")]
     pub use crate::zk::client::relay::accepts_request;

@@ -178,6 +178,7 @@ mod chosen {
         ReadyByRole: "a replica is healthy because it leads or knows a live leader, although nothing moves",
         ReadyOnlyInEveryGroup: "a node that alone serves one group is unready because it cannot serve another",
         ClientsNeverReturn: "a node with a corrupt state keeps sending clients to a peer that has died since",
+        CompressesUnasked: "a leader compresses segments under a ballot that an older release can seal",
         AnyLackingGroupFailsTheCheck: "a node sends its clients away for a group that no peer serves either",
     }
 

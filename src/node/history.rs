@@ -14,6 +14,7 @@ use bequest_recovery::path::GroupPaths;
 use bequest_recovery::record::{self, Manifest, Pointer, Uuid};
 use bequest_recovery::replay::ReplayPart;
 use bequest_recovery::store;
+use bequest_recovery::unstable::open_chunk;
 use bequest_storage::Store;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -115,7 +116,8 @@ impl Snapshots<'_> {
     async fn sessions_in_zookeeper(&self, manifest: Manifest) -> Option<SessionTable> {
         let mut preamble = Preamble::Header;
         for chunk in manifest.chunks {
-            if let Some(table) = read_sessions(&mut preamble, &self.get(self.paths.chunk(&chunk.hash)).await?)? {
+            let stored = self.get(self.paths.chunk(&chunk.hash)).await?;
+            if let Some(table) = read_sessions(&mut preamble, &open_chunk(&stored, &chunk)?)? {
                 return Some(table);
             }
         }

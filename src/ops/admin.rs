@@ -37,6 +37,8 @@ pub struct GroupInfo {
     pub limits: Limits,
     /// The URL of the group's [snapshot store](GroupBuilder::snapshot_store), if it has one.
     pub snapshot_store: Option<String>,
+    /// Whether the group [compresses](Admin::compress) its data in ZooKeeper.
+    pub is_compressed: bool,
     /// The node that holds the ballot. After a crash, it does so until another node takes over.
     pub leader: Option<u64>,
     /// Whether the group has been deleted.
@@ -124,6 +126,7 @@ impl Admin {
             members: view.members().to_vec(),
             limits: view.limits(),
             snapshot_store: view.snapshot_store().map(str::to_owned),
+            is_compressed: view.ballot.is_compressed(),
             leader: view.holder(),
             is_deleted: view.ballot.is_deleted(),
             is_restoring: view.ballot.is_restoring(),
@@ -248,6 +251,18 @@ impl Admin {
             return Ok(None);
         }
         admin::move_progress(&zk, &view).await.map(Some)
+    }
+
+    /// Makes a group compress its WAL and snapshots in ZooKeeper, irreversibly: nodes and tools of release 0.1.5 and
+    /// earlier can no longer read it. A new group [has this setting](GroupBuilder::compression) by default.
+    ///
+    /// The group keeps serving. What it has stored shrinks with its next two snapshots. Its limits keep counting the
+    /// bytes before compression, and objects in a snapshot store stay plain.
+    ///
+    /// # Errors
+    /// If the group is at level 1, or a member was last started with an older release.
+    pub async fn compress(&self, name: &str) -> Result<bool, AdminError> {
+        self.change(name, Change::Compress).await
     }
 
     /// Keeps the [version](crate::StateMachine::supported_versions) of a group from rising above `version`.

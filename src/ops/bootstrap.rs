@@ -10,13 +10,13 @@ use bequest_recovery::address::Address;
 use bequest_recovery::admin::{self, AdminError, BadLimit, GroupView};
 use bequest_recovery::api::{decode_genesis, is_valid_api};
 use bequest_recovery::backup::Metadata;
-use bequest_recovery::genesis::{
-    cluster_parents, cluster_record, found_group, found_group_with_store, found_labelled_group,
-};
+use bequest_recovery::ballot::Configuration;
+use bequest_recovery::genesis::{cluster_parents, cluster_record, found_group};
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request};
 use bequest_recovery::path::{valid_group_name, GroupPaths};
 use bequest_recovery::record::{open, Cluster, Genesis, Limits, Record, Uuid};
 use bequest_recovery::store::Location;
+use bequest_recovery::unstable;
 use bequest_recovery::zookeeper::acl;
 use bytes::Bytes;
 
@@ -115,6 +115,7 @@ pub(crate) struct NewGroup<'a> {
     level: u32,
     api: Option<&'a str>,
     store: Option<Location>,
+    wants_compression: bool,
 }
 
 impl<'a> NewGroup<'a> {
@@ -148,7 +149,8 @@ impl<'a> NewGroup<'a> {
         let range = LimitRange::new(&combine(&group.limits_min, &lowest, u64::max), limits.clone());
         // With a store, the WAL is the buffer for its outages, whatever the size of the state.
         let limits = if store.is_some() { limits } else { range.scaled_to_state() };
-        Ok(Self { name, uuid: random_uuid(), voters, limits, range, level, api, store })
+        let wants_compression = group.wants_compression && level > 1;
+        Ok(Self { name, uuid: random_uuid(), voters, limits, range, level, api, store, wants_compression })
     }
 
     /// Describes the group as a backup would. Equal requests give equal descriptions, so a restore can be repeated.
@@ -232,7 +234,7 @@ impl<'a> NewGroup<'a> {
         let path = zk.path(GroupPaths::new(self.name).genesis());
         loop {
             let Some((data, _)) = get(zk, &path).await? else {
-                match zk.multi(zk.below_root(self.transaction())).await {
+                match zk.multi(zk.below_root(self.transaction(zk).await?)).await {
                     Ok(()) => return Ok(Bootstrapped::Created),
                     Err(Refusal { reason: Reason::NodeExists, .. }) => continue,
                     Err(refusal) => return Err(refused(&path, refusal)),
@@ -244,9 +246,11 @@ impl<'a> NewGroup<'a> {
                 // This call created it, by an attempt whose reply was lost or by reusing the name.
                 Ok(view) if view.uuid == self.uuid => return Ok(Bootstrapped::Created),
                 Ok(view) if view.ballot.is_deleted() => {
-                    let (limits, api, store) = (self.limits.clone(), self.api, self.store.as_ref());
-                    let reused = admin::reuse_name(&operation, &view, self.uuid, &self.voters, limits, api, store);
-                    reused.await.map_err(|error| from_admin(zk, error))?;
+                    self.at_level_two(zk)
+                        .await?
+                        .replace(&operation, &view)
+                        .await
+                        .map_err(|error| from_admin(zk, error))?;
                 }
                 Ok(view) => {
                     self.compare_store(&view)?;
@@ -259,17 +263,24 @@ impl<'a> NewGroup<'a> {
         }
     }
 
-    fn transaction(&self) -> Vec<Op> {
-        let (name, uuid, voters, limits) = (self.name, self.uuid, &self.voters, self.limits.clone());
-        let request = match (self.level, &self.store) {
-            (_, Some(store)) => found_group_with_store(name, uuid, voters, limits, self.api, store),
-            (1, None) => found_group(name, uuid, voters, limits),
-            (_, None) => found_labelled_group(name, uuid, voters, limits, self.api),
-        };
-        match request {
-            Request::Multi(ops) => ops,
+    async fn transaction(&self, zk: &Connection) -> Result<Vec<Op>, BootstrapError> {
+        if self.level > 1 {
+            return Ok(self.at_level_two(zk).await?.transaction(self.name));
+        }
+        match found_group(self.name, self.uuid, &self.voters, self.limits.clone()) {
+            Request::Multi(ops) => Ok(ops),
             other => unreachable!("one transaction creates a group: {other:?}"),
         }
+    }
+
+    async fn at_level_two(&self, zk: &Connection) -> Result<unstable::NewGroup<'a>, BootstrapError> {
+        let mut config = Configuration::new(&self.voters, self.limits.clone());
+        config.snapshot_store = self.store.as_ref().map(Location::to_string).unwrap_or_default();
+        if self.wants_compression {
+            let is_supported = unstable::members_read_compressed(&zk.operation(), &self.voters).await;
+            config.is_compressed = is_supported.map_err(|error| from_admin(zk, error))?;
+        }
+        Ok(unstable::NewGroup { uuid: self.uuid, api: self.api, config })
     }
 
     /// Accepts a request without a store if the group can have been created without one, and moved since.

@@ -27,6 +27,7 @@ pub struct GroupBuilder {
     pub(super) api: Option<String>,
     /// Parsed at once, so that credentials in a refused URL are not kept.
     pub(super) store: Option<Result<Location, LocationError>>,
+    pub(super) wants_compression: bool,
     /// The smallest WAL limit with which the group's API works.
     pub(crate) wal_bytes_min: u64,
 }
@@ -43,6 +44,7 @@ impl GroupBuilder {
             level: 2,
             api: None,
             store: None,
+            wants_compression: true,
             wal_bytes_min: 0,
         }
     }
@@ -73,6 +75,15 @@ impl GroupBuilder {
     /// log to another state machine.
     pub fn api(self, label: impl Into<String>) -> Self {
         Self { api: Some(label.into()), ..self }
+    }
+
+    /// Sets whether a new group compresses its WAL and snapshots in ZooKeeper. The default is `true`.
+    ///
+    /// Nodes and tools of release 0.1.5 and earlier cannot read a compressed group. The group therefore stays plain if a
+    /// member was last started with one of those, or at level 1. An existing group keeps its setting; see
+    /// [`Admin::compress`](crate::Admin::compress).
+    pub fn compression(self, is_wanted: bool) -> Self {
+        Self { wants_compression: is_wanted, ..self }
     }
 
     /// Keeps snapshots and older WAL in `s3://bucket/prefix` or `file:///shared/dir`, for the group's whole life.

@@ -60,6 +60,9 @@ pub enum MachineReport {
     Corrupt(String),
     /// The application has found the state corrupt, for this reason. A copy of it may still pass verification.
     ReportedCorrupt(String),
+    /// Replaces a [`SnapshotChunk`](super::event::MachineEvent::SnapshotChunk) that has been compressed outside the core.
+    #[doc(hidden)]
+    CompressedChunk { upload: u64, chunk: Bytes, compressed: Bytes },
 }
 
 /// A request to a snapshot store. It must be answered exactly once, by [`Input::Store`].

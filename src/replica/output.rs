@@ -75,6 +75,9 @@ pub struct GroupDetails {
     pub(crate) saves_at_stop: Option<u64>,
     /// The state of the group's snapshot store, if it has one.
     pub store: Option<StoreStatus>,
+    /// Whether the chunks of a snapshot that starts now should be compressed. The core accepts plain ones too.
+    #[doc(hidden)]
+    pub compresses_chunks: bool,
     /// The members, once the group's metadata has been read. It is `None` with a status in which only counters changed.
     pub members: Option<Vec<MemberLink>>,
 }

@@ -107,6 +107,13 @@ pub enum AdminError {
         /// The node.
         node: u64,
     },
+    /// A node was last started with a release that cannot read a compressed group.
+    #[error("node cannot read a compressed group: node={node}; start it with release 0.1.6 or later, then try again")]
+    #[non_exhaustive]
+    NoCompression {
+        /// The node.
+        node: u64,
+    },
     /// The URL of a snapshot store is malformed.
     #[error(transparent)]
     StoreUrl(#[from] LocationError),

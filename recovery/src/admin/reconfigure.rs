@@ -105,14 +105,17 @@ async fn transaction(
     Ok(ops)
 }
 
-/// Checks that a node supports a ballot's level and store, and returns operations that fail if it has registered since.
+/// Checks that a node can read a group with this ballot, and returns operations that fail if it has registered since.
 async fn require_support(zk: &impl Transport, node: u64, ballot: &StoredBallot) -> Result<Vec<Op>, AdminError> {
     let (path, required) = (path::node(node), ballot.level());
     match registration(zk, node).await? {
         Some(found) if !found.has_started() => Ok(vec![Op::Check { path, version: found.version }]),
         Some(found) if found.level < required => Err(AdminError::OlderRelease { node, level: found.level, required }),
-        Some(found) if ballot.snapshot_store().is_some() && !found.has_store_client => {
+        Some(found) if ballot.snapshot_store().is_some() && !found.abilities.has_store_client => {
             Err(AdminError::NoStoreClient { node })
+        }
+        Some(found) if ballot.is_compressed() && !found.abilities.reads_compressed => {
+            Err(AdminError::NoCompression { node })
         }
         Some(found) => Ok(vec![Op::Check { path, version: found.version }]),
         None => create_placeholder(zk, node).await,

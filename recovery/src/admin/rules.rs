@@ -32,6 +32,8 @@ pub enum Change {
     MoveToStore(Location),
     /// Deletes the group, if it has this uuid.
     Delete(Uuid),
+    /// Lets the group compress its segments and chunks.
+    Compress,
 }
 
 impl Change {
@@ -61,6 +63,7 @@ impl Change {
             Self::Add(node) => view.members().contains(node),
             Self::Remove(node) => !view.members().contains(node),
             Self::SetLimits(limits) => view.limits() == *limits,
+            Self::Compress => view.ballot.is_compressed(),
             Self::MoveToStore(store) => view.snapshot_store() == Some(&store.to_string()),
         }
     }
@@ -100,6 +103,7 @@ impl Change {
                 return Err(AdminError::OtherStore { name, found: config.snapshot_store });
             }
             Self::MoveToStore(ref store) => config.snapshot_store = store.to_string(),
+            Self::Compress => config.is_compressed = true,
             Self::Delete(expected) if expected != view.uuid => {
                 return Err(AdminError::OtherGroup { name, expected, found: view.uuid });
             }
@@ -115,7 +119,7 @@ impl Change {
     /// The nodes that this change exposes to a ballot format that they may not know.
     pub(super) fn new_readers<'a>(&'a self, view: &'a GroupView) -> &'a [u64] {
         match self {
-            Self::Upgrade | Self::MoveToStore(_) => view.members(),
+            Self::Upgrade | Self::MoveToStore(_) | Self::Compress => view.members(),
             Self::Add(node) => std::slice::from_ref(node),
             Self::Remove(_) | Self::SetLimits(_) | Self::Delete(_) => &[],
         }

@@ -1,6 +1,8 @@
-//! Measures a group's WAL and snapshots without reading their data.
+//! Measures a group's WAL and snapshots without reading all their data.
 //!
 //! These are plain reads. A leader may append and trim meanwhile, so the result is approximate under load.
+
+use std::ops::Range;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 
@@ -21,8 +23,10 @@ const REQUESTS_IN_FLIGHT: usize = 64;
 pub struct WalUsage {
     /// The number of segments, including end markers.
     pub segments: u64,
-    /// Their size. It includes record headers and checksums, which do not count towards the limit.
+    /// Their size before compression. It includes record headers and checksums, which do not count towards the limit.
     pub bytes: u64,
+    /// Their size in ZooKeeper.
+    pub stored_bytes: u64,
     /// The index of the last entry, or 0 if there is none. `None` if the last segment cannot be read.
     pub last_index: Option<u64>,
 }
@@ -37,6 +41,8 @@ pub struct SnapshotInfo {
     pub term: u64,
     /// The size of what a rebirth reads for it, or `None` if its manifest cannot be read.
     pub bytes: Option<u64>,
+    /// The size of its chunks in ZooKeeper, after compression. It is `None` whenever `chunks` is.
+    pub stored_bytes: Option<u64>,
     /// The number of its chunks in ZooKeeper, or `None` if it is in a store or its manifest cannot be read.
     pub chunks: Option<u64>,
     /// Its objects, if it is in the group's snapshot store.
@@ -84,13 +90,33 @@ struct Listed {
 pub async fn wal_usage(zk: &impl Transport, view: &GroupView) -> Result<WalUsage, AdminError> {
     let segments = list_segments(zk, view).await?;
     let last_index = last_index(zk, view, &segments).await?;
-    let mut sizes = stream::iter(segments).map(|segment| size(zk, segment.path)).buffer_unordered(REQUESTS_IN_FLIGHT);
-    let mut usage = WalUsage { last_index, ..WalUsage::default() };
-    while let Some(size) = sizes.try_next().await? {
-        usage.segments += u64::from(size.is_some());
-        usage.bytes += size.unwrap_or(0);
+    let sizes = sizes(zk, segments.iter().map(|segment| segment.path.clone()).collect()).await?;
+    let found = Vec::from_iter(segments.into_iter().zip(&sizes).filter_map(|(segment, size)| size.and(Some(segment))));
+    let stored_bytes = sizes.into_iter().flatten().sum();
+    let mut usage = WalUsage { segments: found.len() as u64, bytes: stored_bytes, stored_bytes, last_index };
+    if view.ballot.is_compressed() {
+        for wal in Vec::from_iter(found.chunk_by(|a, b| a.term == b.term)) {
+            let first = first_savings(zk, view, wal.iter().collect()).await?;
+            let last = first_savings(zk, view, wal.iter().rev().collect()).await?;
+            let saved = first.zip(last).map_or(0, |(first, last)| last.end.saturating_sub(first.start));
+            usage.bytes = usage.bytes.saturating_add(saved);
+        }
     }
     Ok(usage)
+}
+
+/// Returns the [savings](segment::savings) of the first of these segments that still exists and has entries.
+async fn first_savings(
+    zk: &impl Transport,
+    view: &GroupView,
+    segments: Vec<&Listed>,
+) -> Result<Option<Range<u64>>, AdminError> {
+    for Listed { path, .. } in segments {
+        if let Some(savings) = get(zk, path).await?.and_then(|(stored, _)| segment::savings(&stored, view.uuid)) {
+            return Ok(Some(savings));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the first index of the last segment that this server lists, or 0. Every later recovery must reach it.
@@ -110,10 +136,24 @@ pub async fn snapshots(zk: &impl Transport, view: &GroupView) -> Result<Vec<Snap
     for name @ SnapshotName { index, term } in newest.into_iter().chain(previous) {
         let (manifest, catalog) = manifest(zk, view, name).await?.unzip();
         let store = catalog.flatten().as_ref().map(StoredObjects::of);
-        let (bytes, chunks) = manifest.map(|manifest| (manifest.bytes, manifest.chunks.len() as u64)).unzip();
-        found.push(SnapshotInfo { index, term, bytes, chunks: chunks.filter(|_| store.is_none()), store });
+        let bytes = manifest.as_ref().map(|manifest| manifest.bytes);
+        let (chunks, stored_bytes) = match manifest.filter(|_| store.is_none()) {
+            Some(manifest) => (Some(manifest.chunks.len() as u64), Some(stored_bytes(zk, view, manifest).await?)),
+            None => (None, None),
+        };
+        found.push(SnapshotInfo { index, term, bytes, stored_bytes, chunks, store });
     }
     Ok(found)
+}
+
+/// A chunk that is missing counts with its plain size. The leader may have deleted it since the manifest was read.
+async fn stored_bytes(zk: &impl Transport, view: &GroupView, manifest: Manifest) -> Result<u64, AdminError> {
+    if !view.ballot.is_compressed() {
+        return Ok(manifest.bytes);
+    }
+    let paths = view.paths();
+    let sizes = sizes(zk, manifest.chunks.iter().map(|chunk| paths.chunk(&chunk.hash)).collect()).await?;
+    Ok(sizes.into_iter().zip(manifest.chunks).map(|(size, chunk)| size.unwrap_or(chunk.length.into())).sum())
 }
 
 /// Returns the catalog of the newest manifest that can be read, if that has one.
@@ -165,6 +205,11 @@ async fn last_index(zk: &impl Transport, view: &GroupView, segments: &[Listed]) 
     let Some(last) = segments.last() else { return Ok(Some(0)) };
     let Some((bytes, _)) = get(zk, &last.path).await? else { return Ok(None) };
     Ok(segment::decode(&bytes, view.uuid, last.term, last.first_index).ok().map(|decoded| decoded.end().index))
+}
+
+/// Returns the size of each znode that exists, in order.
+async fn sizes(zk: &impl Transport, paths: Vec<String>) -> Result<Vec<Option<u64>>, AdminError> {
+    stream::iter(paths).map(|path| size(zk, path)).buffered(REQUESTS_IN_FLIGHT).try_collect().await
 }
 
 async fn size(zk: &impl Transport, path: String) -> Result<Option<u64>, AdminError> {

@@ -6,7 +6,8 @@ use futures::future::join_all;
 use super::error::AdminError;
 use super::transport::{children, exists, get, transact, Transport};
 use crate::format::api::decode_genesis;
-use crate::format::level::{decode_registration, has_store_client, StoredBallot};
+use crate::format::level::abilities::Abilities;
+use crate::format::level::{decode_registration, StoredBallot};
 use crate::format::path::{self, valid_group_name, GroupPaths, GROUPS};
 use crate::format::record::{Addresses, Genesis, Limits, RecordError, Uuid};
 use crate::format::replicas::{self, ReplicaReport};
@@ -125,7 +126,7 @@ impl MemberInfo {
 pub(super) struct Registered {
     pub(super) version: i32,
     pub(super) level: u32,
-    pub(super) has_store_client: bool,
+    pub(super) abilities: Abilities,
     addresses: Option<Addresses>,
     incarnation: u64,
 }
@@ -266,8 +267,8 @@ fn add_stops_seen_by_peers(members: &mut [MemberInfo]) {
 pub(super) async fn registration(zk: &impl Transport, node: u64) -> Result<Option<Registered>, AdminError> {
     let Some((bytes, stat)) = get(zk, &path::node(node)).await? else { return Ok(None) };
     let (record, level) = decode_registration(&bytes).map_err(unreadable(path::node(node)))?;
-    let (has_store_client, incarnation) = (has_store_client(&bytes), record.incarnation);
-    Ok(Some(Registered { version: stat.version, level, has_store_client, addresses: record.addresses, incarnation }))
+    let (abilities, incarnation) = (Abilities::of(&bytes), record.incarnation);
+    Ok(Some(Registered { version: stat.version, level, abilities, addresses: record.addresses, incarnation }))
 }
 
 async fn require_cluster(zk: &impl Transport) -> Result<(), AdminError> {

@@ -20,6 +20,7 @@ use super::log::IndexError;
 use super::reader::{FileError, FileSummary};
 use super::tail::Tail;
 use super::upload::{self, Destination, Stop};
+use crate::admin::creation::members_read_compressed;
 use crate::admin::transport::{refused_path, transact};
 use crate::admin::{self, AdminError, GroupView, Transport};
 use crate::export::{ObjectStore, StoreError};
@@ -117,6 +118,8 @@ pub struct Restored {
     pub limits: Limits,
     /// The URL of the new group's snapshot store, if it has one.
     pub snapshot_store: Option<String>,
+    /// Whether the new group compresses its data in ZooKeeper.
+    pub is_compressed: bool,
     /// Every index and term of the new group is at least this.
     pub first_index: u64,
     /// An earlier call had completed this restore, and nothing was changed.
@@ -143,6 +146,7 @@ pub struct Plan {
     epoch: u64,
     store: Option<String>,
     pack_bytes: u64,
+    wants_compression: bool,
     /// Follows the ID in the ballot. Empty unless the file was written from a state machine.
     state: Bytes,
 }
@@ -183,6 +187,7 @@ impl Plan {
             epoch,
             store,
             pack_bytes: PACK_BYTES,
+            wants_compression: false,
             state: Bytes::new(),
         })
     }
@@ -222,6 +227,13 @@ impl Plan {
     #[must_use]
     pub fn of_state(self, state: Bytes) -> Self {
         Self { state, ..self }
+    }
+
+    /// Makes the group a compressed one, if this run creates it and its members allow that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compression(self, wants_compression: bool) -> Self {
+        Self { wants_compression, ..self }
     }
 
     /// Makes packs small, for tests.
@@ -278,6 +290,7 @@ impl Plan {
             members: view.members().to_vec(),
             limits: view.limits(),
             snapshot_store: view.ballot.snapshot_store().map(str::to_owned),
+            is_compressed: view.ballot.is_compressed(),
             name: view.name,
             first_index: first_index(self.epoch),
             was_complete,
@@ -301,7 +314,9 @@ impl Plan {
 
     /// Returns the group of this restore, which it creates if necessary.
     async fn claim(&self, zk: &impl Transport, uuid: Uuid) -> Result<GroupView, RestoreError> {
-        let (metadata, config, name) = (&self.file.metadata, self.configuration(), || self.name.clone());
+        let is_compressed = self.wants_compression && members_read_compressed(zk, &self.members).await?;
+        let config = Configuration { is_compressed, ..self.configuration() };
+        let (metadata, name) = (&self.file.metadata, || self.name.clone());
         let genesis = genesis_record(uuid, &self.members, metadata.initial_limits.clone(), metadata.api.as_deref());
         loop {
             let view = match admin::read(zk, &self.name).await {

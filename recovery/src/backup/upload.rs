@@ -11,6 +11,7 @@ use crate::admin::transport::{get, transact};
 use crate::admin::{AdminError, GroupView, Transport};
 use crate::export::{ObjectStore, StoreError};
 use crate::format::catalog::Extent;
+use crate::format::compression::{compress, plain_chunk};
 use crate::format::pack::{ObjectName, Pack};
 use crate::format::record::ChunkName;
 use crate::store::{Reply, Request};
@@ -107,16 +108,17 @@ async fn put(
 
 /// Creates a chunk, unless an earlier attempt has, and reads it back.
 async fn store(zk: &impl Transport, view: &GroupView, path: String, chunk: Bytes) -> Result<(), Stop> {
+    let data = view.ballot.is_compressed().then(|| compress(&chunk)).flatten().unwrap_or_else(|| chunk.clone());
     let mut is_corrupt = false;
     for _ in 0..ATTEMPTS_MAX {
         let mut ops = vec![view.check_ballot(), view.check_anchor()];
         ops.extend(is_corrupt.then(|| Op::Delete { path: path.clone(), version: None }));
-        ops.push(Op::Create { path: path.clone(), data: chunk.clone(), ephemeral: false });
+        ops.push(Op::Create { path: path.clone(), data: data.clone(), ephemeral: false });
         if let Err(Refusal { op: 0 | 1, .. }) = transact(zk, &ops).await.map_err(Stop::Admin)? {
             return Err(Stop::Fenced);
         }
         match get(zk, &path).await.map_err(Stop::Admin)? {
-            Some((stored, _)) if stored == chunk => return Ok(()),
+            Some((stored, _)) if plain_chunk(&stored, chunk.len()).as_ref() == Some(&chunk) => return Ok(()),
             stored => is_corrupt = stored.is_some(),
         }
     }

@@ -4,13 +4,17 @@
 //! knows only level 1 stops when it reads such a ballot, and it cannot seal without reading it. Each registration
 //! advertises the highest level that its process supports.
 //!
-//! A level-2 group with a snapshot store has a ballot of format 3, so no seal can drop the store.
+//! A level-2 group with a snapshot store has a ballot of format 3, so no seal can drop the store. A compressed group has
+//! one of format 4, with or without a store, so no release that would take its segments for corrupt can seal.
+
+pub(crate) mod abilities;
 
 use std::ops::Deref;
 
 use bytes::Bytes;
 use prost::Message;
 
+use self::abilities::Abilities;
 use super::record::{self, Ballot, Limits, Record, RecordError, Registration, Uuid, COUNT_MAX, FORMAT};
 use crate::planted;
 
@@ -18,6 +22,8 @@ use crate::planted;
 pub const LEVEL_MAX: u32 = 2;
 /// The format of a ballot that names a snapshot store.
 pub const STORE_BALLOT_FORMAT: u32 = 3;
+/// The format of a compressed group's ballot.
+const COMPRESSED_BALLOT_FORMAT: u32 = 4;
 /// The maximum number of members of a group.
 pub const MEMBERS_MAX: usize = 7;
 /// The largest state limit without a snapshot store. A snapshot in ZooKeeper has a bounded number of chunks, and
@@ -65,6 +71,9 @@ pub struct Configuration {
     /// The URL of the object store for snapshots and older log, or empty. Once set, it never changes.
     #[prost(string, tag = "7")]
     pub snapshot_store: String,
+    /// Segments and chunks may be compressed. Once set, it never changes.
+    #[prost(bool, tag = "8")]
+    pub is_compressed: bool,
     /// Identifies the restore that created the group. Empty for any other group.
     #[prost(bytes = "bytes", tag = "20")]
     pub restore_id: Bytes,
@@ -119,6 +128,9 @@ impl StoredBallot {
     }
 
     fn required_format(&self) -> u32 {
+        if self.is_compressed() {
+            return COMPRESSED_BALLOT_FORMAT;
+        }
         self.snapshot_store().map_or(self.level(), |_| STORE_BALLOT_FORMAT)
     }
 
@@ -127,13 +139,17 @@ impl StoredBallot {
     /// # Errors
     /// As for [`record::open`], and if the configuration is missing or invalid.
     pub fn decode(bytes: &Bytes, uuid: Option<Uuid>) -> Result<Self, RecordError> {
-        let record: Ballot = record::open_up_to(bytes, uuid, STORE_BALLOT_FORMAT)?;
+        let record: Ballot = record::open_up_to(bytes, uuid, COMPRESSED_BALLOT_FORMAT)?;
         if record.format == FORMAT && !planted!(LevelInFormatOne) {
             return Ok(Self { record, config: None });
         }
         let malformed = |field| RecordError::Field { kind: Ballot::KIND, field };
         let BallotExtension { config } = Message::decode(bytes.clone()).map_err(|_| malformed("protobuf"))?;
         let invalid = match &config {
+            Some(config) if config.is_compressed != (record.format == COMPRESSED_BALLOT_FORMAT) => {
+                Some("is_compressed").filter(|_| !planted!(LevelInFormatOne))
+            }
+            Some(config) if config.is_compressed => config.invalid_field(),
             Some(config) if config.snapshot_store.is_empty() == (record.format == STORE_BALLOT_FORMAT) => {
                 Some("snapshot_store").filter(|_| !planted!(LevelInFormatOne))
             }
@@ -156,6 +172,11 @@ impl StoredBallot {
     /// The URL of the group's snapshot store, if it has one.
     pub fn snapshot_store(&self) -> Option<&str> {
         self.config.as_ref().map(|config| config.snapshot_store.as_str()).filter(|url| !url.is_empty())
+    }
+
+    /// Whether the group's segments and chunks may be compressed.
+    pub fn is_compressed(&self) -> bool {
+        self.config.as_ref().is_some_and(|config| config.is_compressed)
     }
 
     /// The number of changes since the group was created.
@@ -187,16 +208,6 @@ impl Deref for StoredBallot {
     }
 }
 
-/// Registrations stay at format 1, which every peer must read. An older release ignores this field, and drops it when
-/// it registers.
-#[derive(Clone, PartialEq, Message)]
-struct RegistrationExtension {
-    #[prost(uint32, tag = "6")]
-    level: u32,
-    #[prost(bool, tag = "7")]
-    has_store_client: bool,
-}
-
 /// Encodes a registration that advertises [`LEVEL_MAX`].
 pub fn encode_registration(registration: &Registration) -> Bytes {
     encode_registration_with(registration, false)
@@ -204,19 +215,20 @@ pub fn encode_registration(registration: &Registration) -> Bytes {
 
 /// Like [`encode_registration`], and also advertises whether the node can use a snapshot store.
 pub fn encode_registration_with(registration: &Registration, has_store_client: bool) -> Bytes {
-    record::seal_extended(registration, &RegistrationExtension { level: LEVEL_MAX, has_store_client })
+    record::seal_extended(registration, &Abilities { level: LEVEL_MAX, has_store_client, reads_compressed: false })
 }
 
 /// Encodes the registration that an administrator creates for a node that has never been started.
 ///
-/// Its incarnation is 0 and it has no addresses. It advertises everything, so that it is no obstacle to older tools.
+/// Its incarnation is 0 and it has no addresses. It advertises all that 0.1.5 asks for, so that it is no obstacle
+/// to older tools.
 pub(crate) fn encode_placeholder(cluster: Bytes) -> Bytes {
     encode_registration_with(&Registration { format: FORMAT, uuid: cluster, ..Registration::default() }, true)
 }
 
 /// Returns whether a registration that [`decode_registration`] accepts says that its node can use a snapshot store.
 pub fn has_store_client(registration: &Bytes) -> bool {
-    RegistrationExtension::decode(registration.clone()).is_ok_and(|extension| extension.has_store_client)
+    Abilities::of(registration).has_store_client
 }
 
 /// Decodes a registration and the level that it advertises.
@@ -226,5 +238,5 @@ pub fn has_store_client(registration: &Bytes) -> bool {
 pub fn decode_registration(bytes: &Bytes) -> Result<(Registration, u32), RecordError> {
     let registration = record::open(bytes, None)?;
     let malformed = RecordError::Field { kind: Registration::KIND, field: "level" };
-    Ok((registration, RegistrationExtension::decode(bytes.clone()).or(Err(malformed))?.level.max(1)))
+    Ok((registration, Abilities::decode(bytes.clone()).or(Err(malformed))?.level.max(1)))
 }

@@ -1,7 +1,11 @@
 //! Segments: batches of consecutive entries, chained by a rolling hash.
 
-use bytes::Bytes;
+use std::ops::Range;
 
+use bytes::Bytes;
+use prost::Message;
+
+use crate::format::compression::plain_record;
 use crate::format::entry::{Entry, EntryHash, Position};
 use crate::format::record::{self, RecordError, Segment, Uuid, FORMAT};
 
@@ -67,6 +71,40 @@ pub fn encode(uuid: Uuid, term: u64, ordinal: u64, prev: Position, entries: Vec<
 /// # Panics
 /// If there are none, or they do not ascend without gaps from `prev` to `end`: the caller is wrong.
 pub fn encode_to(uuid: Uuid, term: u64, ordinal: u64, prev: Position, entries: Vec<Entry>, end: Position) -> Bytes {
+    record::seal(&with_entries(uuid, term, ordinal, prev, entries, end))
+}
+
+/// A further field of a segment. With it, the plain size of a WAL follows from its first and last segments.
+#[derive(Message)]
+struct Savings {
+    /// The bytes that compression has saved in all earlier segments of this WAL. It is omitted while it is zero.
+    #[prost(uint64, tag = "11")]
+    saved_before: u64,
+}
+
+/// Encodes a segment in its plain form, with the bytes that compression has saved in its WAL so far.
+pub(crate) fn seal(segment: &Segment, saved_before: u64) -> Bytes {
+    record::seal_extended(segment, &Savings { saved_before })
+}
+
+/// Returns the bytes that compression has saved in a WAL before and up to this segment, or `None` if it is corrupt or an
+/// end marker.
+pub(crate) fn savings(stored: &Bytes, uuid: Uuid) -> Option<Range<u64>> {
+    let plain = plain_record(stored)?;
+    record::open::<Segment>(&plain, Some(uuid)).ok().filter(|segment| segment.closed_by == 0)?;
+    let own = plain.len().saturating_sub(stored.len()) as u64;
+    Savings::decode(plain).ok().map(|Savings { saved_before }| saved_before..saved_before.saturating_add(own))
+}
+
+/// Returns the record that [`encode_to`] encodes, and panics in the same cases.
+pub(crate) fn with_entries(
+    uuid: Uuid,
+    term: u64,
+    ordinal: u64,
+    prev: Position,
+    entries: Vec<Entry>,
+    end: Position,
+) -> Segment {
     assert!(!entries.is_empty(), "segment without entries: term={term} ordinal={ordinal}");
     let mut last = prev.index;
     for entry in &entries {
@@ -75,7 +113,7 @@ pub fn encode_to(uuid: Uuid, term: u64, ordinal: u64, prev: Position, entries: V
     }
     assert!(last == end.index, "segment that ends elsewhere: last={last} end={end:?}");
     let empty = without_entries(uuid, term, ordinal, prev);
-    record::seal(&Segment { hash: end.hash.to_bytes(), entries, ..empty })
+    Segment { hash: end.hash.to_bytes(), entries, ..empty }
 }
 
 /// Encodes the mark that ends a WAL behind `prev`.
@@ -107,7 +145,7 @@ const KIND_MAX: u32 = 2;
 /// Every way in which it is not what a leader of that term writes there, with the field named.
 pub fn decode(bytes: &Bytes, uuid: Uuid, term: u64, first: u64) -> Result<Decoded, RecordError> {
     let field = |field| RecordError::Field { kind: "segment", field };
-    let record: Segment = record::open(bytes, Some(uuid))?;
+    let record: Segment = record::open(&plain_record(bytes).ok_or(field("compression"))?, Some(uuid))?;
     if record.term != term {
         return Err(field("term"));
     }

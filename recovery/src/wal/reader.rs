@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::format::catalog::{self, Catalog};
+use crate::format::compression::plain_len;
 use crate::format::entry::{Entry, EntryHash, Position};
 use crate::format::path::{self, WalName};
 use crate::format::record::{self, Manifest, Pointer, SnapshotName};
@@ -473,8 +474,9 @@ impl Reader {
         };
         match segment::decode(&bytes, self.pass.uuid, item.wal.term, item.first) {
             Ok(decoded) if decoded.ordinal / path::BUCKET_SEGMENTS == item.bucket => {
-                self.bytes += bytes.len() as u64;
-                self.window.note(bytes.len(), decoded.end().index - decoded.prev.index);
+                let plain_bytes = plain_len(&bytes);
+                self.bytes += plain_bytes as u64;
+                self.window.note(plain_bytes, decoded.end().index - decoded.prev.index);
                 item.decoded = Some(decoded);
                 self.unread -= 1;
                 self.join();

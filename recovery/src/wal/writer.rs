@@ -9,7 +9,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::format::compression::compress;
 use crate::format::entry::{Entry, Position};
+use crate::format::level::StoredBallot;
 use crate::format::path::{GroupPaths, WalName, BUCKET_SEGMENTS};
 use crate::format::record::Uuid;
 use crate::format::segment;
@@ -114,6 +116,9 @@ pub struct Writer {
     done: Vec<Acknowledged>,
     tags: u64,
     fences: u64,
+    is_compressed: bool,
+    /// The bytes that compression has saved in this WAL.
+    saved: u64,
 }
 
 /// A segment that is in ZooKeeper.
@@ -147,7 +152,16 @@ impl Writer {
             done: Vec::new(),
             tags: 0,
             fences: 0,
+            is_compressed: false,
+            saved: 0,
         }
+    }
+
+    /// Compresses the segments that gain from it, if the ballot allows that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn under(self, ballot: &StoredBallot) -> Self {
+        Self { is_compressed: ballot.is_compressed() || planted!(CompressesUnasked), ..self }
     }
 
     /// Position behind which the next append begins.
@@ -205,7 +219,11 @@ impl Writer {
     /// A crash right after is harmless: the segment is there whole or not at all, and either way behind everything
     /// acknowledged before it.
     pub fn append(&mut self, entries: Vec<Entry>, end: Position) -> Ask {
-        let record = segment::encode_to(self.uuid, self.wal.term, self.ordinal, self.end, entries, end);
+        let segment = segment::with_entries(self.uuid, self.wal.term, self.ordinal, self.end, entries, end);
+        let plain = segment::seal(&segment, self.saved);
+        // The flight keeps the stored form, so every attempt sends the same bytes.
+        let record = self.is_compressed.then(|| compress(&plain)).flatten().unwrap_or_else(|| plain.clone());
+        self.saved += (plain.len() - record.len()) as u64;
         let flight = Flight {
             ordinal: self.ordinal,
             first: self.end.index + 1,

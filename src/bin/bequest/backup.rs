@@ -192,6 +192,7 @@ async fn restore_all(options: &Restore) -> Result<()> {
 fn restore_job(options: &Restore, input: &Path, group: Option<&str>) -> RestoreJob {
     let Restore { epoch, to_index, voters, snapshot_store, cap, .. } = options;
     let mut job = RestoreJob::new(input, *epoch)
+        .compression(!options.no_compression)
         .zk_bytes_per_second(cap.zk_bytes_per_second)
         .zk_transactions_per_second(cap.zk_transactions_per_second)
         .on_progress(log_progress());
@@ -219,6 +220,7 @@ fn describe_restored(restored: &Restored, epoch: u64, info: &BackupInfo) -> Row 
         ("backup_index", info.index.to_string().into()),
         ("uuid", restored.uuid.to_string().into()),
         ("snapshot_store", restored.snapshot_store.clone().into()),
+        ("compressed", restored.is_compressed.into()),
     ]);
     row.0.extend(describe_import(info));
     row

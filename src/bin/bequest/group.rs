@@ -1,4 +1,4 @@
-//! `bequest group` and `bequest upgrade`: list, resize, move, delete and upgrade groups.
+//! `bequest group` and `bequest upgrade`: list, resize, move, compress, delete and upgrade groups.
 
 use anyhow::{bail, ensure, Result};
 use bequest::admin::{Admin, GroupInfo};
@@ -8,7 +8,7 @@ use crate::limits::{self, Snapshots};
 use crate::logging::print;
 use crate::options::{Api, Cluster, Delete, Format, Group, LimitOptions, MemberChange, Place};
 use crate::output::{print_list, Row};
-use crate::{all_groups, store};
+use crate::{all_groups, member, store};
 
 pub(crate) async fn group(command: Group) -> Result<()> {
     match command {
@@ -17,6 +17,7 @@ pub(crate) async fn group(command: Group) -> Result<()> {
         Group::Version { place, hold, release, all_groups } => version(place, hold, release, all_groups).await,
         Group::Accept(member) => accept(member).await,
         Group::Store(options) => store::store(options).await,
+        Group::Compress { place, all_groups } => compress(place, all_groups).await,
         Group::Delete(options) => delete(options).await,
     }
 }
@@ -48,6 +49,7 @@ fn row(group: GroupInfo) -> Row {
         ("api", group.api.as_deref().unwrap_or(Api::KeyValue.name()).into()),
         ("snapshot_store", group.snapshot_store.into()),
         ("restoring", group.is_restoring.then_some(true).into()),
+        ("compressed", group.is_compressed.into()),
     ])
 }
 
@@ -102,6 +104,19 @@ async fn version(Place { cluster, group }: Place, hold: Option<u32>, release: bo
         }
         Some(hold) => format!("group {group} {current}; it does not rise above version {hold}"),
         None => format!("group {group} {current}; it rises once every member supports a higher version"),
+    });
+    Ok(())
+}
+
+async fn compress(Place { cluster, group }: Place, all_groups: bool) -> Result<()> {
+    let admin = Admin::connect(&cluster.zk).await?;
+    if all_groups {
+        return member::change_all(&admin, "compression is on in", async |name| Ok(admin.compress(name).await?)).await;
+    }
+    print(&if admin.compress(&group).await? {
+        format!("group {group} is now compressed; what it has stored shrinks with its next two snapshots")
+    } else {
+        format!("group {group} is already compressed; nothing changed")
     });
     Ok(())
 }

@@ -26,7 +26,10 @@ pub(crate) async fn init(options: Init) -> Result<()> {
                 let api = &options.api;
                 print(&format!("Only a service with the API label {api} can join it. `bequest serve` runs kv or etcd."));
             }
-            let limits = admin.group(group).await?.limits;
+            let GroupInfo { limits, is_compressed, .. } = admin.group(group).await?;
+            if !is_compressed && matches!(options.level, Level::Two) && !options.no_compression {
+                print("It is not compressed, because a member may run an older release. After upgrading, run `bequest group compress`.");
+            }
             store::report_settings(store, &limits);
             snapshots.heap_mib(&limits)
         }
@@ -82,7 +85,9 @@ fn describe(options: &Init, limits: Limits) -> Result<GroupBuilder> {
     if let Some(url) = &options.snapshot_store {
         builder = builder.snapshot_store(url);
     }
-    Ok(builder.limits_between(limits::given_or(&options.limits, &Limits::default()), limits))
+    Ok(builder
+        .compression(!options.no_compression)
+        .limits_between(limits::given_or(&options.limits, &Limits::default()), limits))
 }
 
 /// A group may have moved to a store that the options do not name.
@@ -91,13 +96,17 @@ async fn existing_snapshots(admin: &Admin, group: &str) -> Snapshots {
 }
 
 /// Prints the settings, which may have changed since the group was created. Returns the heap that they need, in MiB.
-async fn report_existing(admin: &Admin, Init { place, level: wanted, .. }: &Init) -> Result<u64> {
-    let GroupInfo { name, members, level, limits, snapshot_store, .. } = admin.group(&place.group).await?;
+async fn report_existing(admin: &Admin, Init { place, level: wanted, no_compression, .. }: &Init) -> Result<u64> {
+    let GroupInfo { name, members, level, limits, snapshot_store, is_compressed, .. } =
+        admin.group(&place.group).await?;
     print(&format!("group {name} is there already, with nodes {members:?}; nothing changed"));
     match (wanted, level) {
         (Level::Two, 1) => print("It stays at level 1. To change its members or limits, run `bequest upgrade` first."),
         (Level::One, 2..) => print(&format!("It stays at level {level}. Nodes that only support level 1 cannot join.")),
         _ => {}
+    }
+    if is_compressed && *no_compression {
+        print("It stays compressed. Release 0.1.5 and earlier cannot read it.");
     }
     store::report(admin, &name, snapshot_store.as_deref(), &limits).await;
     Ok(Snapshots::of(snapshot_store.as_deref()).heap_mib(&limits))

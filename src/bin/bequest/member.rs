@@ -50,7 +50,7 @@ async fn remove(MemberChange { node, place: Place { cluster, group } }: MemberCh
     Ok(())
 }
 
-async fn change_all(admin: &Admin, outcome: &str, change: impl AsyncFn(&str) -> Result<bool>) -> Result<()> {
+pub(crate) async fn change_all(admin: &Admin, outcome: &str, change: impl AsyncFn(&str) -> Result<bool>) -> Result<()> {
     let report = async |name: &str| Ok(Row(vec![("name", name.into()), ("changed", change(name).await?.into())]));
     all_groups::run(&all_groups::names(admin).await?, outcome, false, report).await
 }

@@ -89,6 +89,7 @@ impl Report {
             ("bytes_limit", group.limits.wal_bytes.into()),
             ("segments", wal.segments.into()),
             ("segments_limit", group.limits.wal_segments.into()),
+            ("stored_bytes", wal.stored_bytes.into()),
         ]);
         let group = Row(vec![
             ("name", group.name.into()),
@@ -102,6 +103,7 @@ impl Report {
             ("restoring", group.is_restoring.then_some(true).into()),
             ("version", version.into()),
             ("version_hold", version_hold.into()),
+            ("compressed", group.is_compressed.into()),
         ]);
         let (members, snapshots) = (members.into_iter().map(member::row), snapshots.iter().map(snapshot));
         Self { group, members: members.collect(), wal: Some(wal), snapshots: snapshots.collect(), problems }
@@ -137,6 +139,7 @@ fn snapshot(snapshot: &SnapshotInfo) -> Row {
         ("term", exact(snapshot.term)),
         ("bytes", snapshot.bytes.into()),
         ("chunks", snapshot.chunks.into()),
+        ("stored_bytes", snapshot.stored_bytes.into()),
     ]);
     if let Some(store) = snapshot.store {
         row.0.extend([

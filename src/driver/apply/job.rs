@@ -65,6 +65,7 @@ pub(crate) enum MachineJob {
     SnapshotTake {
         upload: u64,
         credit: u32,
+        compresses: bool,
     },
     SnapshotAbandon {
         upload: u64,

@@ -185,7 +185,7 @@ impl Bench {
 
     /// The chunks of a snapshot of the state as it is.
     fn snapshot(&self) -> Vec<Bytes> {
-        self.machine.submit(MachineJob::SnapshotTake { upload: 99, credit: 1000 });
+        self.machine.submit(MachineJob::SnapshotTake { upload: 99, credit: 1000, compresses: false });
         let mut chunks = Vec::new();
         loop {
             match self.inputs.recv_timeout(LIMIT).expect("an event") {
@@ -304,7 +304,7 @@ fn answers_come_in_order_and_after_the_batch_is_committed() {
 fn a_state_that_gives_no_view_because_it_is_unreadable_is_reported_as_corrupt() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"rotten"));
-    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1 });
+    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1, compresses: false });
     let mut inputs = std::iter::from_fn(|| bench.inputs.recv_timeout(LIMIT));
     assert!(inputs.any(|input| matches!(input, Input::Machine(_, crate::replica::input::MachineReport::Corrupt(_)))));
 }
@@ -314,7 +314,7 @@ fn snapshot_chunks_come_no_faster_than_granted() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
-    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 2 });
+    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 2, compresses: false });
     assert_eq!(bench.next(), "taken 7 at 1");
     assert_eq!((bench.next(), bench.next()), ("chunk of 7".into(), "chunk of 7".into()));
     // The machine goes on meanwhile.
@@ -335,7 +335,7 @@ fn a_snapshot_gets_on_while_its_machine_is_busy() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
-    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1 });
+    bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 1, compresses: false });
     assert_eq!((bench.next(), bench.next()), ("taken 7 at 1".into(), "chunk of 7".into()));
     let gate = bench.register.gate.clone();
     let closed = gate.lock().expect("no panic");
@@ -355,7 +355,7 @@ fn an_abandoned_snapshot_says_nothing_more() {
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
     for (upload, abandon) in [(7, true), (8, false)] {
-        bench.machine.submit(MachineJob::SnapshotTake { upload, credit: 1 });
+        bench.machine.submit(MachineJob::SnapshotTake { upload, credit: 1, compresses: false });
         assert_eq!(bench.next(), format!("taken {upload} at 1"));
         assert_eq!(bench.next(), format!("chunk of {upload}"));
         if abandon {
@@ -363,7 +363,7 @@ fn an_abandoned_snapshot_says_nothing_more() {
         }
     }
     // A newer one abandons the one before it.
-    bench.machine.submit(MachineJob::SnapshotTake { upload: 9, credit: 100 });
+    bench.machine.submit(MachineJob::SnapshotTake { upload: 9, credit: 100, compresses: false });
     assert_eq!(bench.next(), "taken 9 at 1");
     for _ in 0..11 {
         assert_eq!(bench.next(), "chunk of 9");
@@ -378,7 +378,7 @@ fn a_machine_ends_after_the_snapshots_it_began() {
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
     for upload in [7, 8] {
-        bench.machine.submit(MachineJob::SnapshotTake { upload, credit: 2 });
+        bench.machine.submit(MachineJob::SnapshotTake { upload, credit: 2, compresses: false });
         assert_eq!(bench.next(), format!("taken {upload} at 1"));
         assert_eq!((bench.next(), bench.next()), (format!("chunk of {upload}"), format!("chunk of {upload}")));
     }

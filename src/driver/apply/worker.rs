@@ -1,7 +1,7 @@
 //! Executes the jobs of one state machine, in order.
 //!
 //! A restore consumes chunks while the old state remains intact, unless it [replays](replay) a backup. Each snapshot is
-//! written on its own thread, as fast as the core grants credit.
+//! written and compressed on its own thread, as fast as the core grants credit.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::vec::IntoIter;
 
+use bequest_recovery::unstable::compress;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 use tokio::sync::watch;
@@ -234,7 +235,9 @@ impl Worker {
                 }
                 drop(permit);
             }
-            MachineJob::SnapshotTake { upload, credit } => self.take_snapshot(applier, upload, credit),
+            MachineJob::SnapshotTake { upload, credit, compresses } => {
+                self.take_snapshot(applier, upload, credit, compresses);
+            }
             MachineJob::SnapshotAbandon { upload } => self.abandon(upload),
             // Jobs of a failed or cancelled restore may still be queued.
             MachineJob::RestoreChunk { .. } | MachineJob::RestoreFinish { .. } | MachineJob::RestoreAbandon { .. } => {}
@@ -334,7 +337,7 @@ impl Worker {
         Ok(())
     }
 
-    fn take_snapshot(&mut self, applier: &mut Applier, upload: u64, credit: u32) {
+    fn take_snapshot(&mut self, applier: &mut Applier, upload: u64, credit: u32, compresses: bool) {
         *lock(&self.shared.upload) = None;
         let stream = match applier.snapshot() {
             Ok(stream) => stream,
@@ -349,7 +352,7 @@ impl Worker {
         let (group, inbox) = (self.group, self.inbox.clone());
         let spawned = std::thread::Builder::new()
             .name("snapshot".into())
-            .spawn(move || send_chunks(stream, upload, group, &inbox, &credits));
+            .spawn(move || send_chunks(stream, upload, compresses, group, &inbox, &credits));
         match spawned {
             // The thread ends by itself: with the last chunk, or as soon as it wants credit after being abandoned.
             Ok(writer) => {
@@ -550,11 +553,20 @@ pub(super) fn restoring_now() -> ReadError {
     Busy::Restoring.into()
 }
 
-fn send_chunks(stream: SnapshotStream, upload: u64, group: GroupNumber, inbox: &Inbox, credits: &Receiver<u32>) {
+fn send_chunks(
+    stream: SnapshotStream,
+    upload: u64,
+    compresses: bool,
+    group: GroupNumber,
+    inbox: &Inbox,
+    credits: &Receiver<u32>,
+) {
     let report = |event| inbox.event(Event::Machine(group, event));
     let mut credit = 0u64;
     let mut abandoned = false;
     let written = stream.write_to(&mut |chunk| {
+        // This comes before the wait for credit, so that it overlaps with the upload of earlier chunks.
+        let compressed = compresses.then(|| compress(&chunk)).flatten();
         while credit == 0 {
             match credits.recv() {
                 Ok(more) => credit += u64::from(more),
@@ -565,7 +577,10 @@ fn send_chunks(stream: SnapshotStream, upload: u64, group: GroupNumber, inbox: &
             }
         }
         credit -= 1;
-        report(MachineEvent::SnapshotChunk { upload, chunk });
+        inbox.put(match compressed {
+            Some(compressed) => Input::Machine(group, MachineReport::CompressedChunk { upload, chunk, compressed }),
+            None => Input::Event(Event::Machine(group, MachineEvent::SnapshotChunk { upload, chunk })),
+        });
         Ok(())
     });
     match written {

@@ -41,6 +41,7 @@ struct Group {
     safekeeping: Safekeeping,
     /// The state was empty at the join, so it may exist in memory only.
     may_be_volatile: bool,
+    compresses_chunks: bool,
 }
 
 impl Groups {
@@ -94,6 +95,7 @@ impl Groups {
             catch_up: CatchUp::default(),
             safekeeping,
             may_be_volatile: applied == 0,
+            compresses_chunks: false,
         };
         self.groups.insert(group, entry);
         status
@@ -130,6 +132,7 @@ impl Groups {
             if group.safekeeping.observe(details) {
                 group.save(Occasion::Found);
             }
+            group.compresses_chunks = details.compresses_chunks;
             group.status.set_details(details);
         }
     }
@@ -196,7 +199,10 @@ impl Groups {
                 let answers = entries.iter().filter_map(|apply| apply.token).map(take_caller).collect();
                 (number, MachineJob::Apply { entries, answers })
             }
-            Effect::SnapshotTake { group, upload, credit } => (group, MachineJob::SnapshotTake { upload, credit }),
+            Effect::SnapshotTake { group, upload, credit } => {
+                let compresses = self.groups.get(&group).is_some_and(|group| group.compresses_chunks);
+                (group, MachineJob::SnapshotTake { upload, credit, compresses })
+            }
             Effect::SnapshotCredit { group, upload, credit } => {
                 if let Some(group) = self.groups.get(&group) {
                     group.machine.grant(upload, credit);

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bequest_recovery::keeper::{KeeperEvent, Outcome, Request, RequestId, SessionNumber};
+use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Request, RequestId, SessionNumber};
+use bequest_recovery::unstable::plain_len;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 
@@ -18,6 +19,9 @@ pub(crate) struct ZooKeeperStatistics {
     pub(crate) read_latency: Histogram,
     pub(crate) unanswered: Counter,
     pub(crate) disconnects: Counter,
+    /// The data of the znodes that the node has asked ZooKeeper to create, before and after compression.
+    pub(crate) plain_bytes: Counter,
+    pub(crate) stored_bytes: Counter,
     /// The negotiated session timeout, or zero without a connection.
     pub(crate) session_timeout_ms: AtomicU64,
     /// A moving average over about eight writes, or zero before the first. It restarts with each connection.
@@ -38,6 +42,8 @@ impl Default for ZooKeeperStatistics {
             read_latency,
             unanswered,
             disconnects,
+            plain_bytes: Counter::default(),
+            stored_bytes: Counter::default(),
             session_timeout_ms,
             recent_write_us,
             capped_us,
@@ -75,6 +81,13 @@ impl ZooKeeperMeter {
 
     pub(crate) fn submitted(&mut self, now: Now, id: RequestId, request: &Request) {
         self.in_flight.insert(id, (now, matches!(request, Request::Multi(_))));
+        let Request::Multi(ops) = request else { return };
+        for op in ops {
+            if let Op::Create { data, .. } = op {
+                self.statistics.plain_bytes.inc_by(plain_len(data) as u64);
+                self.statistics.stored_bytes.inc_by(data.len() as u64);
+            }
+        }
     }
 
     pub(crate) fn event(&mut self, now: Now, event: &KeeperEvent) {

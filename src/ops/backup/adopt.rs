@@ -57,6 +57,7 @@ pub async fn create_from(
     .await?;
     loop {
         let mut job = store.iter().fold(RestoreJob::new(file.path(), epoch), RestoreJob::snapshot_store);
+        job = job.compression(group.wants_compression);
         job.state = state.clone();
         match job.run(admin).await {
             Ok((restored, _)) if restored.was_complete => return Ok(Bootstrapped::AlreadyThere),

@@ -57,6 +57,7 @@ pub struct RestoreJob {
     members: Option<Vec<u64>>,
     /// Parsed at once, so that a URL with a secret is not kept.
     store: Option<Result<Location, LocationError>>,
+    wants_compression: bool,
     cap: RateCap,
     observer: Observer,
     /// See [`Plan::of_state`].
@@ -71,7 +72,18 @@ impl RestoreJob {
     /// of a deleted group whose name is reused.
     pub fn new(input: impl Into<PathBuf>, epoch: u64) -> Self {
         let (input, cap, observer) = (input.into(), RateCap::default(), Observer::default());
-        Self { input, epoch, up_to: None, name: None, members: None, store: None, cap, observer, state: Bytes::new() }
+        Self {
+            input,
+            epoch,
+            up_to: None,
+            name: None,
+            members: None,
+            store: None,
+            wants_compression: true,
+            cap,
+            observer,
+            state: Bytes::new(),
+        }
     }
 
     /// Keeps the entries up to and including `index`, and drops all later ones, even if they were acknowledged.
@@ -102,6 +114,12 @@ impl RestoreJob {
     /// the source had one. The state limit is then lowered to 1 GiB if it is higher, and a larger backup is refused.
     pub fn snapshot_store(self, url: impl AsRef<str>) -> Self {
         Self { store: Some(Location::parse(url.as_ref())), ..self }
+    }
+
+    /// Sets whether the new group is [compressed](crate::admin::GroupBuilder::compression). The default is `true`,
+    /// whatever the source had.
+    pub fn compression(self, is_wanted: bool) -> Self {
+        Self { wants_compression: is_wanted, ..self }
     }
 
     /// Caps the bytes that the restore sends to ZooKeeper, like [that of a node](crate::NodeBuilder::zk_bytes_per_second).
@@ -135,7 +153,7 @@ impl RestoreJob {
     /// [`BackupError::Config`], [`BackupError::Read`], [`BackupError::Index`], [`BackupError::Bootstrap`] or
     /// [`BackupError::Restore`].
     pub async fn run(self, admin: &Admin) -> Result<(Restored, BackupInfo), BackupError> {
-        let Self { input: path, epoch, up_to, name, members, store, cap, observer, state } = self;
+        let Self { input: path, epoch, up_to, name, members, store, wants_compression, cap, observer, state } = self;
         let admin = admin.clone();
         check_rate_cap(cap)?;
         let store = store.transpose().map_err(BootstrapError::StoreUrl)?;
@@ -170,7 +188,9 @@ impl RestoreJob {
             caller.block_on(quota::warn_if_exceeded(&admin.connection, &group))?;
             let input = BufReader::new(reporter.watch(Stage::Uploading, file, plan.input_bytes()));
             let random = Random { uuid: Uuid(rand::random()), nonce: rand::random() };
-            match caller.block_on(plan.of_state(state).run(&zk, &access, input, random))? {
+            match caller
+                .block_on(plan.of_state(state).compression(wants_compression).run(&zk, &access, input, random))?
+            {
                 Ok(restored) => Ok((restored, info)),
                 Err(RestoreError::File(cause)) => Err(BackupError::read(&path, cause)),
                 Err(error) => Err(BackupError::Restore(error)),

@@ -152,6 +152,12 @@ impl Encoder<'_> {
             "Time until ZooKeeper answered a request, including the wait in this node's queue.",
             latencies.map(|(operation, times)| (vec![("operation", operation.to_owned())], times.clone())),
         )?;
+        let sizes = [("plain", &zookeeper.plain_bytes), ("stored", &zookeeper.stored_bytes)];
+        self.family(
+            "zookeeper_written_bytes",
+            "Data of the znodes that this node has sent to ZooKeeper, before and after compression.",
+            sizes.map(|(form, bytes)| (vec![("form", form.to_owned())], bytes.clone())),
+        )?;
         let capped = ["bytes", "transactions"].into_iter().zip(&zookeeper.capped_us).map(|(cap, micros)| {
             (vec![("cap", cap.to_owned())], ConstCounter::new(micros.load(Ordering::Relaxed) as f64 / 1e6))
         });

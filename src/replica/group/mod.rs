@@ -293,6 +293,10 @@ impl Replica {
                 self.shared.reports.progressed();
             }
             MachineReport::SnapshotProgress => self.role.snapshot_progressed(cx.now),
+            MachineReport::CompressedChunk { upload, chunk, compressed } => {
+                let event = MachineEvent::SnapshotChunk { upload, chunk };
+                self.run(cx, |role, shared, cx| role.compressed_chunk(shared, cx, event, compressed));
+            }
             MachineReport::ReportedCorrupt(cause) => {
                 reported_state::report(&mut self.shared, cx, &cause);
                 self_repair::note_report(&mut self.shared, cx);
@@ -571,6 +575,7 @@ impl Replica {
             safeguard: self.shared.rebuild.restoring.and_then(|restoring| restoring.safeguard),
             saves_at_stop: trust::saves_at_stop(&self.shared, env.config.node),
             store: self.store_status(),
+            compresses_chunks: ballot.get().is_some_and(|it| it.is_compressed() && it.snapshot_store().is_none()),
             members: None,
         }
     }

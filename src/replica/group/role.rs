@@ -6,6 +6,7 @@ use std::time::Duration;
 use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::reader::{Place, Tail};
 use bequest_recovery::store;
+use bytes::Bytes;
 
 use super::catch_up::CatchUp;
 use super::failover::Failover;
@@ -314,6 +315,17 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
 
     fn machine_event(&mut self, shared: &mut Shared, cx: &mut Context<'_>, event: MachineEvent) -> Step {
         STAY
+    }
+
+    /// `event` is a snapshot's chunk, and `data` its compressed form. Only a leader has a use for that.
+    fn compressed_chunk(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        event: MachineEvent,
+        data: Bytes,
+    ) -> Step {
+        self.machine_event(shared, cx, event)
     }
 
     // The end of a step, in this order.

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use bequest_recovery::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, SessionNumber, Stat, Urgency};
 use bequest_recovery::record::{self, Addresses, Cluster, Registration, Uuid, FORMAT};
-use bequest_recovery::{level, path, planted};
+use bequest_recovery::unstable::encode_own_registration;
+use bequest_recovery::{path, planted};
 use bytes::Bytes;
 
 use crate::error::NodeError;
@@ -202,7 +203,7 @@ impl Registry {
             nonce: cx.config.nonce,
             addresses: Some(cx.config.addresses.clone()),
         };
-        let data = level::encode_registration_with(&registration, cx.facts.store.has_client);
+        let data = encode_own_registration(&registration, cx.facts.store.has_client);
         let create = |path| Op::Create { path, data: Bytes::new(), ephemeral: false };
         let ops = match version {
             Some(version) => vec![Op::Set { path: path::node(node), data, version }],

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::{hashes, Archive, ArchiveEvent, Kind};
 use crate::format::catalog::{self, Catalog};
+use crate::format::compression::plain_chunk;
 use crate::format::entry::Position;
 use crate::format::record::{self, ChunkName, Manifest, Pointer, SnapshotName, FORMAT};
 use crate::planted;
@@ -22,12 +23,28 @@ pub(super) struct Upload {
     voters: Vec<u64>,
     names: Vec<ChunkName>,
     bytes: u64,
-    pending: BTreeMap<[u8; 32], Bytes>,
+    pending: BTreeMap<[u8; 32], Chunk>,
     /// Set if the data is in an object store instead of chunks.
     catalog: Option<Catalog>,
     ended: bool,
     /// Its manifest was asked for.
     pub(super) sealing: bool,
+}
+
+/// A chunk that has not been verified in ZooKeeper yet.
+#[derive(Clone, Debug)]
+struct Chunk {
+    plain: Bytes,
+    /// What this leader writes. It is either `plain` or shorter.
+    stored: Bytes,
+}
+
+impl Chunk {
+    /// Whether a znode with this data can stay. One from before the group was compressed is written again.
+    fn accepts(&self, found: &Bytes) -> bool {
+        let could_shrink = found.len() == self.plain.len() && self.stored.len() < found.len();
+        !could_shrink && plain_chunk(found, self.plain.len()).is_some_and(|plain| plain == self.plain)
+    }
 }
 
 impl Archive {
@@ -64,6 +81,12 @@ impl Archive {
 
     /// Takes the next chunk.
     pub fn chunk(&mut self, chunk: Bytes) -> (Vec<Ask>, Vec<ArchiveEvent>) {
+        self.chunk_stored_as(chunk.clone(), chunk)
+    }
+
+    /// Like [`chunk`](Self::chunk). `stored` is the chunk, or its compressed form if the ballot allows that.
+    #[doc(hidden)]
+    pub fn chunk_stored_as(&mut self, chunk: Bytes, stored: Bytes) -> (Vec<Ask>, Vec<ArchiveEvent>) {
         let Some(upload) = &mut self.upload else { return self.flush() };
         let hash = *blake3::hash(&chunk).as_bytes();
         upload.names.push(ChunkName { hash: Bytes::copy_from_slice(&hash), length: chunk.len() as u32 });
@@ -78,13 +101,13 @@ impl Archive {
             Entry::Vacant(_) if there && self.sound.contains(&hash) => self.events.push(ArchiveEvent::Credit(1)),
             Entry::Vacant(place) if there => {
                 // Made by another leadership: a snapshot must not rest on it unseen.
-                place.insert(chunk);
+                place.insert(Chunk { plain: chunk, stored });
                 let path = self.paths.chunk(&hash);
                 self.get(Kind::ReadChunk(hash), path);
             }
             Entry::Vacant(place) => {
-                place.insert(chunk.clone());
-                let create = Op::Create { path: self.paths.chunk(&hash), data: chunk, ephemeral: false };
+                place.insert(Chunk { plain: chunk, stored: stored.clone() });
+                let create = Op::Create { path: self.paths.chunk(&hash), data: stored, ephemeral: false };
                 self.fenced(Kind::CreateChunk(hash), vec![create]);
             }
         }
@@ -109,9 +132,9 @@ impl Archive {
     /// A chunk was read back, or for the first time.
     pub(super) fn verified(&mut self, hash: [u8; 32], found: Option<Bytes>) {
         let Some(upload) = &mut self.upload else { return };
-        let Some(bytes) = upload.pending.get(&hash).cloned() else { return };
+        let Some(chunk) = upload.pending.get(&hash).cloned() else { return };
         match found {
-            Some(found) if found == bytes => {
+            Some(found) if chunk.accepts(&found) => {
                 upload.pending.remove(&hash);
                 if let Some(chunks) = &mut self.chunks {
                     chunks.insert(hash);
@@ -124,12 +147,12 @@ impl Archive {
             Some(_) => {
                 let path = self.paths.chunk(&hash);
                 let delete = Op::Delete { path: path.clone(), version: None };
-                let create = Op::Create { path, data: bytes, ephemeral: false };
+                let create = Op::Create { path, data: chunk.stored, ephemeral: false };
                 self.fenced(Kind::CreateChunk(hash), vec![delete, create]);
             }
             // Deleted by another client, or read on another session, which lags: creating it tells, and is looked at again.
             None => {
-                let create = Op::Create { path: self.paths.chunk(&hash), data: bytes, ephemeral: false };
+                let create = Op::Create { path: self.paths.chunk(&hash), data: chunk.stored, ephemeral: false };
                 self.fenced(Kind::CreateChunk(hash), vec![create]);
             }
         }

@@ -29,6 +29,9 @@ pub(crate) struct Init {
     /// 1TiB, and cannot change. Credentials come from the AWS_* variables [default: ZooKeeper holds everything]
     #[arg(long, value_name = "URL", value_parser = values::store_url, env = "BEQUEST_SNAPSHOT_STORE")]
     pub(crate) snapshot_store: Option<String>,
+    /// Do not compress a new group's data in ZooKeeper, so that release 0.1.5 and earlier can read it.
+    #[arg(long)]
+    pub(crate) no_compression: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -157,6 +160,18 @@ pub(crate) enum Group {
         after_help = "A move causes one failover and cannot be undone. Give every node access to the store first."
     )]
     Store(Store),
+    /// Compress the group's WAL and snapshots in ZooKeeper from now on. Safe to repeat.
+    #[command(
+        after_help = "This causes one failover and cannot be undone. Release 0.1.5 and earlier cannot read the \
+                            group afterwards."
+    )]
+    Compress {
+        #[command(flatten)]
+        place: Place,
+        /// Do so for every group of the cluster, one after another.
+        #[arg(long)]
+        all_groups: bool,
+    },
     /// Permanently erase a group, in ZooKeeper, in its snapshot store and on its nodes. Repeat the command if it was
     /// interrupted.
     Delete(Delete),

@@ -87,6 +87,9 @@ pub(crate) struct Restore {
     // No environment variable: the one for `init` names the source's store, which may be what was lost.
     #[arg(long, value_name = "URL", value_parser = values::store_url)]
     pub(crate) snapshot_store: Option<String>,
+    /// Do not compress the new group's data in ZooKeeper, so that release 0.1.5 and earlier can read it.
+    #[arg(long)]
+    pub(crate) no_compression: bool,
     #[command(flatten)]
     pub(crate) cap: RateCap,
     #[command(flatten)]

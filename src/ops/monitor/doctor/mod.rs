@@ -4,6 +4,7 @@
 //! nothing. It also contacts the snapshot store that a group names, where it writes and deletes one scratch object.
 
 mod cluster;
+mod compression;
 mod data;
 mod facts;
 pub(crate) mod members;
@@ -203,6 +204,7 @@ async fn read_group<'a>(servers: &'a [Reached], name: &str) -> Result<(&'a Reach
 async fn check_group(server: &Reached, view: &GroupView, findings: &mut Vec<Finding>) -> bool {
     findings.push(cluster::write_access(server, view).await);
     findings.extend(cluster::anchor(server, view).await);
+    findings.push(Box::pin(compression::check(server, view)).await);
     let members = admin::members(&server.connection.operation(), &view.name).await;
     match &members {
         Ok(members) => {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bequest_recovery::keeper::{Outcome, Reply, Request, Urgency};
 use bequest_recovery::reader::Tail;
 use bequest_recovery::record::Manifest;
+use bequest_recovery::unstable::open_chunk;
 use bytes::Bytes;
 
 use super::pin::Pin;
@@ -105,19 +106,19 @@ impl Restore {
         number: usize,
         outcome: Outcome,
     ) -> Result<(), BadChunk> {
-        let hash = &self.manifest().chunks[number].hash;
+        let name = &self.manifest().chunks[number];
         let is_refused = matches!(outcome, Outcome::Refused(_));
         let mut bad = |problem| {
-            let path = shared.info.paths().chunk(hash);
+            let path = shared.info.paths().chunk(&name.hash);
             shared.refused_chunk = is_refused.then(|| path.clone());
             Err(BadChunk { path, problem })
         };
         match outcome {
-            Outcome::Ok(Reply::Data(Some((bytes, _)))) if blake3::hash(&bytes).as_bytes()[..] == hash[..] => {
-                self.buffered.insert(number, bytes);
+            Outcome::Ok(Reply::Data(Some((stored, _)))) => {
+                let Some(chunk) = open_chunk(&stored, name) else { return bad("chunk damaged") };
+                self.buffered.insert(number, chunk);
                 self.deliver(shared, cx);
             }
-            Outcome::Ok(Reply::Data(Some(_))) => return bad("chunk damaged"),
             Outcome::Ok(Reply::Data(None)) => return bad("chunk missing"),
             Outcome::Refused(_) => return bad("chunk refused"),
             Outcome::Ok(_) | Outcome::Unknown(_) => {

@@ -49,7 +49,7 @@ impl Appender {
         Self {
             group: info.number(),
             version,
-            writer,
+            writer: writer.under(ballot),
             confirmed: 0,
             retry_at: None,
             progressed_at: cx.now,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bequest_recovery::keeper::{Op, Outcome, Reply, Request, Urgency};
 use bequest_recovery::reader::Ask;
+use bequest_recovery::unstable::plain_len;
 
 use super::spread::{Demand, Spread, WalSize};
 use crate::replica::context::{Context, Lane, RoleCall};
@@ -104,7 +105,7 @@ impl ArchiveQueue {
         let (Some((sent_at, sent)), Some(spread)) = (self.in_flight.remove(&tag), &mut self.spread) else { return };
         let took = now.since(sent_at);
         let moved = match outcome {
-            Outcome::Ok(Reply::Data(Some((data, _)))) => data.len() as u64,
+            Outcome::Ok(Reply::Data(Some((data, _)))) => plain_len(data) as u64,
             Outcome::Ok(_) => sent,
             _ => 0,
         };
@@ -148,9 +149,10 @@ impl ArchiveQueue {
     }
 }
 
+/// Progress counts plain bytes, because the size of a job is known only before compression.
 fn created_bytes(request: &Request) -> u64 {
     let Request::Multi(ops) = request else { return 0 };
-    ops.iter().map(|op| if let Op::Create { data, .. } = op { data.len() as u64 } else { 0 }).sum()
+    ops.iter().map(|op| if let Op::Create { data, .. } = op { plain_len(data) as u64 } else { 0 }).sum()
 }
 
 #[cfg(test)]

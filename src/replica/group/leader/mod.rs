@@ -31,6 +31,7 @@ use std::time::Duration;
 use bequest_recovery::keeper::{Outcome, SessionNumber};
 use bequest_recovery::reader::Tail;
 use bequest_recovery::{planted, store};
+use bytes::Bytes;
 
 use super::divergence;
 use super::failover::Failover;
@@ -644,10 +645,22 @@ impl RoleState for Leader {
                 proposals::propose_no_op(shared);
             }
             event => {
-                let result = self.snapshotter.machine_event(shared, cx, event);
+                let result = self.snapshotter.machine_event(shared, cx, event, None);
                 self.exit_on(result, shared, cx)?;
             }
         }
+        STAY
+    }
+
+    fn compressed_chunk(
+        &mut self,
+        shared: &mut Shared,
+        cx: &mut Context<'_>,
+        event: MachineEvent,
+        data: Bytes,
+    ) -> Step {
+        let result = self.snapshotter.machine_event(shared, cx, event, Some(data));
+        self.exit_on(result, shared, cx)?;
         STAY
     }
 

@@ -12,6 +12,7 @@ use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
 use bequest_recovery::reader::{Ask, Tail};
 use bequest_recovery::record::SnapshotName;
 use bequest_recovery::{planted, store};
+use bytes::Bytes;
 
 use super::append::Appender;
 use super::archive_queue::{ArchiveQueue, REQUESTS_MAX};
@@ -39,6 +40,8 @@ const MOVES_PER_BYTE: u64 = 2;
 #[derive(Debug)]
 pub(super) struct Snapshotter {
     term: u64,
+    /// The ballot allows compressed chunks.
+    is_compressed: bool,
     archive: Archive,
     schedule: Schedule,
     offloader: Option<Box<Offloader>>,
@@ -70,6 +73,7 @@ impl Snapshotter {
         let (znode_repair, requests, queue) = Default::default();
         Self {
             term: ballot.term,
+            is_compressed: ballot.is_compressed(),
             archive,
             schedule,
             offloader,
@@ -415,11 +419,13 @@ impl Snapshotter {
         self.offloader.iter_mut().for_each(|offloader| offloader.collection_outcome(shared, cx, outcome));
     }
 
+    /// `compressed` is the compressed form of the event's chunk, if it has one.
     pub(super) fn machine_event(
         &mut self,
         shared: &mut Shared,
         cx: &mut Context<'_>,
         event: MachineEvent,
+        compressed: Option<Bytes>,
     ) -> Result<(), Exit> {
         match &event {
             MachineEvent::SnapshotTaken { upload, applied } => {
@@ -454,7 +460,8 @@ impl Snapshotter {
                 match self.size.add(shared, archive, chunk.len()) {
                     Ok(()) if self.size.is_dry_run() => (Vec::new(), vec![ArchiveEvent::Credit(1)]),
                     Ok(()) => {
-                        let (bytes, (asks, events)) = (chunk.len() as u64, archive.chunk(chunk));
+                        let stored = compressed.filter(|_| self.is_compressed).unwrap_or_else(|| chunk.clone());
+                        let (bytes, (asks, events)) = (chunk.len() as u64, archive.chunk_stored_as(chunk, stored));
                         // A chunk that exists needs at most a read.
                         let moves =
                             asks.first().map_or(0, |ask| 1 + u64::from(matches!(ask.request, Request::Multi(_))));
