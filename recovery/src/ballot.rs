@@ -1,4 +1,4 @@
-//! The ballot: to seal it, to give it back, and what a refusal of either means.
+//! The transactions that seal and vacate the ballot, and the meaning of a refused seal.
 
 use bytes::Bytes;
 
@@ -8,30 +8,31 @@ use crate::format::record::{self, Ballot, WalHeader, FORMAT};
 use crate::planted;
 use crate::zk::keeper::{Op, Reason, Refusal, Request};
 
-/// What a refused seal means. An earlier attempt of the same seal may have been applied all the same.
+/// The meaning of a refused seal. An earlier attempt of the same seal may still have been applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SealRefused {
-    /// Another process registered as this node.
+    /// Another process has registered as this node.
     Superseded,
-    /// The ballot has another version: read it. Our nonce in it means that an earlier attempt won.
+    /// The ballot has another version. The candidate must read it: its own nonce there means that an earlier attempt
+    /// has won.
     Moved,
     /// The ballot does not exist.
     BallotMissing,
-    /// The WAL of this very term and node exists, though its ballot was never won, or its parent is gone.
+    /// The WAL of this term and node exists although no such seal has succeeded, or the parent of the WALs is gone.
     Wal {
         /// The WAL.
         path: String,
     },
     /// Any other reason.
     Other {
-        /// Znode of the operation refused.
+        /// The znode of the refused operation.
         path: String,
         /// The reason.
         reason: Reason,
     },
 }
 
-/// The header of the WAL that a ballot's leadership writes.
+/// Encodes the header of the WAL that the ballot's holder writes.
 pub fn wal_header(ballot: &Ballot) -> Bytes {
     record::seal(&WalHeader {
         format: FORMAT,
@@ -42,9 +43,10 @@ pub fn wal_header(ballot: &Ballot) -> Bytes {
     })
 }
 
-/// The transaction that wins the ballot and begins a WAL. From it on, no lower term can append.
+/// The transaction that takes the ballot and creates its WAL. Once it succeeds, no lower term can append (I2).
 ///
-/// A crash right after is harmless: the ballot names a leadership that never appends, and the next seal exceeds it.
+/// A crash right after it is safe: the ballot names an incarnation that never appends, and the next candidate seals
+/// over it.
 pub fn seal(paths: &GroupPaths, ballot: &Ballot, expected: i32, registration: i32) -> Request {
     seal_stored(paths, &StoredBallot { record: ballot.clone(), config: None }, expected, registration)
 }
@@ -52,7 +54,7 @@ pub fn seal(paths: &GroupPaths, ballot: &Ballot, expected: i32, registration: i3
 /// Like [`seal`], at any level. `ballot` must have the configuration that version `expected` has.
 pub fn seal_stored(paths: &GroupPaths, ballot: &StoredBallot, expected: i32, registration: i32) -> Request {
     let wal = WalName { term: ballot.term, node: ballot.node };
-    // ZooKeeper takes -1 for any version.
+    // ZooKeeper treats -1 as any version.
     let registration = if planted!(SealBySupersededProcess) { -1 } else { registration };
     let expected = if planted!(SealWithoutCompare) { -1 } else { expected };
     Request::Multi(vec![
@@ -62,7 +64,7 @@ pub fn seal_stored(paths: &GroupPaths, ballot: &StoredBallot, expected: i32, reg
     ])
 }
 
-/// Table of refusals of a seal.
+/// Interprets the refusal of a seal.
 pub fn seal_refused(paths: &GroupPaths, wal: WalName, refusal: Refusal) -> SealRefused {
     match (refusal.op, refusal.reason) {
         (0, Reason::BadVersion | Reason::NoNode) => SealRefused::Superseded,
@@ -75,9 +77,9 @@ pub fn seal_refused(paths: &GroupPaths, wal: WalName, refusal: Refusal) -> SealR
     }
 }
 
-/// The request that gives the ballot back: same term, vacant.
+/// The transaction that marks the ballot as vacant, and keeps its term.
 ///
-/// A crash right after is harmless: the ballot names nobody, and whoever seals next exceeds its term.
+/// A crash right after it is safe: the ballot has no active holder, and the next seal uses a higher term.
 pub fn vacate(paths: &GroupPaths, ballot: &Ballot, expected: i32, served: bool) -> Request {
     vacate_stored(paths, &StoredBallot { record: ballot.clone(), config: None }, expected, served)
 }

@@ -1,32 +1,32 @@
-//! Entries of the log as they lie in ZooKeeper, on disk and on the wire, and the rolling hash over them.
+//! Log entries, as stored in ZooKeeper and on disk and as sent to peers, and their rolling hash.
 
 use std::fmt;
 
 use bytes::{BufMut, Bytes};
 use twox_hash::XxHash3_128;
 
-/// Rolling hash over all entries of a log up to one of them: 16 bytes of XXH3.
+/// The 128-bit XXH3 rolling hash of a log up to one entry.
 ///
-/// Covers the hash before it and the entry's index, own term, kind, data and context, so two logs with equal hashes
-/// at one index are equal up to it. The hash before the first entry is [`EntryHash::EMPTY`].
+/// It covers the previous hash and the entry's index, term, kind, data and context. Two logs with the same hash at an
+/// index are therefore equal up to that index. The hash before the first entry is [`EntryHash::EMPTY`].
 ///
-/// It finds damage, mistakes, and a ZooKeeper that was put back, after which an index and a term may have two entries. What is proposed
-/// cannot make these look alike: every hash is seeded with the one before it, which depends on the whole log. It is no protection
-/// against whoever can write to ZooKeeper or to a node's disk.
+/// It detects corruption, bugs, and a rollback of ZooKeeper, after which two different entries can have the same index
+/// and term. Proposals cannot be chosen to hide these, because each hash is seeded with the previous one, which depends
+/// on the whole log. It gives no protection against an attacker who can write to ZooKeeper or to a node's disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct EntryHash(pub [u8; 16]);
 
-/// What is hashed last: the hash before, index, term, kind, and the hashes of data and context.
+/// The size of the final hash's input: the previous hash, index, term, kind, and the hashes of data and context.
 const FIELD_BYTES: usize = 16 + 8 + 8 + 4 + 16 + 16;
 
 impl EntryHash {
     /// The hash of the empty log.
     pub const EMPTY: Self = Self([0; 16]);
 
-    /// The hash of the log that ends with `entry` and whose hash before it is `self`.
+    /// Returns the hash of the log after `entry` is appended to a log with the hash `self`.
     pub fn next(&self, entry: &Entry) -> Self {
         let seed = u128::from_le_bytes(self.0) as u64;
-        // XXH3's 128 bits in their canonical order.
+        // Big-endian is XXH3's canonical byte order.
         let hash = |bytes: &[u8]| XxHash3_128::oneshot_with_seed(seed, bytes).to_be_bytes();
         let mut bytes = [0; FIELD_BYTES];
         let fields: [&[u8]; 6] = [
@@ -44,12 +44,12 @@ impl EntryHash {
         Self(hash(&bytes))
     }
 
-    /// Reads a hash from a record's bytes; `None` unless there are 16 of them.
+    /// Reads a hash from a record's field. Returns `None` unless it has 16 bytes.
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().ok().map(Self)
     }
 
-    /// The bytes for a record.
+    /// Returns the hash as a record's field.
     pub fn to_bytes(self) -> Bytes {
         Bytes::copy_from_slice(&self.0)
     }
@@ -67,10 +67,10 @@ pub struct Entry {
     /// Position in the log, counted from 1.
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// Term of the leader that proposed it; may be lower than the term of the WAL it lies in.
+    /// The term of the leader that proposed it. It can be lower than the term of the WAL that holds it.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Raft's entry type: 0 normal, 1 and 2 membership changes.
+    /// Raft's entry type: 0 for a normal entry, and 1 or 2 for a membership change.
     #[prost(uint32, tag = "3")]
     pub kind: u32,
     /// Payload.
@@ -81,7 +81,7 @@ pub struct Entry {
     pub context: Bytes,
 }
 
-/// Place of an entry: its index, its own term and the rolling hash up to it. `index` 0 is the start of the log.
+/// A position in a log: an entry's index, term and rolling hash. Index 0 is the start of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Hash)]
 pub struct Position {
     /// Index of the entry, 0 before the first.
@@ -93,7 +93,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// Where an empty log ends.
+    /// The position of an empty log.
     pub const START: Self = Self { index: 0, term: 0, hash: EntryHash::EMPTY };
 
     /// The position of `entry` when it directly follows `self`.

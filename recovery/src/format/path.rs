@@ -1,10 +1,10 @@
-//! Names of the znodes, all of them deterministic.
+//! The paths of all znodes. Every name is deterministic.
 //!
 //! Only the path of a leaf may be used again after its deletion. ZooKeeper can lose the children of any other.
 
 use crate::format::record::Uuid;
 
-/// Segments and marks one bucket holds at most.
+/// The maximum number of segments and end markers in a bucket.
 pub const BUCKET_SEGMENTS: u64 = 256;
 
 /// Parent of the nodes' registrations.
@@ -17,22 +17,22 @@ pub fn node(node: u64) -> String {
     format!("{NODES}/{node:020}")
 }
 
-/// A node's ephemeral hint of life.
+/// A node's ephemeral `live` znode, a hint that its process runs.
 pub fn live(node: u64) -> String {
     format!("{NODES}/{node:020}/live")
 }
 
-/// Parent of the challenges to a node.
+/// Parent of the liveness probes that are addressed to a node.
 pub fn challenges(node: u64) -> String {
     format!("{NODES}/{node:020}/challenge")
 }
 
-/// The challenge to `node` by `challenger`.
+/// The liveness probe from `challenger` to `node`.
 pub fn challenge(node: u64, challenger: u64) -> String {
     format!("{NODES}/{node:020}/challenge/{challenger:020}")
 }
 
-/// Parent of a node's answers.
+/// Parent of a node's answers to liveness probes.
 pub fn answers(node: u64) -> String {
     format!("{NODES}/{node:020}/answer")
 }
@@ -42,12 +42,12 @@ pub fn answer(node: u64, challenger: u64) -> String {
     format!("{NODES}/{node:020}/answer/{challenger:020}")
 }
 
-/// A WAL: which leadership wrote it. Ordered by term, then node.
+/// The name of a WAL, which identifies the leader that wrote it. Ordered by term, then node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WalName {
-    /// Term of the leadership.
+    /// The leader's term.
     pub term: u64,
-    /// Its node; 0 for a WAL that was created with its group.
+    /// The leader's node, or 0 for a WAL that was created with its group.
     pub node: u64,
 }
 
@@ -55,7 +55,7 @@ impl WalName {
     /// The empty WAL that the first group of each name begins with.
     pub const ROOT: Self = Self { term: 0, node: 0 };
 
-    /// Reads a name as [`GroupPaths::wal`] writes its last part.
+    /// Parses the last component of a path from [`GroupPaths::wal`].
     pub fn parse(name: &str) -> Option<Self> {
         let (term, node) = name.split_once('-')?;
         Some(Self { term: number(term, 20)?, node: number(node, 20)? })
@@ -68,15 +68,15 @@ impl std::fmt::Display for WalName {
     }
 }
 
-/// Reads a number written with exactly `digits` digits.
+/// Parses a decimal number of exactly `digits` digits.
 pub fn number(text: &str, digits: usize) -> Option<u64> {
     (text.len() == digits && text.bytes().all(|byte| byte.is_ascii_digit())).then(|| text.parse().ok())?
 }
 
-/// Reads the name of a chunk: its hash.
+/// Parses a chunk's name into its hash.
 pub fn chunk_hash(name: &str) -> Option<[u8; 32]> {
     let mut hash = [0; 32];
-    // Exactly as chunks are named: a sign or a capital would be another name of the same chunk.
+    // Accept only the canonical form. A sign or an uppercase digit would give one chunk a second name.
     if name.len() != 64 || !name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
         return None;
     }
@@ -98,7 +98,7 @@ impl GroupPaths {
         Self { root: format!("{GROUPS}/{name}") }
     }
 
-    /// Genesis.
+    /// The group's root znode, which holds its metadata.
     pub fn genesis(&self) -> &str {
         &self.root
     }
@@ -138,7 +138,7 @@ impl GroupPaths {
         format!("{}/wal/{wal}/{:010}", self.root, ordinal / BUCKET_SEGMENTS)
     }
 
-    /// A segment or mark.
+    /// A segment or end marker.
     pub fn segment(&self, wal: WalName, ordinal: u64, first_index: u64) -> String {
         format!("{}/wal/{wal}/{:010}/{first_index:020}", self.root, ordinal / BUCKET_SEGMENTS)
     }

@@ -1,8 +1,8 @@
-//! The records that lie in ZooKeeper, and how their bytes are sealed and checked.
+//! The records that are stored in ZooKeeper, and their encoding and validation.
 //!
-//! Every record is a protobuf message whose last five bytes are field 15, a fixed 32-bit CRC32C over everything before
-//! it: still valid protobuf for any reader, and checked here before a single field is believed. Field 1 is the
-//! format, field 2 the uuid of the group (or of the cluster). A record of a newer format is refused, not guessed at.
+//! A record is a protobuf message. Field 1 is the format version, and field 2 the UUID of the group or cluster. The
+//! last five bytes are field 15, a `fixed32` CRC32C of everything before it. Any protobuf reader can thus decode a
+//! record, while this module verifies the checksum before it decodes any field. A record of a newer format is rejected.
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -12,47 +12,48 @@ use crate::format::entry::Entry;
 /// The format of every record but a level-2 ballot, which is a [`StoredBallot`](crate::ballot::StoredBallot).
 pub const FORMAT: u32 = 1;
 
-/// Bound on the numbers that others are counted on from, like terms and indexes. No writer gets there, and behind each there is a next one.
+/// The upper bound of counters such as terms and indexes. No writer reaches it, and incrementing a valid counter cannot
+/// overflow.
 pub const COUNT_MAX: u64 = u64::MAX / 2;
 
 // Field 15, wire type 5 (fixed 32 bits).
 const CRC_TAG: u8 = 0x7d;
 const CRC_BYTES: usize = 5;
 
-/// Why bytes are not the record they should be.
+/// Why bytes are not a valid record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordError {
     /// Shorter than the checksum, or the checksum is missing.
     #[error("record without checksum: kind={kind}, bytes={bytes}")]
     Unsealed {
-        /// What it should have been.
+        /// The expected kind of record.
         kind: &'static str,
-        /// Its length.
+        /// The length of the bytes.
         bytes: usize,
     },
-    /// The checksum does not fit the bytes.
+    /// The checksum does not match the bytes.
     #[error("record damaged: kind={kind}, crc found={found:08x}, crc computed={computed:08x}")]
     Crc {
-        /// What it should have been.
+        /// The expected kind of record.
         kind: &'static str,
-        /// The checksum stored.
+        /// The stored checksum.
         found: u32,
-        /// The checksum of the bytes.
+        /// The computed checksum.
         computed: u32,
     },
-    /// A field has a value no writer of this format gives it.
+    /// A field has a value that is invalid in this format.
     #[error("record malformed: kind={kind}, field={field}")]
     Field {
-        /// What it should have been.
+        /// The expected kind of record.
         kind: &'static str,
-        /// The field that does not fit.
+        /// The invalid field.
         field: &'static str,
     },
     /// Written by a newer release.
     #[error("unsupported format: kind={kind}, found={found}, max={max}; run a newer release here")]
     UnsupportedFormat {
-        /// What it should have been.
+        /// The expected kind of record.
         kind: &'static str,
         /// The record's format.
         found: u32,
@@ -62,11 +63,11 @@ pub enum RecordError {
     /// A record of another group or cluster.
     #[error("foreign record: kind={kind}, uuid found={found}, uuid expected={expected}")]
     Foreign {
-        /// What it should have been.
+        /// The expected kind of record.
         kind: &'static str,
-        /// The uuid in the record, in hex.
+        /// The record's UUID, in hex.
         found: String,
-        /// The uuid it should have.
+        /// The expected UUID, in hex.
         expected: String,
     },
 }
@@ -99,17 +100,17 @@ impl std::fmt::Debug for Uuid {
     }
 }
 
-/// A record: what all of them share.
+/// The behaviour that all records share.
 pub trait Record: Message + Default {
-    /// The word for it in errors.
+    /// The record's name in error messages.
     const KIND: &'static str;
-    /// Format and uuid fields.
+    /// Returns the format and UUID fields.
     fn head(&self) -> (u32, &Bytes);
-    /// A field above [`COUNT_MAX`] that must not be, if there is one.
+    /// Returns the name of a counter field that exceeds [`COUNT_MAX`], if any does.
     fn beyond(&self) -> Option<&'static str>;
 }
 
-/// A field that others are counted on from.
+/// A field that holds one or more counters.
 trait Count {
     fn highest(&self) -> u64;
 }
@@ -142,10 +143,10 @@ pub(super) fn seal_extended(record: &impl Record, extension: &impl Message) -> B
     bytes.into()
 }
 
-/// Checks and decodes a record; `uuid` is the cluster or group it must belong to, where that is known.
+/// Verifies and decodes a record. If `uuid` is given, the record must belong to that cluster or group.
 ///
 /// # Errors
-/// Every way in which bytes can fail to be a record of this kind, format and owner.
+/// If the record is corrupt or malformed, has a newer format, or belongs to another cluster or group.
 pub fn open<R: Record>(bytes: &Bytes, uuid: Option<Uuid>) -> Result<R, RecordError> {
     open_up_to(bytes, uuid, FORMAT)
 }
@@ -182,7 +183,7 @@ pub(super) fn open_up_to<R: Record>(bytes: &Bytes, uuid: Option<Uuid>, max: u32)
     }
 }
 
-// Behind the word for it, in brackets, are the fields that others are counted on from.
+// Each record's name in errors is followed by its counter fields, in brackets.
 macro_rules! records {
     ($($(#[$doc:meta])* $name:ident ($kind:literal [$($count:ident)*]) { $($(#[$field_meta:meta])* $field:ident: $type:ty,)* })*) => {$(
         $(#[$doc])*
@@ -213,7 +214,7 @@ pub struct Addresses {
     /// Peer protocol, `host:port`.
     #[prost(string, tag = "1")]
     pub peer: String,
-    /// What the node tells clients: free text, for instance the URL of its HTTP interface.
+    /// The address for clients. It is free text, such as the URL of the node's HTTP interface.
     #[prost(string, tag = "2")]
     pub client: String,
 }
@@ -227,35 +228,35 @@ pub struct Limits {
     /// Segments the WAL may hold before proposals get `Busy`.
     #[prost(uint64, tag = "2")]
     pub wal_segments: u64,
-    /// Bytes of state a state machine that knows its size accepts.
+    /// The limit on the state's size in bytes, for a state machine that reports its size.
     #[prost(uint64, tag = "3")]
     pub state_bytes: u64,
 }
 
-/// One group and the ballot version under which its leader is doubted.
+/// A group whose leader a liveness probe suspects.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Doubt {
     /// Uuid of the group.
     #[prost(bytes = "bytes", tag = "1")]
     pub group: Bytes,
-    /// Version of the ballot znode as the challenger knows it.
+    /// The ballot's version, as the probing node knows it.
     #[prost(int32, tag = "2")]
     pub version: i32,
 }
 
-/// What the challenged node's core says of one group.
+/// The probed node's answer for one group.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Testimony {
     /// Uuid of the group.
     #[prost(bytes = "bytes", tag = "1")]
     pub group: Bytes,
-    /// Version of the ballot it speaks of.
+    /// The ballot version that the answer refers to.
     #[prost(int32, tag = "2")]
     pub version: i32,
-    /// 0 no, 1 leading, 2 succeeding.
+    /// The node's role under that ballot: 0 for none, 1 for leader, 2 for candidate.
     #[prost(uint32, tag = "3")]
     pub stand: u32,
-    /// Moves while it succeeds.
+    /// A counter that increases while the candidate makes progress.
     #[prost(uint64, tag = "4")]
     pub progress: u64,
 }
@@ -283,80 +284,80 @@ pub struct ChunkName {
 }
 
 records! {
-    /// The cluster: content of the chroot.
+    /// The cluster record, which is stored in the chroot's znode.
     Cluster("cluster" []) {}
     /// A node's registration.
     Registration("registration" [incarnation]) {
         /// Incarnation, counted from 1. It is 0 in the placeholder of a node that has never been started.
         #[prost(uint64, tag = "3")]
         incarnation: u64,
-        /// Random number of the process.
+        /// A random number that identifies the process.
         #[prost(fixed64, tag = "4")]
         nonce: u64,
-        /// Where it can be reached.
+        /// The node's addresses.
         #[prost(message, optional, tag = "5")]
         addresses: Option<Addresses>,
     }
-    /// A question to the node that holds ballots.
+    /// A liveness probe, which asks a node whether it still leads the groups whose ballots it holds.
     Challenge("challenge" []) {
         /// Echoed by the answer.
         #[prost(fixed64, tag = "3")]
         nonce: u64,
-        /// Incarnation that is asked.
+        /// The incarnation that is probed.
         #[prost(uint64, tag = "4")]
         incarnation: u64,
-        /// Groups doubted.
+        /// The groups whose leader is suspected.
         #[prost(message, repeated, tag = "5")]
         doubts: Vec<Doubt>,
     }
-    /// The answer to a challenge.
+    /// The answer to a liveness probe.
     Answer("answer" []) {
-        /// The challenge's.
+        /// The probe's nonce.
         #[prost(fixed64, tag = "3")]
         nonce: u64,
-        /// One for each group doubted.
+        /// One answer for each group in the probe.
         #[prost(message, repeated, tag = "4")]
         testimonies: Vec<Testimony>,
     }
-    /// The birth certificate of a group.
+    /// A group's metadata, written when the group is created.
     Genesis("genesis" []) {
         /// Voting nodes, ascending.
         #[prost(uint64, repeated, tag = "3")]
         voters: Vec<u64>,
-        /// Its bounds.
+        /// The group's initial limits.
         #[prost(message, optional, tag = "4")]
         limits: Option<Limits>,
     }
-    /// The one leadership allowed to write.
+    /// The ballot, which names the only leader that may write, and its term.
     Ballot("ballot" [term incarnation]) {
         /// Raft term.
         #[prost(uint64, tag = "3")]
         term: u64,
-        /// Holder; 0 at genesis.
+        /// The holder's node, or 0 in a new group.
         #[prost(uint64, tag = "4")]
         node: u64,
         /// The holder's incarnation.
         #[prost(uint64, tag = "5")]
         incarnation: u64,
-        /// Random number of this seal.
+        /// A random number by which a candidate recognizes its own seal.
         #[prost(fixed64, tag = "6")]
         nonce: u64,
         /// The holder's addresses.
         #[prost(message, optional, tag = "7")]
         addresses: Option<Addresses>,
-        /// Nobody leads or succeeds under this ballot any more.
+        /// Whether the holder has resigned, so that any node may seal.
         #[prost(bool, tag = "8")]
         vacant: bool,
-        /// Whether the leadership that vacated it had served.
+        /// Whether the holder had served as leader before it resigned.
         #[prost(bool, tag = "9")]
         served: bool,
     }
-    /// Head of the WAL of one leadership.
+    /// The header of one term's WAL.
     WalHeader("wal header" [term]) {
-        /// Term of the leadership.
+        /// The leader's term.
         #[prost(uint64, tag = "3")]
         term: u64,
-        /// Its node.
+        /// The leader's node.
         #[prost(uint64, tag = "4")]
         node: u64,
         /// The ballot's nonce.
@@ -365,10 +366,10 @@ records! {
     }
     /// A batch of consecutive entries.
     Segment("segment" [term ordinal prev_index closed_by]) {
-        /// Term of the leadership whose WAL it lies in.
+        /// The term of the WAL that holds the segment.
         #[prost(uint64, tag = "3")]
         term: u64,
-        /// Place in the WAL, counted from 0.
+        /// The segment's position in its WAL, counted from 0.
         #[prost(uint64, tag = "4")]
         ordinal: u64,
         /// Index of the entry before the first one.
@@ -383,14 +384,14 @@ records! {
         /// Rolling hash after the last entry.
         #[prost(bytes = "bytes", tag = "8")]
         hash: Bytes,
-        /// The entries, ascending without gaps; at least one, or none where `closed_by` is not 0.
+        /// The entries, in order and without gaps. A segment has at least one, and an end marker has none.
         #[prost(message, repeated, tag = "9")]
         entries: Vec<Entry>,
-        /// The mark: this WAL ended here, and the leadership of this term goes on. 0 in segments with entries.
+        /// In an end marker, the term of the WAL that follows. It is 0 in a segment with entries.
         #[prost(uint64, tag = "10")]
         closed_by: u64,
     }
-    /// A snapshot: what it covers and the chunks it is made of.
+    /// A snapshot's position and its list of chunks.
     Manifest("manifest" [index term bytes]) {
         /// Index it covers.
         #[prost(uint64, tag = "3")]
@@ -416,11 +417,11 @@ records! {
         /// The newest verified snapshot.
         #[prost(message, optional, tag = "3")]
         newest: Option<SnapshotName>,
-        /// The one before it.
+        /// The previous snapshot, which is the fallback.
         #[prost(message, optional, tag = "4")]
         previous: Option<SnapshotName>,
     }
-    /// Asks that a snapshot be kept while it is read.
+    /// A reader's request to keep a snapshot from deletion.
     Pin("pin" []) {
         /// The snapshot being read.
         #[prost(message, optional, tag = "3")]

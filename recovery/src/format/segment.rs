@@ -5,22 +5,22 @@ use bytes::Bytes;
 use crate::format::entry::{Entry, EntryHash, Position};
 use crate::format::record::{self, RecordError, Segment, Uuid, FORMAT};
 
-/// Bytes of entries a segment holds by default, unless one entry alone is larger.
+/// The default limit on the size of a segment's entries. A segment with a single entry may exceed it.
 pub const SEGMENT_BYTES: usize = 256 * 1024;
 
-/// Bytes of data and context one entry may have at most, so that its segment fits any request.
+/// The maximum size of an entry's data and context, so that its segment always fits in one request.
 pub const ENTRY_BYTES_MAX: usize = 512 * 1024;
 
 /// ZooKeeper's default `jute.maxbuffer`: a larger request makes the server drop the connection.
 pub(crate) const REQUEST_BYTES_MAX: usize = 0xf_ffff;
 
-// Room for paths, checks, a mark and the record's own fields beside the largest segment.
+// A request needs room for paths, checks, an end marker and the record's own fields, besides the largest entry.
 const _: () = assert!(ENTRY_BYTES_MAX + 16 * 1024 < REQUEST_BYTES_MAX);
 
-/// What a segment's bytes hold once everything about them was checked.
+/// A decoded and validated segment or end marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decoded {
-    /// Place in its WAL, counted from 0.
+    /// Its position in its WAL, counted from 0.
     pub ordinal: u64,
     /// Position before its first entry.
     pub prev: Position,
@@ -28,20 +28,20 @@ pub struct Decoded {
     pub body: Body,
 }
 
-/// Entries, or the mark that ends a WAL.
+/// The content of a segment or end marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// At least one entry, each with its position.
+    /// At least one entry, each with its rolling hash.
     Entries(Vec<(Entry, EntryHash)>),
-    /// The WAL ended before this place; the leadership of this term goes on.
+    /// An end marker: the WAL ends here, and the log continues in a later term's WAL.
     Closed {
-        /// That leadership's term.
+        /// The term of that WAL.
         by: u64,
     },
 }
 
 impl Decoded {
-    /// Position of the last entry, or the one before a mark.
+    /// The position of the last entry. For an end marker, that is the entry before it.
     pub fn end(&self) -> Position {
         match &self.body {
             Body::Entries(entries) => match entries.last() {
@@ -53,7 +53,7 @@ impl Decoded {
     }
 }
 
-/// Encodes entries that directly follow `prev`; returns where they end, too.
+/// Encodes entries that directly follow `prev`. Returns the segment and the position of its last entry.
 ///
 /// # Panics
 /// As [`encode_to`].
@@ -62,10 +62,10 @@ pub fn encode(uuid: Uuid, term: u64, ordinal: u64, prev: Position, entries: Vec<
     (encode_to(uuid, term, ordinal, prev, entries, end), end)
 }
 
-/// Encodes entries that directly follow `prev` and end at `end`, as whoever has them in a log knows already.
+/// Encodes entries that directly follow `prev`, for a caller that already knows their `end` and need not hash them.
 ///
 /// # Panics
-/// If there are none, or they do not ascend without gaps from `prev` to `end`: the caller is wrong.
+/// If `entries` is empty, or does not run from `prev` to `end` without gaps.
 pub fn encode_to(uuid: Uuid, term: u64, ordinal: u64, prev: Position, entries: Vec<Entry>, end: Position) -> Bytes {
     assert!(!entries.is_empty(), "segment without entries: term={term} ordinal={ordinal}");
     let mut last = prev.index;
@@ -78,7 +78,7 @@ pub fn encode_to(uuid: Uuid, term: u64, ordinal: u64, prev: Position, entries: V
     record::seal(&Segment { hash: end.hash.to_bytes(), entries, ..empty })
 }
 
-/// Encodes the mark that ends a WAL behind `prev`.
+/// Encodes the end marker of a WAL that ends at `prev`. `by` is the term of the WAL that follows.
 pub fn encode_closed(uuid: Uuid, term: u64, ordinal: u64, prev: Position, by: u64) -> Bytes {
     record::seal(&Segment { closed_by: by, ..without_entries(uuid, term, ordinal, prev) })
 }
@@ -98,13 +98,14 @@ fn without_entries(uuid: Uuid, term: u64, ordinal: u64, prev: Position) -> Segme
     }
 }
 
-/// Raft has three kinds of entries, from 0.
+/// The highest of Raft's three entry types.
 const KIND_MAX: u32 = 2;
 
-/// Decodes the segment of the WAL of `term` whose name says that its first index is `first`.
+/// Decodes and validates a segment of the WAL of `term`. `first` is the index in the segment's name.
 ///
 /// # Errors
-/// Every way in which it is not what a leader of that term writes there, with the field named.
+/// If the record is invalid, or a leader of that term could not have written it under that name. The error names the
+/// field.
 pub fn decode(bytes: &Bytes, uuid: Uuid, term: u64, first: u64) -> Result<Decoded, RecordError> {
     let field = |field| RecordError::Field { kind: "segment", field };
     let record: Segment = record::open(bytes, Some(uuid))?;
@@ -132,7 +133,7 @@ pub fn decode(bytes: &Bytes, uuid: Uuid, term: u64, first: u64) -> Result<Decode
         if entry.index != end.index + 1 {
             return Err(field("entries.index"));
         }
-        // Terms of a log never fall, and nothing in a WAL is newer than its leadership.
+        // Terms never decrease within a log, and no entry has a higher term than its WAL.
         if entry.term < end.term || entry.term > term || entry.term == 0 {
             return Err(field("entries.term"));
         }

@@ -1,14 +1,14 @@
-//! The archive of snapshots: the leader publishes snapshots and deletes obsolete data.
+//! The leader's management of snapshots in ZooKeeper: it publishes new ones and deletes obsolete data.
 //!
-//! One activity at a time: list what is there, upload a snapshot, or sweep. An upload goes chunks, manifest, pointer;
-//! only the pointer makes a snapshot one that may be restored, and it moves once every chunk of it was read by this
-//! leadership. A crash anywhere before leaves chunks and a manifest that the next sweep collects. Everything carries the
-//! fence.
+//! One activity runs at a time: a listing, an upload or a sweep. Every write is fenced. An upload writes the chunks,
+//! then the manifest, then the pointer. Only the pointer makes a snapshot available for a restore, and it moves only
+//! after this leader has read back every chunk. A crash before that leaves unreferenced chunks and perhaps a manifest,
+//! which the next sweep deletes.
 //!
-//! Chunks are named by their content, so a name that was collected may come back. A copy of a deletion that ZooKeeper
-//! still holds after its outcome is known would then delete what a later upload needs: what a sweep collects therefore
-//! also checks the version of the chunks' parent, and a sweep is over only once that version has moved on. And it checks the pointer's,
-//! from which it follows what nobody needs.
+//! The fence stops other leaders, but not a delayed duplicate of this leader's own deletion. Chunks are named by their
+//! content, so such a duplicate could delete a chunk that a later upload has created again. Every deletion therefore
+//! checks the version of the znode `chunks`, and a sweep that has deleted chunks or manifests ends by raising that
+//! version. A deletion also checks the pointer's version, because the pointer determines what is obsolete.
 
 mod deletion;
 mod listing;
@@ -33,39 +33,39 @@ use crate::wal::writer::Acknowledged;
 use crate::zk::ask::Ask;
 use crate::zk::keeper::{Op, Outcome, Reason, Reply, Request, SessionNumber};
 
-/// Pause before what is unknown is issued again.
+/// The delay before a request is retried.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// Operations of a deletion before those that delete: the fence, the version of the chunks' parent, and the pointer's.
+/// The number of checks that begin a deleting transaction: the ballot, the znode `chunks` and the pointer.
 const DELETION_CHECKS: usize = 3;
 
-/// What the leader must know.
+/// An event that the leader must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ArchiveEvent {
-    /// So many more chunks may be sent.
+    /// The state machine may send this many more chunks.
     Credit(u32),
-    /// The pointer moved: it now names this snapshot and the one before it.
+    /// The pointer has moved, and now names the new snapshot and its fallback.
     Published(Pointer),
-    /// The upload is given up, with the reason; another may be begun later.
+    /// An upload, listing or deletion has failed for this reason. The leader may start another upload later.
     Failed(String),
-    /// The ballot is no longer this leadership's. Step down at once.
+    /// The ballot has changed. The leader must step down at once.
     Fenced,
-    /// The ballot does not exist. Stop.
+    /// The ballot does not exist. The group must stop.
     BallotMissing,
 }
 
 #[derive(Clone, Debug)]
 enum Kind {
-    /// A check that opens a listing on its session.
+    /// The fenced transaction that opens a listing, and binds it to a session.
     Open,
     Chunks,
     Manifests,
     Pins,
     Pin(u64),
     Manifest((u64, u64)),
-    /// The buckets of a sealed WAL.
+    /// Lists the buckets of a sealed WAL.
     Buckets(WalName),
-    /// What one of them holds.
+    /// Lists the segments in one bucket.
     Names(WalName, u64),
     CreateChunk([u8; 32]),
     ReadChunk([u8; 32]),
@@ -73,16 +73,16 @@ enum Kind {
     ReplaceManifest,
     Pointer,
     ReadPointer,
-    /// Looks for an attempt of an upload that was given up.
+    /// Reads the pointer, to see whether an abandoned upload has moved it.
     FindPointer,
-    /// Reads the version of the chunks' parent.
+    /// Reads the version of the znode `chunks`.
     Epoch,
     Delete,
-    /// Moves that version on.
+    /// Raises the version of the znode `chunks`, which ends a sweep.
     Close,
 }
 
-/// The archive as its leader knows it.
+/// The leader's view of its group's snapshots and WALs, and the activity in progress on them.
 #[derive(Debug)]
 pub struct Archive {
     paths: GroupPaths,
@@ -90,39 +90,39 @@ pub struct Archive {
     version: i32,
     inventory: Inventory,
     pointer: (Pointer, i32),
-    /// A snapshot that the pointer named as the newest, and that could not be read.
+    /// The snapshot that was the newest at the failover, if it was unreadable.
     damaged: Option<SnapshotName>,
     session: Option<SessionNumber>,
-    /// Chunks and manifests that are there; known exactly once listed, since only the leader changes them.
+    /// The chunks in ZooKeeper. This set and `manifests` stay exact once listed, because only the leader changes them.
     chunks: Option<BTreeSet<[u8; 32]>>,
-    /// Those of them that this leadership has read. A name says what a chunk should be, not what it is.
+    /// The chunks that this leader has read back. A chunk's name does not prove that its content is intact.
     sound: BTreeSet<[u8; 32]>,
     manifests: Option<BTreeSet<(u64, u64)>>,
-    /// By node: what it reads, the transaction that said so last, and when that was seen first.
+    /// Each node's pin: the snapshot, the `mzxid` of the pin's last write, and when this leader first saw that write.
     pins: BTreeMap<u64, (SnapshotName, i64, Duration)>,
-    /// Answers that the listing under way still lacks.
+    /// The number of responses that the current listing still needs.
     listing: usize,
-    /// Listings of WALs that wait for their turn, and of which znode; counted in `listing`.
+    /// Queued listings of WALs and buckets, with their paths. They count towards `listing`.
     unlisted: VecDeque<(Kind, String)>,
-    /// Version of the chunks' parent as listed.
+    /// The version of the znode `chunks`, as of the last listing.
     epoch: i32,
-    /// The sweep under way deletes names that may come back.
+    /// Whether the current sweep deletes chunks or manifests, whose names a later upload may reuse.
     collected: bool,
     contents: BTreeMap<(u64, u64), BTreeSet<[u8; 32]>>,
-    /// The catalogs of those manifests in `contents` that have one.
+    /// The catalogs of the manifests in `contents` that have one.
     catalogs: BTreeMap<(u64, u64), Catalog>,
     newest_bytes: u64,
     upload: Option<Upload>,
-    /// What this leadership asked the pointer to be moved to since it last moved. An upload that is given up does not know
-    /// what becomes of its attempt.
+    /// The values that this leader has tried to write to the pointer since it last moved. The write of an abandoned
+    /// upload may still be applied.
     attempts: Vec<Pointer>,
     sweep: Option<VecDeque<Vec<Op>>>,
     sweep_due: bool,
-    /// A deletion was refused: this leadership deletes nothing more.
+    /// Whether a deletion was refused permanently. This leader then deletes nothing more.
     swept_out: bool,
     jobs: BTreeMap<u64, (Kind, Request)>,
     again: Vec<(Kind, Request)>,
-    /// Nothing unknown is issued again before.
+    /// The earliest time at which the requests in `again` are retried.
     again_at: Duration,
     tags: u64,
     out: Vec<Ask>,
@@ -131,7 +131,7 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// The archive of the leadership that read `tail`, whose WAL is `wal` with this header.
+    /// Creates the archive of a leader that has read `tail` and writes `wal`, whose header is `header`.
     pub fn new(paths: GroupPaths, uuid: Uuid, version: i32, wal: WalName, header: Bytes, tail: &Tail) -> Self {
         Self {
             inventory: Inventory::new(wal, tail, header),
@@ -172,7 +172,7 @@ impl Archive {
         &self.pointer.0
     }
 
-    /// The snapshot that the next pointer will name as the previous one. An unreadable one is no fallback.
+    /// The snapshot that the next pointer will name as the previous one. An unreadable snapshot cannot be a fallback.
     fn predecessor(&self) -> Option<SnapshotName> {
         let Pointer { newest, previous, .. } = self.pointer.0;
         if newest == self.damaged {
@@ -209,7 +209,8 @@ impl Archive {
     /// The uploads of all named and pinned manifests, or `None` if one of them has not been read.
     #[doc(hidden)]
     pub fn needed_uploads(&self) -> Option<BTreeSet<UploadId>> {
-        // Pins are read only before a sweep, so what that has kept stays until the next, however old its pin looks.
+        // Pins are read only before a sweep. Whatever that sweep kept therefore stays until the next one, even if its
+        // pin seems to have expired.
         let mut kept = self.kept();
         kept.extend(self.catalogs.keys());
         if planted!(CollectsThePrevious) {
@@ -231,48 +232,50 @@ impl Archive {
         self.newest_bytes
     }
 
-    /// Whether this leadership still deletes what is superfluous; if not, the next one does.
+    /// Whether this leader still deletes obsolete data. If not, that is left to the next leader.
     pub fn deletes(&self) -> bool {
         !self.swept_out
     }
 
-    /// Segments and marks in all WALs. Until the first activity has listed what the takeover did not, its buckets count
-    /// as full, and WALs that were not looked at as nothing.
+    /// The number of segments and end markers in all WALs.
+    ///
+    /// This is an estimate until the first listing has covered what the failover skipped: an unlisted bucket counts as
+    /// full, and an unlisted WAL as empty.
     pub fn segments(&self) -> u64 {
         self.inventory.segments()
     }
 
-    /// Those of WALs before this leadership's own.
+    /// The part of [`segments`](Self::segments) that is in the WALs of earlier terms.
     pub fn inherited(&self) -> u64 {
         self.inventory.inherited()
     }
 
-    /// WALs before this leadership's own.
+    /// The number of WALs of earlier terms, except those known to be empty.
     pub fn wals(&self) -> usize {
         self.inventory.wals()
     }
 
-    /// The first append was acknowledged, and with it the mark at this place.
+    /// Records that the first append was acknowledged, which created the previous WAL's end marker at `place`.
     pub fn marked(&mut self, place: Place) {
         self.inventory.marked(place.wal, place.ordinal / path::BUCKET_SEGMENTS, place.index);
     }
 
-    /// Segments of this leadership's WAL that are acknowledged.
+    /// Records acknowledged segments of this leader's WAL.
     pub fn acknowledged(&mut self, segments: impl IntoIterator<Item = Acknowledged>) {
         self.inventory.acknowledged(segments);
     }
 
-    /// Whether neither an upload nor a sweep is under way.
+    /// Whether no listing, upload or sweep is in progress or due.
     pub fn idle(&self) -> bool {
         self.upload.is_none() && self.sweep.is_none() && self.listing == 0 && !self.sweep_due
     }
 
-    /// Whether [`advance`](Self::advance) would begin to look through all there is, which takes many requests.
+    /// Whether [`advance`](Self::advance) would start a listing, which takes many requests.
     pub fn begins_to_list(&self) -> bool {
         self.sweep_due && self.upload.is_none() && self.sweep.is_none() && self.listing == 0
     }
 
-    /// Lets time pass: begins what is due, issues again what is unknown. `now` is monotonic.
+    /// Advances the monotonic time to `now`, retries the requests that are due, and starts a listing if one is due.
     pub fn advance(&mut self, now: Duration) -> (Vec<Ask>, Vec<ArchiveEvent>) {
         self.now = now;
         if now >= self.again_at {
@@ -298,7 +301,7 @@ impl Archive {
 
     fn fenced(&mut self, kind: Kind, ops: Vec<Op>) {
         let unfenced = planted!(SweepWithoutFence) && matches!(kind, Kind::Delete | Kind::Close);
-        // ZooKeeper takes -1 for any version.
+        // ZooKeeper treats -1 as any version.
         let version = if unfenced { -1 } else { self.version };
         let mut all = vec![Op::Check { path: self.paths.ballot(), version }];
         all.extend(ops);
@@ -309,7 +312,7 @@ impl Archive {
         self.issue(kind, Request::Get { path, watch: false });
     }
 
-    /// Takes the outcome of a request of the archive.
+    /// Handles the outcome of one of the archive's requests.
     pub fn take(&mut self, tag: u64, session: SessionNumber, outcome: Outcome) -> (Vec<Ask>, Vec<ArchiveEvent>) {
         let Some((kind, request)) = self.jobs.remove(&tag) else { return self.flush() };
         let fenced = matches!(&request, Request::Multi(_));
@@ -330,15 +333,16 @@ impl Archive {
         self.flush()
     }
 
-    /// Table of refusals, past the fence. An earlier attempt may have been applied.
+    /// Handles a refusal by anything but the fence. An earlier attempt of the request may have been applied.
     fn refused(&mut self, kind: Kind, request: Request, op: usize, reason: Reason) {
         match (&kind, reason) {
-            // Content-addressed: whoever made it, reading it back tells whether it is good.
+            // The name is the content's hash, so it does not matter who created the chunk. Reading it shows whether it
+            // is intact.
             (Kind::CreateChunk(hash), Reason::NodeExists) => {
                 let (hash, path) = (*hash, self.paths.chunk(hash));
                 self.get(Kind::ReadChunk(hash), path);
             }
-            // Left by an upload that was given up at the same index, or by an earlier attempt of this one.
+            // An abandoned upload at the same index, or an earlier attempt of this one, has created it.
             (Kind::CreateManifest, Reason::NodeExists) => {
                 let Request::Multi(ops) = request else { return };
                 let Some(create) = ops.into_iter().nth(2) else { return };
@@ -355,9 +359,10 @@ impl Archive {
             }
             // A backup that runs with other credentials must not stop the leader's snapshots.
             (Kind::Pin(node), Reason::NoAuth) => self.pin_unreadable(*node),
-            // An earlier attempt moved it on.
+            // An earlier attempt has raised the version.
             (Kind::Close, Reason::BadVersion) => self.sweep = None,
-            // Gone already, by an earlier attempt or another hand; or still in use: leave it, do the rest.
+            // The znode is still in use, or an earlier attempt or another client has already dealt with it. Skip that
+            // operation and resend the others.
             (Kind::Delete, Reason::NoNode | Reason::NotEmpty | Reason::BadVersion) if op >= DELETION_CHECKS => {
                 let Request::Multi(mut ops) = request else { return };
                 if op < ops.len() {
@@ -369,22 +374,22 @@ impl Archive {
                     self.delete_next();
                 }
             }
-            // That speaks of the moment, not of what is there: the same again, until it is allowed. With less the WAL
-            // would grow to its limit, and this leadership would take no write any more.
+            // These refusals can be temporary, so retry until the deletion is allowed. Otherwise the WAL would grow to
+            // its limit, and this leader would reject all writes.
             (Kind::Delete, Reason::QuotaExceeded | Reason::NoAuth) => {
                 self.events.push(ArchiveEvent::Failed(format!("deletion refused: reason={reason:?}")));
                 self.again_at = self.now + AGAIN;
                 self.again.push((kind, request));
             }
             (Kind::Delete, reason) => {
-                // What was planned is forgotten: going on with later names would leave a hole. The next leadership
-                // lists anew.
+                // Drop the rest of the plan, because deleting later segments would leave a hole. The next leader lists
+                // everything again.
                 self.sweep = Some(VecDeque::new());
                 self.swept_out = true;
                 self.events.push(ArchiveEvent::Failed(format!("deletion refused: reason={reason:?}")));
                 self.delete_next();
             }
-            // What was collected may not come back before this is done.
+            // No upload may reuse a deleted name until this has succeeded.
             (Kind::Close, _) => {
                 self.again_at = self.now + AGAIN;
                 self.again.push((kind, request));
@@ -399,18 +404,18 @@ impl Archive {
     fn give_up(&mut self, why: String) {
         let unsealed = self.upload.take().is_some_and(|upload| !upload.sealing);
         if self.sweep.is_some() {
-            // A sweep is over only once it was closed.
+            // A sweep must run to its end, where it raises the version of `chunks`.
             self.events.push(ArchiveEvent::Failed(why));
             return;
         }
-        // What was uploaded is superfluous: were it left there, ZooKeeper would hold a part of every snapshot that failed. But its manifest
-        // may still be made, or the pointer moved, by an attempt whose outcome is not known.
+        // Sweep what was uploaded, or ZooKeeper would keep a part of every failed snapshot. That is not safe if a
+        // request with an unknown outcome may still create the manifest or move the pointer.
         self.sweep_due = unsealed && self.attempts.is_empty();
         self.jobs.clear();
         self.again.clear();
         self.listing = 0;
         self.unlisted.clear();
-        // What was half uploaded is not known any more; the next activity lists again.
+        // It is unknown which of the upload's writes were applied, so the next activity lists again.
         self.chunks = None;
         self.manifests = None;
         self.events.push(ArchiveEvent::Failed(why));

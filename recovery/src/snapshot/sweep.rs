@@ -1,10 +1,14 @@
-//! What may be deleted, oldest first: trimming of WALs and collection of snapshots nobody needs.
+//! Plans a sweep: which segments to trim, oldest first, and which manifests and chunks to delete.
 //!
-//! Only the leader deletes, and every deletion carries the fence. A segment goes once the *previous* verified snapshot
-//! covers it, never the last one of the current WAL; a WAL's mark goes last, in one transaction with its header. Where a
-//! segment ends, the next name says, also across WALs: nothing is read for it. Names that are gone must not come back: the
-//! trim of the current WAL's first segment also changes the WAL header, or a late copy of that segment's own transaction,
-//! whose predecessor is the header, would still pass.
+//! Only the leader deletes, and every deletion is fenced. The rules for trimming are:
+//!
+//! - A segment is deleted once the *previous* snapshot covers it, so that the fallback can still be restored.
+//! - The last segment of the current WAL is never deleted, because the next append checks it.
+//! - A WAL's end marker is deleted last, in one transaction with its header.
+//! - Deleting the current WAL's first segment also raises the version of its header. The first append checks that
+//!   header as its predecessor, so a delayed duplicate would otherwise create the segment again.
+//!
+//! Planning reads no segment. A segment ends just before the index in the next segment's name, even across WALs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,19 +21,19 @@ use crate::wal::reader::{Tail, Unlisted, WalInventory};
 use crate::wal::writer::Acknowledged;
 use crate::zk::keeper::Op;
 
-/// Operations of one deleting transaction.
+/// The maximum number of deletions in one transaction.
 const OPS_MAX: usize = 200;
 
-/// Everything in ZooKeeper that may one day be deleted, as the leader knows it.
+/// The leader's view of the WALs and segments in ZooKeeper.
 #[derive(Debug)]
 pub(crate) struct Inventory {
     own: WalName,
-    /// Sealed WALs, ascending. Each ends with its mark.
+    /// The sealed WALs, oldest first. Each ends with its end marker.
     sealed: VecDeque<WalInventory>,
     empty: Vec<WalName>,
-    /// Segments of the current WAL that are there for certain.
+    /// The acknowledged segments of the current WAL.
     current: VecDeque<Acknowledged>,
-    /// Content the header is given again when the first segment goes.
+    /// The content of the current WAL's header, which is rewritten when the first segment is trimmed.
     header: Bytes,
 }
 
@@ -44,13 +48,13 @@ impl Inventory {
         }
     }
 
-    /// Before the first append the last sealed WAL has no mark yet; with it, it got one at this place.
+    /// Records the end marker that the first append has added to the last sealed WAL.
     pub(crate) fn marked(&mut self, wal: WalName, bucket: u64, index: u64) {
         match self.sealed.back_mut().filter(|last| last.name == wal) {
             Some(last) => {
                 last.items.insert((index, bucket));
             }
-            // The root WAL of genesis held nothing before.
+            // The WAL was empty until now, like a new group's root WAL.
             None => {
                 self.empty.retain(|empty| *empty != wal);
                 let items = [(index, bucket)].into();
@@ -64,35 +68,35 @@ impl Inventory {
         self.current.extend(segments);
     }
 
-    /// Segments and marks that are there; what was not listed as [`WalInventory::count`] says.
+    /// The number of segments and end markers. [`WalInventory::count`] estimates the unlisted ones.
     pub(crate) fn segments(&self) -> u64 {
         self.inherited() + self.current.len() as u64
     }
 
-    /// Those of sealed WALs.
+    /// The number of segments and end markers in sealed WALs.
     pub(crate) fn inherited(&self) -> u64 {
         self.sealed.iter().map(WalInventory::count).sum()
     }
 
-    /// How many WALs are sealed.
+    /// The number of sealed WALs, except those known to be empty.
     pub(crate) fn wals(&self) -> usize {
         self.sealed.len()
     }
 
-    /// Sealed WALs of which the takeover needed to know nothing, or only their ends; and what is not known of each.
+    /// The sealed WALs that the failover did not list completely, each with its unlisted part.
     pub(crate) fn unlisted(&self) -> Vec<(WalName, Unlisted)> {
         let unlisted = self.sealed.iter().filter(|wal| !wal.is_listed());
         unlisted.map(|wal| (wal.name, wal.unlisted.clone())).collect()
     }
 
-    /// Such a WAL has these buckets: only the leader changes it.
+    /// Records the buckets of an unlisted WAL. They stay accurate, because only the leader changes that WAL.
     pub(crate) fn has_buckets(&mut self, name: WalName, buckets: BTreeSet<u64>) {
         if let Some(wal) = self.sealed.iter_mut().find(|wal| wal.name == name && wal.unlisted == Unlisted::All) {
             wal.unlisted = Unlisted::Buckets(buckets);
         }
     }
 
-    /// Such a bucket has these.
+    /// Records the first indexes of the segments in an unlisted bucket.
     pub(crate) fn has_names(&mut self, name: WalName, bucket: u64, firsts: impl IntoIterator<Item = u64>) {
         let Some(wal) = self.sealed.iter_mut().find(|wal| wal.name == name) else { return };
         let Unlisted::Buckets(buckets) = &mut wal.unlisted else { return };
@@ -101,7 +105,7 @@ impl Inventory {
         }
     }
 
-    /// Takes out what the snapshot at `previous` makes superfluous; returns the transactions that delete it, in order.
+    /// Removes what the snapshot `previous` covers. Returns the transactions that delete it, which must run in order.
     pub(crate) fn trim(&mut self, paths: &GroupPaths, previous: SnapshotName) -> Vec<Vec<Op>> {
         let mut batches = Batches::default();
         let index = if planted!(TrimByAppliedIndex) { u64::MAX } else { previous.index };
@@ -122,7 +126,8 @@ impl Inventory {
         if self.sealed.is_empty() {
             self.trim_current(paths, previous.index, &mut batches);
         }
-        // A leadership that sealed and never wrote leaves an empty WAL. The newest ones may still be looked at.
+        // A candidate that sealed but never appended leaves an empty WAL. The newest ones must stay, because a reader
+        // expects a WAL for every term after the last segment.
         let own = self.own;
         self.empty.retain(|wal| {
             let old = wal.term < previous.term && *wal != own;
@@ -153,7 +158,8 @@ impl Inventory {
     }
 }
 
-/// Trims a sealed WAL, behind which the next one begins with this index, if that is known; whether nothing is left of it.
+/// Trims a sealed WAL up to the index `covered`, and returns whether all of it is gone. `next_wal` is the first index
+/// of the following WAL, if that is known.
 fn trim_sealed(
     paths: &GroupPaths,
     wal: &mut WalInventory,
@@ -164,12 +170,12 @@ fn trim_sealed(
     let name = wal.name;
     let path = |first, bucket| paths.segment(name, bucket * BUCKET_SEGMENTS, first);
     let bucket_path = |bucket| paths.bucket(name, bucket * BUCKET_SEGMENTS);
-    // Oldest first: what lies before the first known item is not known.
+    // Trimming goes oldest first, and an unlisted bucket may hold older segments.
     if !wal.is_listed() {
         return false;
     }
-    // A name forged between two of ours would let the one before it go too soon: whoever can do that could delete that as
-    // well, and who reads there stops at it as damage.
+    // A forged name between two segments would cause the first to be trimmed too early. That adds no risk: whoever can
+    // create the name can also delete the segment, and a reader reports the name as corruption.
     while let Some(((first, bucket), (next, next_bucket))) = first_two(&wal.items) {
         if next - 1 > covered {
             return false;
@@ -181,15 +187,15 @@ fn trim_sealed(
         }
         batches.add(ops);
     }
-    // The last one is the mark, unless somebody took that away, or ZooKeeper lost it: then it is a segment, of which the
-    // snapshot may cover no more than the beginning. Its name does not tell, and whoever took over may never have looked
-    // at it. But the next WAL begins where this one ends, with or without a mark, which has that very index.
+    // The last item is normally the end marker. If the marker was deleted or lost, it is a segment, of which the
+    // snapshot may cover only the beginning. The name does not show which it is, and the failover may not have read it.
+    // In both cases, this WAL ends where the next one begins, so the snapshot must reach that index.
     match (wal.items.first().copied(), next_wal) {
         (Some((last, bucket)), Some(next)) if next.max(last) - 1 <= covered => {
             batches.alone(vec![delete(path(last, bucket)), delete(bucket_path(bucket)), delete(paths.wal(name))]);
             true
         }
-        // Nothing at all is dealt with elsewhere.
+        // The WAL is still needed, or its end is unknown. The caller handles empty WALs.
         _ => false,
     }
 }
@@ -199,7 +205,7 @@ fn first_two(items: &BTreeSet<(u64, u64)>) -> Option<((u64, u64), (u64, u64))> {
     items.next().zip(items.next())
 }
 
-/// Manifests and chunks that neither named nor pinned snapshots need.
+/// Removes the manifests and chunks that are not in `needed`, and returns the transactions that delete them.
 pub(crate) fn collect(
     paths: &GroupPaths,
     manifests: &mut BTreeSet<(u64, u64)>,
@@ -242,7 +248,7 @@ impl Batches {
         self.open.extend(ops);
     }
 
-    /// Operations that must stand or fall together, and not with others.
+    /// Adds operations that must succeed or fail together, as a transaction of their own.
     fn alone(&mut self, ops: Vec<Op>) {
         self.close();
         self.full.push(ops);

@@ -5,36 +5,36 @@ use crate::format::path::WalName;
 use crate::format::segment::{Body, Decoded};
 use crate::wal::place::Place;
 
-/// A segment or mark of the plan.
+/// A segment or end marker that a read pass plans to read.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) wal: WalName,
     pub(crate) first: u64,
     pub(crate) bucket: u64,
-    /// Whether it is the last one of its WAL.
+    /// Whether it is the last item of its WAL.
     pub(crate) last: bool,
-    /// What it holds, from when it was read until it is taken into the log.
+    /// Its content, from when it has been read until it is added to the chain.
     pub(crate) decoded: Option<Decoded>,
 }
 
-/// The log behind `base`, put together from the items of a plan in order of WAL and first index.
+/// The log after `base`, assembled from a plan's items in order of WAL and first index.
 ///
-/// The plan holds everything behind the base, and the last item of each WAL that it is of.
+/// The plan must hold everything after the base, and the last item of each WAL that it touches.
 #[derive(Debug)]
 pub(crate) struct Chain {
     base: Position,
     entries: Vec<(Entry, EntryHash)>,
     end: Option<Position>,
     last: Place,
-    /// Whether it is certain that the log goes on from the base.
+    /// Whether the hash at the base has been verified, which proves that these entries continue the reader's log.
     anchored: bool,
     /// The WAL of the last item.
     wal: Option<WalName>,
-    /// Of the mark just read: the leadership that goes on.
+    /// If the last item was an end marker, the term of the WAL that must follow.
     successor: Option<u64>,
 }
 
-/// A verified log behind its base.
+/// The verified log after the base.
 #[derive(Debug)]
 pub(crate) struct Verified {
     pub(crate) entries: Vec<(Entry, EntryHash)>,
@@ -42,7 +42,7 @@ pub(crate) struct Verified {
     pub(crate) last: Place,
 }
 
-/// Why segments do not fit together.
+/// Why the segments do not form a log that continues the base.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Break {
     Behind { found: Position },
@@ -51,7 +51,7 @@ pub(crate) enum Break {
 }
 
 impl Chain {
-    /// Nothing yet.
+    /// Creates an empty chain.
     pub(crate) fn new(base: Position) -> Self {
         Self {
             base,
@@ -64,7 +64,7 @@ impl Chain {
         }
     }
 
-    /// What fits together by now and goes on from the base. It stays a part of the log, whatever follows.
+    /// The entries verified so far. They are a valid continuation of the base, even if a later item breaks the chain.
     pub(crate) fn entries(&self) -> &[(Entry, EntryHash)] {
         if self.anchored {
             &self.entries
@@ -82,7 +82,7 @@ impl Chain {
         }
     }
 
-    /// Takes the next item of the plan. Nothing may follow one that does not fit.
+    /// Verifies and adds the plan's next item. After an error, no more items may be added.
     pub(crate) fn push(&mut self, item: &mut Item) -> Result<(), Break> {
         let at = |index, what: &str| Break::At {
             wal: item.wal,
@@ -111,7 +111,7 @@ impl Chain {
             if prev.index == end.index && (prev.hash, prev.term) != (end.hash, end.term) {
                 return Err(at(item.first, "hash does not continue what comes before it"));
             }
-            // What was skipped lies at or below the base; anything else is a hole.
+            // The plan skips only entries at or below the base. Any other gap is a hole in the log (I3).
             if prev.index > end.index && prev.index > self.base.index {
                 return Err(at(end.index + 1, "gap"));
             }
@@ -150,17 +150,17 @@ impl Chain {
         Ok(())
     }
 
-    /// The log, once the whole plan was taken.
+    /// Returns the verified log. The whole plan must have been added.
     pub(crate) fn finish(self) -> Result<Verified, Break> {
         if let (Some(by), Some(wal)) = (self.successor, self.wal) {
-            // The mark and the first segment of the leadership that goes on were created together.
+            // One transaction creates the end marker and the first segment of the next WAL, so that segment must exist.
             let what = format!("closed by term {by}, whose WAL is missing");
             return Err(Break::At { wal, bucket: 0, first: self.last.index, index: self.last.index, what });
         }
         let end = self.end.unwrap_or(Position::START);
         if !self.anchored {
-            // Everything lies before the base: whoever knew the base saw more than there is now. A snapshot's index is
-            // covered by the WAL it was taken from, whose last segment is never trimmed, so it cannot lie beyond either.
+            // The WALs end before the base, so the reader has seen more than ZooKeeper now has. That also holds if the
+            // base is a snapshot: the WAL reached its index, and the last segment is never trimmed.
             return Err(Break::Behind { found: end });
         }
         Ok(Verified { entries: self.entries, end, last: self.last })

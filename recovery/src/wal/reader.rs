@@ -1,17 +1,21 @@
-//! Reads a group's log from ZooKeeper in one pass.
+//! Reads and verifies a group's log in ZooKeeper, in one *read pass*.
 //!
-//! A pass is bound to one session and opened by a transaction that checks the ballot: only then is what the session
-//! shows at least as new as that transaction. A pass that meets another session, or an unknown outcome, ends with
-//! [`End::Again`].
+//! A pass is bound to one session, and opens with a fenced transaction. The session then sees everything that precedes
+//! that transaction. If the session changes or a request has an unknown outcome, the pass ends with [`End::Again`].
 //!
-//! Once somebody else sealed, archive and WALs change under the reader. So nothing that looks missing, short or damaged is
-//! believed before another such transaction on the same session succeeded, and neither is what an observer finds, nor a
-//! snapshot that is to replace a state. A successor that misses nothing goes on at once: what it has read is right, whatever
-//! happened meanwhile, and only a later part may be gone without a trace. Its first append is the transaction that tells.
+//! Once another node has sealed, it may trim the WALs and delete snapshots during the pass. A *closing check*, which is
+//! a second fenced transaction on the same session, must therefore succeed before the pass:
 //!
-//! The reader decides and never acts: it hands out requests and is told their outcomes. A session's requests are served in
-//! the order in which they were sent, so what a pass will probably need can be asked for right behind the transaction that
-//! opens it.
+//! - reports data as missing or corrupt, or the log as too short;
+//! - returns any result to an observer; or
+//! - returns a snapshot that is to replace a state.
+//!
+//! A candidate that finds a complete log needs no closing check. Segments are immutable and chained, so it has read a
+//! prefix of the log. That prefix can be too short only if another node has sealed, and then the candidate's first
+//! append is refused.
+//!
+//! The reader does no I/O: it returns requests, and its caller passes in their outcomes. ZooKeeper serves a session's
+//! requests in order, so the likely reads can be sent directly behind the opening transaction.
 
 mod ending;
 mod listing;
@@ -39,13 +43,13 @@ pub use pass::{End, Pass, Tail};
 use query::Query;
 use window::Window;
 
-/// A read pass under way.
+/// A read pass in progress.
 #[derive(Debug)]
 pub struct Reader {
     pass: Pass,
     session: Option<SessionNumber>,
     tags: u64,
-    /// The last tag of what was asked ahead.
+    /// The highest tag of the requests that were sent ahead.
     tags_ahead: u64,
     answers: u64,
     waiting: BTreeMap<u64, Query>,
@@ -53,27 +57,29 @@ pub struct Reader {
     window: Window,
     pointer: Option<(Pointer, i32)>,
     listing: Option<Listing>,
-    /// Answers to what was asked ahead, and is not needed yet.
+    /// The outcomes of requests that were sent ahead, until the pass needs them.
     ahead: Vec<(Request, SessionNumber, Outcome)>,
     base: Position,
     snapshot: Option<Manifest>,
     catalog: Option<Catalog>,
     plan: Vec<Item>,
     unread: usize,
-    /// What the plan's first items make up, how many of them that is, and why it can be no more.
+    /// The chain of the plan's first `joined` items. `broken` says why it cannot be extended.
     chain: Chain,
     joined: usize,
     broken: Option<Break>,
     bytes: u64,
-    /// What the closing check will turn into the end.
+    /// The result of the pass, which is returned if the closing check succeeds.
     verdict: Option<End>,
-    /// What needs no such check.
+    /// A result that needs no closing check.
     found: Option<Box<Tail>>,
 }
 
 impl Reader {
-    /// Begins a pass. `opened` names the session on which a transaction that checks or sets this very ballot version
-    /// has just succeeded, if there was one: it opens the pass.
+    /// Starts a pass.
+    ///
+    /// If a transaction that checks or sets this ballot version has just succeeded, `opened` is its session. Otherwise
+    /// the pass opens with a fenced transaction of its own.
     pub fn new(pass: Pass, opened: Option<SessionNumber>) -> (Self, Vec<Ask>) {
         let first = match opened {
             None if !planted!(PassWithoutOpening) => vec![Query::Open],
@@ -84,9 +90,10 @@ impl Reader {
         (reader, asks)
     }
 
-    /// Begins a pass whose opening transaction was just sent, with urgency, on the same client. `newest` is the WAL that
-    /// is likely the last one, `places` are those of its last segments, as far as somebody guesses: where the guess is
-    /// right, the pass needs nothing else. No outcome may be given to it before [`Reader::open`].
+    /// Starts a pass that reads ahead, behind an opening transaction that was just sent as urgent on the same client.
+    ///
+    /// `newest` is the expected last WAL, and `places` are its expected last segments. If both are right, the pass
+    /// needs no further reads. The caller must not pass in any outcome before it calls [`Reader::open`].
     pub fn ahead(pass: Pass, newest: WalName, places: &[Place]) -> (Self, Vec<Ask>) {
         let mut reader = Self::begin(pass, None, vec![Query::Pointer, Query::Wals]);
         let mut asks = reader.ask(&mut VecDeque::new());
@@ -130,20 +137,21 @@ impl Reader {
         }
     }
 
-    /// The opening transaction succeeded, on this session. What `pass` says may have moved on since it was sent.
+    /// Records that the opening transaction has succeeded on `session`. `pass` replaces the original one, which may be
+    /// out of date by now.
     pub fn open(&mut self, pass: Pass, session: SessionNumber) {
         self.base = pass.committed;
         self.pass = pass;
         self.session = Some(session);
     }
 
-    /// Lets the pass use for small segments what is free of the session's window, in which so many requests are `outstanding`, its own
-    /// included. Without this it keeps to a small share.
+    /// Lets the pass read small segments with the free part of the session's window. By default it uses only a small
+    /// share. `outstanding` counts all of the session's requests in flight, including those of this pass.
     pub fn widen(&mut self, outstanding: usize) {
         self.window.beside(outstanding.saturating_sub(self.waiting.len()));
     }
 
-    /// Takes the outcome of a request of this pass.
+    /// Handles the outcome of one of the pass's requests. Returns further requests, or the end of the pass.
     pub fn take(&mut self, tag: u64, session: SessionNumber, outcome: Outcome) -> (Vec<Ask>, Option<End>) {
         let mut answered = VecDeque::new();
         self.answers += 1;
@@ -162,8 +170,8 @@ impl Reader {
         (asks, None)
     }
 
-    /// What this pass has read by now without a gap behind the committed position given. It stays a part of the log, whatever
-    /// comes of the pass. Empty where a snapshot is to be restored first, and once the pass has ended.
+    /// The entries after the given commit position that have been verified so far. They are part of the log, however
+    /// the pass ends. The slice is empty if a snapshot must be restored first, or if the pass has ended.
     pub fn so_far(&self) -> &[(Entry, EntryHash)] {
         if self.snapshot.is_some() {
             &[]
@@ -199,12 +207,13 @@ impl Reader {
         self.bytes + size_of_val(self.chain.entries()) as u64
     }
 
-    /// A number that moves while the pass does.
+    /// A counter that increases whenever the pass makes progress.
     pub fn progress(&self) -> u64 {
         self.tags + self.answers
     }
 
-    /// Asks for what is queued. What was asked ahead is not asked again: it is `answered`, or will be.
+    /// Sends queued queries while the window has room. A request that was sent ahead is not repeated: its outcome goes
+    /// to `answered` if it has arrived, and is otherwise awaited.
     fn ask(&mut self, answered: &mut VecDeque<(Query, SessionNumber, Outcome)>) -> Vec<Ask> {
         let mut asks = Vec::new();
         let most = self.window.fill_to(self.waiting.len());
@@ -228,7 +237,7 @@ impl Reader {
         asks
     }
 
-    /// How many entries the segment has that is to be asked for next, as far as names tell.
+    /// The number of entries in the next queued segment, judging by its name and that of its successor.
     fn next_entries(&self) -> u64 {
         let Some(Query::Segment(at)) = self.queue.front() else { return 0 };
         self.plan.get(at + 1).map_or(0, |next| next.first.saturating_sub(self.plan[*at].first))
@@ -284,7 +293,7 @@ impl Reader {
             }
             Some(_) => {}
         }
-        // After a verdict only its confirmation matters.
+        // Once there is a verdict, only the closing check matters.
         if self.verdict.is_some() && !matches!(query, Query::Close) {
             return None;
         }
@@ -340,13 +349,13 @@ impl Reader {
             let Some(wal) = WalName::parse(&name) else {
                 return self.damaged(format!("{path}/{name}"), 0, "name not understood", false);
             };
-            // A WAL of the sealed term or above is this reader's own, or of somebody who fenced it.
+            // A WAL of the seal's term or a higher one belongs to this candidate, or to a node that has fenced it.
             if self.pass.sealed.is_none_or(|term| wal.term < term) {
                 wals.push(wal);
             }
         }
         wals.sort_unstable();
-        // Where a snapshot must be restored, or may have to be, its index is not known yet.
+        // If a snapshot may have to be restored, the base is not known yet, so list everything.
         let all = self.pass.restore || self.pass.committed.index == 0;
         let covered = (!all).then_some(self.pass.committed.index);
         let (listing, next) = Listing::new(wals, covered);
@@ -389,7 +398,7 @@ impl Reader {
         self.listed();
     }
 
-    /// Once everything is listed that is needed: decide where to begin.
+    /// Chooses the base, once the pointer has been read and the listing is complete.
     fn listed(&mut self) {
         let Some(listing) = self.listing.as_ref().filter(|listing| listing.is_complete()) else { return };
         if self.pointer.is_none() || !self.plan.is_empty() {
@@ -428,7 +437,7 @@ impl Reader {
         }
     }
 
-    /// Chooses what to read: everything that reaches beyond the base, and the last of each WAL that was looked at.
+    /// Plans the reads: every segment that extends beyond the base, and the last item of each listed WAL.
     fn choose(&mut self) {
         let wals: Vec<_> = self.listing.iter().flat_map(Listing::items).collect();
         let skipped = if planted!(OlderWalSkipped) { wals.len().saturating_sub(2) } else { 0 };
@@ -436,7 +445,7 @@ impl Reader {
             let mut items = items.iter().peekable();
             while let Some((first, bucket)) = items.next() {
                 let next = items.peek().map(|(first, _)| *first);
-                // By its name alone the last one's end, or whether it is a mark, cannot be told.
+                // The last item is always read, since its name shows neither its end nor whether it is a marker.
                 if next.is_none_or(|next| next > self.base.index + 1) {
                     let item = Item { wal, first: *first, bucket: *bucket, last: next.is_none(), decoded: None };
                     self.queue.push_back(Query::Segment(self.plan.len()));
@@ -448,13 +457,13 @@ impl Reader {
         self.chain = Chain::new(self.base);
         match self.unread {
             0 => self.finish(),
-            // It is served after them, whatever they turn out to be.
+            // ZooKeeper serves requests in order, so the check need not wait for the responses to the reads.
             _ if self.must_close() => self.queue.push_back(Query::Close),
             _ => {}
         }
     }
 
-    /// Whether even a pass that misses nothing is believed only after another look at the ballot.
+    /// Whether the pass needs a closing check even if it finds nothing missing.
     fn must_close(&self) -> bool {
         self.pass.sealed.is_none() || self.pass.certain || self.snapshot.is_some()
     }

@@ -1,9 +1,11 @@
-//! Appends segments to the WAL of one term, pipelined and fenced.
+//! Appends segments to the WAL of one term. Appends are pipelined and fenced.
 //!
-//! Every append is one transaction: check the ballot, check the segment before it, create the segment. Several are in
-//! flight at once. A broken connection may fail the middle ones while later ones arrive; since each checks its
-//! predecessor, what lands is always a prefix. What is not known is issued again, the same bytes under the same name,
-//! once everything issued before has an outcome. Only the contiguous prefix is ever acknowledged.
+//! Each append is one transaction, which checks the ballot, checks the preceding segment, and creates the new segment.
+//! The first check fails once another node has sealed (I2). The second prevents holes (I3): a broken connection can
+//! lose one append and deliver the next, but ZooKeeper then refuses that one.
+//!
+//! An append with an unknown outcome is resent, with the same name and bytes, once no other append is in flight. The
+//! writer acknowledges a segment only when ZooKeeper has it and all earlier ones (W1).
 
 use std::collections::VecDeque;
 
@@ -18,7 +20,7 @@ use crate::wal::place::Place;
 use crate::zk::ask::Ask;
 use crate::zk::keeper::{Op, Outcome, Reason, Reply, Request};
 
-/// What an operation of an append's transaction is there for. Outcomes are decoded by it.
+/// The purpose of an operation in an append's transaction. It determines what a refusal of that operation means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Ballot,
@@ -30,13 +32,13 @@ enum Purpose {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Issued; the outcome is to come.
+    /// The append is in flight.
     Sent,
-    /// To be issued again.
+    /// The append must be sent again.
     Again,
-    /// Refused since its segment exists: being read, to see whether it is ours.
+    /// The append was refused because the segment exists. A read is in flight, to compare its bytes with ours.
     Reading,
-    /// In ZooKeeper.
+    /// ZooKeeper has the segment.
     Done,
 }
 
@@ -51,50 +53,51 @@ struct Flight {
     state: State,
 }
 
-/// What the leader must know.
+/// An event that the leader must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriterEvent {
-    /// Everything up to here is in ZooKeeper, under this ballot.
+    /// ZooKeeper has every entry up to this index.
     Acknowledged {
-        /// Last index.
+        /// The last acknowledged index.
         index: u64,
     },
-    /// A fenced transaction issued under this number succeeded.
+    /// A fenced transaction has succeeded, so this node still held the ballot when it was sent.
     Confirmed {
-        /// The number, as [`Writer::fences`] counted when it was issued.
+        /// The transaction's number: the value of [`Writer::fences`] just after it was sent.
         fence: u64,
     },
-    /// The ballot is no longer this leadership's. Step down at once.
+    /// The ballot has changed. The leader must step down at once.
     Fenced,
-    /// The ballot does not exist. Stop.
+    /// The ballot does not exist. The group must stop.
     BallotMissing,
-    /// Refused for a reason that is not the fence: resign.
+    /// ZooKeeper has refused a request for a reason other than the fence. The leader must resign.
     Refused {
-        /// Znode of the operation refused.
+        /// The znode of the refused operation.
         path: String,
         /// The reason.
         reason: Reason,
     },
-    /// The segment holds other bytes: two writers. Stop.
+    /// The segment exists with different bytes, so the WAL has two writers. The group must stop.
     Conflict {
         /// The segment.
         path: String,
     },
-    /// What was acknowledged is gone from ZooKeeper. Stop.
+    /// Acknowledged data has disappeared from ZooKeeper. The group must stop.
     Vanished {
         /// The znode.
         path: String,
-        /// Last index it held.
+        /// The last index before the refused segment.
         index: u64,
     },
-    /// The previous WAL goes on beyond what was read, or its end is gone: resign with an alarm.
+    /// The previous WAL has segments that this leader did not read, or its end is gone. The leader must resign and
+    /// raise an alarm.
     ReadShort {
-        /// Where the mark was to be created.
+        /// The path at which the end marker, or its bucket, could not be created.
         path: String,
     },
 }
 
-/// The WAL of the leadership that holds the ballot.
+/// The writer of the current leader's WAL.
 #[derive(Debug)]
 pub struct Writer {
     paths: GroupPaths,
@@ -103,23 +106,23 @@ pub struct Writer {
     version: i32,
     previous: Place,
     begin: Position,
-    /// Position behind which the next segment begins.
+    /// The position that the next segment will follow.
     end: Position,
     acknowledged: Position,
     ordinal: u64,
-    /// First index of the segment last acknowledged: the predecessor of the first flight.
+    /// The first index of the last acknowledged segment, which is the predecessor of the first flight.
     predecessor: Option<u64>,
     flights: VecDeque<Flight>,
-    /// Segments acknowledged and not yet taken by [`Writer::take_done`].
+    /// Acknowledged segments that [`Writer::take_done`] has not returned yet.
     done: Vec<Acknowledged>,
     tags: u64,
     fences: u64,
 }
 
-/// A segment that is in ZooKeeper.
+/// A segment that ZooKeeper has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Acknowledged {
-    /// Place in its WAL.
+    /// Its position in its WAL, counted from 0.
     pub ordinal: u64,
     /// Its first index.
     pub first: u64,
@@ -128,8 +131,8 @@ pub struct Acknowledged {
 }
 
 impl Writer {
-    /// The WAL that continues at `end`, where all lower terms' WALs end; `previous` is the place of the previous WAL's
-    /// next segment, which is marked closed together with the first append.
+    /// Creates the writer of a WAL that follows `end`, where the WALs of all lower terms end. The first append also
+    /// creates the previous WAL's end marker at `previous`, the place of that WAL's next segment.
     pub fn new(paths: GroupPaths, uuid: Uuid, wal: WalName, version: i32, previous: Place, end: Position) -> Self {
         assert!(previous.index == end.index + 1, "WALs overlap: previous={previous:?} end={end:?}");
         Self {
@@ -150,22 +153,22 @@ impl Writer {
         }
     }
 
-    /// Position behind which the next append begins.
+    /// The position that the next append will follow.
     pub fn end(&self) -> Position {
         self.end
     }
 
-    /// The place in the previous WAL that the first append marks as closed.
+    /// The place of the previous WAL's end marker, which the first append creates.
     pub fn previous(&self) -> Place {
         self.previous
     }
 
-    /// Position up to which ZooKeeper has everything.
+    /// The position up to which ZooKeeper has every entry.
     pub fn acknowledged(&self) -> Position {
         self.acknowledged
     }
 
-    /// Appends not yet acknowledged.
+    /// The number of unacknowledged appends.
     pub fn in_flight(&self) -> usize {
         self.flights.len()
     }
@@ -175,8 +178,7 @@ impl Writer {
         self.flights.iter().map(|flight| flight.record.len()).sum()
     }
 
-    /// The place of the last segment known to be in ZooKeeper, those of the ones that follow it, as far as they were cut, and
-    /// of the next.
+    /// The places of the last acknowledged segment, of the unacknowledged ones, and of the next one, in that order.
     pub fn last_places(&self) -> impl Iterator<Item = Place> + '_ {
         let firsts = self.predecessor.into_iter().chain(self.flights.iter().map(|flight| flight.first));
         let from = self.ordinal - self.flights.len() as u64 - u64::from(self.predecessor.is_some());
@@ -184,26 +186,25 @@ impl Writer {
         firsts.map(|(index, ordinal)| Place { wal: self.wal, ordinal, index })
     }
 
-    /// Segments acknowledged since last asked, in order.
+    /// Returns the segments that were acknowledged since the last call, in order.
     pub fn take_done(&mut self) -> Vec<Acknowledged> {
         std::mem::take(&mut self.done)
     }
 
-    /// How many fenced transactions were issued; the next one is one more.
+    /// The number of fenced transactions sent so far. They are numbered from 1.
     pub fn fences(&self) -> u64 {
         self.fences
     }
 
-    /// Counts a fenced transaction that is issued elsewhere; returns its number.
+    /// Counts a fenced transaction that the caller sends itself, and returns its number.
     pub fn fence(&mut self) -> u64 {
         self.fences += 1;
         self.fences
     }
 
-    /// Appends entries that directly follow [`Writer::end`] and reach up to `end`: one segment, one transaction.
+    /// Appends `entries` as one segment in one transaction. They must directly follow [`Writer::end`], and reach `end`.
     ///
-    /// A crash right after is harmless: the segment is there whole or not at all, and either way behind everything
-    /// acknowledged before it.
+    /// A crash at any point is safe: the segment exists whole or not at all, and only after all earlier segments.
     pub fn append(&mut self, entries: Vec<Entry>, end: Position) -> Ask {
         let record = segment::encode_to(self.uuid, self.wal.term, self.ordinal, self.end, entries, end);
         let flight = Flight {
@@ -221,17 +222,17 @@ impl Writer {
         self.issue(self.flights.len() - 1)
     }
 
-    /// Whether something must be issued again: what is appended behind it meanwhile would be refused.
+    /// Whether an append must be resent. Until it is, ZooKeeper may refuse any append that follows it.
     pub fn is_interrupted(&self) -> bool {
         self.flights.iter().any(|flight| flight.state == State::Again)
     }
 
-    /// Whether something must be issued again, and nothing is outstanding that it would have to wait for.
+    /// Whether an append must be resent, and no request is in flight that it would have to wait for.
     pub fn must_reissue(&self) -> bool {
         self.is_interrupted() && !self.flights.iter().any(|flight| matches!(flight.state, State::Sent | State::Reading))
     }
 
-    /// Issues everything not known to be done again, in order.
+    /// Resends, in order, the appends that were interrupted.
     pub fn reissue(&mut self) -> Vec<Ask> {
         (0..self.flights.len())
             .filter(|at| self.flights[*at].state == State::Again)
@@ -241,7 +242,7 @@ impl Writer {
             .collect()
     }
 
-    /// Takes the outcome of a request of this writer.
+    /// Handles the outcome of one of the writer's requests.
     pub fn take(&mut self, tag: u64, outcome: Outcome) -> (Vec<Ask>, Vec<WriterEvent>) {
         let Some(at) = self.flights.iter().position(|flight| flight.tag == tag) else {
             return (Vec::new(), Vec::new());
@@ -277,13 +278,13 @@ impl Writer {
         }
     }
 
-    /// Table of refusals of an append. A refusal speaks for one attempt: an earlier one may have been applied.
+    /// Handles a refused append. A refusal describes only one attempt: an earlier one may have been applied.
     fn refused(&mut self, at: usize, purpose: Purpose, reason: Reason, path: String) -> (Vec<Ask>, Vec<WriterEvent>) {
         let event = match (purpose, reason) {
             (Purpose::Ballot, Reason::BadVersion) => WriterEvent::Fenced,
             (Purpose::Ballot, Reason::NoNode) => WriterEvent::BallotMissing,
             (Purpose::Predecessor, Reason::NoNode) if at > 0 => {
-                // The one before it was not applied, or not yet: both go again, in order.
+                // The preceding append has not been applied, or not yet. Both are resent in order.
                 self.flights[at].state = State::Again;
                 return (Vec::new(), Vec::new());
             }
@@ -291,7 +292,7 @@ impl Writer {
             | (Purpose::Segment | Purpose::Bucket, Reason::NoNode) => {
                 WriterEvent::Vanished { path, index: self.flights[at].first - 1 }
             }
-            // The bucket is created with its first segment: both are there, or neither.
+            // One transaction creates a bucket and its first segment, so if the bucket exists, the segment does too.
             (Purpose::Segment | Purpose::Bucket, Reason::NodeExists) => {
                 self.tags += 1;
                 self.flights[at].tag = self.tags;
@@ -314,7 +315,7 @@ impl Writer {
                 (Vec::new(), self.advance())
             }
             Some(_) => (Vec::new(), vec![WriterEvent::Conflict { path }]),
-            // Read on a session that lags behind the one that refused, or deleted: the next attempt tells.
+            // The read ran on a session that lags, or the segment was deleted. The next attempt shows which.
             None => {
                 self.flights[at].state = State::Again;
                 (Vec::new(), Vec::new())
@@ -322,7 +323,7 @@ impl Writer {
         }
     }
 
-    /// Acknowledges the contiguous prefix that is done.
+    /// Acknowledges the longest prefix of the flights that ZooKeeper has (W1).
     fn advance(&mut self) -> Vec<WriterEvent> {
         let before = self.acknowledged.index;
         while self.flights.front().is_some_and(|flight| flight.state == State::Done) {
@@ -355,7 +356,7 @@ impl Writer {
         Ask { tag: self.tags, request: Request::Multi(ops) }
     }
 
-    /// The transaction, always the same for one segment.
+    /// Builds the transaction of an append. It is identical for every attempt.
     fn ops(&self, at: usize) -> (Vec<Purpose>, Vec<Op>) {
         let flight = &self.flights[at];
         let create = |path, data: &Bytes| Op::Create { path, data: data.clone(), ephemeral: false };
@@ -387,7 +388,8 @@ impl Writer {
             create(self.paths.segment(self.wal, flight.ordinal, flight.first), &flight.record),
         ));
         if flight.ordinal == 0 && !planted!(PreviousWalLeftOpen) {
-            // A leadership that read the previous WAL short collides here, before anything is acknowledged.
+            // If this leader has missed a segment at the end of the previous WAL, the marker's name is taken. The
+            // append then fails before anything is acknowledged.
             let place = self.previous;
             if place.ordinal.is_multiple_of(BUCKET_SEGMENTS) {
                 ops.push((Purpose::Mark, create(self.paths.bucket(place.wal, place.ordinal), &Bytes::new())));

@@ -1,4 +1,4 @@
-//! A sweep: what no snapshot and no reader needs is deleted, batch by batch, and the names that may come back are closed.
+//! Runs a sweep: deletes, one transaction at a time, the data that no named or pinned snapshot needs.
 
 use std::collections::VecDeque;
 
@@ -32,13 +32,14 @@ impl Archive {
     pub(super) fn delete_next(&mut self) {
         match self.sweep.as_mut().and_then(VecDeque::pop_front) {
             Some(ops) => {
-                // What is superfluous follows from the pointer. Were ZooKeeper put back meanwhile, it might name what is not here any more.
+                // The pointer determines what is obsolete. After a rollback of ZooKeeper, it could name the data that
+                // is about to be deleted.
                 let pointer = Op::Check { path: self.paths.pointer(), version: self.pointer.1 };
                 let mut all = vec![Op::Check { path: self.paths.chunks(), version: self.epoch }, pointer];
                 all.extend(ops);
                 self.fenced(Kind::Delete, all);
             }
-            // Nothing was collected that could come back.
+            // No chunk or manifest was deleted, so a delayed duplicate cannot hit a reused name.
             None if !self.collected => self.sweep = None,
             None => {
                 self.collected = false;

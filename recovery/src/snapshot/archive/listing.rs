@@ -1,4 +1,6 @@
-//! What is in the archive: listed on one session, behind a fenced transaction, before anything is deleted.
+//! Lists the stored chunks, manifests, pins and segments before a sweep.
+//!
+//! A listing opens with a fenced transaction and stays on that session, so it sees every earlier write.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,9 +13,9 @@ use crate::planted;
 use crate::wal::reader::Unlisted;
 use crate::zk::keeper::{Reply, Request, SessionNumber};
 
-/// Listings of WALs outstanding at once.
+/// The maximum number of WAL and bucket listings in flight.
 const LISTINGS_MAX: usize = 16;
-/// How long a pin delays the deletion of the snapshot it names.
+/// How long a pin protects its snapshot from deletion, unless it is renewed.
 const PIN_HOLDS: Duration = Duration::from_secs(120);
 
 impl Archive {
@@ -22,7 +24,7 @@ impl Archive {
         self.fenced(Kind::Open, Vec::new());
     }
 
-    /// Takes what a listing asked for.
+    /// Handles the response to a request of the listing.
     pub(super) fn list_read(&mut self, kind: Kind, session: SessionNumber, reply: Reply) {
         match (kind, reply) {
             (Kind::Open, _) => {
@@ -46,14 +48,14 @@ impl Archive {
                 self.list_more();
             }
             (kind, _) if self.session != Some(session) && of_listing(&kind) => {
-                // Another session may lag behind the fence: list anew.
+                // Another session may not have seen the opening transaction yet, so start again.
                 self.listing = 0;
                 self.unlisted.clear();
                 self.jobs.retain(|_, (kind, _)| !of_listing(kind));
                 self.again.retain(|(kind, _)| !of_listing(kind));
                 self.list();
             }
-            // What does not look like this library's own is left alone.
+            // Names that bequest would not have written are ignored.
             (Kind::Buckets(wal), Reply::Children(names)) => {
                 let buckets: BTreeSet<_> =
                     names.unwrap_or_default().iter().filter_map(|name| path::number(name, 10)).collect();
@@ -86,7 +88,7 @@ impl Archive {
             (Kind::Pins, Reply::Children(names)) => {
                 let nodes: Vec<_> =
                     names.unwrap_or_default().iter().filter_map(|name| path::number(name, 20)).collect();
-                // A restore that ended takes its pin away.
+                // A finished restore deletes its pin.
                 self.pins.retain(|node, _| nodes.contains(node));
                 for node in nodes {
                     self.listing += 1;
@@ -113,7 +115,7 @@ impl Archive {
                         self.contents.insert(name, hashes(&manifest.chunks));
                         self.listed();
                     }
-                    // A named snapshot whose content is not known keeps everything.
+                    // The chunks of a snapshot that must be kept are unknown, so nothing may be deleted.
                     None => {
                         self.listing = 0;
                         self.sweep_due = false;
@@ -134,7 +136,7 @@ impl Archive {
         }
     }
 
-    /// Asks for the next of what is to be listed of WALs, a few at a time: all groups share one session.
+    /// Sends queued WAL and bucket listings. Only a few are in flight, because all groups share one session.
     fn list_more(&mut self) {
         let outstanding = self.jobs.values().chain(&self.again).filter(|(kind, _)| of_a_wal(kind)).count();
         for _ in outstanding..LISTINGS_MAX {
@@ -148,7 +150,8 @@ impl Archive {
         self.listed();
     }
 
-    /// A node's pin was read: it holds from when it was first seen. A restore that gets on writes it anew.
+    /// Records a node's pin. Its age counts from when this leader first saw its latest write. A restore that makes
+    /// progress rewrites its pin.
     fn pinned(&mut self, node: u64, pin: Option<(SnapshotName, i64)>) {
         match pin {
             Some((_, zxid)) if self.pins.get(&node).is_some_and(|(_, known, _)| *known == zxid) => {}
@@ -166,7 +169,7 @@ impl Archive {
         if self.listing > 0 {
             return;
         }
-        // Contents of everything that is to be kept must be known before anything is deleted.
+        // The chunks of every snapshot that is kept must be known before anything is deleted.
         let missing: Vec<_> = self.kept().into_iter().filter(|name| !self.contents.contains_key(name)).collect();
         if missing.is_empty() {
             return self.begin_sweep();
@@ -178,7 +181,7 @@ impl Archive {
         }
     }
 
-    /// Snapshots the pointer names, and those pinned lately that still exist.
+    /// The snapshots to keep: those that the pointer names, and existing ones with an unexpired pin.
     pub(super) fn kept(&self) -> BTreeSet<(u64, u64)> {
         let Pointer { newest, previous, .. } = &self.pointer.0;
         let named = newest

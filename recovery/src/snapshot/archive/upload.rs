@@ -1,4 +1,4 @@
-//! An upload: chunks, each read back once by this leadership, then the manifest, then the pointer.
+//! Uploads a snapshot: first the chunks, then the manifest, then the pointer. Each leader reads every chunk back once.
 
 use std::collections::btree_map::Entry;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::planted;
 use crate::zk::ask::Ask;
 use crate::zk::keeper::{Op, Stat};
 
-/// Chunks a manifest may name, so that it stays one znode: 12,000 of at most 512 KiB.
+/// The maximum number of chunks in a manifest, which must fit in one znode. A chunk has at most 512 KiB.
 pub const CHUNKS_MAX: usize = 12_000;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Upload {
     /// Set if the data is in an object store instead of chunks.
     catalog: Option<Catalog>,
     ended: bool,
-    /// Its manifest was asked for.
+    /// Whether the request that creates the manifest has been sent.
     pub(super) sealing: bool,
 }
 
@@ -62,7 +62,7 @@ impl Archive {
         self.end()
     }
 
-    /// Takes the next chunk.
+    /// Adds the next chunk to the upload.
     pub fn chunk(&mut self, chunk: Bytes) -> (Vec<Ask>, Vec<ArchiveEvent>) {
         let Some(upload) = &mut self.upload else { return self.flush() };
         let hash = *blake3::hash(&chunk).as_bytes();
@@ -77,7 +77,7 @@ impl Archive {
             Entry::Occupied(_) => self.events.push(ArchiveEvent::Credit(1)),
             Entry::Vacant(_) if there && self.sound.contains(&hash) => self.events.push(ArchiveEvent::Credit(1)),
             Entry::Vacant(place) if there => {
-                // Made by another leadership: a snapshot must not rest on it unseen.
+                // This leader has not verified the chunk, and a snapshot must not depend on it until it has.
                 place.insert(chunk);
                 let path = self.paths.chunk(&hash);
                 self.get(Kind::ReadChunk(hash), path);
@@ -91,7 +91,7 @@ impl Archive {
         self.flush()
     }
 
-    /// All chunks were given.
+    /// Records that the last chunk has been added.
     pub fn end(&mut self) -> (Vec<Ask>, Vec<ArchiveEvent>) {
         if let Some(upload) = &mut self.upload {
             upload.ended = true;
@@ -100,13 +100,13 @@ impl Archive {
         self.flush()
     }
 
-    /// The state machine could not go on.
+    /// Abandons the upload, because the state machine cannot continue it.
     pub fn abandon(&mut self, why: String) -> (Vec<Ask>, Vec<ArchiveEvent>) {
         self.give_up(why);
         self.flush()
     }
 
-    /// A chunk was read back, or for the first time.
+    /// Handles the result of reading a chunk, which this upload has either created or found.
     pub(super) fn verified(&mut self, hash: [u8; 32], found: Option<Bytes>) {
         let Some(upload) = &mut self.upload else { return };
         let Some(bytes) = upload.pending.get(&hash).cloned() else { return };
@@ -120,14 +120,15 @@ impl Archive {
                 self.events.push(ArchiveEvent::Credit(1));
                 self.seal_manifest();
             }
-            // Damaged by another client, under a name that says what it should be: put the right bytes there.
+            // The content does not match the name, so another client has corrupted it. Replace it.
             Some(_) => {
                 let path = self.paths.chunk(&hash);
                 let delete = Op::Delete { path: path.clone(), version: None };
                 let create = Op::Create { path, data: bytes, ephemeral: false };
                 self.fenced(Kind::CreateChunk(hash), vec![delete, create]);
             }
-            // Deleted by another client, or read on another session, which lags: creating it tells, and is looked at again.
+            // Another client has deleted it, or the read ran on a new session that lags. In both cases, try to create
+            // it and then read it again.
             None => {
                 let create = Op::Create { path: self.paths.chunk(&hash), data: bytes, ephemeral: false };
                 self.fenced(Kind::CreateChunk(hash), vec![create]);
@@ -160,7 +161,8 @@ impl Archive {
         self.manifest(Kind::CreateManifest, vec![Op::Create { path, data, ephemeral: false }]);
     }
 
-    /// Once the pointer has moved, no late copy of what made its manifest may touch it.
+    /// Writes the manifest. The check of the pointer's version keeps a delayed duplicate from changing the manifest
+    /// after it has been published.
     pub(super) fn manifest(&mut self, kind: Kind, ops: Vec<Op>) {
         let mut all = vec![Op::Check { path: self.paths.pointer(), version: self.pointer.1 }];
         all.extend(ops);
@@ -201,7 +203,7 @@ impl Archive {
         self.events.push(ArchiveEvent::Published(pointer));
     }
 
-    /// The pointer had another version: an earlier attempt moved it, or another hand did.
+    /// Handles the read of the pointer after a refused move. An earlier attempt or another client has changed it.
     pub(super) fn pointer_read(&mut self, found: Option<(Pointer, i32)>) {
         match (found, self.moved()) {
             (Some((found, version)), Some(wanted)) if found == wanted => {
@@ -209,15 +211,17 @@ impl Archive {
                 self.published();
             }
             (Some((_, version)), Some(_)) if version <= self.pointer.1 => {
-                // A session that lags: try again.
+                // The session that read it lags. Try again.
                 self.move_pointer();
             }
             (found, _) => self.pointer_found(found),
         }
     }
 
-    /// The pointer has another version than this leadership knows of: an upload that was given up moved it, or another hand
-    /// did. What is found of the former holds, and is known again before anything is deleted or uploaded.
+    /// Handles a pointer whose version is not the expected one. An abandoned upload or another client has changed it.
+    ///
+    /// A move by an abandoned upload is valid. The archive adopts it, and lists again before it deletes or uploads
+    /// anything.
     pub(super) fn pointer_found(&mut self, found: Option<(Pointer, i32)>) {
         match found {
             Some((found, version)) if version > self.pointer.1 && self.attempts.contains(&found) => {
@@ -227,13 +231,13 @@ impl Archive {
                 self.sweep_due = true;
                 self.events.push(ArchiveEvent::Published(found));
             }
-            // A session that lags: another upload looks again.
+            // The session that read it lags. The next upload checks again.
             Some((_, version)) if version <= self.pointer.1 => self.give_up("the pointer is read as it was".to_owned()),
             found => self.give_up(format!("pointer changed by another client: {found:?}")),
         }
     }
 
-    /// What a read of the pointer's znode shows, and its version.
+    /// Decodes the pointer and its version. Returns `None` if the znode is missing or corrupt.
     pub(super) fn opened(&self, data: Option<(Bytes, Stat)>) -> Option<(Pointer, i32)> {
         let (bytes, stat) = data?;
         Some((record::open(&bytes, Some(self.uuid)).ok()?, stat.version))

@@ -1,11 +1,11 @@
-//! Whether what was read fits together, and what the pass then says.
+//! Verifies the segments that a pass has read, and decides its result.
 
 use super::{End, Listing, Query, Reader, Tail};
 use crate::format::path;
 use crate::wal::chain::{Break, Chain, Verified};
 
 impl Reader {
-    /// Takes into the log what has been read without a gap.
+    /// Adds the plan's items to the chain, up to the first one that has not been read yet.
     pub(super) fn join(&mut self) {
         while let (None, Some(item)) = (&self.broken, self.plan.get_mut(self.joined)) {
             if item.decoded.is_none() {
@@ -16,7 +16,7 @@ impl Reader {
         }
     }
 
-    /// Everything chosen is read: does it fit together?
+    /// Verifies the whole chain, once every item of the plan has been read.
     pub(super) fn finish(&mut self) {
         let mut chain = std::mem::replace(&mut self.chain, Chain::new(self.base));
         let rest = std::mem::take(&mut self.plan).into_iter().skip(self.joined);
@@ -73,13 +73,14 @@ impl Reader {
         self.close(End::Damaged { path, index, what: what.to_string(), snapshot });
     }
 
-    /// Nothing of this is believed before the ballot was checked once more: whoever sealed meanwhile may trim, and a WAL
-    /// that is gone altogether is not even missed.
+    /// Holds back `verdict` until the closing check has succeeded. A node that has sealed in the meantime may have
+    /// trimmed data, and a WAL that is completely gone would not even be noticed.
     fn close(&mut self, verdict: End) {
         if self.verdict.is_none() {
             self.verdict = Some(verdict);
             self.queue.clear();
-            // One that was sent was sent behind everything that has been answered.
+            // A closing check that is already in flight was sent after every request that has been answered, so it
+            // covers them.
             if !self.waiting.values().any(|query| matches!(query, Query::Close)) {
                 self.queue.push_back(Query::Close);
             }

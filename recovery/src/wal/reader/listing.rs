@@ -1,41 +1,42 @@
-//! Which segments there are: listed from the end downwards, as far as a pass needs to know.
+//! Lists the segments from the newest backwards, only as far as a pass needs.
 //!
-//! Later WALs begin where earlier ones end, and names in later buckets of a WAL are higher. So once the lowest name listed
-//! is at or below the first index that is to be read, everything before it may be skipped, unlisted: the hash of what is
-//! read next vouches for all of it. Whoever trims lists the rest.
+//! Each WAL begins where the previous one ends, and later buckets hold higher indexes. The listing can therefore stop
+//! once it has found a name at or below the first index to read. The rolling hash in that segment covers everything
+//! before it. The leader lists the rest before it trims.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::query::Query;
 use crate::format::path::{WalName, BUCKET_SEGMENTS};
 
-/// The segments and the mark of one WAL, as far as they were listed.
+/// The listed segments and end marker of one WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalInventory {
     /// The WAL.
     pub name: WalName,
-    /// First index and bucket of each, in the buckets that were listed.
+    /// The first index and the bucket of each item in the listed buckets.
     pub items: BTreeSet<(u64, u64)>,
-    /// What was not, all of it before that.
+    /// The unlisted part, all of which precedes `items`.
     pub unlisted: Unlisted,
 }
 
-/// What is not known of a WAL.
+/// The part of a WAL that has not been listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unlisted {
-    /// Anything.
+    /// The whole WAL: even its buckets are unknown.
     All,
-    /// What is in these buckets.
+    /// The contents of these buckets.
     Buckets(BTreeSet<u64>),
 }
 
 impl WalInventory {
-    /// One of which nothing is known but that it is there.
+    /// A WAL of which only the name is known.
     pub(crate) fn unknown(name: WalName) -> Self {
         Self { name, items: BTreeSet::new(), unlisted: Unlisted::All }
     }
 
-    /// Segments and marks listed; buckets that were not count as full, and a WAL of which nothing is known as nothing.
+    /// Estimates the number of segments and end markers. An unlisted bucket counts as full, and an unlisted WAL as
+    /// empty.
     pub(crate) fn count(&self) -> u64 {
         let unlisted = match &self.unlisted {
             Unlisted::All => 0,
@@ -44,46 +45,46 @@ impl WalInventory {
         self.items.len() as u64 + unlisted * BUCKET_SEGMENTS
     }
 
-    /// The lowest index in it, where that is known.
+    /// The WAL's first index, if it is completely listed and not empty.
     pub(crate) fn first(&self) -> Option<u64> {
         self.items.first().filter(|_| self.is_listed()).map(|(first, _)| *first)
     }
 
-    /// Whether everything in it is known.
+    /// Whether the WAL is completely listed.
     pub(crate) fn is_listed(&self) -> bool {
         matches!(&self.unlisted, Unlisted::Buckets(buckets) if buckets.is_empty())
     }
 
-    /// Whether nothing is in it, for certain.
+    /// Whether the WAL is known to be empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.items.is_empty() && self.is_listed()
     }
 }
 
-/// What is listed so far.
+/// The progress of a pass's listing.
 #[derive(Debug)]
 pub(super) struct Listing {
-    /// The newest, some of which may still be on their way.
+    /// The newest WALs, whose listing has started.
     wals: BTreeMap<WalName, Wal>,
-    /// Those before them, ascending.
+    /// The remaining WALs, oldest first.
     older: Vec<WalName>,
-    /// Nothing at or below this index is to be read; `None`: all is to be listed.
+    /// The highest index that the pass does not need to read. With `None`, everything is listed.
     covered: Option<u64>,
-    /// How many WALs are looked at next: twice as many each time, so that a long way down takes few rounds.
+    /// How many WALs to list in the next round. It doubles each time, so that a long listing takes few round trips.
     step: usize,
 }
 
 #[derive(Debug)]
 struct Wal {
     inventory: WalInventory,
-    /// Answers that are missing.
+    /// The number of requests in flight.
     outstanding: usize,
-    /// How many of its buckets are listed next, in the same way.
+    /// How many buckets to list in the next round. It doubles each time.
     step: usize,
 }
 
 impl Listing {
-    /// Of the WALs with these names, ascending. Returns what to ask first.
+    /// Starts to list the WALs `names`, which must be in ascending order. Returns the first queries.
     pub(super) fn new(names: Vec<WalName>, covered: Option<u64>) -> (Self, Vec<Query>) {
         let first = if covered.is_some() { 0 } else { names.len() };
         let mut listing = Self { wals: BTreeMap::new(), older: names, covered, step: 1 };
@@ -92,12 +93,12 @@ impl Listing {
         (listing, queries)
     }
 
-    /// Whether everything that is needed was listed.
+    /// Whether everything that the pass needs has been listed.
     pub(super) fn is_complete(&self) -> bool {
         self.wals.values().all(|wal| wal.outstanding == 0)
     }
 
-    /// A WAL has these buckets. Returns what to ask next.
+    /// Records a WAL's buckets, and returns the next queries.
     pub(super) fn buckets(&mut self, name: WalName, buckets: BTreeSet<u64>) -> Vec<Query> {
         let Some(wal) = self.wals.get_mut(&name) else { return Vec::new() };
         wal.inventory.unlisted = Unlisted::Buckets(buckets);
@@ -105,7 +106,7 @@ impl Listing {
         self.next_of(name)
     }
 
-    /// A bucket has these. Returns what to ask next.
+    /// Records the first indexes of a bucket's items, and returns the next queries.
     pub(super) fn names(&mut self, name: WalName, bucket: u64, firsts: impl IntoIterator<Item = u64>) -> Vec<Query> {
         let Some(wal) = self.wals.get_mut(&name) else { return Vec::new() };
         wal.inventory.items.extend(firsts.into_iter().map(|first| (first, bucket)));
@@ -122,7 +123,7 @@ impl Listing {
         }
     }
 
-    /// Looks at older WALs where those listed do not reach far enough down.
+    /// Starts to list older WALs if the listed ones do not reach back far enough.
     fn next(&mut self) -> Vec<Query> {
         if !self.is_complete() || self.wals.values().any(|wal| wal.reaches(self.covered)) {
             return Vec::new();
@@ -139,17 +140,17 @@ impl Listing {
         newest.into_iter().rev().map(Query::Buckets).collect()
     }
 
-    /// The lowest index listed: of all there are, or one that is covered.
+    /// The lowest listed index. In a complete listing, that is the lowest of all, or at most the first index to read.
     pub(super) fn first(&self) -> Option<u64> {
         self.wals.values().find_map(|wal| wal.inventory.items.first()).map(|(first, _)| *first)
     }
 
-    /// Segments and marks listed of each WAL, in order.
+    /// The listed segments and end marker of each WAL, oldest first.
     pub(super) fn items(&self) -> impl Iterator<Item = (WalName, &BTreeSet<(u64, u64)>)> {
         self.wals.iter().map(|(name, wal)| (*name, &wal.inventory.items))
     }
 
-    /// The WALs that hold anything or may, in order, and those that do not.
+    /// Returns the WALs that may hold something, and those that are known to be empty, each oldest first.
     pub(super) fn inventories(self) -> (Vec<WalInventory>, Vec<WalName>) {
         let older = self.older.into_iter().map(WalInventory::unknown);
         let all = older.chain(self.wals.into_values().map(|wal| wal.inventory));
@@ -159,12 +160,12 @@ impl Listing {
 }
 
 impl Wal {
-    /// Whether what was listed begins at or below the first index that is to be read.
+    /// Whether the listed items begin at or below the first index to read.
     fn reaches(&self, covered: Option<u64>) -> bool {
         self.inventory.items.first().zip(covered).is_some_and(|((first, _), covered)| *first <= covered + 1)
     }
 
-    /// Which of its buckets to list next.
+    /// Returns the queries for the next buckets to list.
     fn next(&mut self, covered: Option<u64>) -> Vec<Query> {
         if self.outstanding > 0 || self.reaches(covered) {
             return Vec::new();
@@ -184,14 +185,14 @@ mod tests {
     use super::*;
 
     const BUCKETS: u64 = 10;
-    /// Indexes in a bucket, each a segment's.
+    /// The number of segments in a bucket. Each has one entry.
     const EACH: u64 = 10;
 
     fn wal(term: u64) -> WalName {
         WalName { term, node: 1 }
     }
 
-    /// Lists this many WALs of ten buckets of ten segments of one entry each; in how many rounds, and what was asked.
+    /// Lists `wals` WALs of ten buckets each. Returns the listing, the number of rounds and all queries.
     fn list(wals: u64, covered: Option<u64>) -> (Listing, usize, Vec<Query>) {
         let (mut listing, mut next) = Listing::new((0..wals).map(wal).collect(), covered);
         let (mut rounds, mut all) = (0, Vec::new());
@@ -241,7 +242,8 @@ mod tests {
     #[test]
     fn a_long_way_down_takes_few_rounds_and_all_is_listed_at_once_where_all_is_needed() {
         let (_, rounds, _) = list(20, Some(1));
-        // Of WALs 1, 2, 4, 8 and 5; of the buckets of each all, then 1, 2, 4 and 3.
+        // The WALs are listed in batches of 1, 2, 4, 8 and 5. Each batch takes one round for the names of its buckets,
+        // and four for the contents of 1, 2, 4 and 3 buckets.
         assert_eq!(rounds, 5 * 5);
         let (listing, rounds, _) = list(20, None);
         assert_eq!(rounds, 2);

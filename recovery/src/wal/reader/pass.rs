@@ -9,49 +9,50 @@ use crate::format::record::{Manifest, Pointer, Uuid};
 use crate::planted;
 use crate::wal::place::Place;
 
-/// What a pass reads, and for whom.
+/// The parameters of a read pass.
 #[derive(Clone, Debug)]
 pub struct Pass {
     /// The group's znodes.
     pub paths: GroupPaths,
-    /// The group.
+    /// The group's UUID.
     pub uuid: Uuid,
-    /// Version the ballot must keep during the pass.
+    /// The version that the ballot must keep during the pass.
     pub version: i32,
-    /// The term that sealed: only lower terms' WALs are read. `None` for an observer.
+    /// The term of the candidate's seal. Only the WALs of lower terms are read. `None` for an observer.
     pub sealed: Option<u64>,
-    /// The reader's own log is right up to here: nothing at or below is read again, except where WALs meet.
+    /// The position up to which the local log is known to be correct. Segments that end at or before it are skipped,
+    /// except for the last item of each listed WAL.
     pub committed: Position,
-    /// The state machine cannot go on from the local log: it needs a snapshot.
+    /// Whether the state machine needs a snapshot, because it cannot continue from the local log.
     pub restore: bool,
-    /// Take the pointer's previous snapshot, since the newest was found damaged.
+    /// Whether to use the previous snapshot, because the newest is corrupt.
     pub previous: bool,
-    /// A successor's: look at the ballot once more before it goes on, though nothing is missing.
+    /// Whether a candidate's pass must end with a closing check even if nothing is missing.
     pub certain: bool,
 }
 
-/// What a pass found.
+/// The log that a successful pass has read.
 #[derive(Clone, Debug)]
 pub struct Tail {
-    /// Where `entries` begin: the committed position given, or the snapshot's.
+    /// The position that `entries` follow: the given commit position, or the snapshot's.
     pub base: Position,
-    /// The snapshot to restore before anything at or below `base` can be applied, where one is needed.
+    /// The snapshot of the state at `base`, if one must be restored.
     pub snapshot: Option<Manifest>,
-    /// Everything behind `base`, ascending without gaps, each with the hash up to it.
+    /// All entries after `base`, in order and without gaps, each with its rolling hash.
     pub entries: Vec<(Entry, EntryHash)>,
-    /// Where the WALs end.
+    /// The position at which the WALs end.
     pub end: Position,
-    /// WALs that hold anything, or of which it is not known, in order of their terms.
+    /// The WALs that are not known to be empty, in order of their terms.
     pub wals: Vec<WalInventory>,
-    /// WALs that are known to hold nothing.
+    /// The WALs that are known to be empty.
     pub empty: Vec<WalName>,
-    /// The last WAL with segments or a mark, and the place behind its last one.
+    /// The place after the last segment or end marker of the last WAL that has any.
     pub last: Place,
     /// The pointer and its znode's version.
     pub pointer: (Pointer, i32),
-    /// Whether the newest snapshot cannot be read, and the previous one was.
+    /// Whether the newest snapshot is unreadable, so that the pass used the previous one.
     pub newest_is_damaged: bool,
-    /// Bytes read.
+    /// The total size of the segments that were read.
     pub bytes: u64,
 }
 
@@ -72,32 +73,32 @@ impl Tail {
 /// How a pass ended.
 #[derive(Clone, Debug)]
 pub enum End {
-    /// Everything was read and fits together. For a successor whose pass was not to be certain: as long as its next
-    /// transaction finds the ballot unchanged.
+    /// The log was read and verified. If the pass had no closing check, the log is known to be complete only once the
+    /// candidate's next fenced transaction succeeds.
     Done(Box<Tail>),
-    /// Somebody else changed the ballot.
+    /// Another node has changed the ballot, or the ballot is gone.
     Lost,
-    /// Nothing is wrong, but this pass cannot be finished: begin another.
+    /// The pass was interrupted for this reason. The caller should start another.
     Again(String),
-    /// Confirmed under the fence: this is missing, short or damaged.
+    /// Data is missing, truncated or corrupt. A closing check has confirmed it.
     Damaged {
         /// The znode.
         path: String,
-        /// First index concerned.
+        /// The first affected index.
         index: u64,
         /// What is wrong.
         what: String,
-        /// Whether it is the snapshot, of which there may be another.
+        /// Whether the damage is in the snapshot, in which case the fallback may still be readable.
         snapshot: bool,
     },
-    /// Confirmed under the fence: the WALs end before the committed position given.
+    /// The WALs end before the given commit position. A closing check has confirmed it.
     Behind {
         /// Where they end.
         found: Position,
     },
-    /// Confirmed under the fence: at this index ZooKeeper holds another entry than the one known to be committed.
+    /// ZooKeeper's log differs from the committed local log. A closing check has confirmed it.
     Diverged {
-        /// The index.
+        /// The index at which the hashes differ.
         index: u64,
     },
     /// ZooKeeper denies access to this znode.

@@ -13,6 +13,6 @@ pub(super) enum Query {
     Names(WalName, u64),
     Manifest,
     Segment(usize),
-    /// Sent before it was known whether it is needed.
+    /// A request that was sent before the pass knew whether it needs it.
     Ahead(Request),
 }

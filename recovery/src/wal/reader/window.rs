@@ -1,49 +1,52 @@
-//! How many requests a pass has outstanding.
+//! Limits the number of requests that a read pass has in flight.
 //!
-//! Small segments cost their requests, not their bytes. The client reads those that wait at the same time by one request, so a pass
-//! asks for many of them at once, and for the next ones while those are on their way.
+//! The cost of reading small segments is per request, not per byte. The client bundles the reads that wait at the same
+//! time into one request. A pass therefore asks for many small segments at once, and for the next batch while the
+//! previous one is in flight.
 
-/// What every pass may have outstanding; well below the session's window, which all groups share.
+/// The default window of a pass. It is well below the session's window, which all groups share.
 const NARROW: usize = 32;
-/// What a pass over small segments may have, less what else its node has. Seals and appends have the rest of the session's window.
+/// The window for small segments, before the node's other requests are subtracted. The rest of the session's window is
+/// left for seals and appends.
 const WIDE: usize = 112;
-/// A segment of more bytes is not small.
+/// The maximum size of a small segment.
 const SMALL_BYTES_MAX: usize = 4096;
-/// Small segments are asked for in so many parts of the window. One for each that was answered would keep requests as small as they began.
+/// A wide window is refilled only when `1 / PARTS` of it is free. Refilling it after each response would keep the
+/// bundles small.
 const PARTS: usize = 2;
-/// A segment behind small ones that seems to have more bytes than this is asked for with [`WARY`] requests outstanding at most. The client
-/// would put all of them into one answer, behind which the whole session waits.
+/// If a segment that follows small ones is estimated to exceed this size, it is read with at most [`WARY`] requests in
+/// flight. Otherwise the client would bundle many large reads, and their response would block the whole session.
 const LARGE_BYTES: u64 = 32 << 10;
 const WARY: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// Small segments that were read since the last large one.
+    /// The number of small segments read since the last large one.
     small: usize,
-    /// Of the last one, for each of its entries.
+    /// The bytes per entry of the last segment.
     entry_bytes: u64,
-    /// What others leave of [`WIDE`].
+    /// The part of [`WIDE`] that the node's other requests leave free.
     spare: usize,
 }
 
 impl Window {
-    /// The node has so many requests outstanding beside this pass's.
+    /// Records how many requests the node has in flight apart from those of this pass.
     pub(super) fn beside(&mut self, others: usize) {
         self.spare = WIDE.saturating_sub(others);
     }
 
-    /// A segment of so many bytes and entries was read.
+    /// Records the size and the number of entries of a segment that was read.
     pub(super) fn note(&mut self, bytes: usize, entries: u64) {
         self.entry_bytes = bytes as u64 / entries.max(1);
         self.small = if bytes <= SMALL_BYTES_MAX { self.small + 1 } else { 0 };
     }
 
-    /// Whether a segment of so many `entries` has to wait, though there is room.
+    /// Whether the read of a segment with this many `entries` must wait, although the window has room.
     pub(super) fn holds_back(&self, entries: u64, outstanding: usize) -> bool {
         self.small > 0 && outstanding >= WARY && entries.saturating_mul(self.entry_bytes) > LARGE_BYTES
     }
 
-    /// Up to how many requests it is to be filled now, where so many are `outstanding`.
+    /// The number of requests that may be in flight now, given that `outstanding` already are.
     pub(super) fn fill_to(&self, outstanding: usize) -> usize {
         if self.small < NARROW {
             return NARROW;
