@@ -23,14 +23,15 @@ const SCHEME: &str = "zk://";
 const EXACT_SCHEME: &str = "zk+exact://";
 const DEFAULT_PORT: u16 = 2181;
 
-/// An ensemble, the path below which everything is kept, and who we are there.
+/// A ZooKeeper ensemble, the chroot that holds the cluster's data, and optional credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Address {
-    /// The ensemble's members; at least one.
+    /// The ensemble's servers. There is at least one.
     pub servers: Vec<Server>,
-    /// The chroot: an absolute path without a slash at its end, or `/` alone.
+    /// The chroot: `/`, or an absolute path without a trailing slash.
     pub chroot: String,
-    /// Whom to authenticate as by ZooKeeper's digest scheme. Then nobody else may read or write what is created.
+    /// Credentials for ZooKeeper's digest authentication. With them, only this user can access the znodes that it
+    /// creates.
     pub credentials: Option<Credentials>,
 }
 
@@ -39,7 +40,7 @@ pub struct Address {
 pub struct Server {
     /// Its name or IP address, without brackets.
     pub host: String,
-    /// The port its clients use.
+    /// Its client port.
     pub port: u16,
 }
 
@@ -48,11 +49,11 @@ pub struct Server {
 pub struct Credentials {
     /// The user's name.
     pub user: String,
-    /// The password; never shown.
+    /// The password. It is never displayed or logged.
     pub password: String,
 }
 
-/// What is wrong with an address. Credentials are never repeated in it.
+/// Why an address is invalid. The error never contains credentials.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
@@ -65,16 +66,16 @@ pub enum AddressError {
     /// A server has no name.
     #[error("empty server name: servers={servers}; write them as h1:2181,h2:2181")]
     EmptyServer {
-        /// The list it is in.
+        /// The list of servers.
         servers: String,
     },
-    /// A server's name is not one.
+    /// A server's host is neither a host name nor an IP address.
     #[error("not a host name or IP address: host={host}; separate servers with commas; an IPv6 address goes in brackets, like [::1]:2181")]
     Host {
         /// The name.
         host: String,
     },
-    /// A server's port is not one.
+    /// A server's port is invalid.
     #[error("not a port: port={port}, server={server}; it is a number from 1 to 65535, {DEFAULT_PORT} if left out")]
     Port {
         /// The port, or `***` if it may be a password whose `@` is missing.
@@ -88,7 +89,7 @@ pub enum AddressError {
         /// The server.
         server: String,
     },
-    /// The path is not one of ZooKeeper's.
+    /// The path is not a valid ZooKeeper path.
     #[error("not a path in ZooKeeper: path={path}, {why}")]
     Path {
         /// The path.
@@ -109,7 +110,7 @@ pub enum AddressError {
 }
 
 impl Address {
-    /// The servers as the client library takes them, separated by commas.
+    /// The servers as a comma-separated list, which is the client library's format.
     pub fn servers(&self) -> String {
         let servers: Vec<String> = self.servers.iter().map(ToString::to_string).collect();
         servers.join(",")
@@ -135,7 +136,7 @@ impl FromStr for Address {
     }
 }
 
-/// Without the password, so that it can be logged.
+/// Omits the password, so that an address can be logged.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let plain = chroot::is_plain(&self.chroot);

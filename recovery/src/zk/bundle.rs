@@ -1,21 +1,21 @@
 //! Batches the requests of several callers into one transaction.
 //!
-//! A transaction of many groups' appends costs ZooKeeper and its client little more than that of one. Since it takes
-//! effect whole or not at all, its outcome is the outcome of each request in it, but for one case: where it is refused,
-//! one operation is named. The request with that operation is refused. Of the others it is known that nothing was done,
-//! and not whether they would have been refused as well: they are sent again, each by itself.
+//! A transaction with the appends of many groups costs ZooKeeper and its client little more than a single append. It is
+//! atomic, so its outcome is that of every request in it, unless it is refused. A refusal names one operation, and
+//! applies only to the request that contains it. The other requests had no effect, but might have succeeded, so each is
+//! resent alone.
 //!
-//! A request may see what those before it in the same transaction do, as if they had been sent one after the other.
+//! A request sees the effects of earlier requests in the same transaction, as if they had been sent one by one.
 
 use crate::planted;
 use crate::zk::keeper::{Op, Outcome, Refusal, Reply};
 
-/// Requests that are put together at most.
+/// The maximum number of requests in a bundle.
 pub const BUNDLE_REQUESTS_MAX: usize = 256;
-/// Bytes that are put together at most; a single request may be larger.
+/// The maximum size of a bundle. A bundle with a single request may exceed it.
 pub const BUNDLE_BYTES_MAX: usize = 128 * 1024;
 
-/// How many of the requests that wait, in this order and of these sizes, make the next transaction: one at least.
+/// How many of the waiting requests, given their sizes in order, fit into the next bundle. The first always fits.
 pub fn fitting(bytes: impl IntoIterator<Item = usize>) -> usize {
     let mut total = 0;
     let sums = bytes.into_iter().map(|bytes| {
@@ -25,15 +25,15 @@ pub fn fitting(bytes: impl IntoIterator<Item = usize>) -> usize {
     sums.take(BUNDLE_REQUESTS_MAX).enumerate().take_while(|(at, sum)| *at == 0 || *sum <= BUNDLE_BYTES_MAX).count()
 }
 
-/// Which operations of a transaction belong to which request.
+/// Maps the operations of a bundled transaction to their requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bundle {
-    /// Operations of each request.
+    /// The number of operations in each request.
     lengths: Vec<usize>,
 }
 
 impl Bundle {
-    /// Puts transactions together, in order.
+    /// Concatenates transactions, in order.
     pub fn new(multis: impl IntoIterator<Item = Vec<Op>>) -> (Self, Vec<Op>) {
         let mut lengths = Vec::new();
         let mut all = Vec::new();
@@ -44,8 +44,8 @@ impl Bundle {
         (Self { lengths }, all)
     }
 
-    /// What each request learns from the outcome of the whole, in order. `None`: nothing was done, and it is to be sent
-    /// again by itself.
+    /// Splits the bundle's outcome into one for each request, in order. `None` means that the request had no effect,
+    /// and must be resent alone.
     pub fn outcomes(&self, outcome: &Outcome) -> Vec<Option<Outcome>> {
         let Outcome::Refused(Refusal { op, reason }) = *outcome else {
             return self.lengths.iter().map(|_| Some(outcome.clone())).collect();
@@ -62,7 +62,7 @@ impl Bundle {
         self.lengths.iter().map(share).collect()
     }
 
-    /// The transactions that were put together.
+    /// Splits the bundle's operations into the original transactions.
     pub fn part(&self, all: Vec<Op>) -> Vec<Vec<Op>> {
         let mut all = all.into_iter();
         self.lengths.iter().map(|length| all.by_ref().take(*length).collect()).collect()

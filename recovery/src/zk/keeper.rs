@@ -1,8 +1,7 @@
 //! The interface to ZooKeeper: requests and their outcomes.
 //!
-//! Nothing here does I/O. A request is answered in one of three ways ([`Outcome`]): it was done, it was
-//! definitely refused, or nobody can tell. Everything above this file is written so that *unknown* is never
-//! taken for either of the others; everything below it must never guess.
+//! This module does no I/O. A request has one of three outcomes ([`Outcome`]): done, refused or unknown. Callers must
+//! never treat an unknown outcome as either of the others (I7), and implementations must never guess.
 
 use bytes::Bytes;
 
@@ -17,7 +16,7 @@ pub const PADDING_TRANSACTIONS: u64 = 2;
 
 /// One operation of a [`Request::Multi`].
 ///
-/// Paths are absolute below the cluster's chroot and begin with `/`; `/` itself is the cluster's own record.
+/// Paths begin with `/` and are relative to the cluster's chroot. The path `/` itself holds the cluster record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Fails unless the znode exists with exactly this data version.
@@ -27,16 +26,16 @@ pub enum Op {
         /// The data version it must have.
         version: i32,
     },
-    /// Creates a znode that must not exist; its parent must.
+    /// Creates a znode. Fails if it exists, or if its parent does not.
     Create {
         /// The znode.
         path: String,
         /// Its content.
         data: Bytes,
-        /// Whether it lives only as long as the session. Used for hints alone, never for a proof.
+        /// Whether it is deleted when the session ends. Ephemeral znodes are only hints: safety never depends on them.
         ephemeral: bool,
     },
-    /// Replaces the content of a znode whose data version is exactly `version`; its version is one more afterwards.
+    /// Replaces the content of a znode whose data version is exactly `version`, and increments that version.
     Set {
         /// The znode.
         path: String,
@@ -55,7 +54,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// The znode this operation is about.
+    /// The path of the znode that this operation concerns.
     pub fn path(&self) -> &str {
         match self {
             Self::Check { path, .. }
@@ -65,9 +64,9 @@ impl Op {
         }
     }
 
-    /// A lower bound of the bytes this operation takes in ZooKeeper's request, counting path and data.
+    /// An estimate of this operation's size in a request: its path, its data and a fixed overhead. It omits the chroot.
     pub fn bytes(&self) -> usize {
-        // Header, lengths and ACL of one operation take at most this much beside path and data.
+        // An upper bound on an operation's header, length fields and ACL.
         const OVERHEAD: usize = 96;
         let data = match self {
             Self::Create { data, .. } | Self::Set { data, .. } => data.len(),
@@ -82,73 +81,74 @@ impl Op {
 pub enum Request {
     /// A transaction: all operations take effect, or none.
     Multi(Vec<Op>),
-    /// Reads a znode's content. May be answered from the past; never from before an earlier answer on the same session.
+    /// Reads a znode's content. The result may be stale, but never older than an earlier response on the same session.
     Get {
         /// The znode.
         path: String,
-        /// Whether to be told once when its content changes or it is deleted. Left on an existing znode only.
+        /// Whether to set a one-shot watch for a change or deletion. It is set only if the znode exists.
         watch: bool,
     },
     /// Asks whether a znode exists.
     Exists {
         /// The znode.
         path: String,
-        /// Whether to be told once when it is created, changed or deleted.
+        /// Whether to set a one-shot watch for its creation, change or deletion.
         watch: bool,
     },
     /// Lists the names of a znode's children, in no particular order.
     Children {
         /// The znode.
         path: String,
-        /// Whether to be told once when a child is created or deleted, or the znode itself is deleted.
+        /// Whether to set a one-shot watch for the creation or deletion of a child, or the deletion of the znode
+        /// itself.
         watch: bool,
     },
 }
 
-/// What ZooKeeper says about a znode beside its content.
+/// A znode's metadata.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stat {
-    /// Transaction that created it; unique in the ensemble's life.
+    /// The ID of the transaction that created it, which is unique in the ensemble's history.
     pub czxid: i64,
-    /// Transaction that changed its content last.
+    /// The ID of the transaction that last changed its content.
     pub mzxid: i64,
-    /// Data version: how often its content was changed.
+    /// The data version, which counts the changes of its content.
     pub version: i32,
-    /// Bytes of content.
+    /// The length of its content in bytes.
     pub data_length: i32,
     /// Number of children.
     pub num_children: i32,
 }
 
-/// The answer to a request that was done.
+/// The response to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// A multi took effect.
     Done,
-    /// A get: content and stat, or `None` where the znode does not exist *as this server saw it*.
+    /// The result of a get, or `None` if the znode does not exist *on this server*, which may lag.
     Data(Option<(Bytes, Stat)>),
-    /// An exists.
+    /// The result of an exists request.
     Stat(Option<Stat>),
-    /// A listing, or `None` where the znode does not exist as this server saw it.
+    /// The result of a listing, or `None` if the znode does not exist on this server.
     Children(Option<Vec<String>>),
 }
 
-/// Why ZooKeeper definitely did not do *this attempt* of a request.
+/// Why ZooKeeper refused *this attempt* of a request.
 ///
-/// An earlier attempt of the same request may have been applied all the same.
+/// An earlier attempt of the same request may still have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Reason {
     /// The znode, or the parent of the one to be created, does not exist.
     NoNode,
     /// The znode to be created exists.
     NodeExists,
-    /// The data version is another.
+    /// The data version does not match.
     BadVersion,
     /// The znode to be deleted has children.
     NotEmpty,
     /// An ACL denies it.
     NoAuth,
-    /// The ACL to be set is not acceptable.
+    /// The new znode's ACL is invalid.
     InvalidAcl,
     /// The parent is ephemeral.
     NoChildrenForEphemerals,
@@ -156,7 +156,7 @@ pub enum Reason {
     QuotaExceeded,
     /// The server is read-only.
     NotReadOnly,
-    /// ZooKeeper finds the request malformed.
+    /// The request is malformed.
     BadArguments,
 }
 
@@ -165,91 +165,90 @@ pub enum Reason {
 pub struct Refusal {
     /// Which operation of a multi failed, counted from 0; 0 for single requests.
     pub op: usize,
-    /// Why.
+    /// Why it failed.
     pub reason: Reason,
 }
 
-/// What became of a request.
+/// The outcome of one attempt of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was done, once.
+    /// The request was applied, exactly once.
     Ok(Reply),
-    /// This attempt was not done and never will be.
+    /// This attempt was not applied and never will be.
     Refused(Refusal),
-    /// It may have been done, may be done later, or never. The cause is for the log; nothing is decided by it.
+    /// The request may have been applied, may be applied later, or may never be. The cause is only for diagnostics.
     Unknown(String),
 }
 
-/// Names one life of a ZooKeeper session in this process, counted from 1. A rebuilt client is a new session.
+/// Identifies a ZooKeeper session of this process, counted from 1. A rebuilt client has a new session.
 ///
-/// Answers on one session never go back in time; those of two sessions are not ordered.
+/// Responses on one session never go back in time. There is no such order between two sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionNumber(pub u64);
 
-/// Names a request until its outcome is reported. Chosen by the caller, unique in the process.
+/// Identifies a request until its outcome is reported. The caller chooses it, and it must be unique in the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// What goes first when the window of outstanding requests is full.
+/// A request's priority when the window of requests in flight is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Urgency {
-    /// Seals, votes and answers to challenges: overtakes what is queued.
+    /// Overtakes the queued requests. For seals, the reads behind them, and answers to liveness probes.
     Urgent,
-    /// In the order given.
+    /// Sent in order of submission.
     Normal,
-    /// Appends and checks, which are many: in the order given, with the normal ones. Few transactions of them are on
-    /// their way at once, and those that wait share one ([`crate::bundle`]). Where that is refused because of another
-    /// request, so that nothing was done, this one is sent again by itself, behind what was sent meanwhile.
+    /// For appends and ballot checks, which are frequent. They share one order with the normal requests, but only a few
+    /// of their transactions are in flight, and those that wait are [bundled](crate::bundle) into one. If a bundle is
+    /// refused because of another request, this one is resent alone, after whatever was sent in the meantime.
     Shared,
 }
 
-/// What a keeper tells its owner.
+/// An event that a ZooKeeper client reports to its owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeeperEvent {
-    /// A session is established or its connection is back. `timeout_ms` is what the server granted.
+    /// A session was established, or has reconnected.
     Connected {
         /// The session.
         session: SessionNumber,
         /// Negotiated session timeout in milliseconds.
         timeout_ms: u64,
     },
-    /// The connection is lost; the session may live on.
+    /// The connection was lost. The session may still be alive.
     Disconnected {
         /// The session.
         session: SessionNumber,
     },
-    /// The session is over here: every request it carried has been, or is about to be, reported unknown. ZooKeeper may know it for
-    /// a while yet, with its ephemeral znodes, and apply what it carried.
+    /// The client has given up the session. Each of its unanswered requests has been or will be reported as unknown.
+    /// ZooKeeper may keep the session and its ephemeral znodes for a while, and may still apply those requests.
     Expired {
         /// The session.
         session: SessionNumber,
     },
-    /// ZooKeeper cannot be used for a reason that retrying alone does not mend; the keeper goes on trying.
+    /// ZooKeeper is unusable for a reason that retries alone will not fix. The client keeps trying.
     Trouble(String),
     /// A request's outcome. Exactly one is reported for every request submitted.
     Outcome {
         /// The request.
         id: RequestId,
-        /// The session it was, or would have been, carried by.
+        /// The session on which it was sent, or would have been.
         session: SessionNumber,
-        /// What became of it.
+        /// The outcome.
         outcome: Outcome,
     },
-    /// A watch fired, or can no longer be trusted: look again. Never says what changed.
+    /// A watch has fired or was lost, so the owner must read the znode again. The event does not say what changed.
     Changed {
-        /// The znode the watch was left on.
+        /// The watched znode.
         path: String,
     },
 }
 
-/// Carries requests to ZooKeeper and reports what became of them.
+/// Sends requests to ZooKeeper and reports their outcomes.
 ///
-/// Implementations never block the caller and never report through the call itself. Requests of the same urgency
-/// are sent for the first time in the order submitted, at most a bounded number at once. A request is given up, as unknown, after a
-/// deadline of the implementation's own. What may have been done is never sent again by it: to try again is the
-/// caller's decision.
+/// An implementation never blocks the caller, and never reports an outcome from within the call. It sends requests of
+/// the same urgency in order of submission, with a bounded number in flight. After a deadline of its own, it reports a
+/// request as unknown. It never resends a request that may have been applied: only the caller decides to retry.
 pub trait Keeper: Send + Sync {
-    /// Takes a request; its outcome comes as a [`KeeperEvent::Outcome`].
+    /// Submits a request. Its outcome is reported as a [`KeeperEvent::Outcome`].
     fn submit(&self, id: RequestId, urgency: Urgency, request: Request);
 
     /// Allows the watches on a path and below it to be removed. Each removed one is reported as [`KeeperEvent::Changed`].

@@ -1,10 +1,8 @@
-//! ZooKeeper in memory: what the boundary in [`keeper`](crate::keeper) may see of a real ensemble, the unpleasant
-//! parts included.
+//! An in-memory model of a ZooKeeper ensemble, with the failures that are visible through [`keeper`](crate::keeper).
 //!
-//! There is no clock and no chance in here. The caller decides when the oldest request of a connection is served,
-//! how far each server has applied the log of transactions, which connection breaks, what of its requests stays in a
-//! server's socket to be applied *later*, and which session expires. So a simulation can bring about every order of
-//! events a real ensemble can, and a seed repeats it.
+//! The model has no clock and no randomness. Its caller decides when each request is served, how far each server lags,
+//! which connection breaks, which requests of a broken connection are still applied *later*, and which session expires.
+//! A simulation can thus produce the orders of events that a real ensemble can, and replay them from a seed.
 //!
 //! The model panics if a transaction reuses the path of a deleted znode, and either znode has children. A real server
 //! can lose such children when it restarts.
@@ -28,7 +26,7 @@ pub use self::tree::{Tree, Znode};
 use self::watch::Watches;
 use crate::zk::keeper::{Op, Outcome, Reason, Refusal, Reply, Request, RequestId};
 
-/// A session, as the ensemble numbers it.
+/// The ensemble's ID of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
@@ -38,7 +36,7 @@ pub type ServerNumber = usize;
 /// One committed transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// Its number; ascends.
+    /// Its ID, which increases with each transaction.
     pub zxid: i64,
     /// The session that caused it.
     pub session: SessionId,
@@ -51,69 +49,70 @@ pub struct Transaction {
 pub enum Change {
     /// A session began.
     Opened,
-    /// A session ended; its ephemeral znodes went with it.
+    /// A session ended, and its ephemeral znodes were deleted.
     Closed,
     /// A multi took effect.
     Multi(Vec<Op>),
-    /// A multi was refused. It takes a number all the same.
+    /// A multi was refused. It still consumes a zxid.
     Refused(Refusal),
 }
 
-/// What travels from a server to a client, in this order.
+/// A message from a server to a client. Messages are delivered in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// The outcome of a request. Never [`Outcome::Unknown`]: that is for the client to conclude.
+    /// The outcome of a request. It is never [`Outcome::Unknown`], which only a client can conclude.
     Outcome {
         /// The request.
         id: RequestId,
-        /// What became of it.
+        /// The outcome.
         outcome: Outcome,
     },
     /// A watch fired.
     Changed {
-        /// The znode the watch was left on.
+        /// The watched znode.
         path: String,
     },
 }
 
-/// What serving one request came to.
+/// The result of serving one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Served {
-    /// Nothing was waiting.
+    /// No request was waiting.
     Nothing,
     /// The oldest request was served; its outcome waits in [`ZooModel::deliveries`].
     Answered,
-    /// The server dropped the connection: the request is larger than it takes.
+    /// The request exceeds the server's size limit, so the server drops the connection.
     HungUp,
 }
 
-/// What became of a request served after its connection had ended.
+/// The result of serving a request after its connection has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Late {
-    /// It took effect, though its client was told that nobody knows.
+    /// It was applied, although its client has seen an unknown outcome.
     Applied,
-    /// It was a read, or refused.
+    /// It had no effect: it was a read, or was refused.
     Nothing,
-    /// Its session was over, or had moved to another server.
+    /// Its session had ended, or had moved to another server.
     SessionGone,
 }
 
 /// What a client loses with its connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Requests without an outcome delivered, in the order submitted.
+    /// The requests whose outcome was not delivered, in order of submission.
     pub unanswered: Vec<RequestId>,
-    /// Paths of watches that are gone.
+    /// The paths of the lost watches.
     pub watches: Vec<String>,
 }
 
 /// Why a session cannot be attached to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AttachError {
-    /// It is over.
+    /// The session has expired.
     #[error("session expired")]
     Expired,
-    /// The server has not applied yet what the session has seen; another may have, or this one later.
+    /// The server has not yet applied everything that the session has seen. Another server, or a later attempt, may
+    /// work.
     #[error("server is behind the session")]
     Behind,
 }
@@ -121,21 +120,21 @@ pub enum AttachError {
 #[derive(Debug)]
 struct Server {
     tree: Tree,
-    // How many transactions of the log it has applied.
+    // The number of transactions of the log that it has applied.
     applied: usize,
 }
 
 #[derive(Debug, Default)]
 struct Session {
     server: Option<ServerNumber>,
-    // The server whose requests the ensemble takes for this session's: the last it was connected to.
+    // The server that the session last connected to. The ensemble accepts its requests only through that server.
     owner: ServerNumber,
     pipe: VecDeque<(RequestId, Request)>,
     outbox: VecDeque<Delivery>,
     watches: Watches,
-    // Answers on their way, each with the transactions of the log it shows the effect of.
+    // Responses in flight, each with the number of transactions that it reflects.
     answers: VecDeque<(RequestId, usize)>,
-    // Transactions of the log the client has seen the effect of.
+    // The number of transactions whose effects the client has seen.
     seen: usize,
     closed: bool,
 }
@@ -162,7 +161,7 @@ pub struct ZooModel {
 }
 
 impl ZooModel {
-    /// An ensemble of this many servers without a single znode, not even the chroot.
+    /// Creates an ensemble of `servers` servers. It has no znodes, not even the chroot.
     pub fn new(servers: usize) -> Self {
         Self {
             head: Tree::default(),
@@ -182,17 +181,17 @@ impl ZooModel {
         self.paths = None;
     }
 
-    /// The tree with every committed transaction in it.
+    /// The tree after all committed transactions.
     pub fn head(&self) -> &Tree {
         &self.head
     }
 
-    /// All committed transactions since the ensemble began or went backwards.
+    /// All committed transactions since the start or the last rollback.
     pub fn log(&self) -> &[Transaction] {
         &self.log
     }
 
-    /// How often the ensemble went backwards. The log begins anew with each.
+    /// The number of rollbacks so far. Each one clears the log.
     pub fn generation(&self) -> u64 {
         self.generation
     }
@@ -202,14 +201,14 @@ impl ZooModel {
         self.servers.len()
     }
 
-    /// How many transactions a server has still to apply.
+    /// The number of transactions that a server has not applied yet.
     pub fn lag(&self, server: ServerNumber) -> usize {
         self.log.len() - self.servers[server].applied
     }
 
     /// Opens a session on a server.
     pub fn connect(&mut self, server: ServerNumber) -> SessionId {
-        // The number tells sessions apart across wipes, too.
+        // IDs stay unique across wipes, because closed sessions are kept.
         let id = SessionId(self.sessions.last_key_value().map_or(0, |(last, _)| last.0) + 1);
         self.commit(id, Change::Opened);
         self.sessions.insert(id, Session { server: Some(server), owner: server, ..Session::default() });
@@ -217,11 +216,11 @@ impl ZooModel {
         id
     }
 
-    /// Connects a session again, to the same or another server. What is in the socket of another server is refused
-    /// from now on.
+    /// Reconnects a session, to the same or another server. From now on, its requests that are still in another
+    /// server's socket are rejected.
     ///
     /// # Errors
-    /// If the session is over, or the server is behind it.
+    /// If the session has expired, or has seen more than the server has applied.
     pub fn attach(&mut self, id: SessionId, server: ServerNumber) -> Result<(), AttachError> {
         let applied = self.servers[server].applied;
         let session = self.sessions.get_mut(&id).filter(|session| !session.closed).ok_or(AttachError::Expired)?;
@@ -243,14 +242,17 @@ impl ZooModel {
         self.sessions.get(&id).and_then(|session| session.server)
     }
 
-    /// Sends a request: it lies in the connection's socket until served. Not possible without a connection.
+    /// Sends a request, which waits in the connection's socket until it is served.
+    ///
+    /// # Panics
+    /// If the session has no connection.
     pub fn submit(&mut self, id: SessionId, request_id: RequestId, request: Request) {
         let session = self.session(id);
         assert!(session.server.is_some(), "session {id:?} sends {request_id:?} without a connection");
         session.pipe.push_back((request_id, request));
     }
 
-    /// Requests in a connection's socket.
+    /// The number of requests in a connection's socket.
     pub fn waiting(&self, id: SessionId) -> usize {
         self.sessions.get(&id).map_or(0, |session| session.pipe.len())
     }
@@ -288,7 +290,7 @@ impl ZooModel {
         session.answers.push_back((request_id, applied));
     }
 
-    /// What the server has sent to a client since this was asked last. It has arrived.
+    /// Takes the messages that the server has sent since the last call, and marks them as received.
     pub fn deliveries(&mut self, id: SessionId) -> Vec<Delivery> {
         let sent = self.sent(id);
         for delivery in &sent {
@@ -299,13 +301,13 @@ impl ZooModel {
         sent
     }
 
-    /// What the server has sent to a client since this was asked last. Until the answer of a request is
-    /// [received](Self::received) the client knows nothing of it, and finds a server that is behind it good enough.
+    /// Takes the messages that the server has sent since the last call, but leaves them in flight. Until a response is
+    /// [received](Self::received), the client can still attach to a server that lags behind it.
     pub fn sent(&mut self, id: SessionId) -> Vec<Delivery> {
         self.session(id).outbox.drain(..).collect()
     }
 
-    /// The answer of a request has arrived at the client: from now on no server behind it will do.
+    /// Records that the client has received a response. It can no longer attach to a server that lags behind it.
     pub fn received(&mut self, id: SessionId, request: RequestId) {
         let session = self.session(id);
         let Some(at) = session.answers.iter().position(|(answered, _)| *answered == request) else { return };
@@ -313,7 +315,7 @@ impl ZooModel {
         session.seen = session.seen.max(shown);
     }
 
-    /// Lets a server apply up to `count` more transactions; the watches of its sessions fire.
+    /// Makes a server apply up to `count` more transactions, which fires the watches of its sessions.
     pub fn advance(&mut self, server: ServerNumber, count: usize) {
         for _ in 0..count.min(self.lag(server)) {
             let place = &mut self.servers[server];
@@ -329,13 +331,13 @@ impl ZooModel {
         }
     }
 
-    /// Lets a server apply everything.
+    /// Makes a server apply all committed transactions.
     pub fn catch_up(&mut self, server: ServerNumber) {
         self.advance(server, usize::MAX);
     }
 
-    /// Breaks a session's connection. The first `adrift` requests not served yet stay in the server's socket and may
-    /// be served later, by [`serve_adrift`](Self::serve_adrift); the others are gone.
+    /// Breaks a session's connection. The first `adrift` unserved requests stay in the server's socket, where
+    /// [`serve_adrift`](Self::serve_adrift) can serve them later. The others are lost.
     pub fn cut(&mut self, id: SessionId, adrift: usize) -> Lost {
         let session = self.session(id);
         session.answers.clear();
@@ -372,7 +374,7 @@ impl ZooModel {
         }
     }
 
-    /// Ends a session, as its client or the ensemble's clock does; its ephemeral znodes go with it.
+    /// Ends a session, as a close or a timeout does, and deletes its ephemeral znodes.
     pub fn expire(&mut self, id: SessionId) -> Lost {
         if !self.alive(id) {
             return Lost::default();
@@ -387,8 +389,8 @@ impl ZooModel {
         lost
     }
 
-    /// Puts a request and its outcome through at once: the convenient way where time does not matter. What was
-    /// submitted before is served first; a session without a connection gets one to the first server.
+    /// Executes a request synchronously, for callers to whom timing does not matter. Earlier requests are served first.
+    /// A session without a connection is attached to server 0.
     pub fn execute(&mut self, id: SessionId, request: &Request) -> Outcome {
         if self.attached(id).is_none() {
             self.catch_up(0);

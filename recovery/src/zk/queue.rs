@@ -5,29 +5,29 @@ use std::collections::VecDeque;
 use crate::zk::bundle::{fitting, Bundle};
 use crate::zk::keeper::{Op, Request, Urgency};
 
-/// What is sent as one.
+/// A request or a bundle that is ready to be sent.
 #[derive(Debug)]
 pub struct Parcel<T> {
-    /// Who waits for the outcome: one, or everybody whose transaction is in the bundle.
+    /// The owner of the request, or of each transaction in the bundle.
     pub owners: Vec<T>,
-    /// What is sent.
+    /// The request to send.
     pub request: Request,
-    /// There if the request could have been that of several, also where it is not: it counts as such.
+    /// Set for shared transactions. A bundle of one counts as a bundle too.
     pub bundle: Option<Bundle>,
 }
 
 #[derive(Debug)]
 struct Waiting<T, R = Request> {
     owner: T,
-    /// How many were taken in until it was.
+    /// Its position in the order of submission.
     number: u64,
     request: R,
 }
 
-/// Requests that wait to be sent, each with its owner.
+/// The requests that wait to be sent, each with its owner.
 ///
-/// Urgent ones go first, then parts of refused transactions. Of the others whichever was taken in first, where there is
-/// room for it.
+/// Urgent requests go first, then the parts of refused bundles. The rest go in order of submission, except that normal
+/// requests overtake shared ones while the window has no room for a bundle.
 #[derive(Debug)]
 pub struct Queue<T> {
     urgent: VecDeque<Waiting<T>>,
@@ -45,13 +45,13 @@ impl<T> Default for Queue<T> {
 }
 
 impl<T> Queue<T> {
-    /// Takes a request in.
+    /// Adds a request.
     pub fn push(&mut self, owner: T, urgency: Urgency, request: Request) {
         self.taken += 1;
         let number = self.taken;
         match (urgency, request) {
             (Urgency::Urgent, request) => self.urgent.push_back(Waiting { owner, number, request }),
-            // One of nothing is refused by itself, and must not be done with others.
+            // An empty transaction must be refused, but would succeed as part of a bundle.
             (Urgency::Shared, Request::Multi(ops)) if !ops.is_empty() => {
                 self.shared.push_back(Waiting { owner, number, request: ops });
             }
@@ -59,13 +59,13 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Takes in what was sent with others and is to be sent once more, by itself: nothing was done of it.
+    /// Adds a transaction from a refused bundle. It had no effect, and will be resent alone.
     pub fn push_again(&mut self, owner: T, ops: Vec<Op>) {
         self.taken += 1;
         self.again.push_back(Waiting { owner, number: self.taken, request: Request::Multi(ops) });
     }
 
-    /// Who is first of those whose request goes by itself, unless a shared transaction is before them.
+    /// The queue that holds the next unbundled request, or `None` if there is none or a shared transaction is next.
     fn first(&mut self, room: bool) -> Option<&mut VecDeque<Waiting<T>>> {
         let Self { urgent, again, normal, shared, .. } = self;
         let shared = shared.front().filter(|_| room).map(|first| first.number);
@@ -74,8 +74,8 @@ impl<T> Queue<T> {
         queues.into_iter().flatten().find(|queue| !queue.is_empty())
     }
 
-    /// What is to be sent next; no shared transaction if there is no `room` for one. `bytes`: those of the request that
-    /// carries these operations.
+    /// Removes the next request or bundle. Shared transactions stay queued unless there is `room` for a bundle. `bytes`
+    /// computes the size of a request with the given operations.
     pub fn pop(&mut self, room: bool, bytes: impl Fn(&[Op]) -> usize) -> Option<Parcel<T>> {
         if let Some(Waiting { owner, request, .. }) = self.first(room).and_then(VecDeque::pop_front) {
             return Some(Parcel { owners: vec![owner], request, bundle: None });
@@ -90,7 +90,7 @@ impl<T> Queue<T> {
         Some(Parcel { owners, request: Request::Multi(ops), bundle: Some(bundle) })
     }
 
-    /// The znode whose content is all that the next request asks for, with its owner, if it is one that is `wanted`.
+    /// Removes the next request if it is a get without a watch whose path is `wanted`. Returns its owner and path.
     pub fn pop_get(&mut self, room: bool, wanted: impl Fn(&str) -> bool) -> Option<(T, String)> {
         let first = self.first(room)?;
         match &first.front()?.request {
@@ -103,7 +103,7 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Reads without watches that urgently wait right behind each other, so many at most.
+    /// Removes up to `max` consecutive reads without watches from the front of the urgent queue.
     pub fn pop_urgent_reads(&mut self, max: usize) -> Vec<(T, Request)> {
         let plain = |request: &Request| {
             matches!(request, Request::Get { watch: false, .. } | Request::Children { watch: false, .. })
@@ -112,9 +112,11 @@ impl<T> Queue<T> {
         self.urgent.drain(..count).map(|Waiting { owner, request, .. }| (owner, request)).collect()
     }
 
-    /// Takes out of each queue what lies before the first whose owner is not `due`, and calls `next` with that owner:
-    /// where dues ascend in the order of submission, this finds all that are due, and the next. What was sent together
-    /// was sent and is answered in that order, so what comes back of it keeps it.
+    /// Removes the requests at the front of each queue whose owners are `due`, and calls `next` with the first
+    /// remaining owner of each queue.
+    ///
+    /// If deadlines ascend in order of submission, this finds every due request and the next deadline. That includes
+    /// the parts of refused bundles, because bundles are sent and answered in that order.
     pub fn take_due(&mut self, due: impl Fn(&T) -> bool, mut next: impl FnMut(&T)) -> Vec<T> {
         let mut taken = Vec::new();
         let Self { urgent, again, normal, shared, .. } = self;
@@ -125,12 +127,12 @@ impl<T> Queue<T> {
         taken
     }
 
-    /// Takes everything out.
+    /// Removes all requests, and returns their owners.
     pub fn drain(&mut self) -> Vec<T> {
         self.take_due(|_| true, |_| {})
     }
 
-    /// Takes out every request whose owner is not to be kept; how many these were.
+    /// Removes the requests whose owners do not satisfy `keep`, and returns their number.
     pub fn retain(&mut self, keep: impl Fn(&T) -> bool) -> usize {
         let before = self.len();
         let Self { urgent, again, normal, shared, .. } = self;

@@ -10,26 +10,28 @@ use crate::zk::address::Address;
 /// Settings of a [`ZooKeeper`](super::ZooKeeper). [`Config::new`] has the defaults.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where ZooKeeper is.
+    /// The ensemble's address.
     pub address: Address,
-    /// Session timeout to ask for; the servers clamp it to 2 to 20 of their ticks. 6 s by default.
+    /// The session timeout to request; 6 s by default. The servers clamp it to between 2 and 20 of their ticks.
     pub session_timeout: Duration,
-    /// How many requests are outstanding at once. Servers throttle at 1,000 for all their clients; 128 by default.
+    /// The maximum number of requests in flight; 128 by default. A server throttles at 1,000 for all its clients
+    /// together.
     pub window: usize,
-    /// How many transactions of [`Shared`](crate::keeper::Urgency::Shared) requests are among them at most; 8 by default. What waits for one
-    /// goes together, and counts as waiting until it is answered.
+    /// The maximum number of bundles of [`Shared`](crate::keeper::Urgency::Shared) requests in flight; 8 by default.
+    /// Further such requests wait and form the next bundle. They count as waiting until they are answered.
     pub window_shared: usize,
-    /// How long after its submission a request is given up as unknown; 1.5 session timeouts by default.
+    /// The time from a request's submission until it is reported as unknown; 1.5 session timeouts by default.
     pub deadline: Duration,
     /// How long a session that lost its connection may try to reconnect before it is given up for a new one; 50 ms by
     /// default. A session stays on its server. If another server answers first, it is replaced sooner.
     pub search: Duration,
-    /// How long after its submission a request is given up as unknown while there is no session; 500 ms by default.
-    /// Long enough that a caller who submits again does not spin.
+    /// Like `deadline`, but while there is no session; 500 ms by default. It is long enough that a caller that retries
+    /// does not spin.
     pub session_wait: Duration,
-    /// How many requests may wait for the window; what is more is unknown at once. 4,096 by default.
+    /// The maximum number of queued requests; 4,096 by default. Further requests are reported as unknown at once.
     pub queue_requests_max: usize,
-    /// How many bytes of requests may wait or be outstanding; what is more is unknown at once. 64 MiB by default.
+    /// The maximum size of all queued and in-flight requests; 64 MiB by default. Further requests are reported as
+    /// unknown at once.
     pub queue_bytes_max: usize,
 }
 
@@ -65,7 +67,7 @@ impl Config {
         }
     }
 
-    /// Asks for another session timeout and sets the deadline that belongs to it.
+    /// Sets the session timeout, and the deadline to 1.5 times that.
     #[must_use]
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.session_timeout = timeout;

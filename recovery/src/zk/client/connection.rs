@@ -1,4 +1,4 @@
-//! The task that owns the client: connects, serves one session after the other, and never gives up.
+//! The task that owns the client. It serves one session after another, and reconnects until the client is dropped.
 
 use super::config::{Config, Options};
 use super::connect::{Expiry, Opened};
@@ -28,26 +28,27 @@ use tokio::time::{sleep, sleep_until, timeout, Instant};
 use tracing::{info, warn};
 use zookeeper_client::{Acls, Client, SessionState, StateWatcher};
 
-/// Urgent reads that go together right behind a transaction: what an heir probably needs, and not a long log of large segments.
+/// The maximum number of urgent reads that are bundled directly behind a transaction. It covers what a candidate reads
+/// ahead, but not a long log of large segments.
 const BEHIND_MAX: usize = 12;
 /// The delay after a short-lived session.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-// How long a server may take to hear that its client leaves.
+// How long a shutdown waits for the server to close the session.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 /// How long a session stays open after a move, so that its owner can take over its ephemeral znodes without a gap.
 const OVERLAP: Duration = Duration::from_secs(2);
-// Submissions taken in one go, between two looks at what else there is to do.
+// The maximum number of submissions that one iteration of the event loop takes.
 const BATCH: usize = 64;
 
 /// Why a session is no longer served.
 enum End {
-    /// It is over, for this reason.
+    /// It has ended for this reason.
     Over(String),
     /// Its server has failed, and this session on another one replaces it.
     Replaced(Box<Opened>),
     /// It has nothing in flight, and this session on a faster server replaces it.
     Moved(Box<Opened>),
-    /// The keeper was dropped.
+    /// The client was dropped.
     Closed,
 }
 
@@ -130,7 +131,8 @@ impl Connection {
                 survey.restart();
             }
             if let End::Replaced(opened) | End::Moved(opened) = end {
-                // It was opened before the old one ended. Its reads must not go back behind the old one's writes.
+                // The new session was opened before the old one ended. A transaction makes it see the old session's
+                // writes.
                 drop(empty_transaction(&opened.client));
                 next = Some(*opened);
                 continue;
@@ -148,7 +150,7 @@ impl Connection {
         }
     }
 
-    /// Connects, however long it takes; `None` when the keeper was dropped.
+    /// Connects, however long it takes. Returns `None` if the client is dropped.
     async fn connect(&mut self, mut search: Search) -> Option<Opened> {
         loop {
             match self.meanwhile(search.next()).await? {
@@ -161,7 +163,8 @@ impl Connection {
         }
     }
 
-    /// Waits for `future` while there is no session; `None` when the keeper was dropped.
+    /// Awaits `future` while there is no session, and queues or times out requests meanwhile. Returns `None` if the
+    /// client is dropped.
     async fn meanwhile<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = std::pin::pin!(future);
         let mut batch = Vec::new();
@@ -186,8 +189,8 @@ impl Connection {
         self.give_up(|ticket| ticket.deadline.min(ticket.submitted + wait), "there is no session")
     }
 
-    /// Reports as unknown every request not sent whose `limit` is reached; returns the next limit. Limits ascend in the
-    /// order of submission.
+    /// Reports as unknown every queued request that has reached its `limit`, and returns the next limit. Limits must
+    /// ascend in order of submission.
     fn give_up(&mut self, limit: impl Fn(&Ticket) -> Instant, cause: &str) -> Option<Instant> {
         let now = Instant::now();
         let mut next: Option<Instant> = None;
@@ -198,7 +201,7 @@ impl Connection {
         next
     }
 
-    /// Takes a request in; one that was too many is answered at once.
+    /// Queues a request, or reports it as unknown at once if it exceeded the queue's limits.
     fn enqueue(&mut self, Submission { ticket, urgency, request }: Submission) {
         match request {
             Some(request) => self.queue.push(ticket, urgency, request),
@@ -234,14 +237,14 @@ impl Connection {
         end
     }
 
-    /// Carries requests until the session ends or the keeper is dropped.
+    /// Sends requests and reports their outcomes until the session ends or the client is dropped.
     async fn carry_requests(&mut self, current: &mut Current, outstanding: &mut Outstanding) -> End {
         let Current { client, server, diagnostics, credentials, expiry } = current;
         let mut states = client.state_watcher();
-        // It may have lost its connection, or even its session, since it was built.
+        // The client may have lost its connection, or even its session, since it was built.
         let mut news = Some(states.state());
         let (mut up, mut up_since) = (false, None::<Instant>);
-        // Since when no connection has lasted, and whether there were any.
+        // Since when there has been no stable connection, and whether the last connection was short-lived.
         let (mut searching, mut broke) = (None::<Instant>, false);
         let mut search_ends = None;
         let mut alarm = self.expire(outstanding);
@@ -267,21 +270,23 @@ impl Connection {
                 if !up || broke {
                     searching.get_or_insert(now);
                 }
-                // A connection may break as soon as there is one, again and again: the library says the watches of one that is lost in several
-                // requests of one number if they are many, and takes the second answer for a server's mistake.
+                // Every new connection may break at once. When the library restores many watches, it sends several
+                // requests with the same ID, and then treats the second response as a protocol error.
                 let ends = searching.and_then(|since| since.checked_add(self.config.search));
                 if up && broke && ends.is_some_and(|ends| now > ends) {
                     return self.abandon_session(diagnostics, broke);
                 }
                 up_since = up.then_some(now);
-                // What follows is a new session. The same one with a new client would be none to trust: servers match the outcomes of
-                // writes by session and by a number that each client counts from 1, so one could be told what became of another.
+                // After that time, a new session replaces this one. Resuming the session in a new client would be
+                // unsafe: servers match the outcomes of writes by session and request number, and each client numbers
+                // its requests from 1. The new client could thus receive the outcome of an old request.
                 search_ends = if up { None } else { ends };
             }
             if let Some(faster) = faster.take_if(|_| outstanding.len() == 0) {
                 return End::Moved(faster);
             }
-            // Without a connection they wait here: the library would send them with the next one, also long after they were given up.
+            // Without a connection, requests stay in our queue. The library would send them on its next connection,
+            // even long after their deadlines.
             if faster.is_none() && states.peek_state() == SessionState::SyncConnected {
                 self.launch(client, outstanding).await;
             }
@@ -309,7 +314,7 @@ impl Connection {
                         return End::Closed;
                     }
                     for submission in batch.drain(..) {
-                        // Deadlines ascend, so the first of them is the next.
+                        // Deadlines ascend, so an alarm that is already set is the earlier one.
                         alarm = alarm.or(Some(submission.ticket.deadline));
                         self.enqueue(submission);
                     }
@@ -375,7 +380,8 @@ impl Connection {
         diagnostics: &Diagnostics,
     ) -> Option<End> {
         let session = self.desk.session();
-        // The library keeps the latest state alone: connected while connected means that it was not, in between.
+        // The library keeps only the latest state. Two connected states in a row mean that it was disconnected in
+        // between.
         if std::mem::replace(up, false) {
             info!(session = session.0, "disconnected from ZooKeeper");
             self.desk.emit(KeeperEvent::Disconnected { session });
@@ -395,7 +401,7 @@ impl Connection {
         }
     }
 
-    /// Reports as unknown what has passed its deadline, sent or not; returns the next deadline.
+    /// Reports as unknown every queued or sent request that has passed its deadline. Returns the next deadline.
     fn expire(&mut self, outstanding: &mut Outstanding) -> Option<Instant> {
         let queued = self.give_up(|ticket| ticket.deadline, "not sent until the deadline");
         queued.into_iter().chain(outstanding.expire(Instant::now())).min()
@@ -434,10 +440,10 @@ async fn faster_session(survey: Option<&mut Survey>, server: &Target) -> Opened 
     }
 }
 
-/// Waits until the client, of which nobody holds a handle any more, has closed its session.
+/// Waits until the library has closed its session, which it does when its last handle is dropped.
 async fn say_goodbye(mut state: StateWatcher) {
     let closed = async { while matches!(state.changed().await, SessionState::SyncConnected) {} };
-    // Without a server nobody can be told.
+    // If the server is unreachable, the session is left to expire.
     let _ = timeout(GOODBYE_MAX, closed).await;
 }
 

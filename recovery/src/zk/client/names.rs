@@ -1,9 +1,11 @@
-//! The addresses behind the servers' names.
+//! Resolves the servers' host names.
 //!
-//! The client library looks names up within the time that it has for a connection. Where the first of two name servers is down that takes
-//! longer, each time anew: every attempt would end before it began. So when a search takes long, names are looked up here, without haste, and where
-//! that is slow or fails the next attempt is made by the addresses known. So it is where a name has several: the library has one time for all of
-//! them, and the first that swallows what it is sent would take it all.
+//! The client library resolves a name and tries all its addresses within one connection timeout. That fails in two
+//! cases. If the first DNS server is down, resolution alone can exceed the timeout on every attempt. If a name has
+//! several addresses, one that drops packets uses up the whole timeout.
+//!
+//! When a search takes long, this module therefore resolves the names itself, with a longer timeout. If that is slow,
+//! fails or finds several addresses for a name, the next attempts dial the known addresses instead of the names.
 
 use std::future::Future;
 use std::io;
@@ -17,29 +19,29 @@ use super::log_limit::LogLimit;
 use super::transport::Target;
 use crate::zk::address::Server;
 
-/// For as long an attempt waits for addresses where none is known: it could not be made without.
+/// How long to wait for a lookup if no address is known, so that no attempt is possible without it.
 const LOOK_UP_MAX: Duration = Duration::from_secs(15);
 
-/// A look-up that takes longer is slow: an attempt by name would have little time left.
+/// A longer lookup counts as slow, because it would leave little time for an attempt by name.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// So long after a look-up, addresses may belong to somebody else.
+/// How long resolved addresses stay valid. After that, they may belong to other hosts.
 const FRESH: Duration = Duration::from_secs(60);
 
-/// What was found of each server, and how long that took.
+/// The result of the lookup for each server, and the total time.
 type Found = (Vec<io::Result<Vec<SocketAddr>>>, Duration);
 
-/// How to reach the servers.
+/// Decides whether to dial the servers by name or by address.
 pub(super) struct Names {
     servers: Vec<Server>,
-    /// Of each server, those found last.
+    /// The last known addresses of each server.
     known: Vec<Vec<SocketAddr>>,
-    /// The look-up under way, and when it began.
+    /// The lookup in progress, and when it started.
     looking: Option<(JoinHandle<Found>, Instant)>,
-    /// Why a name was not found by the last look-up.
+    /// The first failure of the last lookup.
     trouble: Option<String>,
     by_address: bool,
-    /// When the last look-up ended or was given up.
+    /// When the last lookup finished or timed out.
     looked_up: Option<Instant>,
     log: LogLimit,
 }
@@ -70,7 +72,7 @@ impl Names {
         each.collect()
     }
 
-    /// Whether the next attempt would be made by addresses that must be looked up again before.
+    /// Whether the next attempt would use stale addresses, which must be resolved again first.
     pub(super) fn are_old(&self) -> bool {
         self.by_address && self.looked_up.is_some_and(|at| at.elapsed() >= FRESH)
     }
@@ -121,7 +123,7 @@ impl Names {
         self.trouble.clone()
     }
 
-    /// What is not found now may be where it was.
+    /// Records a lookup's results. A name that failed keeps its old addresses, which may still be right.
     fn take(&mut self, found: Vec<io::Result<Vec<SocketAddr>>>) {
         let mut failures = Vec::new();
         for ((server, known), found) in self.servers.iter().zip(&mut self.known).zip(found) {
@@ -173,7 +175,7 @@ mod tests {
         };
         assert_eq!(names.look_up_with(slowly(1)).await, None);
         assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.1:2181");
-        // What is known is used while it is looked up again.
+        // The known addresses are used while the next lookup is in progress.
         assert_eq!(names.look_up_with(slowly(2)).await, None);
         assert_eq!(names.servers(), "10.0.0.1:2181,10.0.0.1:2181");
         assert_eq!(names.look_up_with(slowly(3)).await, None);

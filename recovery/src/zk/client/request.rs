@@ -1,4 +1,4 @@
-//! One request as the client library takes it, and what its answer means.
+//! Translates a request into calls of the client library, and the library's result into an outcome.
 
 use super::diagnostics::AUTH_FAILED;
 use super::fault::Fault;
@@ -33,26 +33,26 @@ impl Cause {
     }
 }
 
-/// The largest request a server with default settings takes (`jute.maxbuffer`). To a larger one it does not answer
-/// but hangs up, which looks like a broken connection.
+/// The largest request that a server accepts by default (`jute.maxbuffer`). On a larger one it closes the connection
+/// without a response, which looks like a network failure.
 pub const FRAME_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 
-/// What came of a request: its outcome, and a watch that was left.
+/// The result of a request: its outcome, and the watch that it has set.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) outcome: Outcome,
     pub(super) watcher: Option<(Watched, OneshotWatcher)>,
-    /// The library itself is at fault: nothing more is to be expected of this client.
+    /// The library itself has failed, so this client must be replaced.
     pub(super) broken: bool,
     /// The connection ended before the reply arrived.
     pub(super) connection_lost: bool,
-    /// The operations of a transaction, back.
+    /// The transaction's operations, returned for resending and diagnostics.
     pub(super) ops: Vec<Op>,
-    /// The reads, likewise.
+    /// The read requests, returned for diagnostics.
     pub(super) reads: Vec<Request>,
     /// What to log if this unknown outcome repeats.
     pub(super) failure: Option<Cause>,
-    /// What came of each, where several znodes were read together.
+    /// The outcome of each read, if several znodes were read together.
     pub(super) each: Vec<Outcome>,
 }
 
@@ -67,7 +67,7 @@ impl Answer {
     }
 
     fn unknown(error: &Error) -> Self {
-        // A request the library lost, or a server it does not understand: it never recovers from some of these.
+        // The library has lost a request or cannot parse a response. It never recovers from some of these errors.
         if matches!(error, Error::UnexpectedError(_) | Error::UnmarshalError { .. }) {
             return Self { broken: true, ..Self::fault(error, Fault::MalformedReply) };
         }
@@ -89,7 +89,7 @@ impl Answer {
     }
 }
 
-/// Hands a request to the client when first polled, and waits for the answer.
+/// Sends a request when first polled, and waits for the response.
 pub(super) async fn carry(client: Arc<Client>, acls: Acls<'static>, request: Request) -> Answer {
     let watched = Watched::by(&request);
     let answer = match request {
@@ -121,8 +121,8 @@ pub(super) async fn carry(client: Arc<Client>, acls: Acls<'static>, request: Req
     Answer { reads: vec![request], ..answer }
 }
 
-/// Reads several znodes by one request, which costs client and server a fraction of as many: content or children, without watches.
-/// Handed over as by [`carry`].
+/// Reads the contents or children of several znodes, without watches, in one `multiRead`. That is much cheaper for the
+/// client and the server than separate requests. Like [`carry`], it sends the request when first polled.
 pub(super) async fn read_together(client: Arc<Client>, reads: Vec<Request>) -> Answer {
     let mut reader = client.new_multi_reader();
     let mut ask = |read: &Request| match read {
@@ -156,7 +156,8 @@ pub(super) async fn read_together(client: Arc<Client>, reads: Vec<Request>) -> A
     Answer { each: each.collect(), reads, ..Answer::of(Outcome::Ok(Reply::Done)) }
 }
 
-/// Polls [`carry`] so that a panic in the library costs one request and the client, not the keeper.
+/// Polls [`carry`] and catches a panic in the library. The panic then ends the request and its session, but not the
+/// connection task.
 pub(super) fn poll_guarded(
     future: &mut std::pin::Pin<Box<dyn std::future::Future<Output = Answer> + Send>>,
     context: &mut std::task::Context<'_>,
@@ -167,7 +168,7 @@ pub(super) fn poll_guarded(
 
 async fn multi(client: &Client, acls: Acls<'static>, ops: &[Op]) -> Answer {
     let mut writer = client.new_multi_writer();
-    // What is refused here is never sent.
+    // A request that is refused here is never sent.
     if let Err((op, reason)) = check_limits(client.path(), ops) {
         return Answer::refused(op, reason);
     }
@@ -239,8 +240,8 @@ fn add(writer: &mut MultiWriter<'_>, acls: Acls<'_>, op: &Op) -> Result<(), Erro
     }
 }
 
-/// Finds what must not be sent: nothing at all, which would prove nothing; a version that ZooKeeper takes for *any*;
-/// and what the server would hang up on.
+/// Refuses what must not be sent: an empty transaction, which would check nothing; the version -1, which ZooKeeper
+/// treats as *any* version; and a request so large that the server would close the connection.
 fn check_limits(chroot: &str, ops: &[Op]) -> Result<(), (usize, Reason)> {
     const ANY_VERSION: i32 = -1;
     if ops.is_empty() {
@@ -272,14 +273,14 @@ pub(super) fn chroot_bytes(chroot: &str) -> usize {
     }
 }
 
-/// Bytes of the request that carries these operations, below a chroot whose path has `chroot` bytes (0 for none).
+/// The size of the request that carries `ops`, if the chroot's path has `chroot` bytes (0 without a chroot).
 pub fn frame_bytes(chroot: usize, ops: &[Op]) -> usize {
-    // Request number and type; then type, end mark and error of each operation and of the end.
+    // The request's ID and type. Each operation, and the terminator, has a header of type, done flag and error.
     const HEADER: usize = 4 + 4;
     const OP_HEADER: usize = 4 + 1 + 4;
     const LENGTH: usize = 4;
     const VERSION_OR_FLAGS: usize = 4;
-    // One entry: count, permissions, scheme "world" and id "anyone"; the other one we use is shorter.
+    // One entry: count, permissions, scheme "world" and ID "anyone". The ACL for authenticated clients is shorter.
     const ACL: usize = 4 + 4 + (LENGTH + 5) + (LENGTH + 6);
     let op_bytes = |op: &Op| {
         let content = match op {
@@ -326,8 +327,8 @@ fn read(result: Result<Reply, Error>) -> Answer {
     }
 }
 
-/// What is definitely a refusal. Everything else, of whatever type, is unknown: also what the library believes to have
-/// changed nothing, like an expired session.
+/// Maps the errors that are definite refusals. Every other error is an unknown outcome, even one that the library
+/// classifies as having changed nothing, such as an expired session.
 pub(super) fn reason(error: &Error) -> Option<Reason> {
     match error {
         Error::NoNode => Some(Reason::NoNode),

@@ -1,4 +1,4 @@
-//! One session: what is outstanding on it, and what it is told.
+//! The requests in flight on one session, and the reporting of their outcomes.
 
 use super::diagnostics::Diagnostics;
 use super::refusals::Refusals;
@@ -17,15 +17,15 @@ use std::task::{Context, Poll};
 use tokio::time::Instant;
 use zookeeper_client::{Acls, Client};
 
-/// A request that was handed to the client, or several in one.
+/// One request in flight, which may carry those of several callers.
 struct Flight {
-    // Each gone once its outcome was reported, at its deadline at the latest. The flight keeps its place in the window
-    // until the client has answered: the request may still lie in the client's queue, which has no bound of its own.
+    // A ticket is taken when its outcome is reported, at its deadline at the latest. The flight still occupies the
+    // window until the library answers, because the request may be in the library's queue, which is unbounded.
     tickets: Vec<Option<Ticket>>,
     bundle: Option<Bundle>,
     /// Size of the request, if it is a transaction.
     transaction_bytes: Option<usize>,
-    // Of the znodes read, if they are to be noted.
+    // The parent of the znodes that are read, if their sizes are to be recorded.
     parent: Option<String>,
     state: State,
 }
@@ -44,7 +44,7 @@ impl Flight {
         Self { tickets, bundle: None, transaction_bytes: None, parent: None, state: State::Pending(answer) }
     }
 
-    /// What it takes of the window: a bundle is one transaction, reads are as many as they are.
+    /// Its share of the window. A bundle counts as one request, while reads count individually.
     fn weight(&self) -> usize {
         if self.bundle.is_some() {
             1
@@ -66,10 +66,10 @@ impl Flight {
 
 /// What [`Outstanding::next`] waited for.
 pub(super) enum Happening {
-    /// A request was answered, and its outcome reported. Nothing was done of these, which were sent together with one
-    /// that was refused.
+    /// A request was answered, and its outcome reported. The listed transactions were in a refused bundle, had no
+    /// effect, and must be resent.
     Answered(Vec<(Ticket, Vec<Op>)>),
-    /// The same, but the client library is at fault and of no further use, for this reason.
+    /// A request's outcome was reported, but the library has failed for this reason, and the client must be replaced.
     Broken(String),
     /// The watch on this path fired.
     Fired(String),
@@ -82,16 +82,16 @@ async fn oldest_answered(flights: &mut VecDeque<Flight>) {
     }
 }
 
-/// What is outstanding on one session.
+/// The requests in flight and the watches of one session.
 pub(super) struct Outstanding {
     client: Arc<Client>,
     acls: Acls<'static>,
     diagnostics: Diagnostics,
     refusals: Refusals,
     flights: VecDeque<Flight>,
-    /// Flights with a bundle.
+    /// The number of flights that carry a bundle.
     shared: usize,
-    /// What they take of the window.
+    /// The total weight of the flights.
     weight: usize,
     siblings: Siblings,
     watches: Watches,
@@ -112,22 +112,23 @@ impl Outstanding {
         self.weight
     }
 
-    /// How many of them may be of several requests.
+    /// The number of bundles in flight.
     pub(super) fn shared(&self) -> usize {
         self.shared
     }
 
-    /// Whether a transaction was sent last: what is read now has to wait for it, since servers serve a session in order.
+    /// Whether the last request in flight is a transaction. A read would wait for it, since a session is served in
+    /// order.
     pub(super) fn ends_with_transaction(&self) -> bool {
         self.flights.back().is_some_and(|flight| flight.transaction_bytes.is_some())
     }
 
-    /// How many children of `parent` are to be read by one request; as many as there is room for in the window at most.
+    /// How many children of `parent` to read in one request, limited by the room in the window.
     pub(super) fn together(&self, parent: &str, window: usize) -> usize {
         self.siblings.together(parent).min(window.saturating_sub(self.len()))
     }
 
-    /// Hands a request to the client before this returns: the order of calls is the order of sending.
+    /// Passes a request to the library before it returns, so requests are sent in the order of these calls.
     pub(super) async fn launch(&mut self, parcel: Parcel<Ticket>) {
         let Parcel { owners, request, bundle } = parcel;
         let transaction_bytes = match &request {
@@ -139,7 +140,8 @@ impl Outstanding {
         self.fly(Flight { bundle, transaction_bytes, ..Flight::new(owners, Box::pin(answer)) }).await;
     }
 
-    /// The same for reads that leave no watches; of children of `parent`, if what they are like is to be noted.
+    /// Like [`launch`](Self::launch), for reads without watches. With a `parent`, the sizes of the results are
+    /// recorded.
     pub(super) async fn launch_reads(&mut self, parent: Option<String>, reads: Vec<(Ticket, Request)>) {
         let (owners, requests) = reads.into_iter().unzip();
         // Even a single read is a multiRead: servers cache their last 400 getData responses, also of deleted znodes.
@@ -147,10 +149,10 @@ impl Outstanding {
         self.fly(Flight { parent, ..Flight::new(owners, answer) }).await;
     }
 
-    // The client takes a request when its method is called, which is when the future is polled first.
+    // The library queues a request when its method is called, which happens when the future is first polled.
     async fn fly(&mut self, mut flight: Flight) {
         poll_fn(|context| {
-            // An answer that is there at once waits for its turn like any other.
+            // Even an immediate answer is reported only after those of earlier requests.
             let _ = flight.poll(context);
             Poll::Ready(())
         })
@@ -159,10 +161,10 @@ impl Outstanding {
         self.flights.push_back(flight);
     }
 
-    /// Waits for the answer to the oldest request and reports it, or for a watch to fire.
+    /// Waits until the oldest request is answered, and reports its outcome, or until a watch fires.
     ///
-    /// Servers answer a connection in order, so waiting for the oldest delays no other, and outcomes are in order
-    /// even where the client gives up all its requests at once.
+    /// A server answers in order, so waiting for the oldest request delays no other. It also keeps the outcomes in
+    /// order when the library fails all its requests at once.
     pub(super) async fn next(&mut self) -> Happening {
         let Self { flights, watches, .. } = self;
         tokio::select! {
@@ -208,7 +210,8 @@ impl Outstanding {
         Some(oldest)
     }
 
-    /// Reports an outcome, and only then lets the watch left with it be heard of. Returns what is to be sent again.
+    /// Reports an outcome, and only then registers the request's watch, so that its event cannot overtake the outcome.
+    /// Returns the transactions to resend.
     fn settle(
         &mut self,
         tickets: Vec<Option<Ticket>>,
@@ -224,7 +227,7 @@ impl Outstanding {
                     match (ticket, own) {
                         (Some(ticket), Some(own)) => ticket.report(own),
                         (Some(ticket), None) => again.push((ticket, ops)),
-                        // Given up at its deadline.
+                        // It was reported as unknown at its deadline.
                         (None, _) => {}
                     }
                 }
@@ -244,7 +247,7 @@ impl Outstanding {
         again
     }
 
-    /// Reports what has passed its deadline as unknown; returns the next deadline.
+    /// Reports the requests that have passed their deadline as unknown. Returns the next deadline.
     pub(super) fn expire(&mut self, now: Instant) -> Option<Instant> {
         let mut next: Option<Instant> = None;
         for place in self.flights.iter_mut().flat_map(|flight| &mut flight.tickets) {
@@ -256,8 +259,8 @@ impl Outstanding {
         next
     }
 
-    /// Ends with the session: answers that are there are reported, all others are unknown. Returns the paths of the
-    /// watches that are gone.
+    /// Ends the session's requests: reports the answers that have arrived, and all others as unknown. Returns the paths
+    /// of the lost watches.
     pub(super) async fn end(mut self, cause: &str) -> Vec<String> {
         for mut flight in std::mem::take(&mut self.flights) {
             poll_fn(|context| {

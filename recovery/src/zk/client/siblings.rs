@@ -1,20 +1,20 @@
-//! How many znodes are read by one request.
+//! Decides how many znodes to read in one request.
 
 use crate::format::path::{number, GROUPS};
 
-// Half of a session's usual window: the server works on one request while the answer to the other is taken apart.
+// Half of a session's default window, so that the server works on one request while the client decodes another.
 const TOGETHER_MAX: usize = 64;
-// Bytes of an answer, as far as they are foreseen: what waits behind a larger one would wait longer than it does for the reads
-// one by one.
+// The limit on a response's expected size. A larger response would delay the requests behind it more than separate
+// reads would.
 const TOGETHER_BYTES: usize = 64 * 1024;
 /// Stands for the parent of the ballots, which are always small.
 const BALLOTS: &str = "/ballot";
 
-/// What the znodes that were read last are like: who reads one of them reads others, and they are of a kind.
+/// Predicts the size of the next znode from the siblings that were read last, which are usually of the same kind.
 #[derive(Debug)]
 pub(super) struct Siblings {
     parent: String,
-    /// Bytes that the next one is expected to have.
+    /// The expected size of the next sibling.
     bytes: usize,
 }
 
@@ -24,7 +24,8 @@ impl Default for Siblings {
     }
 }
 
-/// The path of the znode above. Buckets do not count: all segments of a WAL are siblings. So are all ballots.
+/// The parent that defines a znode's siblings. All segments of a WAL are siblings, in any bucket, and so are all
+/// ballots.
 pub(super) fn parent(path: &str) -> &str {
     let above = path.rsplit_once('/').map_or("", |(parent, _)| parent);
     match above.rsplit_once('/') {
@@ -35,7 +36,7 @@ pub(super) fn parent(path: &str) -> &str {
 }
 
 impl Siblings {
-    /// How many children of `parent` are read by one request: one, until several of them were small.
+    /// How many children of `parent` to read in one request. That is one until several of them have been small.
     pub(super) fn together(&self, parent: &str) -> usize {
         if parent == BALLOTS {
             TOGETHER_MAX
@@ -46,7 +47,7 @@ impl Siblings {
         }
     }
 
-    /// Notes that a child of `parent` had so many bytes.
+    /// Records the size of a child of `parent`.
     pub(super) fn note(&mut self, parent: &str, bytes: usize) {
         if parent != self.parent {
             *self = Self { parent: parent.to_owned(), bytes: TOGETHER_BYTES };

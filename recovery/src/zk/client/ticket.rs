@@ -1,4 +1,4 @@
-//! Exactly one outcome for every request.
+//! Ensures that every request gets exactly one outcome.
 
 use super::config::Config;
 use crate::zk::keeper::{KeeperEvent, Op, Outcome, Request, RequestId, SessionNumber, Urgency};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Where requests are taken in and events given out.
+/// Admits requests and emits events.
 pub(super) struct Desk {
     sink: Box<dyn Fn(KeeperEvent) + Send + Sync>,
     deadline: Duration,
@@ -16,7 +16,7 @@ pub(super) struct Desk {
     bytes_max: usize,
     requests: AtomicUsize,
     bytes: AtomicUsize,
-    // The session there is, or the one that is being built.
+    // The number of the current session, or of the one that is being opened.
     session: AtomicU64,
     unwatched: Mutex<Vec<String>>,
 }
@@ -35,7 +35,8 @@ impl Desk {
         }
     }
 
-    /// Takes a request in. One too many loses its content here, so that nothing piles up before it is answered.
+    /// Admits a request. If it exceeds a limit, its content is dropped here, so that rejected requests do not
+    /// accumulate in memory before they are reported.
     pub(super) fn accept(self: &Arc<Self>, id: RequestId, urgency: Urgency, request: Request) -> Submission {
         let bytes = content_bytes(&request);
         let waiting = self.requests.fetch_add(1, Ordering::SeqCst);
@@ -70,15 +71,17 @@ impl fmt::Debug for Desk {
     }
 }
 
-/// A request as it was taken in; without its content if there were too many.
+/// A submitted request. `request` is `None` if it exceeded a limit.
 pub(super) struct Submission {
     pub(super) ticket: Ticket,
     pub(super) urgency: Urgency,
     pub(super) request: Option<Request>,
 }
 
-/// The duty to report one outcome. Dropped unreported it reports that nothing is known: so no path out of this
-/// module, not even a panic or the end of the runtime, leaves a request without an outcome, and none has two.
+/// The obligation to report one outcome.
+///
+/// Reporting consumes the ticket, and dropping it reports an unknown outcome. Every request thus gets exactly one
+/// outcome, even after a panic or a shutdown of the runtime.
 pub(super) struct Ticket {
     id: RequestId,
     pub(super) submitted: Instant,

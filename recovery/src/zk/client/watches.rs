@@ -1,4 +1,4 @@
-//! One-shot watches that were left and have not fired.
+//! The one-shot watches that are set and have not fired yet.
 
 use crate::zk::keeper::Request;
 use std::collections::HashMap;
@@ -6,7 +6,8 @@ use tokio::sync::oneshot;
 use tokio::task::{Id, JoinSet};
 use zookeeper_client::OneshotWatcher;
 
-/// What a watch is about. ZooKeeper has two kinds per path; content and existence share one.
+/// The target of a watch. ZooKeeper has two kinds of watch per path: one for children, and one for content or
+/// existence.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Watched {
     path: String,
@@ -14,7 +15,7 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    /// What the watch of this request, if it leaves one, is about.
+    /// The target of this request's watch, if it sets one.
     pub(super) fn by(request: &Request) -> Option<Self> {
         match request {
             Request::Get { path, watch: true } | Request::Exists { path, watch: true } => {
@@ -29,20 +30,19 @@ impl Watched {
 /// All watches of one session.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
-    // Says whether the watch fired (or was removed, or its session ended), rather than was replaced.
+    // Each task returns true if its watch fired, was removed or lost its session, and false if it was replaced.
     waiting: JoinSet<bool>,
     watched: HashMap<Id, Watched>,
     newest: HashMap<Watched, (Id, oneshot::Sender<()>)>,
 }
 
 impl Watches {
-    /// Waits for a watch. An older one of the same kind on the same path is given up, or every poll that renews it
-    /// would leave one more behind.
+    /// Adds a watch. It replaces an older one with the same target, or each poll that renews a watch would leak a task.
     pub(super) fn add(&mut self, watched: Watched, watcher: OneshotWatcher) {
         let (cancel, cancelled) = oneshot::channel();
         let task = self.waiting.spawn(async move {
             tokio::select! {
-                // If it fired before it was replaced, say so.
+                // A watch that fired before it was replaced must still be reported.
                 biased;
                 _ = watcher.changed() => true,
                 removed = cancelled => removed.is_ok(),
@@ -62,12 +62,12 @@ impl Watches {
         }
     }
 
-    /// The path of the next watch that fires. Waits for ever while there is none.
+    /// Waits for the next watch to fire, and returns its path. Stays pending while there are no watches.
     pub(super) async fn fired(&mut self) -> String {
         loop {
             let (id, fired) = match self.waiting.join_next_with_id().await {
                 Some(Ok((id, fired))) => (id, fired),
-                // The library panicked in it; looking again never harms.
+                // The library has panicked in the task. Reporting the watch is safe, since it only causes a read.
                 Some(Err(error)) => (error.id(), true),
                 None => std::future::pending().await,
             };
@@ -81,7 +81,7 @@ impl Watches {
         }
     }
 
-    /// Gives up all watches and says what they were on.
+    /// Drops all watches, and returns their paths.
     pub(super) fn give_up(&mut self) -> Vec<String> {
         self.waiting.abort_all();
         self.waiting = JoinSet::new();

@@ -1,11 +1,11 @@
-//! What an operator, a disk or an enforced quota may do to an ensemble.
+//! Faults of the model: an operator's changes, lost data, ACLs and quotas.
 
 use bytes::Bytes;
 
 use super::{Change, Server, Session, SessionId, Tree, ZooModel};
 use crate::zk::keeper::{Op, Outcome, Reason, Refusal, Request};
 
-/// The state of the whole ensemble at some moment, to be put back later.
+/// A copy of the ensemble's state, for a later rollback.
 #[derive(Clone, Debug)]
 pub struct Backup {
     tree: Tree,
@@ -13,22 +13,22 @@ pub struct Backup {
 }
 
 impl ZooModel {
-    /// Withdraws or gives back every permission on one znode.
+    /// Denies or restores all permissions on one znode.
     pub fn deny(&mut self, path: &str, denied: bool) {
         for tree in self.servers.iter_mut().map(|server| &mut server.tree).chain([&mut self.head]) {
             tree.deny(path, denied);
         }
     }
 
-    /// Lets an enforced quota be exhausted below one znode: nothing can be created there. `None` lifts it.
+    /// Exhausts an enforced quota, so that no path that begins with `prefix` can be created. `None` lifts the quota.
     pub fn exhaust_quota(&mut self, prefix: Option<&str>) {
         for tree in self.servers.iter_mut().map(|server| &mut server.tree).chain([&mut self.head]) {
             tree.limit(prefix);
         }
     }
 
-    /// Refuses the oldest request of a session's connection: a quota is exhausted, for that one moment, where its first
-    /// operation that creates or sets something would write. A request without such an operation is not touched.
+    /// Refuses the oldest request of a session's connection, as if a quota were briefly exhausted at its first create
+    /// or set. A request without such an operation is left alone.
     pub fn refuse(&mut self, id: SessionId) {
         let Some(server) = self.attached(id) else { return };
         let Some((request_id, Request::Multi(ops))) = self.session(id).pipe.front() else { return };
@@ -41,8 +41,8 @@ impl ZooModel {
         self.answer(id, server, request_id, Outcome::Refused(refusal));
     }
 
-    /// An operator's hand: overwrites a znode, or removes it with everything below it (`None`). Removed paths may be
-    /// used again.
+    /// Acts as an operator: overwrites a znode, or deletes its whole subtree if `data` is `None`. The deleted paths may
+    /// be used again.
     pub fn tamper(&mut self, path: &str, data: Option<Bytes>) {
         if let (Some(paths), None) = (&mut self.paths, &data) {
             paths.forget_deletions(path);
@@ -57,22 +57,21 @@ impl ZooModel {
         }
     }
 
-    /// The ensemble as it is now.
+    /// Copies the ensemble's current state.
     pub fn backup(&self) -> Backup {
         Backup { tree: self.head.clone(), zxid: self.zxid }
     }
 
-    /// The servers have elected another leader, or the old one again because its numbers ran out: transactions are counted
-    /// on in a new epoch. Sessions stay.
+    /// Starts a new zxid epoch, as after a leader election or a rollover of the zxid counter. Sessions survive.
     pub fn begin_epoch(&mut self) {
         self.zxid = next_epoch(self.zxid);
     }
 
-    /// The ensemble goes back to an earlier state; every session is over, without a transaction to say so.
+    /// Rolls the ensemble back to `backup`. Every session ends, without a transaction that closes it.
     pub fn roll_back(&mut self, backup: &Backup) {
         self.generation += 1;
         self.head = backup.tree.clone();
-        // A restarted ensemble counts on in a new epoch.
+        // A restarted ensemble begins a new epoch.
         self.zxid = next_epoch(backup.zxid);
         self.log.clear();
         if let Some(paths) = &mut self.paths {
@@ -87,13 +86,13 @@ impl ZooModel {
         }
     }
 
-    /// The ensemble loses everything.
+    /// Deletes all of the ensemble's data.
     pub fn wipe(&mut self) {
         self.roll_back(&Backup { tree: Tree::default(), zxid: 0 });
     }
 }
 
-/// The upper half of a number is the epoch, the lower half counts within it.
+/// The upper 32 bits of a zxid are its epoch, and the lower 32 bits count the transactions in that epoch.
 fn next_epoch(zxid: i64) -> i64 {
     ((zxid >> 32) + 1) << 32
 }

@@ -1,4 +1,4 @@
-//! How many bytes a request takes on the wire, as the server counts them.
+//! The size of a request on the wire, as the server counts it.
 
 use crate::zk::keeper::{Op, Request};
 
@@ -18,7 +18,7 @@ fn buffer(length: usize) -> usize {
     INT + length
 }
 
-/// Bytes of the frame that carries this request, below a chroot of `chroot` bytes.
+/// The size of the frame that carries `request`, if the chroot's path has `chroot` bytes.
 pub fn frame_bytes(request: &Request, chroot: usize) -> usize {
     let path = |path: &str| buffer(chroot + path.len());
     let op = |op: &Op| {

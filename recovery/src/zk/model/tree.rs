@@ -1,4 +1,4 @@
-//! The tree of znodes as one server holds it, and what one operation does to it.
+//! One server's tree of znodes, and the effect of each operation on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,16 +16,16 @@ pub struct Znode {
     pub version: i32,
     /// Transaction that created it.
     pub czxid: i64,
-    /// Transaction that changed its content last.
+    /// Transaction that last changed its content.
     pub mzxid: i64,
     /// Names of its children.
     pub children: BTreeSet<String>,
-    /// The session it lives with, if it is ephemeral.
+    /// The session that owns it, if it is ephemeral.
     pub owner: Option<SessionId>,
 }
 
 impl Znode {
-    /// What ZooKeeper says about it beside its content.
+    /// Returns the znode's metadata.
     pub fn stat(&self) -> Stat {
         Stat {
             czxid: self.czxid,
@@ -45,14 +45,14 @@ pub(super) enum Kind {
     Deleted,
 }
 
-/// A change for the watches to hear of.
+/// A change that may fire watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Touched {
     pub(super) path: String,
     pub(super) kind: Kind,
 }
 
-/// All znodes, by path. `/` is the chroot and exists only once somebody created it.
+/// All znodes, by path. `/` is the chroot, which does not exist until it is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tree {
     nodes: BTreeMap<String, Znode>,
@@ -60,7 +60,7 @@ pub struct Tree {
     quota: Option<String>,
 }
 
-/// The znode above `path`; `None` for the chroot, whose parent is none of ours.
+/// The parent of `path`. It is `None` for the chroot, whose parent is outside the model.
 pub(super) fn parent(path: &str) -> Option<&str> {
     match path.rfind('/') {
         Some(0) if path.len() > 1 => Some("/"),
@@ -73,7 +73,7 @@ fn name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
-/// Whether ZooKeeper takes this for a path.
+/// Whether ZooKeeper accepts `path`.
 pub(super) fn valid(path: &str) -> bool {
     path == "/"
         || (path.starts_with('/')
@@ -82,7 +82,7 @@ pub(super) fn valid(path: &str) -> bool {
 }
 
 impl Tree {
-    /// A znode.
+    /// The znode at `path`, if it exists.
     pub fn get(&self, path: &str) -> Option<&Znode> {
         self.nodes.get(path)
     }
@@ -121,7 +121,7 @@ impl Tree {
         }
     }
 
-    /// Overwrites or removes a znode behind everybody's back, children included: what an operator's hand does.
+    /// Overwrites a znode or deletes its subtree, as an operator would. It skips all checks and fires no watches.
     pub(super) fn force(&mut self, path: &str, data: Option<Bytes>, zxid: i64) {
         match (self.nodes.get_mut(path), data) {
             (Some(znode), Some(data)) => {
@@ -140,10 +140,10 @@ impl Tree {
         }
     }
 
-    /// Applies all operations, or none and says which one is refused.
+    /// Applies all operations, or applies none and returns the first refusal.
     ///
-    /// Operations are judged one after the other, each in the tree its predecessors made, in the order in which the
-    /// server's request processor asks its questions: parent, ACL, existence, version, children.
+    /// Each operation is validated against the tree that the earlier ones have produced. The checks have the same order
+    /// as in the server's request processor: parent, ACL, existence, version, children.
     pub(super) fn apply(&mut self, session: SessionId, ops: &[Op], zxid: i64) -> Result<Vec<Touched>, Refusal> {
         let mut undo = Vec::new();
         let mut touched = Vec::new();
@@ -160,12 +160,12 @@ impl Tree {
         Ok(touched)
     }
 
-    /// Applies what was committed. It is not judged again: the ACLs may have changed since.
+    /// Applies a committed transaction. It is not validated again, because the ACLs may have changed since.
     pub(super) fn replay(&mut self, session: SessionId, ops: &[Op], zxid: i64) -> Vec<Touched> {
         ops.iter().filter_map(|op| self.carry_out(session, op, zxid)).collect()
     }
 
-    /// Deletes everything that lived with a session.
+    /// Deletes a session's ephemeral znodes.
     pub(super) fn close(&mut self, session: SessionId) -> Vec<Touched> {
         let paths: Vec<String> =
             self.nodes.iter().filter(|(_, znode)| znode.owner == Some(session)).map(|(path, _)| path.clone()).collect();
@@ -281,7 +281,7 @@ impl Tree {
 
 fn same_version(znode: &Znode, version: Option<i32>) -> Result<(), Reason> {
     match version {
-        // The server takes -1 for "any version", in checks too.
+        // The server treats -1 as any version, even in a check.
         None | Some(-1) => Ok(()),
         Some(version) if version == znode.version => Ok(()),
         Some(_) => Err(Reason::BadVersion),

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::tree::{parent, Kind, Touched};
 
-/// Paths watched, by what is watched about them.
+/// The watched paths, by kind of watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Watches {
-    // Left by a get, or by an exists, on a znode that is there or not: the server keeps one list for both.
+    // Set by a get or an exists request, whether or not the znode exists. The server keeps one list for both.
     data: BTreeSet<String>,
     children: BTreeSet<String>,
 }
@@ -21,7 +21,7 @@ impl Watches {
         self.children.insert(path.to_owned());
     }
 
-    /// Removes the watches a change fires; answers the paths to be reported, each at most once.
+    /// Removes the watches that a change fires, and returns their paths, each at most once.
     pub(super) fn fire(&mut self, touched: &Touched) -> Vec<String> {
         let mut fired = Vec::new();
         let mut on_itself = self.data.remove(&touched.path);
@@ -39,7 +39,7 @@ impl Watches {
         fired
     }
 
-    /// Removes all of them; answers the paths they were left on.
+    /// Removes all watches, and returns their paths.
     pub(super) fn drain(&mut self) -> BTreeSet<String> {
         let mut paths = std::mem::take(&mut self.data);
         paths.append(&mut self.children);
