@@ -75,7 +75,7 @@ impl Directory {
         }
         fs::create_dir_all(path).map_err(|error| io_error("create the data directory", path, error))?;
         if !exists(&path.join(FORMAT_FILE))? {
-            // Look before the lock file is made: a foreign directory is left exactly as it was.
+            // Check before creating the lock file, so that a foreign directory is left untouched.
             refuse_foreign(path)?;
         }
         Ok(Self { path: path.to_owned(), lock: take_lock(path)?, condemning: Mutex::default() })
@@ -108,12 +108,12 @@ impl Directory {
         &self.path
     }
 
-    /// Where the database lies.
+    /// The directory of RocksDB's files.
     pub(crate) fn database(&self) -> PathBuf {
         self.path.join(DATABASE)
     }
 
-    /// Where the groups' logs lie.
+    /// The directory of the groups' logs.
     pub(crate) fn log(&self) -> PathBuf {
         self.database().join(LOG)
     }
@@ -128,14 +128,14 @@ impl Directory {
 
     /// Quarantines logs, identity and RocksDB. Returns `None` if there were none.
     pub(crate) fn move_aside(&self, reason: &str) -> Result<Option<Moved>, StorageError> {
-        // Without the format file an interrupted move is finished by the next open.
+        // Without the format file, the next open finishes an interrupted move.
         remove_if_there(&self.path.join(FORMAT_FILE))?;
         let database = self.database();
         let moved = if exists(&database)? {
             let to = self.free_name()?;
             fs::rename(&database, &to).map_err(|error| io_error("move corrupt data aside", &database, error))?;
             tracing::error!(to = %to.display(), reason, "local data is corrupt and was moved aside");
-            // The reason beside the files is for whoever looks at them later; nothing depends on it.
+            // The reason is only for the operator.
             let _ = fs::write(to.join("reason"), format!("{reason}\n"));
             Some(Moved { to, reason: reason.to_owned() })
         } else {
@@ -164,7 +164,7 @@ impl Directory {
         write_durably(dir, name, reason.as_bytes())
     }
 
-    /// Fails if the name of the directory no longer leads to the files in use.
+    /// Fails if the directory's path no longer leads to the files in use.
     pub(crate) fn check_in_place(&self) -> Result<(), StorageError> {
         let vanished = || StorageError::Vanished { dir: self.path.clone() };
         let held = self.lock.metadata().map_err(|_| vanished())?;
@@ -247,7 +247,7 @@ fn temporary(name: &str) -> String {
     format!("{name}.new")
 }
 
-/// Replaces `dir/name` by `bytes`: after a crash there is the old content or the new one.
+/// Atomically and durably replaces the file `dir/name` with `bytes`. A crash leaves either the old or the new content.
 pub(crate) fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let new = dir.join(temporary(name));
     let mut file = File::create(&new)?;

@@ -1,4 +1,4 @@
-//! What can go wrong on a node's disk, and what to do about it.
+//! The store's errors and their remedies.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ pub enum StorageError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The directory holds files that this crate did not write. Nothing was touched.
+    /// The directory holds files that this crate did not write. Nothing was changed.
     #[error("data directory holds foreign files: dir={}, found={found}; choose an empty directory, such as a new one inside it", dir.display())]
     ForeignDirectory {
         /// The directory.
@@ -22,7 +22,7 @@ pub enum StorageError {
         /// The first foreign name found in it.
         found: String,
     },
-    /// A newer version of the program wrote the directory. Nothing was read beyond its format.
+    /// A newer release wrote the directory. Only its format was read.
     #[error("data directory has a newer format: found={found}, max={max}; run the newer version")]
     UnsupportedFormat {
         /// The format of the directory.
@@ -33,12 +33,12 @@ pub enum StorageError {
     /// The directory belongs to another node or another cluster.
     #[error("data directory belongs to another node: found={found}, given={given}; check the data directory and the node id")]
     IdentityMismatch {
-        /// Who the directory belongs to.
+        /// The identity stored in the directory.
         found: Identity,
-        /// Who asked for it.
+        /// The identity that the caller gave.
         given: Identity,
     },
-    /// The group was never written here, or was forgotten.
+    /// The group was never written to this store, or was removed from it.
     #[error("group is not on this disk: group={}", hex(group))]
     UnknownGroup {
         /// The group.
@@ -49,65 +49,65 @@ pub enum StorageError {
     Gap {
         /// The group.
         group: GroupUuid,
-        /// The index that must come next.
+        /// The next index of the log.
         expected: u64,
-        /// The index that came.
+        /// The index of the entry in the batch.
         found: u64,
     },
-    /// The write contradicts itself or the log. Nothing was written.
+    /// The batch is inconsistent in itself or with the log. Nothing was written.
     #[error("log batch is invalid: group={}, index={index}, reason={reason}", hex(group))]
     InvalidBatch {
         /// The group.
         group: GroupUuid,
-        /// The index at fault.
+        /// The offending index.
         index: u64,
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// The entries asked for are not in the local log: compacted, or not yet written.
+    /// The requested entries are not in the local log. They were compacted, or have not been written yet.
     #[error("entries are not on this disk: group={}, low={low}, high={high}, first={first}, last={last}", hex(group))]
     Unavailable {
         /// The group.
         group: GroupUuid,
-        /// First index asked for.
+        /// The first requested index.
         low: u64,
-        /// The index behind the last one asked for.
+        /// The exclusive end of the requested range.
         high: u64,
-        /// First index that is there.
+        /// The log's first index.
         first: u64,
-        /// Last index that is there; below `first` if the log is empty.
+        /// The log's last index. It is below `first` if the log is empty.
         last: u64,
     },
-    /// Bytes on this disk are not what was written.
+    /// Local data is corrupt.
     #[error("local data is corrupt: what={what}, key={key}; it is rebuilt from zookeeper")]
     Damaged {
         /// What was found.
         what: String,
-        /// Where.
+        /// The key or path of the corrupt data.
         key: String,
     },
-    /// A chunk of a snapshot is not what the writer of the snapshot produced. The old state is intact.
+    /// A snapshot chunk is corrupt, missing or out of order. The old state is intact.
     #[error("snapshot chunk is corrupt: ordinal={ordinal}, reason={reason}; fetch it again, or another snapshot")]
     ChunkDamaged {
-        /// Place of the chunk in the order it came, from 0.
+        /// The chunk's position in the snapshot, counted from 0.
         ordinal: u64,
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// A mark does not follow the one before it. Nothing was written.
+    /// A commit would decrease the applied index. Nothing was written.
     #[error("applied index moves backwards: applied={applied}, given={given}")]
     MarkBackwards {
         /// The applied index of the state.
         applied: u64,
-        /// The applied index of the mark.
+        /// The applied index of the rejected commit.
         given: u64,
     },
-    /// The disk has no space left. The write did not happen; the store refuses everything until it is opened again.
+    /// The disk is full. The write has failed, and the store rejects every call until it is reopened.
     #[error("disk is full: dir={}, cause={cause}; free space, then open the store again", dir.display())]
     DiskFull {
         /// The directory.
         dir: PathBuf,
-        /// The system's words.
+        /// The operating system's error message.
         cause: String,
     },
     /// The directory was removed or replaced while it was in use.
@@ -116,25 +116,26 @@ pub enum StorageError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The system refused an operation on a file.
+    /// A file operation has failed.
     #[error("cannot {what}: path={}", path.display())]
     Io {
         /// The operation.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// RocksDB or a file of the log failed, for a reason that is neither damage nor a full disk.
+    /// RocksDB or a log file has failed, for a reason other than corruption or a full disk.
     #[error("database failed: dir={}, cause={cause}", dir.display())]
     Database {
         /// The directory.
         dir: PathBuf,
-        /// What was reported.
+        /// The underlying error message.
         cause: String,
     },
-    /// An earlier write or sync failed. What is on disk is not known, so nothing is tried again on this handle.
+    /// An earlier write or sync has failed. The disk's contents are unknown, so the store rejects every call until it
+    /// is reopened.
     #[error("store stopped after a failure, open it again: cause={cause}")]
     Poisoned {
         /// The failure that stopped it.
@@ -171,19 +172,19 @@ pub enum StorageError {
 /// What a caller does about a [`StorageError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// The world must change first: tell the operator and end.
+    /// An operator must fix the cause. Report the error and exit.
     Operator,
-    /// Stop using this handle (step down, answer `Unknown`), drop it and open the directory again. If the disk holds
-    /// damage, opening moves it aside.
+    /// Stop using this handle: step down, and answer pending writes with `Unknown`. Then drop it and reopen the
+    /// directory, which quarantines any corrupt files.
     Reopen,
-    /// Space is missing: stop as for [`Remedy::Reopen`], and open again when there is space.
+    /// The disk is full. Stop as for [`Remedy::Reopen`], and reopen once there is space.
     FreeSpace,
-    /// The request was wrong, the store is well: correct the request, or fetch what is missing elsewhere.
+    /// The request was invalid, and the store is healthy. Correct the request, or fetch the missing data elsewhere.
     Request,
 }
 
 impl StorageError {
-    /// What to do next. Exhaustive on purpose.
+    /// What the caller should do about this error.
     pub fn remedy(&self) -> Remedy {
         match self {
             Self::InUse { .. }

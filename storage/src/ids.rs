@@ -1,22 +1,23 @@
-//! What identifies a node and a group.
+//! The identifiers of nodes and groups.
 
 use std::fmt;
 
-/// The uuid of a group, as its genesis has it.
+/// A group's UUID, from its metadata.
 pub type GroupUuid = [u8; 16];
 
-/// What is kept of a group's genesis, to notice a ZooKeeper that lost it or has another one by that name.
+/// The stored part of a group's metadata. It reveals that ZooKeeper has lost the group, or has another of the same
+/// name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupMeta {
     /// The group's uuid.
     pub uuid: GroupUuid,
     /// The group's name.
     pub name: String,
-    /// The zxid that created the genesis znode.
+    /// The zxid that created the group's metadata znode.
     pub genesis_czxid: i64,
 }
 
-/// Whose directory this is.
+/// The cluster and node that a data directory belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster's uuid.

@@ -1,39 +1,43 @@
 //! A key-value state machine on the node's RocksDB.
 //!
-//! The state of a group is a [space] of keys: pairs under `d`, the caller's rows under `r`, and the mark, how
-//! far the log is applied and how large the state is, under `m`. All three change in one atomic write
+//! A group's state is a [space] of keys. It holds the pairs under `d`, the caller's rows under `r`, and the *mark*
+//! under `m`. The mark records the applied index and the state's size. One atomic write changes all three
 //! ([`KvMachine::commit`]).
 //!
-//! # Why commits go past RocksDB's log
+//! # Why commits bypass RocksDB's write-ahead log
 //!
-//! The groups' logs have all that is applied, and what a death takes of the state is applied again from them, from the mark
-//! on. Whatever moment it comes, what is found is the state as of some earlier mark, whole:
+//! The Raft log already has every applied command, so recovery replays the entries after the stored mark. That is
+//! correct as long as a crash at any point leaves the complete state of some earlier commit:
 //!
-//! - Commits are first made in memory (`recent.rs`). RocksDB gets what came of many of them, of all groups, as one batch.
-//! - Pairs, rows and mark lie in one column family: a batch is in one write buffer as a whole. RocksDB puts the buffers of
-//!   a family into files in the order in which they were filled. So a file that is there holds whole commits, and all
-//!   those before them are in files too.
-//! - Such a file does not wait for a sync of the groups' logs. So a loss of power may leave a state that is ahead of its log. What the
-//!   log lacks is committed, as it was applied, and so in ZooKeeper, where the node reads it again before it does anything else.
-//! - A state that begins (`live.rs`) is logged together with its generation: a generation that is named has a mark. A
-//!   restored one is flushed or ingested before its generation is named, while commits to it go on: a death in between leaves the old
-//!   state. One that is removed is not named any more, and what is left of it is removed by the next open. So what is
-//!   logged of a state comes before all of its commits, or behind them.
-//! - An orderly close flushes everything.
+//! - Commits first go to a write-back cache (`recent.rs`). RocksDB receives the result of many commits, of all groups,
+//!   as one batch.
+//! - Pairs, rows and marks share one column family, so a batch is wholly in one write buffer. RocksDB flushes a
+//!   family's buffers in the order in which they were filled. Each data file thus holds whole commits, and all earlier
+//!   commits are in files too.
+//! - A flush does not wait for a sync of the Raft log, so a power loss can leave a state that is ahead of its log. The
+//!   missing entries were applied, and hence committed. ZooKeeper has them, and the node reads them again at startup.
+//! - Only the creation, replacement and removal of a state use RocksDB's log, and they come before or after all of that
+//!   generation's commits. A new state's mark is logged in one batch with the record that makes it live (`live.rs`), so
+//!   a live generation always has a mark. A restored generation takes commits at once, but is recorded as live only
+//!   after it has been flushed or ingested, so a crash before that leaves the old state. A removal first deletes that
+//!   record, and the next open deletes any keys that remain.
+//! - A graceful close flushes everything.
 //!
-//! The entries must last until the state is flushed: each compaction of a log has RocksDB begin that (`Store::write`).
-//! A state that a death leaves behind the base of its log nevertheless is as good as lost, and restored from a snapshot.
-//! What is to be applied again is bounded by [`Options::recent_bytes`](crate::Options::recent_bytes) of commands that RocksDB
-//! has nothing of, and of the others by the write buffers of this family, of which there are at most three.
+//! The Raft log must keep its entries until their effects have been flushed, so each log compaction starts a flush
+//! (`Store::write`). If a crash still leaves a state behind the base of its log, the state is restored from a snapshot.
+//! The replay after a crash is bounded: [`Options::recent_bytes`](crate::Options::recent_bytes) of commands in the
+//! cache, plus those in the family's write buffers, of which there are at most three.
 //!
 //! # Why snapshots are cut by key and content, not by RocksDB's files
 //!
-//! Only chunks that the archive does not have are uploaded, so a snapshot must give the same bytes for what did not
-//! change. RocksDB's immutable files would give that on one node, until a compaction rewrites them; but the files of
-//! two nodes with the same state differ from the first flush on, so each new leader would upload everything anew, at
-//! the worst time. Ranges of sorted pairs that end where a hash of a key says so depend on the state alone: the same
-//! on every node, whatever was flushed, compacted, restored or written in another order, and a changed pair changes
-//! the chunk around it only. See `chunk.rs` for the format.
+//! The leader uploads only the chunks that are not stored yet, so unchanged data must produce the same chunks.
+//! RocksDB's immutable files would do that on one node, until a compaction rewrites them. But two nodes with the same
+//! state have different files from their first flush on. Each new leader would then upload the whole state, right after
+//! a failover.
+//!
+//! A chunk is therefore a range of sorted pairs, whose end is chosen by the hash of a key. Chunks depend only on the
+//! state, and not on the node, the order of writes, flushes, compactions or restores. A changed pair affects only the
+//! chunks near it. `chunk.rs` describes the format.
 
 mod chunk;
 mod command;

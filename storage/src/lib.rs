@@ -1,8 +1,10 @@
-//! What is durable on one node: the Raft log, hard state, identity, and a key-value machine.
+//! A node's local storage: the Raft log, hard state, identity, and a key-value state machine.
 //!
-//! A [`Store`] is one directory, held by one process at a time. All groups of the node share its log, so that one atomic write
-//! and one sync serve all of them, and its RocksDB, which has the states. A local disk is only a cache of what ZooKeeper holds: whatever is
-//! damaged here is moved aside and said, never repaired by guessing and never deleted, and the caller replays.
+//! A [`Store`] is one directory, which one process at a time may use. All groups of the node share its log, so one
+//! atomic write and one sync serve all of them. They also share its RocksDB, which holds their states.
+//!
+//! The local disk is only a cache of the data in ZooKeeper. Corrupt files are quarantined and reported. They are never
+//! repaired or deleted, and the caller recovers their contents from ZooKeeper.
 //!
 //! ```
 //! use bequest_storage::{Base, GroupMeta, HardState, LogBatch, LogEntry, Opened, Options, Store};
@@ -27,7 +29,7 @@
 //! # }
 //! ```
 //!
-//! It knows nothing of Raft, ZooKeeper or the network: it takes and returns data.
+//! The crate only stores and returns data. It does not depend on raft-rs, ZooKeeper or the network.
 //!
 //! # Features
 //!

@@ -1,7 +1,8 @@
-//! The Raft logs of all groups: one log of what was written to them, in files that are used again.
+//! The Raft logs of all groups, stored in one journal of recycled files.
 //!
-//! An entry goes to the disk once, in one write with those of all groups that came with it. Where it lies is kept in memory. Each
-//! file begins with all that is known then (`journal.rs`), so that the newest one is enough to go on from.
+//! The entries of all groups in one call go to the disk in a single write. Their locations are kept in memory. Each
+//! file starts with a checkpoint of all groups' metadata and entry locations (`journal.rs`), so recovery replays only
+//! the newest file.
 
 mod block;
 mod change;
@@ -16,14 +17,14 @@ use bytes::Bytes;
 
 use crate::ids::{GroupMeta, GroupUuid};
 
-/// One entry of a group's log. The store does not look into it.
+/// One entry of a group's log. The store does not interpret its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     /// Position in the log, from 1.
     pub index: u64,
     /// The entry's own Raft term.
     pub term: u64,
-    /// The entry's type, as the caller numbers them.
+    /// The entry's type, which the caller defines.
     pub kind: u8,
     /// Payload.
     pub data: Bytes,
@@ -33,10 +34,11 @@ pub struct LogEntry {
     pub hash: [u8; 16],
 }
 
-/// The position a log begins behind: the state at it comes from elsewhere. The default is the empty log's.
+/// The position that a log's first entry follows. The state at it comes from a snapshot or the state machine. The
+/// default is the base of a new log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Base {
-    /// Index of the last entry that is not in the log.
+    /// The index of the entry before the log's first.
     pub index: u64,
     /// Its term.
     pub term: u64,
@@ -44,7 +46,7 @@ pub struct Base {
     pub hash: [u8; 16],
 }
 
-/// The part of Raft's hard state that is kept. Nodes never vote for each other, so there is no vote.
+/// The stored part of Raft's hard state. It has no vote, because nodes never vote for each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// Highest term seen.
@@ -53,66 +55,66 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// The highest position known to be in ZooKeeper: a ZooKeeper that shows less went backwards.
+/// The highest position known to have been in ZooKeeper. If ZooKeeper shows less, it has been rolled back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     /// Highest term seen there.
     pub term: u64,
     /// Highest index seen there.
     pub index: u64,
-    /// The own term of the entry at that index.
+    /// The term of the entry at that index.
     pub entry_term: u64,
     /// The rolling hash at that index.
     pub hash: [u8; 16],
 }
 
-/// Changes to one group, done in the order of the fields, all or none of them.
+/// An atomic set of changes to one group's log. They are applied in the order of the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogBatch {
     /// The group.
     pub group: GroupUuid,
-    /// What to keep of its genesis; needed with the first batch of a group.
+    /// The group's metadata. It is required in a group's first batch.
     pub meta: Option<GroupMeta>,
-    /// Drop the whole log and begin behind this position.
+    /// Drops the whole log, and sets its base to this position.
     pub reset: Option<Base>,
-    /// Drop the entries from this index on. It must lie behind the base; behind the last entry it does nothing.
+    /// Drops the entries from this index on. It must be above the base. Beyond the last entry, it has no effect.
     pub truncate_from: Option<u64>,
-    /// Append these, ascending without gaps from the last index + 1.
+    /// The entries to append. They must continue the log without a gap.
     pub entries: Vec<LogEntry>,
-    /// Replace the hard state.
+    /// Replaces the hard state.
     pub hard_state: Option<HardState>,
-    /// Drop the entries up to and including this one, which must be in the log with this term and hash; at or below
-    /// the base it does nothing.
+    /// Drops the entries up to and including this one, which must be in the log with this term and hash. At or below
+    /// the base, it has no effect.
     pub compact_to: Option<Base>,
-    /// Replace what is known to be in ZooKeeper.
+    /// Replaces the highest position known to have been in ZooKeeper.
     pub known: Option<Known>,
 }
 
 impl LogBatch {
-    /// A batch that changes nothing in `group` yet.
+    /// Creates an empty batch for `group`.
     pub fn new(group: GroupUuid) -> Self {
         Self { group, ..Self::default() }
     }
 }
 
-/// What the disk holds of one group.
+/// A group's stored log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalLog {
-    /// What was kept of its genesis.
+    /// The group's metadata.
     pub meta: GroupMeta,
-    /// Where the log begins.
+    /// The position that the first entry follows.
     pub base: Base,
     /// The hard state; the default if none was written.
     pub hard_state: HardState,
-    /// What was known to be in ZooKeeper.
+    /// The highest position known to have been in ZooKeeper.
     pub known: Option<Known>,
-    /// Every entry behind the base, ascending without gaps.
+    /// A summary of every entry after the base, in order and without gaps.
     pub slots: Vec<LogSlot>,
-    /// The last of them with their payloads, from the index that was asked for on.
+    /// The entries from the requested index on, with their payloads.
     pub entries: Vec<LogEntry>,
 }
 
-/// What is told of an entry whose payload may have been left on disk.
+/// A summary of an entry, without its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSlot {
     /// Position in the log.
@@ -121,7 +123,7 @@ pub struct LogSlot {
     pub term: u64,
     /// Rolling hash of the log up to and including this entry.
     pub hash: [u8; 16],
-    /// Bytes of data and context.
+    /// The total size of its data and context.
     pub size: u64,
 }
 

@@ -1,6 +1,6 @@
-//! Byte formats of the small records: protobuf behind a CRC32C that also covers the key.
+//! The format of small records: a CRC32C, followed by a protobuf message.
 //!
-//! Covering the key finds a value that was written, or ended up, under another one.
+//! The checksum also covers the key, so it detects a value that is stored under the wrong key.
 
 use prost::Message;
 
@@ -9,7 +9,7 @@ use crate::ids::hex;
 
 const CRC_BYTES: usize = 4;
 
-/// The bytes to store under `key` for `record`.
+/// Encodes `record` with its checksum, for storage under `key`.
 pub(crate) fn seal(key: &[u8], record: &impl Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(CRC_BYTES + record.encoded_len());
     bytes.extend_from_slice(&[0; CRC_BYTES]);
@@ -19,19 +19,19 @@ pub(crate) fn seal(key: &[u8], record: &impl Message) -> Vec<u8> {
     bytes
 }
 
-/// Writes the CRC of `key` and the rest of `bytes` to the first four of `bytes`.
+/// Computes the CRC of `key` and `bytes[4..]`, and stores it in the first four bytes.
 pub(crate) fn seal_in_place(key: &[u8], bytes: &mut [u8]) {
     let crc = checksum(key, &bytes[CRC_BYTES..]);
     bytes[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// What [`seal`] stored.
+/// Verifies and decodes a record from [`seal`].
 pub(crate) fn open<R: Message + Default>(what: &str, key: &[u8], bytes: &[u8]) -> Result<R, StorageError> {
     let body = unseal(what, key, bytes)?;
     R::decode(body).map_err(|_| damaged(what, "undecodable", key))
 }
 
-/// What lies behind the CRC, once that was found right.
+/// Verifies the CRC, and returns the bytes after it.
 pub(crate) fn unseal<'a>(what: &str, key: &[u8], bytes: &'a [u8]) -> Result<&'a [u8], StorageError> {
     let Some((stored, body)) = bytes.split_first_chunk::<CRC_BYTES>() else {
         return Err(damaged(what, "too short", key));

@@ -1,4 +1,4 @@
-//! One node's store: opening it, whose it is, and the calls that reach its log and its key-value states.
+//! A node's store: opening it, its identity, and access to its log and key-value states.
 
 pub(crate) mod copy;
 mod machines;
@@ -17,11 +17,11 @@ use crate::latch::Latch;
 use crate::log::{check::check, journal::Journal, load::load, LocalLog, LogBatch, LogEntry};
 use crate::options::Options;
 
-/// What is durable on one node. Clones share one open store; the directory is free again when the last one, and
-/// everything made from it, is dropped.
+/// A node's local storage. Clones share one open store. The directory is unlocked when the last clone, and everything
+/// created from it, has been dropped.
 ///
-/// Every call may block on the disk. A failed write or sync ends the store: all later calls return
-/// [`StorageError::Poisoned`] until it is dropped and opened again.
+/// Any call may block on the disk. A failed write or sync stops the store: all later calls return
+/// [`StorageError::Poisoned`] until it is dropped and reopened.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
@@ -46,9 +46,9 @@ pub enum Opened {
     Created,
     /// The directory held a store.
     Existing,
-    /// The directory held a damaged store. It was moved aside, and an empty one created: the node replays everything.
+    /// The store was corrupt. It was quarantined and replaced by an empty one, so the node must recover all its groups.
     Quarantined {
-        /// Where the damaged files are now. The program never deletes them.
+        /// The location of the corrupt files. The program never deletes them.
         moved_to: PathBuf,
         /// What was found.
         reason: String,
@@ -71,7 +71,7 @@ impl Store {
     /// # Errors
     /// [`StorageError::InUse`], [`StorageError::ForeignDirectory`], [`StorageError::UnsupportedFormat`],
     /// [`StorageError::NeedsRocksDb`], [`StorageError::NewerRocksDb`]: nothing was changed.
-    /// [`StorageError::DiskFull`], [`StorageError::Io`], [`StorageError::Database`]: the system refused.
+    /// [`StorageError::DiskFull`], [`StorageError::Io`], [`StorageError::Database`]: a disk operation failed.
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<(Self, Opened), StorageError> {
         let directory = Arc::new(Directory::lock(dir.as_ref())?);
         #[cfg(feature = "rocksdb")]
@@ -99,12 +99,12 @@ impl Store {
         Ok((Self { shared: Arc::new(shared) }, opened))
     }
 
-    /// The directory the store lies in.
+    /// The store's directory.
     pub fn path(&self) -> &Path {
         self.shared.latch.directory().path()
     }
 
-    /// Whose directory this is; `None` until [`Store::set_identity`].
+    /// The cluster and node that the directory belongs to, or `None` before [`Store::set_identity`].
     ///
     /// # Errors
     /// The store is stopped.
@@ -112,10 +112,10 @@ impl Store {
         Ok(*self.shared.identity()?)
     }
 
-    /// Makes the directory that of `identity`, durably. Doing it again with the same one changes nothing.
+    /// Durably assigns the directory to `identity`. Repeating the call with the same identity has no effect.
     ///
     /// # Errors
-    /// [`StorageError::IdentityMismatch`] if it is another's: start nothing on it.
+    /// [`StorageError::IdentityMismatch`] if the directory has another identity. The node must not start on it.
     pub fn set_identity(&self, identity: Identity) -> Result<(), StorageError> {
         let mut current = self.shared.identity()?;
         match *current {
@@ -141,18 +141,18 @@ impl Store {
         Ok(groups)
     }
 
-    /// All that is stored of `group`'s log; `None` if the group was never written.
+    /// Loads the log of `group`, or returns `None` if the group was never written.
     ///
-    /// Those from `whole_from` on come with their payloads.
+    /// The entries from index `whole_from` on are returned with their payloads.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`]: bytes that are not what was written. [`Store::condemn`] the store and open
-    /// it again, or [`Store::forget`] the group; either way it is replayed from ZooKeeper.
+    /// [`StorageError::Damaged`] if the log is corrupt. Then [`Store::condemn`] the store and reopen it, or
+    /// [`Store::forget`] the group. In both cases the group must be recovered from ZooKeeper.
     pub fn load(&self, group: GroupUuid, whole_from: u64) -> Result<Option<LocalLog>, StorageError> {
         load(|| self.shared.log(), group, whole_from)
     }
 
-    /// The entries `low..high`, or as many of the first of them as fit in `bytes_max`; at least one.
+    /// Reads the entries `low..high`, or the longest prefix of them that fits in `bytes_max`, but at least one.
     ///
     /// # Errors
     /// [`StorageError::Unavailable`] if not all of them are in the log. [`StorageError::Damaged`] as for
@@ -167,13 +167,13 @@ impl Store {
         self.shared.log()?.read(group, low..high, bytes_max)
     }
 
-    /// Writes all of `batches`, in order, or nothing. On return it survives the death of the process; with `sync`, or after
-    /// [`Store::sync`], also that of the machine.
+    /// Atomically writes `batches`, in order. On return, the write survives a process crash. With `sync`, or after
+    /// [`Store::sync`], it also survives a power loss.
     ///
     /// # Errors
-    /// [`StorageError::Gap`], [`StorageError::InvalidBatch`], [`StorageError::UnknownGroup`]: nothing was written and
-    /// the store is well. Any other error stops the store, unless it is that the entry which a compaction names cannot be read: then
-    /// nothing was written. See [`Store::load`].
+    /// After [`StorageError::Gap`], [`StorageError::InvalidBatch`] or [`StorageError::UnknownGroup`], nothing was
+    /// written and the store remains usable. If the entry that a compaction names cannot be read, nothing was written
+    /// either; see [`Store::load`]. Any other error stops the store.
     pub fn write(&self, batches: &[LogBatch], sync: bool) -> Result<(), StorageError> {
         let mut log = self.shared.log()?;
         check(&log, batches)?;
@@ -182,8 +182,9 @@ impl Store {
         let compacted = batches.iter().zip(before).any(|(batch, base)| log.base(&batch.group) > base);
         drop(log);
         if compacted {
-            // States are durable later than the log, and the next compaction may drop the entries of what is applied by
-            // now. Not all is flushed in time for certain: a state that is found behind its log is restored.
+            // States become durable later than the log, and the next compaction may drop the entries that have been
+            // applied by now. The flush may not finish in time, but that is safe: a state that is behind its log's base
+            // is restored from a snapshot.
             #[cfg(feature = "rocksdb")]
             self.shared.database.begin_flush_of_states()?;
         }
@@ -193,21 +194,22 @@ impl Store {
         Ok(())
     }
 
-    /// Makes everything that [`Store::write`] wrote so far survive the death of the machine, of all groups alike. Not what
-    /// `KvMachine::commit` put in force: that is durable once RocksDB has flushed it, which
-    /// each compaction of a log begins and an orderly close waits for. What a death takes of it is applied again.
+    /// Makes every [`Store::write`] so far durable, for all groups.
+    ///
+    /// It does not cover `KvMachine::commit`. A commit is durable once RocksDB has flushed it: each log compaction
+    /// starts a flush, and a graceful close waits for one. Commits that a crash loses are replayed from the log.
     ///
     /// # Errors
-    /// Any error stops the store: what is on disk is not known, and a second sync may wrongly succeed. Also
-    /// [`StorageError::Vanished`] if the directory was removed under the running node.
+    /// Any error stops the store, because the disk's contents are unknown and a second sync could wrongly succeed. The
+    /// error is [`StorageError::Vanished`] if the directory was removed while in use.
     pub fn sync(&self) -> Result<(), StorageError> {
-        // One at a time: after one that failed, the next would succeed for pages that the system has dropped.
+        // One sync at a time: if one fails, a concurrent one could succeed for pages that the kernel has dropped.
         let _one = self.shared.syncing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut unsynced = self.shared.log()?.unsynced();
-        // Not while others wait for the log.
+        // The log is unlocked during the sync, so that writes can continue.
         self.shared.latch.sync(|| unsynced.sync())?;
         let freed = self.shared.log()?.note_synced(unsynced);
-        // Not before the log is let go of.
+        // Closing files can be slow, so it also happens outside the log's lock.
         drop(freed);
         Ok(())
     }
@@ -242,12 +244,12 @@ impl Store {
         machines::set_marks(self.shared.latch.directory(), group, bytes)
     }
 
-    /// Removes all that is stored of `group`: log, hard state, what was known, and state, durably.
-    /// A group that is not there is no error. The key-value machine of the group must have been dropped.
-    /// Without the `rocksdb` feature, a key-value state that another build wrote stays.
+    /// Durably removes the log, hard state, rollback record and state of `group`. An unknown group is not an error. The
+    /// group's key-value state machine must have been dropped. Without the `rocksdb` feature, a key-value state that
+    /// another build wrote remains.
     ///
     /// # Errors
-    /// The disk failed; the group may be there or gone.
+    /// If the disk has failed. The group may or may not have been removed.
     pub fn forget(&self, group: GroupUuid) -> Result<(), StorageError> {
         // A crash in between leaves a log without a state, which is replayed or restored.
         #[cfg(feature = "rocksdb")]
@@ -267,26 +269,26 @@ impl Store {
     /// record. The key-value machine of the group must have been dropped.
     ///
     /// # Errors
-    /// The disk failed; the state may be there or gone.
+    /// If the disk has failed. The state may or may not have been removed.
     #[cfg(feature = "rocksdb")]
     pub fn forget_state(&self, group: GroupUuid) -> Result<(), StorageError> {
         kv::generation::remove_state(&self.shared.database, group)
     }
 
-    /// Whether the store can still be used. Whatever ended it may have been told to somebody else, whoever read a damaged block, say;
-    /// or to nobody yet, where RocksDB failed beside all calls.
+    /// Checks that the store is still usable. The error that stopped it may have gone to another caller, such as the
+    /// reader of a corrupt block. A background failure of RocksDB may not have been reported at all yet.
     ///
     /// # Errors
-    /// [`StorageError::Poisoned`], with the cause, or what is found now.
+    /// [`StorageError::Poisoned`] with the original cause, or the failure that this call finds.
     pub fn check(&self) -> Result<(), StorageError> {
         #[cfg(feature = "rocksdb")]
         self.shared.database.look()?;
         self.shared.latch.check()
     }
 
-    /// Declares the local data damaged, for a reason only the caller can know. The store stops; the next
-    /// [`Store::open`] moves everything aside. For [`StorageError::Damaged`] this keeps the evidence, where
-    /// [`Store::forget`] removes it.
+    /// Declares the local data corrupt, for a reason that only the caller knows. The store stops, and the next
+    /// [`Store::open`] quarantines everything. After [`StorageError::Damaged`], this keeps the evidence, whereas
+    /// [`Store::forget`] deletes it.
     pub fn condemn(&self, reason: &str) {
         self.shared.latch.directory().condemn(reason);
         self.shared.latch.stop_for(reason);
@@ -320,10 +322,10 @@ impl fmt::Debug for Store {
 }
 
 impl Shared {
-    /// The log, unless an earlier failure stopped the store. Held while it is written: the next index is decided here.
+    /// Locks the log, unless the store is stopped. A write holds the lock from its validation until it is appended.
     pub(crate) fn log(&self) -> Result<MutexGuard<'_, Journal>, StorageError> {
         let log = self.log.lock().map_err(|_| {
-            // In the middle of a change perhaps: the log may not be what memory says.
+            // The panic may have interrupted a change, so the files and the in-memory index may differ.
             let (dir, cause) =
                 (self.latch.directory().path().to_owned(), "a thread panicked while it held the log".to_owned());
             self.latch.stop(StorageError::Database { dir, cause })

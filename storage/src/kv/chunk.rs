@@ -1,4 +1,4 @@
-//! The chunks of a snapshot: how sorted pairs are cut, written, and read back.
+//! Splits sorted pairs into snapshot chunks, and reads them back.
 //!
 //! ```text
 //! chunk = format (1) | kind (1) | body | CRC32C of all before it (4, little endian)
@@ -7,10 +7,10 @@
 //! end   (kind 3): EndRecord; it is the last chunk, and there is exactly one
 //! ```
 //!
-//! Lengths are LEB128. Pairs ascend by key through all chunks. A chunk ends behind a pair whose key's hash is low
-//! enough, once it has [`CHUNK_BYTES_MIN`], and before a pair that would take it above [`CHUNK_BYTES_MAX`]. The chance
-//! to end a chunk grows with the pair's size, so that chunks have about 256 KiB whether pairs are small or large. No
-//! chunk names an index or a time: an unchanged state gives unchanged chunks, the end included.
+//! Lengths are LEB128, and keys ascend across all chunks. Once a chunk has [`CHUNK_BYTES_MIN`], it ends after a pair
+//! whose key's hash is low enough. It also ends before a pair that would take it above [`CHUNK_BYTES_MAX`]. The chance
+//! that a pair ends a chunk grows with its size, so chunks average 256 KiB whether pairs are small or large. No chunk
+//! contains an index or a time, so an unchanged state gives identical chunks, including the last.
 
 use bytes::Bytes;
 use prost::Message;
@@ -18,7 +18,7 @@ use prost::Message;
 use crate::error::StorageError;
 use crate::kv::command::{check_key, VALUE_BYTES_MAX};
 
-/// Bound on a chunk's length.
+/// The maximum size of a chunk.
 pub const CHUNK_BYTES_MAX: usize = 512 << 10;
 const CHUNK_BYTES_MIN: usize = 128 << 10;
 
@@ -29,7 +29,7 @@ const END: u8 = 3;
 const HEADER_BYTES: usize = 2;
 const CRC_BYTES: usize = 4;
 const BODY_BYTES_MAX: usize = CHUNK_BYTES_MAX - HEADER_BYTES - CRC_BYTES;
-/// Bytes behind the minimum after which a chunk ends on average.
+/// The mean number of bytes by which a chunk exceeds the minimum.
 const CUT_BYTES_MEAN: u64 = 128 << 10;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -38,8 +38,8 @@ struct EndRecord {
     pairs: u64,
     #[prost(uint64, tag = "2")]
     state_bytes: u64,
-    /// Hash of the checksums of all chunks before this one, in order: tells a missing, repeated or exchanged one. What a chunk
-    /// holds, its own checksum and its name in the archive vouch for.
+    /// A hash of the checksums of all earlier chunks, in order. It detects a missing, repeated or reordered chunk. Each
+    /// chunk's content is protected by its own checksum, and by the hash under which it is stored.
     #[prost(bytes = "vec", tag = "3")]
     hash: Vec<u8>,
 }
@@ -78,7 +78,7 @@ impl<'a, E> Cutter<'a, E> {
         Ok(())
     }
 
-    /// Writes what is left, and the end.
+    /// Emits the remaining pairs and the end chunk.
     pub(super) fn finish(mut self) -> Result<(), E> {
         self.cut()?;
         let hash = self.hash.finalize().as_bytes().to_vec();
@@ -121,7 +121,7 @@ impl<'a, E> Cutter<'a, E> {
     }
 }
 
-/// Reads the chunks of one snapshot in order, and tells whether they are all there and right.
+/// Reads the chunks of one snapshot in order, and verifies that they are intact and complete.
 #[derive(Default)]
 pub(super) struct Reader {
     ordinal: u64,
@@ -129,13 +129,13 @@ pub(super) struct Reader {
     pairs: u64,
     state_bytes: u64,
     last_key: Vec<u8>,
-    /// A pair of which parts are still to come, with the length of its value.
+    /// A pair whose parts are incomplete: its key, the length of its whole value, and the value so far.
     partial: Option<(Vec<u8>, usize, Vec<u8>)>,
     ended: bool,
 }
 
 impl Reader {
-    /// Hands the pairs that `chunk` completes to `take`.
+    /// Verifies `chunk`, and passes each pair that it completes to `take`.
     pub(super) fn read(&mut self, chunk: &[u8], take: &mut dyn FnMut(&[u8], &[u8])) -> Result<(), StorageError> {
         let ordinal = self.ordinal;
         let result = self.read_chunk(chunk, take);
@@ -143,7 +143,7 @@ impl Reader {
         result.map_err(|reason| StorageError::ChunkDamaged { ordinal, reason })
     }
 
-    /// Bytes of the state, once the end was read.
+    /// Returns the state's size. Fails unless the end chunk has been read.
     pub(super) fn finish(&self) -> Result<u64, StorageError> {
         match self.ended {
             true => Ok(self.state_bytes),
@@ -217,7 +217,7 @@ impl Reader {
         if value.len() > VALUE_BYTES_MAX {
             return Err("value is too long");
         }
-        // A key is not empty, so the first one passes too.
+        // Keys are never empty, so the first one is above the initial `last_key`.
         if key <= self.last_key.as_slice() {
             return Err("keys do not ascend");
         }
@@ -230,11 +230,11 @@ impl Reader {
     }
 }
 
-/// Whether a chunk may end behind a pair of `size` bytes: with a chance of `size` in [`CUT_BYTES_MEAN`], but for the
-/// same key of the same size always or never.
+/// Whether a chunk may end after a pair of `size` bytes. The probability is `size` in [`CUT_BYTES_MEAN`], but the
+/// result depends only on the key and the size.
 fn ends_chunk(key: &[u8], size: usize) -> bool {
-    // CRCs of similar keys are similar; splitmix64's finalizer spreads them. Both are part of the format: another
-    // hash would cut every archived state anew.
+    // Similar keys have similar CRCs, which the finalizer of splitmix64 spreads out. Both are part of the format:
+    // another hash would move the chunk boundaries of every stored snapshot.
     let mut mixed = u64::from(crc32c::crc32c(key)).wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,22 +1,23 @@
-//! The messages of the key-value machine, as protobuf: what is proposed, asked, and answered.
+//! The protobuf messages of the key-value state machine: commands, queries and their results.
 //!
-//! A command that an older version does not know is `Invalid` to it: nodes of a group must run versions that know the
-//! same commands before a new one is proposed.
+//! An older release answers a command that it does not know with `Invalid`. Every node of a group must therefore
+//! support a new command before it is proposed, or the replicas diverge.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
-/// Bound on a key's length; a key is not empty.
+/// The maximum length of a key. A key must not be empty.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
-/// Bound on a value's length. What fits in one proposal is smaller.
+/// The maximum length of a value. A proposal's size limit allows slightly less.
 pub const VALUE_BYTES_MAX: usize = 512 << 10;
-/// Whoever keeps an answer keeps so much memory, at most, beside it.
+/// The size of the buffers that encoded responses share. A retained response keeps at most this much other memory
+/// alive.
 const ANSWERS_BYTES: usize = 4 << 10;
 
 /// A change to the state.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KvCommand {
-    /// Which one.
+    /// The command.
     #[prost(oneof = "kv_command::Command", tags = "1, 2, 3")]
     pub command: Option<kv_command::Command>,
 }
@@ -31,10 +32,10 @@ pub mod kv_command {
         /// Sets a value.
         #[prost(message, tag = "1")]
         Put(Put),
-        /// Removes a key; no error if it is absent.
+        /// Removes a key. An absent key is not an error.
         #[prost(message, tag = "2")]
         Delete(Delete),
-        /// Sets or removes, if the value is as expected.
+        /// Sets or removes a key if it has the expected value.
         #[prost(message, tag = "3")]
         CompareAndSet(CompareAndSet),
     }
@@ -73,10 +74,10 @@ pub mod kv_command {
     }
 }
 
-/// What a command did.
+/// The result of a command.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KvResponse {
-    /// Which outcome.
+    /// The outcome.
     #[prost(oneof = "kv_response::Response", tags = "1, 2, 3, 4")]
     pub response: Option<kv_response::Response>,
 }
@@ -94,10 +95,10 @@ pub mod kv_response {
         /// The value was not as expected.
         #[prost(message, tag = "2")]
         Conflict(Conflict),
-        /// The state may not grow.
+        /// The command would grow the state beyond its limit.
         #[prost(message, tag = "3")]
         StateFull(StateFull),
-        /// The bytes were no valid command.
+        /// The bytes are not a valid command.
         #[prost(message, tag = "4")]
         Invalid(Invalid),
     }
@@ -113,15 +114,15 @@ pub mod kv_response {
     /// The value was not as expected.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct Conflict {
-        /// The value; `None` if the key is absent.
+        /// The current value, or `None` if the key is absent.
         #[prost(bytes = "bytes", optional, tag = "1")]
         pub current: Option<Bytes>,
     }
 
-    /// The state may not grow. Deletes, and puts that shrink it, still pass.
+    /// The command would grow the state beyond its limit. Deletes, and puts that do not grow it, are still accepted.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct StateFull {
-        /// Bytes of all keys and values.
+        /// The total size of all keys and values.
         #[prost(uint64, tag = "1")]
         pub bytes: u64,
         /// The limit.
@@ -129,7 +130,7 @@ pub mod kv_response {
         pub limit: u64,
     }
 
-    /// The bytes were no valid command.
+    /// The bytes are not a valid command.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct Invalid {
         /// What is wrong.
@@ -138,10 +139,10 @@ pub mod kv_response {
     }
 }
 
-/// A question about the state.
+/// A read-only query of the state.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KvQuery {
-    /// Which one.
+    /// The query.
     #[prost(oneof = "kv_query::Query", tags = "1, 2")]
     pub query: Option<kv_query::Query>,
 }
@@ -150,7 +151,7 @@ pub struct KvQuery {
 pub mod kv_query {
     use bytes::Bytes;
 
-    /// One question.
+    /// One query.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub enum Query {
         /// A key's value.
@@ -172,22 +173,22 @@ pub mod kv_query {
     /// Asks for the pairs whose keys start with a prefix.
     #[derive(Clone, PartialEq, prost::Message)]
     pub struct Scan {
-        /// What the keys start with; empty for all.
+        /// The prefix of the keys. An empty prefix matches all keys.
         #[prost(bytes = "bytes", tag = "1")]
         pub prefix: Bytes,
-        /// Only keys greater than this one: the last of the answer before.
+        /// Returns only keys greater than this one. To continue a scan, pass the last key of its previous answer.
         #[prost(bytes = "bytes", optional, tag = "2")]
         pub after: Option<Bytes>,
-        /// How many at most; 0 for as many as [`SCAN_PAIRS_MAX`](crate::SCAN_PAIRS_MAX).
+        /// The maximum number of pairs. 0 means [`SCAN_PAIRS_MAX`](crate::SCAN_PAIRS_MAX).
         #[prost(uint32, tag = "3")]
         pub limit: u32,
     }
 }
 
-/// The answer to a question.
+/// The answer to a query.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct KvAnswer {
-    /// Which one.
+    /// The answer.
     #[prost(oneof = "kv_answer::Answer", tags = "1, 2")]
     pub answer: Option<kv_answer::Answer>,
 }
@@ -199,10 +200,10 @@ pub mod kv_answer {
     /// One answer.
     #[derive(Clone, PartialEq, prost::Oneof)]
     pub enum Answer {
-        /// To a get.
+        /// The answer to a get.
         #[prost(message, tag = "1")]
         Value(Value),
-        /// To a scan.
+        /// The answer to a scan.
         #[prost(message, tag = "2")]
         Pairs(Pairs),
     }
@@ -221,7 +222,7 @@ pub mod kv_answer {
         /// The pairs.
         #[prost(message, repeated, tag = "1")]
         pub pairs: Vec<super::KvPair>,
-        /// Whether there are more: scan again after the last key.
+        /// Whether more pairs match. To get them, scan again after the last key.
         #[prost(bool, tag = "2")]
         pub more: bool,
     }
@@ -298,7 +299,8 @@ impl KvResponse {
         Self { response: Some(kv_response::Response::StateFull(kv_response::StateFull { bytes, limit })) }
     }
 
-    /// Our own words only: a decoder's could differ between versions, and with them the nodes' answers.
+    /// `reason` must be our own text. A decoder's message could differ between releases, and then so would the
+    /// replicas' responses.
     pub(super) fn invalid(reason: &'static str) -> Self {
         Self { response: Some(kv_response::Response::Invalid(kv_response::Invalid { reason: reason.to_owned() })) }
     }
@@ -326,12 +328,12 @@ impl KvAnswer {
     }
 }
 
-/// Gives answers to commands: most have a few bytes, and many are given at once.
+/// Encodes responses into shared buffers. Most have only a few bytes, and many are produced at once.
 #[derive(Default)]
 pub(super) struct Answers {
-    /// Where one is put together.
+    /// The scratch buffer in which a response is encoded.
     place: Vec<u8>,
-    /// Memory that they lie in, one behind the other, until it is full.
+    /// The unused rest of the current shared buffer.
     room: BytesMut,
 }
 
@@ -350,7 +352,7 @@ impl Answers {
     }
 }
 
-/// Whether a command may be carried out, or why not.
+/// Checks the lengths of a command's key and values.
 pub(super) fn check(command: &kv_command::Command) -> Result<(), &'static str> {
     use kv_command::Command;
     let (key, values) = match command {

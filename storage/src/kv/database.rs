@@ -1,4 +1,4 @@
-//! RocksDB behind a latch: the first failure that leaves the disk in doubt ends this handle.
+//! RocksDB behind the store's failure latch: the first error that leaves the disk's contents unknown stops the store.
 
 pub(crate) mod files;
 pub(crate) mod pace;
@@ -30,9 +30,9 @@ pub(crate) const STATE: &str = "state";
 
 const FAMILIES: [(&str, Family); 2] = [(META, Family::Meta), (STATE, Family::State)];
 
-/// Pause before a write that RocksDB holds back is tried again.
+/// The delay before a stalled write is retried.
 const HELD_BACK: Duration = Duration::from_millis(1);
-/// A write that is held back for so long may wait for room on a full disk.
+/// A write that has stalled for this long may be waiting for space on a full disk.
 const HELD_BACK_MAX: Duration = Duration::from_secs(2);
 
 /// The open RocksDB of one directory.
@@ -44,12 +44,12 @@ pub(crate) struct Database {
     pace: Pace,
     /// Files that were built for ingestion, which numbers the next one.
     staged: AtomicU64,
-    /// Failures of flushes and merges that RocksDB counts, and got over.
+    /// RocksDB's count of failed flushes and compactions when it was last seen to have recovered from them.
     healed: AtomicU64,
     /// Bytes of removed states in files, since [`Self::reclaim`] last flushed.
     garbage_bytes: AtomicU64,
     pub(crate) store_latch: Arc<Latch>,
-    /// How often a write was.
+    /// The number of write stalls.
     #[cfg(test)]
     pub(crate) held_back: std::sync::atomic::AtomicUsize,
 }
@@ -99,17 +99,16 @@ impl Database {
             .ok_or_else(|| StorageError::Damaged { what: "column family is missing".to_owned(), key: name.to_owned() })
     }
 
-    /// Puts the changes of one commit in force, all or none of them. Durable is what [`Database::write_back`] and a flush
-    /// of RocksDB's took on.
+    /// Atomically commits `changes`. They are durable only after [`Database::write_back`] and a flush.
     ///
-    /// They came of `commands` bytes of commands, which a death would have applied again.
+    /// `commands` is the total size of the commands that produced them, which a crash would cause to be replayed.
     pub(crate) fn commit<'a>(
         &self,
         space: Space,
         commands: usize,
         changes: impl Iterator<Item = Change<'a>> + Clone,
     ) -> Result<(), StorageError> {
-        // What stays in memory must fail too, once the store is stopped.
+        // A stopped store must also reject commits that would stay in the cache.
         self.rocks()?;
         self.pace(commands)?;
         if changes.clone().any(|(_, _, value)| value.is_some_and(is_long)) {
@@ -121,31 +120,31 @@ impl Database {
         }
     }
 
-    /// Gives RocksDB all that was committed.
+    /// Writes all cached commits to RocksDB.
     pub(crate) fn write_back(&self) -> Result<(), StorageError> {
         self.recent.write_back(&self.family(STATE)?, |batch| self.write_unlogged(batch))
     }
 
-    /// Writes all of `batch`, or nothing. Survives the death of the process; `sync`: also that of the machine.
+    /// Atomically writes `batch` through RocksDB's log. It survives a process crash, and with `sync` also a power loss.
     pub(crate) fn write(&self, batch: &WriteBatch, sync: bool) -> Result<(), StorageError> {
         self.put(true, sync, || WriteBatch::from_data(batch.data()))
     }
 
-    /// Writes past RocksDB's log: nothing is durable before a flush of the column family. RocksDB flushes when a buffer is
-    /// full, when its log grows too long, and when it is closed, and first syncs what was logged before: nothing that
-    /// is not logged overtakes that. The batch is copied.
+    /// Writes a copy of `batch`, bypassing RocksDB's log, so that it is not durable until the column family is flushed.
+    ///
+    /// RocksDB flushes when a write buffer is full, when its log grows too long, and when it is closed. It syncs its
+    /// log first, so an unlogged write never becomes durable before an earlier logged one.
     pub(crate) fn write_unlogged(&self, batch: &WriteBatch) -> Result<(), StorageError> {
         self.put(false, false, || WriteBatch::from_data(batch.data()))
     }
 
-    /// RocksDB consumes the batch, so `build` is called again after a write that was held back.
+    /// RocksDB consumes the batch, so `build` is called again after a write stall.
     fn put(&self, logged: bool, sync: bool, mut build: impl FnMut() -> WriteBatch) -> Result<(), StorageError> {
         let mut options = WriteOptions::default();
         options.disable_wal(!logged);
         options.set_sync(sync);
-        // A write that RocksDB holds back waits in it for as long as it takes to free memory or to merge files. If that fails
-        // because the disk is full, RocksDB tries again until there is room, and the write would wait as long: hours, and
-        // without a word.
+        // By default, a stalled write blocks inside RocksDB until a flush or compaction has finished. On a full disk,
+        // RocksDB retries those until there is space, so the write could block for hours without an error.
         options.set_no_slowdown(true);
         let began = Instant::now();
         loop {
@@ -189,21 +188,21 @@ impl Database {
         })
     }
 
-    /// Asks RocksDB whether it still works. After a flush or a merge of files that failed for good it says so only to the next write,
-    /// and what machines commit may stay in front of it for long.
+    /// Checks that RocksDB still works. It reports a fatal failure of a flush or compaction only to the next write, and
+    /// the write-back cache can delay that write for a long time.
     ///
     /// # Errors
-    /// It does not, or this handle was ended before.
+    /// If RocksDB has failed, or the store was already stopped.
     pub(crate) fn look(&self) -> Result<(), StorageError> {
         self.check()?;
         match self.write_nothing() {
-            // Writes wait for a flush or a merge, which is under way.
+            // Writes are stalled by a flush or compaction in progress, which is not a failure.
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(()),
             written => written.map_err(|error| self.latch(error)),
         }
     }
 
-    /// An empty write is held back as any other, and told of a full disk.
+    /// Sends an empty write. Like any other, it reports a stall or a full disk.
     fn write_nothing(&self) -> Result<(), rocksdb::Error> {
         let mut options = WriteOptions::default();
         options.set_no_slowdown(true);
@@ -211,7 +210,7 @@ impl Database {
         self.rocks.write_opt(WriteBatch::default(), &options)
     }
 
-    /// Returns when a write that is held back since `began` may be tried again.
+    /// Waits until a write that has been stalled since `began` can be retried.
     #[expect(
         clippy::disallowed_methods,
         reason = "RocksDB has no way to wait until it lets writes go on, but for ever"
@@ -233,7 +232,7 @@ impl Database {
         }
     }
 
-    /// Ends this handle if a flush or a merge of files ever failed: RocksDB may be waiting for room on the disk.
+    /// Stops the store if a flush or compaction has failed and not recovered. RocksDB may be waiting for disk space.
     fn refuse_after_failure(&self) -> Result<(), StorageError> {
         if !self.has_failed()? {
             return Ok(());
@@ -243,19 +242,19 @@ impl Database {
         Err(self.stop(StorageError::Database { dir: self.path().to_owned(), cause }))
     }
 
-    /// Whether a flush or a merge of files has failed, and this may not have healed.
+    /// Whether a flush or compaction has failed, and is not known to have recovered.
     fn has_failed(&self) -> Result<bool, StorageError> {
-        // It counts those of all column families, never down, in the default one.
+        // The default column family counts the failures of all families, and the count never decreases.
         let failed = self.rocks()?.property_int_value(properties::BACKGROUND_ERRORS);
         let failed = failed.map_err(|error| self.latch(error))?.unwrap_or(0);
         if failed > self.healed.load(Relaxed) && self.has_nothing_to_do()? {
-            // What failed was tried again, and done.
+            // No work is pending, so RocksDB has retried the failed job successfully.
             self.healed.fetch_max(failed, Relaxed);
         }
         Ok(failed > self.healed.load(Relaxed))
     }
 
-    /// Whether no flush and no merge of the states is due or under way.
+    /// Whether the states have no flush or compaction pending.
     fn has_nothing_to_do(&self) -> Result<bool, StorageError> {
         let due =
             [properties::NUM_IMMUTABLE_MEM_TABLE, properties::MEM_TABLE_FLUSH_PENDING, properties::COMPACTION_PENDING];
@@ -267,7 +266,7 @@ impl Database {
         Ok(true)
     }
 
-    /// Makes all that machines committed durable, of all groups.
+    /// Makes the commits of all groups durable.
     pub(crate) fn flush_states(&self) -> Result<(), StorageError> {
         self.write_back()?;
         self.wait_for_a_flush_to_begin()?;
@@ -284,7 +283,8 @@ impl Database {
         self.flush_states()
     }
 
-    /// A flush waits as a write does, and cannot be told not to. Behind a failure that has not healed it would wait for hours.
+    /// Waits, for a bounded time, while a flush would stall after a failure. A flush has no option to fail instead of
+    /// stalling, so it could block for hours.
     #[expect(clippy::disallowed_methods, reason = "as for a write that is held back")]
     fn wait_for_a_flush_to_begin(&self) -> Result<(), StorageError> {
         let began = Instant::now();
@@ -297,10 +297,10 @@ impl Database {
         Ok(())
     }
 
-    /// Whether a flush of the states would wait before it begins: until files are merged, or other flushes are done.
+    /// Whether a flush of the states would stall until a compaction or an earlier flush has finished.
     fn flush_would_wait(&self) -> Result<bool, StorageError> {
         let files = self.level_0_files()?;
-        // With one file more RocksDB would hold back writes, and lets no flush begin that makes it.
+        // RocksDB delays a flush whose new file would cause a write stall.
         let merging = files + 1 >= LEVEL_0_FILES_MAX as u64;
         Ok(merging
             || self.count_of_states(properties::IS_WRITE_STOPPED)? > 0
@@ -316,8 +316,8 @@ impl Database {
         Ok(count.map_err(|error| self.latch(error))?.unwrap_or(0))
     }
 
-    /// Has RocksDB flush what machines committed so far, and does not wait until it has. Does nothing where that would wait all
-    /// the same, behind another flush, or after one that failed; nor while compaction is behind.
+    /// Starts to flush all commits so far, without waiting for the flush. Does nothing if another flush is running, if
+    /// the call would stall, after a failed flush, or while compaction is behind.
     pub(crate) fn begin_flush_of_states(&self) -> Result<(), StorageError> {
         let flushing = self.count_of_states(properties::NUM_IMMUTABLE_MEM_TABLE)? > 0;
         // A small file would slow writers down as much as a full one.
@@ -329,7 +329,7 @@ impl Database {
         let mut options = FlushOptions::default();
         options.set_wait(false);
         match self.rocks()?.flush_cf_opt(&self.family(STATE)?, &options) {
-            // Writes are held back since then, for another flush or a merge of files.
+            // A write stall has begun since the checks above.
             Err(error) if error.kind() == ErrorKind::TryAgain => Ok(()),
             begun => begun.map_err(|error| self.latch(error)),
         }
@@ -340,20 +340,21 @@ impl Database {
         self.rocks()?.get_cf(&handle, key).map_err(|error| self.latch(error))
     }
 
-    /// Ends this handle because of what RocksDB reported, and tells what that was.
+    /// Stops the store because of a RocksDB error, and converts that error.
     ///
-    /// Nothing is tried again: after a failed sync the system may have dropped the very pages that were not written,
-    /// and report success the next time.
+    /// Nothing is retried. After a failed sync, the kernel may have dropped the unwritten pages, and the next sync
+    /// would then report success.
     pub(crate) fn latch(&self, error: rocksdb::Error) -> StorageError {
         let failure = classify(&error);
         if let OpenFailure::Damaged(what) = &failure {
-            // RocksDB finds a corrupt block only when it reads it. The next open would succeed and meet it again.
+            // RocksDB finds a corrupt block only when it reads it. Without this, the next open would succeed and later
+            // fail on the same block.
             files::condemn(self.store_latch.directory(), what);
         }
         self.stop(failure.into_error(self.path().to_owned()))
     }
 
-    /// Ends this handle because of `error`.
+    /// Stops the store because of `error`.
     pub(crate) fn stop(&self, error: StorageError) -> StorageError {
         self.store_latch.stop(error)
     }
@@ -361,14 +362,14 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
-        // RocksDB flushes what it has when it is closed.
+        // RocksDB flushes its write buffers when it is closed, so the cache must be in them by then.
         if let Err(error) = self.write_back() {
             tracing::debug!(%error, "the last commits will be applied again at the next start");
         }
     }
 }
 
-/// Why RocksDB could not do what was asked.
+/// The kind of a RocksDB error.
 #[derive(Debug)]
 pub(crate) enum OpenFailure {
     Damaged(String),
@@ -397,7 +398,7 @@ fn classify(error: &rocksdb::Error) -> OpenFailure {
         _ if no_space.iter().any(|words| text.contains(words)) => OpenFailure::DiskFull(text.to_owned()),
         ErrorKind::Corruption => OpenFailure::Damaged(text.to_owned()),
         ErrorKind::IOError if text.contains("lock file") || text.contains("lock hold") => OpenFailure::InUse,
-        // What the disk cannot read is as damaged as what is wrong: every life would meet it again.
+        // An unreadable block counts as corruption, because every restart would fail on it again.
         ErrorKind::IOError
             if text.contains("Input/output error") && reading.iter().any(|words| text.contains(words)) =>
         {
@@ -415,7 +416,7 @@ fn open_rocks(path: &Path, create: bool, tuning: &Tuning) -> Result<Rocks, OpenF
     Rocks::open_cf_descriptors(&options, path, families).map_err(|error| classify_open(&error))
 }
 
-/// As [`classify`], for an existing database: files that are missing are damage there.
+/// Like [`classify`], for an error while opening. A missing file or column family then counts as corruption.
 fn classify_open(error: &rocksdb::Error) -> OpenFailure {
     match classify(error) {
         // The library was built without LZ4.

@@ -10,7 +10,7 @@ use crate::record;
 
 const GROUP_PREFIX: u8 = b'g';
 
-/// The key in `meta` of which generation of a group's key-value state is the live one.
+/// The key, in the column family `meta`, of the record that names a group's live generation.
 fn generation_key(group: &GroupUuid) -> Vec<u8> {
     [&[GROUP_PREFIX], group.as_slice()].concat()
 }
@@ -21,7 +21,7 @@ struct GenerationRecord {
     generation: u64,
 }
 
-/// Which generation of the group's key-value state is the live one.
+/// Reads the group's live generation, if it has one.
 pub(crate) fn read_generation(database: &Database, group: GroupUuid) -> Result<Option<Space>, StorageError> {
     let key = generation_key(&group);
     let Some(bytes) = database.get(META, &key)? else { return Ok(None) };
@@ -30,7 +30,7 @@ pub(crate) fn read_generation(database: &Database, group: GroupUuid) -> Result<O
     space.map(Some).ok_or_else(|| record::damaged("state generation", "out of range", &key))
 }
 
-/// Adds to `batch` that this generation is the live one of its group.
+/// Adds to `batch` the record that makes `space` the live generation of its group.
 pub(crate) fn put_generation(database: &Database, batch: &mut WriteBatch, space: Space) -> Result<(), StorageError> {
     let key = generation_key(&space.group);
     let value = record::seal(&key, &GenerationRecord { generation: space.generation });
@@ -66,7 +66,7 @@ pub(crate) fn remove_state(database: &Database, group: GroupUuid) -> Result<(), 
     Ok(())
 }
 
-/// The spaces in which anything lies, in the order of their keys.
+/// The spaces that hold any keys, in key order.
 pub(super) fn spaces(database: &Database) -> Result<Vec<Space>, StorageError> {
     spaces_in(database, ReadOptions::default())
 }
@@ -88,28 +88,29 @@ fn spaces_in(database: &Database, range: ReadOptions) -> Result<Vec<Space>, Stor
     Ok(found)
 }
 
-/// Deletes everything in `space`, and gives back at once what files hold nothing else; an iterator that is open keeps them.
-/// No live generation may be here.
+/// Deletes all keys of `space`, which must not be a live generation. Files that hold nothing else are freed at once,
+/// unless an open iterator uses them.
 ///
-/// A crash before the end leaves some of it, which is of no live generation: the next open deletes it.
+/// A crash during the deletion leaves keys of no live generation, which the next open deletes.
 pub(super) fn remove_space(database: &Database, space: Space) -> Result<(), StorageError> {
     let family = database.family(STATE)?;
     let (low, high) = (space.prefix(), space.next().prefix());
-    // Or it would be written behind the deletion. Nothing is committed here any more.
+    // Cached changes would otherwise be written after the deletion. This space receives no more commits.
     database.recent.forget(&low);
     let freed = database.rocks()?.delete_file_in_range_cf(&family, low, high);
     freed.map_err(|error| database.latch(error))?;
-    // Last: in a file that went may have been the deletion of what is in another that stayed.
+    // The range deletion comes last, because a deleted file may have held the tombstones of keys in a remaining file.
     let mut batch = WriteBatch::default();
     batch.delete_range_cf(&family, low, high);
-    // Durable before anything else is put here: a loss of power may take the end of one of RocksDB's logs and leave the next one.
+    // It must be durable before the space is reused: a power loss can drop the end of one RocksDB log but keep the
+    // next.
     database.write(&batch, true)?;
     // Files in level 0 and files shared with other states remain.
     let remaining = database.rocks()?.get_approximate_sizes_cf(&family, &[Range::new(&low, &high)]);
     database.reclaim(remaining.iter().sum())
 }
 
-/// How far the log is applied, and how large the state is.
+/// A state's applied index and size.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mark {
     pub(super) applied: u64,
@@ -117,7 +118,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Its key and what is stored there.
+    /// Returns the mark's key and encoded value.
     pub(super) fn record(self, space: Space) -> (Vec<u8>, Vec<u8>) {
         let key = space.key(MARK, &[]);
         let record = record::seal(&key, &MarkRecord { applied: self.applied, state_bytes: self.state_bytes });

@@ -1,38 +1,40 @@
-//! How long the values of many keys are: all that another change needs to know of what it replaces.
+//! A cache of value lengths, which is all that a write needs to know about the value that it replaces.
 //!
-//! A state counts its bytes, so each put needs the length of the value before. From RocksDB that costs more than all else that a
-//! put does, a block read from a file for most keys. Here it is 16 bytes for a key, found by its hash alone.
+//! The state tracks its size, so each put needs the length of the old value. Reading that from RocksDB usually costs a
+//! block read, which is more than the rest of the put. This cache takes 16 bytes per key, and identifies keys only by
+//! their hash.
 
 use std::hash::{BuildHasher, RandomState};
 
-/// Places in which an entry may be.
+/// The number of slots in a set.
 const WAYS: usize = 4;
-/// Bits of an entry that are the length. The others are the hash.
+/// The number of low bits of an entry that hold the length. The others hold the hash.
 const LENGTH_BITS: u32 = 32;
 const HASH_BITS: u32 = u128::BITS - LENGTH_BITS;
-/// In place of a length: there is no value.
+/// The length that marks a key as absent.
 const ABSENT: u32 = u32::MAX;
 
-/// As large as what a processor reads from memory at once.
+/// One set of slots, the size of a CPU cache line.
 #[derive(Clone, Copy, Default)]
 #[repr(align(64))]
 struct Set([u128; WAYS]);
 
-/// The lengths of as many values as fit. It forgets, but what it tells is so.
+/// A set-associative cache of value lengths. It may evict entries, but returns the latest length that was set.
 ///
-/// Two keys are taken for the same if 96 bits of their hashes are. For four million keys the chance is one in 10²² at each
-/// question, and nobody can look for such keys: the hashes differ in each process (SipHash, Aumasson and Bernstein 2012).
+/// Two keys are treated as equal if 96 bits of their hashes are. With four million keys, the chance of that is one in
+/// 10²² per lookup. Clients cannot search for collisions, because each process uses random hash keys (SipHash, Aumasson
+/// and Bernstein 2012).
 pub(crate) struct Lengths {
     hashers: [RandomState; 2],
     sets: Vec<Set>,
     sets_max: usize,
-    /// Entries, of which none is 0.
+    /// The number of occupied slots. An empty slot is 0.
     count: usize,
 }
 
 impl Lengths {
-    /// Takes so many bytes of memory at most, and half as much again while it grows: it begins with little, and doubles when
-    /// it is half full.
+    /// Creates a cache of at most `bytes_max` bytes, plus half of that while it grows. It starts small, and doubles
+    /// whenever it is half full.
     pub(crate) fn new(bytes_max: usize) -> Self {
         let sets_max = match bytes_max / size_of::<Set>() {
             0 => 0,
@@ -42,7 +44,7 @@ impl Lengths {
         Self { hashers, sets: vec![Set::default(); sets_max.min(1)], sets_max, count: 0 }
     }
 
-    /// The length of the value under `key`, or that there is none; `None` if that is not known.
+    /// The length of the value of `key`. Returns `Some(None)` if the key is absent, and `None` on a cache miss.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<usize>> {
         let hash = self.hash(key);
         let set = self.sets.get(self.place(hash))?;
@@ -51,7 +53,7 @@ impl Lengths {
         Some((length != ABSENT).then_some(length as usize))
     }
 
-    /// Remembers the length of the value under `key`, or that there is none.
+    /// Records the length of the value of `key`, or `None` if the key is absent.
     pub(crate) fn set(&mut self, key: &[u8], length: Option<usize>) {
         if self.count * 2 >= self.sets.len() * WAYS && self.sets.len() < self.sets_max {
             self.grow();
@@ -61,7 +63,7 @@ impl Lengths {
         self.put(entry);
     }
 
-    /// Forgets everything.
+    /// Removes all entries.
     pub(crate) fn clear(&mut self) {
         self.sets = vec![Set::default(); self.sets_max.min(1)];
         self.count = 0;
@@ -82,7 +84,7 @@ impl Lengths {
         let Some(Set(set)) = self.sets.get_mut(place) else { return };
         let same = set.iter().position(|other| *other != 0 && *other >> LENGTH_BITS == hash);
         let free = || set.iter().position(|other| *other == 0);
-        // Where all are taken, some other key is forgotten: which, the highest bits say.
+        // If the set is full, the hash's highest bits choose the entry to evict.
         let way = same.or_else(free).unwrap_or((hash >> (HASH_BITS - WAYS.ilog2())) as usize);
         self.count += usize::from(set[way] == 0);
         set[way] = entry;
@@ -124,7 +126,7 @@ mod tests {
                 assert!(lengths.sets.len() * size_of::<Set>() <= bytes_max);
             }
             assert!(bytes_max > 0 || known == 0);
-            // Half full at most: few are crowded out, other ones in each process.
+            // The cache is at most half full, so only a few keys are evicted. Which ones differs between runs.
             assert!(bytes_max < 1 << 20 || known > 15_000, "{known}");
             lengths.clear();
             assert!((0..1000).all(|number| lengths.get(&key(number)).is_none()));

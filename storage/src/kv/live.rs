@@ -1,4 +1,4 @@
-//! The generation of a group's state that is in force. The machine commits to it, and a restore replaces it.
+//! The live generation of a group's state. The state machine commits to it, and a restore replaces it.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -12,22 +12,22 @@ use crate::kv::generation::{put_generation, put_mark, read_generation, read_mark
 use crate::kv::space::Space;
 
 pub(super) struct Live {
-    /// Dropped first, as it waits until the state in force is named.
+    /// Dropped first, which waits until a restored generation has been recorded as live.
     pub(super) keeping: Option<Keeping>,
     pub(super) database: Arc<Database>,
     pub(super) space: Space,
-    /// The latest generation that was begun.
+    /// The highest generation that was started, even if its restore was abandoned.
     pub(super) newest: u64,
-    /// As committed.
+    /// The mark of the last commit.
     pub(super) mark: Mark,
-    /// Bytes of the state with what is pending.
+    /// The state's size, including uncommitted changes.
     pub(super) state_bytes: u64,
     pub(super) failed: Option<StorageError>,
 }
 
 impl Live {
     pub(super) fn open(database: Arc<Database>, group: GroupUuid) -> Result<Self, StorageError> {
-        // What an earlier machine of this group committed may not be there yet.
+        // The commits of this group's previous state machine may still be in the cache.
         database.write_back()?;
         let space = read_generation(&database, group)?.map_or_else(|| create(&database, group), Ok)?;
         let mark = read_mark(&database, space)?;
@@ -35,14 +35,14 @@ impl Live {
         Ok(Self { keeping: None, database, space, newest, mark, state_bytes, failed: None })
     }
 
-    /// Puts a restored generation in force at once, and makes it durable in the background.
+    /// Switches to a restored generation at once, and makes it durable in the background.
     pub(super) fn replace(&mut self, space: Space, mark: Mark) {
         self.keeping = Some(Keeping::begin(&self.database, self.space, space));
         (self.space, self.mark, self.state_bytes, self.failed) = (space, mark, mark.state_bytes, None);
     }
 }
 
-/// A new state: empty, and in force. A crash leaves all of it or nothing.
+/// Creates an empty state and makes it live. One batch writes both records, so a crash leaves both or neither.
 fn create(database: &Database, group: GroupUuid) -> Result<Space, StorageError> {
     let space = Space { group, generation: 1 };
     let mut batch = WriteBatch::default();
@@ -52,21 +52,22 @@ fn create(database: &Database, group: GroupUuid) -> Result<Space, StorageError> 
     Ok(space)
 }
 
-/// The thread that makes a restored state durable. Dropping it waits for that.
+/// The thread that makes a restored state durable. Dropping this waits for the thread.
 pub(super) struct Keeping(Option<JoinHandle<()>>);
 
 impl Keeping {
     fn begin(database: &Arc<Database>, old: Space, new: Space) -> Self {
         let keep = move |database: &Database| {
             if let Err(error) = keep(database, old, new) {
-                // A disk that fails has ended the store, and whoever uses it next is told. The next open removes what is left.
+                // A disk failure has stopped the store, which reports it to its next caller. The next open removes the
+                // remains.
                 tracing::warn!(%error, generation = new.generation, "cannot keep a restored state");
             }
         };
         let theirs = database.clone();
         let thread = std::thread::Builder::new().name("kv-restored".to_owned()).spawn(move || keep(&theirs));
         if thread.is_err() {
-            // The system has no thread left: it takes longer then.
+            // No thread could be started, so do the work synchronously.
             keep(database);
         }
         Self(thread.ok())
@@ -76,13 +77,15 @@ impl Keeping {
 impl Drop for Keeping {
     fn drop(&mut self) {
         if let Some(thread) = self.0.take() {
-            // It does not panic, or the hook has told it.
+            // If it has panicked, the panic hook has already reported that.
             let _ = thread.join();
         }
     }
 }
 
-/// Names `new` the live generation once all of it is in files, with what was committed to it since, and removes `old`.
+/// Flushes `new` with its commits so far, records it as the live generation, and then removes `old`.
+///
+/// In this order, the generation that is recorded as live is complete on disk at every crash point.
 fn keep(database: &Database, old: Space, new: Space) -> Result<(), StorageError> {
     database.flush_states()?;
     let mut batch = WriteBatch::default();

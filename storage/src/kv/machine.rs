@@ -17,16 +17,16 @@ use crate::kv::{gaps::Gaps, generation::Mark, live::Live, restore::KvRestore, sn
 /// A restored backup continues at the index `epoch << EPOCH_SHIFT`.
 const EPOCH_SHIFT: u32 = 52;
 
-/// Bound on the pairs of one scan's answer.
+/// The maximum number of pairs in the answer to a scan.
 pub const SCAN_PAIRS_MAX: u32 = 10_000;
-/// Bound on the bytes of one scan's answer; a first pair always fits.
+/// The maximum size of the pairs in the answer to a scan. The first pair is always included.
 pub const SCAN_BYTES_MAX: usize = 1 << 20;
 
-/// Limits of a key-value machine.
+/// The limits of a key-value state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KvOptions {
-    /// Bytes of all keys and values together above which the state may not grow. It decides what a command does, so
-    /// it must be the same on all nodes of the group at each index.
+    /// The limit on the total size of all keys and values. It affects the result of commands, so it must be the same on
+    /// all nodes of the group at each index.
     pub state_bytes_max: u64,
 }
 
@@ -36,20 +36,20 @@ impl Default for KvOptions {
     }
 }
 
-/// How far a machine's durable state reaches.
+/// The position of a state machine's stored state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Index of the last entry whose effect is in the state; 0 for a new one.
+    /// The index of the last entry that the state reflects, or 0 for a new state.
     pub applied: u64,
     /// The caller's rows as of that index, in the order of their keys.
     pub rows: Vec<(Bytes, Bytes)>,
 }
 
-/// Why a query has no answer.
+/// Why a query failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KvError {
-    /// The bytes are no query, or one that makes no sense.
+    /// The bytes are not a valid query.
     #[error("query is malformed: reason={reason}")]
     Malformed {
         /// What is wrong with it.
@@ -60,15 +60,15 @@ pub enum KvError {
     Storage(#[from] StorageError),
 }
 
-/// The key-value state of one group. One machine per group may be open at a time.
+/// The key-value state of one group. At most one `KvMachine` per group may be open at a time.
 pub struct KvMachine {
     pub(super) live: Live,
     options: KvOptions,
-    /// What was applied and not yet committed; later commands see it.
+    /// Changes that were applied but not yet committed. Later commands see them.
     pub(super) pending: HashMap<Bytes, Option<Bytes>, ahash::RandomState>,
-    /// Bytes of the commands that were.
+    /// The total size of the commands applied since the last commit.
     commands: usize,
-    /// Where keys are put together.
+    /// A scratch buffer for building keys.
     place: Vec<u8>,
     answers: Answers,
     gaps: Mutex<Gaps>,
@@ -80,10 +80,10 @@ impl KvMachine {
         Ok(Self { live: Live::open(database, group)?, options, pending, commands: 0, place, answers, gaps })
     }
 
-    /// How far the durable state reaches, and the rows kept with it.
+    /// Returns the applied index of the stored state, and the rows stored with it.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`], or the disk failed.
+    /// [`StorageError::Damaged`], or a disk failure.
     pub fn recover(&self) -> Result<Recovered, StorageError> {
         let database = &self.live.database;
         database.write_back()?;
@@ -99,11 +99,11 @@ impl KvMachine {
         Ok(Recovered { applied: self.live.mark.applied, rows })
     }
 
-    /// Applies the encoded [`KvCommand`] of the entry at `index`; returns its encoded [`KvResponse`]. Bytes that are no
-    /// command are answered with `Invalid`: the same bytes get the same answer on every node.
+    /// Applies the encoded [`KvCommand`] of the entry at `index`, and returns the encoded [`KvResponse`]. Bytes that
+    /// are not a valid command get the response `Invalid`, which is the same on every node.
     ///
-    /// If the state cannot be read, the answer is empty, and the next [`KvMachine::commit`] fails with the reason:
-    /// give no answer to anybody before the commit.
+    /// If the state cannot be read, the response is empty, and the next [`KvMachine::commit`] fails with the cause. The
+    /// caller must therefore not deliver a response before that commit has succeeded.
     pub fn apply(&mut self, index: u64, command: &Bytes) -> Bytes {
         if self.live.failed.is_some() {
             return Bytes::new();
@@ -118,15 +118,17 @@ impl KvMachine {
         }
     }
 
-    /// Puts what was applied in force, together with the applied index and the changed rows (`None` deletes), or none
-    /// of it. It survives an orderly close of the store. After a death of the process [`KvMachine::recover`] may give an
-    /// earlier index that was committed, and the state as it was then: the entries behind it are to be applied again.
+    /// Atomically commits the applied changes, the applied index and the changed rows. A row of `None` is deleted.
+    ///
+    /// The commit survives a graceful close of the store. After a crash, [`KvMachine::recover`] may return the index
+    /// and state of an earlier commit, and the caller must apply the later entries again.
     ///
     /// # Errors
-    /// [`StorageError::MarkBackwards`]: nothing was written. Any other: the machine is of no further use.
+    /// After [`StorageError::MarkBackwards`], nothing was written. After any other error, the state machine is
+    /// unusable.
     pub fn commit(&mut self, applied: u64, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), StorageError> {
         if let Some(error) = self.live.failed.take() {
-            // The pending changes lack what could not be decided: they must never be written.
+            // The pending changes lack the effects of the failed command, so they must never be written.
             self.live.failed = Some(StorageError::Poisoned { cause: error.to_string() });
             return Err(error);
         }
@@ -173,12 +175,12 @@ impl KvMachine {
         self.options.state_bytes_max = bytes;
     }
 
-    /// Index of the last entry whose effect is committed here.
+    /// The applied index of the last commit.
     pub fn applied(&self) -> u64 {
         self.live.mark.applied
     }
 
-    /// Bytes of all keys and values together, as committed.
+    /// The total size of all keys and values, as of the last commit.
     pub fn state_bytes(&self) -> u64 {
         self.live.mark.state_bytes
     }
@@ -186,17 +188,17 @@ impl KvMachine {
     /// Takes a consistent view of the committed state.
     ///
     /// # Errors
-    /// The store is stopped, or the system has no thread left.
+    /// If the store is stopped, or no thread can be started.
     pub fn snapshot(&self) -> Result<KvSnapshot, StorageError> {
         self.live.database.write_back()?;
         KvSnapshot::take(self.live.database.clone(), self.live.space, self.live.mark.applied)
     }
 
-    /// Begins to replace the state by that of a snapshot. Until [`KvRestore::finish`] the old one is untouched.
-    /// What was applied and not committed is dropped.
+    /// Starts to replace the state with a snapshot, and discards uncommitted changes. The old state stays intact until
+    /// [`KvRestore::finish`].
     ///
     /// # Errors
-    /// The disk failed.
+    /// If the disk has failed.
     pub fn restore(&mut self) -> Result<KvRestore<'_>, StorageError> {
         self.pending.clear();
         self.commands = 0;
@@ -237,7 +239,7 @@ impl KvMachine {
         let old = size(before);
         let new = size(after.as_ref().map(Bytes::len));
         let total = self.live.state_bytes - old + new;
-        // What does not grow passes even above the limit, or a full state could not be brought down.
+        // A change that does not grow the state is allowed even above the limit, or a full state could never shrink.
         if new > old && total > self.options.state_bytes_max {
             return KvResponse::state_full(self.live.state_bytes, self.options.state_bytes_max);
         }
@@ -272,7 +274,7 @@ impl KvMachine {
     pub(super) fn committed(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let (database, key) = (&self.live.database, self.live.space.key(PAIR, key));
         match database.recent.value(&key) {
-            // What a stopped store holds may be more than it keeps.
+            // A stopped store must not serve its cache, which may hold changes that will never reach the disk.
             Some(value) => database.rocks().map(|_| value),
             None => Ok(database.get(STATE, &key)?.map(Bytes::from)),
         }

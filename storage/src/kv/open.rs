@@ -70,12 +70,12 @@ fn reconcile_identity(database: &Database) -> Result<(), StorageError> {
     }
 }
 
-/// Reads all small records, so that damage in them is met now, and removes what interrupted restores left.
+/// Reads every generation record and mark, to find corruption at startup. Removes the remains of interrupted restores.
 fn check_states(database: &Database) -> Result<(), StorageError> {
     let mut live = HashSet::new();
     for group in groups_with_state(database)? {
         if let Some(space) = read_generation(database, group)? {
-            // A state that is named but not there would otherwise be met only when its group starts.
+            // Otherwise a missing live generation would be noticed only when its group starts.
             read_mark(database, space)?;
             live.insert(space);
         }

@@ -1,11 +1,13 @@
-//! What machines changed lately, in front of RocksDB: known without a read, and written there together, later.
+//! A write-back cache of recent changes, in front of RocksDB.
 //!
-//! RocksDB keeps every change until a write buffer is full, looks for its place among all others, and writes them to files.
-//! Here a key that changes again is changed in place, and only the last of its changes goes on.
+//! RocksDB inserts every change into a sorted write buffer, and keeps all of them until the buffer is flushed. This
+//! cache instead overwrites a key in place, and passes on only its latest value. It also serves reads of recently
+//! changed keys.
 //!
-//! What a death takes of it is applied again from the Raft log, as what it takes of RocksDB's buffers is (`kv.rs`). For that,
-//! RocksDB must get the state of all groups as it was between two commits, and in order. So each commit is made as a
-//! whole under one lock; all that is not written goes there in one batch; and no batch overtakes the one before.
+//! A crash loses this cache, just as it loses RocksDB's write buffers. Recovery replays those commands from the Raft
+//! log (see `kv.rs`). For that, RocksDB must receive only whole commits, in order. Each commit is therefore made under
+//! one lock, each write-back puts all unwritten changes of all groups into one batch, and batches never overtake each
+//! other.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,41 +19,43 @@ use smallvec::SmallVec;
 use crate::kv::lengths::Lengths;
 use crate::kv::space::Space;
 
-/// Longer values go to RocksDB at once: to copy them here would cost what there is to be saved.
+/// Longer values go straight to RocksDB, because copying them into the cache would cost as much as it saves.
 const SHORT_BYTES_MAX: usize = 2 << 10;
-/// What a pair takes beside its value and a long key: its place in a table that may be half empty, and an allocation.
+/// The memory of a pair, apart from its value and a long key: its slot in a possibly half-empty table, and an
+/// allocation.
 const PAIR_OVERHEAD_BYTES: usize = 178;
-/// A key of so many bytes lies in the table itself, where it is found with one look at memory less: a space's prefix, and a name of
-/// 23 bytes.
+/// Keys up to this length are stored inline in the table, which saves a memory access. It fits a space's prefix, the
+/// kind, and a name of 23 bytes.
 const SHORT_KEY_BYTES_MAX: usize = 48;
 
-/// What a pair takes in a batch beside key and value, at most.
+/// An upper bound on a pair's overhead in a write batch.
 const PUT_OVERHEAD_BYTES: usize = 16;
 
-/// A change of a state: what kind of key, its name, and the value, or none if it is deleted.
+/// One change of a state: the kind of key, its name, and the new value, or `None` for a deletion.
 pub(crate) type Change<'a> = (u8, &'a [u8], Option<&'a [u8]>);
 
-/// The pairs that were changed lately, of all groups.
+/// The recently changed pairs of all groups.
 pub(crate) struct Recent {
     pairs: Mutex<Pairs>,
-    /// Held from before a batch is put together until RocksDB has it. Taken before `pairs`.
+    /// Keeps batches in order. It is held from before a batch is built until RocksDB has it, and is locked before
+    /// `pairs`.
     order: Mutex<()>,
 }
 
 impl Recent {
-    /// Takes so many bytes of memory at most, those of one commit of each machine, and `lengths_bytes` for the lengths of
-    /// other values.
+    /// Creates a cache of `bytes_max` bytes, which one commit per state machine may exceed. The cache of value lengths
+    /// takes another `lengths_bytes`.
     pub(crate) fn new(bytes_max: usize, lengths_bytes: usize) -> Self {
         Self { pairs: Mutex::new(Pairs::new(bytes_max, lengths_bytes)), order: Mutex::new(()) }
     }
 
-    /// How long the value under `key` is, or that there is none; `None` if that is not known.
+    /// The length of the value of `key`. Returns `Some(None)` if the key is absent, and `None` on a cache miss.
     pub(crate) fn length(&self, key: &[u8]) -> Option<Option<usize>> {
         let pairs = self.pairs();
         pairs.get(key).map(Value::length).or_else(|| pairs.lengths.get(key))
     }
 
-    /// The value under `key`, or that there is none; `None` if that is not known.
+    /// The value of `key`. Returns `Some(None)` if the key is absent, and `None` on a cache miss.
     pub(crate) fn value(&self, key: &[u8]) -> Option<Option<Bytes>> {
         match self.pairs().get(key)? {
             Value::Absent => Some(None),
@@ -65,13 +69,14 @@ impl Recent {
         self.pairs().lengths.set(key, Some(length));
     }
 
-    /// Forgets all keys that begin with `prefix`, written or not. On return none of them is on its way to RocksDB.
+    /// Drops all keys that begin with `prefix`, even unwritten ones. On return, no write of any of them is in flight.
     pub(crate) fn forget(&self, prefix: &[u8]) {
         let _order = self.order();
         self.pairs().forget(prefix);
     }
 
-    /// Forgets all lengths that are known beside the pairs, as it is not known which of them begin with what. Others' puts read theirs anew.
+    /// Clears the cache of value lengths for all groups, since it cannot find keys by prefix. Later puts read them
+    /// again.
     pub(crate) fn forget_lengths(&self) {
         self.pairs().lengths.clear();
     }
@@ -108,7 +113,7 @@ impl Recent {
                 None => pairs.set(&place, value),
             }
         }
-        // Mostly few: each commit with a long value takes along what there is.
+        // There are usually few, because every commit with a long value writes all unwritten pairs.
         let mut short = Vec::new();
         pairs.take_unwritten(|key, value| {
             bytes += PUT_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
@@ -137,7 +142,7 @@ impl Recent {
         write(&batch)
     }
 
-    // Nothing in here panics but for want of memory, which ends the process.
+    // Ignoring poison is safe: code under these locks can fail only by running out of memory, which aborts the process.
     fn pairs(&self) -> MutexGuard<'_, Pairs> {
         self.pairs.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -162,27 +167,28 @@ fn set(batch: &mut WriteBatch, family: &Arc<BoundColumnFamily<'_>>, key: &[u8], 
 enum Value {
     Absent,
     Short(Vec<u8>),
-    /// RocksDB has it. So long it is.
+    /// The length of a value that is stored only in RocksDB.
     Long(usize),
 }
 
-/// With a random seed: callers choose the keys.
+/// The hasher has a random seed, because clients choose the keys.
 type Table = HashMap<Key, Value, ahash::RandomState>;
 type Key = SmallVec<[u8; SHORT_KEY_BYTES_MAX]>;
 
 struct Pairs {
     bytes_max: usize,
-    /// What RocksDB does not have.
+    /// The changes that RocksDB does not have yet.
     unwritten: Table,
     unwritten_bytes: usize,
-    /// Of all commits since it got what there was.
+    /// The total size of the commands committed since the last write-back.
     commands_bytes: usize,
-    /// What it has.
+    /// Recent changes that RocksDB already has.
     young: Table,
     young_bytes: usize,
-    /// What was young before; it goes when the young ones are too many. A key that changes begins anew.
+    /// The previous `young` table, which is evicted when `young` is full again. A key that changes moves to
+    /// `unwritten`.
     old: Table,
-    /// Of what went. Out of date for what is in a table again: look there first.
+    /// The lengths of evicted values. They may be stale for keys that are in one of the tables, so check those first.
     lengths: Lengths,
 }
 
@@ -223,7 +229,7 @@ impl Pairs {
         self.unwritten.insert(key, value);
     }
 
-    /// RocksDB gets a value of this length at once.
+    /// Records the length of a value that goes straight to RocksDB.
     fn set_long(&mut self, key: &[u8], length: usize) {
         if let Some(value) = self.unwritten.remove(key) {
             self.unwritten_bytes -= bytes(key, &value);
@@ -234,7 +240,7 @@ impl Pairs {
         self.young.insert(key, value);
     }
 
-    /// Takes out what is written.
+    /// Removes a key from the tables of written pairs.
     fn take(&mut self, key: &[u8]) -> Option<(Key, Value)> {
         let young = self.young.remove_entry(key);
         if let Some((key, value)) = &young {
@@ -244,15 +250,15 @@ impl Pairs {
         young.or(old)
     }
 
-    /// Whether RocksDB is to get what it has not: it should be no long wait when it does, nor much to apply again.
+    /// Whether a write-back is due. The limits keep both the write-back and the replay after a crash short.
     fn is_due(&self) -> bool {
         self.unwritten_bytes > self.bytes_max / 8 || self.commands_bytes > self.bytes_max
     }
 
-    /// Hands out all pairs that are not written, by their keys, as RocksDB finds their places faster.
+    /// Passes all unwritten pairs to `write`, in key order, which makes RocksDB's inserts faster.
     fn take_unwritten(&mut self, mut write: impl FnMut(&[u8], Option<&[u8]>)) {
         if self.young_bytes > self.bytes_max / 4 {
-            // RocksDB has all of it: no batch is put together before it has the one before.
+            // Eviction is safe, because no batch is built until RocksDB has the previous one.
             let gone = std::mem::replace(&mut self.old, std::mem::take(&mut self.young));
             gone.iter().for_each(|(key, value)| self.lengths.set(key, value.length()));
             self.young_bytes = 0;
@@ -291,7 +297,7 @@ impl Value {
 
     fn set(&mut self, new: Option<&[u8]>) {
         match (self, new) {
-            // In place: mostly it has the length of the one before.
+            // Reuse the allocation, since the new value usually has the same length.
             (Self::Short(value), Some(new)) => {
                 value.clear();
                 value.extend_from_slice(new);
@@ -341,7 +347,7 @@ mod tests {
         assert!(pairs.is_due());
         assert_eq!(unwritten(&mut pairs).len(), 10);
         assert!(!pairs.is_due());
-        // Also when commands came that change nothing: a death would have them applied again.
+        // Commands that change nothing count too, because they would be replayed after a crash.
         pairs.commands_bytes += 80 * PAIR_BYTES;
         assert!(!pairs.is_due());
         pairs.commands_bytes += 1;

@@ -1,10 +1,10 @@
-//! Replacing the state by that of a snapshot: a new generation is filled beside the live one, and takes its place at once.
+//! Restores a snapshot: fills a new generation beside the live one, and then switches to it atomically.
 //!
-//! A small state goes through RocksDB's write buffer, so that it is in force without waiting for the disk. Whatever
+//! A small state goes through RocksDB's write buffer, so that it is usable without waiting for the disk. Whatever
 //! exceeds one buffer is [ingested](super::ingest).
 //!
-//! Named as the live one it is by a thread of its own, once RocksDB has flushed it: nobody need wait for that. A death
-//! before it leaves the old state, which the next life restores again.
+//! A background thread records the new generation as live once RocksDB has flushed it, and callers need not wait for
+//! that. A crash before then leaves the old state, and the next start restores the snapshot again.
 
 use bytes::Bytes;
 use rocksdb::WriteBatch;
@@ -17,8 +17,8 @@ use crate::kv::ingest::Ingester;
 use crate::kv::live::Live;
 use crate::kv::space::{Space, PAIR, ROW};
 
-/// A state on its way in. Dropping it leaves the old one in force; if the process dies, the next open of the store
-/// removes what was written.
+/// A restore in progress. Dropping it keeps the old state. After a crash, the next open of the store removes the
+/// partial state.
 pub struct KvRestore<'a> {
     live: &'a mut Live,
     space: Space,
@@ -32,19 +32,18 @@ pub struct KvRestore<'a> {
 impl<'a> KvRestore<'a> {
     pub(super) fn begin(live: &'a mut Live) -> Result<Self, StorageError> {
         live.database.rocks()?;
-        // One after the other: of two that are not named yet, the older one could be named last.
+        // Wait until the previous restore is recorded as live. Otherwise it could be recorded after this one.
         live.keeping = None;
-        // Not the generation of a restore that was given up: what was written for that is deleted, and is gone only when
-        // RocksDB gets to it.
+        // Do not reuse the generation of an abandoned restore: its deleted keys remain until RocksDB compacts them.
         live.newest += 1;
         let space = Space { generation: live.newest, ..live.space };
         Ok(Self { live, space, reader: Reader::default(), buffered_bytes: 0, ingester: None, finished: false })
     }
 
-    /// Takes the next chunk, exactly as [`KvSnapshot::write_to`](crate::KvSnapshot::write_to) gave it.
+    /// Adds the next chunk, exactly as [`KvSnapshot::write_to`](crate::KvSnapshot::write_to) produced it.
     ///
     /// # Errors
-    /// [`StorageError::ChunkDamaged`]: give this restore up. Any other: the disk failed.
+    /// After [`StorageError::ChunkDamaged`], abandon this restore. Any other error is a disk failure.
     pub fn write(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
         let database = &self.live.database;
         database.pace(chunk.len())?;
@@ -67,15 +66,16 @@ impl<'a> KvRestore<'a> {
             space.set_key(&mut place, PAIR, key);
             batch.put_cf(&family, &place, value);
         })?;
-        // Nothing on disk names this generation before it was flushed whole: RocksDB's log would only double the work.
+        // This generation is not recorded as live until it has been flushed, so logging it would only double the
+        // writes.
         database.write_unlogged(&batch)
     }
 
-    /// Puts the new state in force, at index `applied` and with exactly these rows. It survives an orderly close of the
-    /// store. After a death of the process soon behind this, `KvMachine::recover` may give the old state.
+    /// Switches to the new state, with the applied index `applied` and exactly these rows. The switch survives a
+    /// graceful close of the store. After a crash shortly afterwards, `KvMachine::recover` may return the old state.
     ///
     /// # Errors
-    /// [`StorageError::ChunkDamaged`] if chunks are missing, or the disk failed: the old state stays in force.
+    /// [`StorageError::ChunkDamaged`] if chunks are missing, or a disk failure. The old state then stays live.
     pub fn finish(mut self, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), StorageError> {
         let mark = Mark { applied, state_bytes: self.reader.finish()? };
         self.write_files()?;

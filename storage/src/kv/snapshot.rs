@@ -1,7 +1,7 @@
 //! A consistent view of the committed state, cut into chunks on a thread of its own.
 //!
-//! RocksDB's view borrows the database, and so cannot be kept in a value that is handed around. It lives on the stack
-//! of a thread instead, which takes it before [`KvSnapshot::take`] returns and waits until its chunks are wanted.
+//! A RocksDB iterator borrows the database, so it cannot be stored in an owned value. It lives on the stack of a thread
+//! instead, which creates it before [`KvSnapshot::take`] returns, and then produces chunks on demand.
 
 use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::kv::database::{Database, STATE};
 use crate::kv::generation::read_mark;
 use crate::kv::space::{kind, Space, PAIR};
 
-/// What a snapshot asks of the disk at once.
+/// How much a snapshot reads from the disk at once.
 const READAHEAD_BYTES: usize = 1 << 20;
 
 /// A consistent view of a [`KvMachine`](crate::KvMachine)'s committed state. While it lives, the store stays open and
@@ -25,9 +25,9 @@ pub struct KvSnapshot {
     reader: Option<(Receiver<Read>, JoinHandle<()>)>,
 }
 
-/// What the reading thread says.
+/// A message from the reading thread.
 enum Read {
-    /// The view is taken.
+    /// The iterator exists, so later commits do not affect the snapshot.
     Ready,
     Chunk(Bytes),
     End,
@@ -42,7 +42,7 @@ impl KvSnapshot {
         let thread = std::thread::Builder::new().name("kv-snapshot".to_owned());
         let spawned = thread.spawn(move || {
             if let Err(Stop::Failed(error)) = read(&database, space, applied, &sender) {
-                // Nobody may be listening any more; then nobody needs to know.
+                // The send fails only if the snapshot was dropped.
                 let _ = sender.send(Read::Failed(error));
             }
         });
@@ -56,16 +56,16 @@ impl KvSnapshot {
         }
     }
 
-    /// Index of the last entry whose effect is in it.
+    /// The index of the last entry that the snapshot reflects.
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// Hands the state to `sink`, as chunks of at most [`CHUNK_BYTES_MAX`](crate::CHUNK_BYTES_MAX) bytes. They must be
-    /// given back in the same order. The same state gives the same chunks on every node.
+    /// Passes the state to `sink` in chunks of at most [`CHUNK_BYTES_MAX`](crate::CHUNK_BYTES_MAX) bytes. A restore
+    /// needs them in the same order. The same state gives the same chunks on every node.
     ///
     /// # Errors
-    /// Those of `sink`, at once, and failures to read the state.
+    /// The first error of `sink`, or a failure to read the state.
     pub fn write_to<E: From<StorageError>>(self, sink: &mut dyn FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
         loop {
             match self.next() {
@@ -88,7 +88,7 @@ impl KvSnapshot {
 impl Drop for KvSnapshot {
     fn drop(&mut self) {
         if let Some((receiver, worker)) = self.reader.take() {
-            // Nobody listens any more: the thread ends at its next chunk. Waiting for it lets go of the store.
+            // Without a receiver, the thread ends at its next chunk. Joining it ensures that it has released the store.
             drop(receiver);
             let _ = worker.join();
         }
@@ -116,14 +116,14 @@ impl From<StorageError> for Stop {
 fn read(database: &Database, space: Space, applied: u64, sender: &SyncSender<Read>) -> Result<(), Stop> {
     let send = |read| sender.send(read).map_err(|_| Stop::Dropped);
     let family = database.family(STATE)?;
-    // The machine waits for the next line before it commits anything else.
+    // The state machine cannot commit until `Ready` is sent, so the mark and the iterator see the same state.
     let mark = read_mark(database, space)?;
     assert_eq!(mark.applied, applied, "a snapshot is taken between two commits");
     let mut options = kind(space, PAIR);
     options.set_readahead_size(READAHEAD_BYTES);
-    // One pass over everything must not push out what clients read.
+    // A full scan must not evict the blocks that clients read.
     options.fill_cache(false);
-    // The iterator is the view: it keeps the files it reads, also when the state is replaced and they are given back. A
+    // The iterator is the consistent view: it pins its files, even if a restore replaces the state and deletes them. A
     // RocksDB snapshot would also keep overwritten values in new files, and its release would rewrite the lowest level.
     let mut iterator = database.rocks()?.raw_iterator_cf_opt(&family, options);
     send(Read::Ready)?;

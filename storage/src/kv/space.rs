@@ -1,7 +1,8 @@
-//! Where key-value states lie: all in one column family, each under its group and generation.
+//! The key layout. All states share one column family, and each has its group and generation as a prefix.
 //!
-//! A column family for each would need no prefix. But RocksDB writes the options of all families anew whenever one is made or
-//! dropped, so that a thousand groups would take a million such pieces to start, and each keeps buffers of its own.
+//! A column family per state would need no prefix. But each family has its own write buffers, and RocksDB rewrites the
+//! options of all families whenever one is created or dropped. Starting a thousand groups would thus write on the order
+//! of a million sets of options.
 
 use rocksdb::ReadOptions;
 
@@ -13,22 +14,21 @@ pub(super) const PAIR: u8 = b'd';
 pub(super) const ROW: u8 = b'r';
 pub(super) const MARK: u8 = b'm';
 
-/// The keys of one generation of a group's state: the group's uuid, the generation, and then what the state machine
-/// puts there.
+/// The keys of one generation of a group's state. Each consists of the group's UUID, the generation, a kind and a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Space {
     pub(crate) group: GroupUuid,
-    /// From 1, and not the greatest number.
+    /// At least 1, and below `u64::MAX`.
     pub(crate) generation: u64,
 }
 
 impl Space {
-    /// `None` if there can be no such generation.
+    /// Returns `None` if `generation` is out of range.
     pub(crate) fn new(group: GroupUuid, generation: u64) -> Option<Self> {
         (1..u64::MAX).contains(&generation).then_some(Self { group, generation })
     }
 
-    /// The generation behind this one.
+    /// The following generation.
     pub(crate) fn next(self) -> Self {
         Self { generation: self.generation + 1, ..self }
     }
@@ -47,7 +47,7 @@ impl Space {
         key
     }
 
-    /// As [`Space::key`], in place of what `key` held.
+    /// Like [`Space::key`], but overwrites the buffer `key`.
     pub(crate) fn set_key(self, key: &mut Vec<u8>, kind: u8, name: &[u8]) {
         key.clear();
         key.extend_from_slice(&self.prefix());
@@ -55,13 +55,14 @@ impl Space {
         key.extend_from_slice(name);
     }
 
-    /// The name in a key that [`Space::key`] made.
+    /// The name in a key from [`Space::key`].
     pub(crate) fn name(key: &[u8]) -> &[u8] {
         &key[BYTES + 1..]
     }
 }
 
-/// The least key above all that start with `prefix`, in which there is a kind and so a byte that is not the greatest.
+/// The smallest key above all keys that start with `prefix`. It exists because `prefix` contains a kind, which is never
+/// 0xff.
 pub(super) fn successor(prefix: &[u8]) -> Vec<u8> {
     let keep = prefix.iter().rposition(|byte| *byte != u8::MAX).expect("a kind is not the greatest byte");
     let mut successor = prefix[..=keep].to_vec();
@@ -69,7 +70,7 @@ pub(super) fn successor(prefix: &[u8]) -> Vec<u8> {
     successor
 }
 
-/// Bounds of all keys of this kind.
+/// Read options that limit an iterator to the keys of this kind.
 pub(super) fn kind(space: Space, kind: u8) -> ReadOptions {
     bounds(&space.key(kind, &[]), &space.key(kind + 1, &[]))
 }

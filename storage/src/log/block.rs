@@ -1,8 +1,8 @@
-//! Entries that were written together lie together: a block is found, read and checked as one.
+//! Blocks: consecutive entries of one group that are located, read and checksummed as a unit.
 //!
-//! Byte format, integers big endian: CRC32C (4, little endian, over whose entries they are, where they lie, and all that follows),
-//! number of entries (4), and of each its term (8), kind (1), hash (16), length of the data (4), length of the context (4),
-//! data, context.
+//! A block starts with a little-endian CRC32C (4 bytes), which covers the group, the first index, the block's location
+//! and the rest of the block. The number of entries (4) follows. Each entry then has its term (8), kind (1), hash (16),
+//! data length (4), context length (4), data and context. These integers are big-endian.
 
 use bytes::{Bytes, BytesMut};
 
@@ -11,30 +11,30 @@ use crate::ids::GroupUuid;
 use crate::log::LogEntry;
 use crate::record;
 
-/// Bytes from which on a block takes no more entries: to read one of them, all of it is read.
+/// The size at which a block is closed. Reading one entry requires reading its whole block.
 const BYTES_MAX: usize = 64 << 10;
 
-/// The system writes files to the disk in pages of so many bytes.
+/// The unit in which the kernel writes files to the disk.
 pub(super) const PAGE_BYTES: u64 = 4096;
 
-/// A place in the files of the log. Later ones are greater.
+/// A position in the journal. Later positions compare greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub(super) struct Place {
     /// The file's number.
     #[prost(uint64, tag = "1")]
     pub(super) file: u64,
-    /// Bytes before it in that file.
+    /// The byte offset in that file.
     #[prost(uint64, tag = "2")]
     pub(super) offset: u64,
 }
 
-/// Where entries of a group lie.
+/// The location and the index range of a block.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(super) struct Block {
-    /// Index of the last entry that counts. Others may lie behind it, which the log has dropped.
+    /// The index of the last valid entry. The stored block may have further entries, which were truncated.
     #[prost(uint64, tag = "1")]
     pub(super) last: u64,
-    /// Entries that count, or did before the log began behind them.
+    /// The number of entries up to `last`, including any that were compacted.
     #[prost(uint32, tag = "2")]
     pub(super) count: u32,
     #[prost(uint64, tag = "3")]
@@ -46,9 +46,9 @@ pub(super) struct Block {
 }
 
 impl Block {
-    /// Index of the first entry, which may lie at or below the log's base.
+    /// The index of the first entry, which may be at or below the log's base.
     pub(super) fn first(&self) -> u64 {
-        // Of what is read from a disk, this is asked before it is checked.
+        // Wrapping, because this is called on values from the disk before they are validated.
         self.last.wrapping_add(1).wrapping_sub(u64::from(self.count))
     }
 
@@ -56,14 +56,14 @@ impl Block {
         Place { file: self.file, offset: self.offset }
     }
 
-    /// Whether a loss of power may have taken some of it, if everything before `synced` was. A page that took more since then may
-    /// be lost as a whole.
+    /// Whether a power loss may have damaged the block, given that everything before `synced` was durable. The page
+    /// that contains `synced` can be lost as a whole, because later appends rewrite it.
     pub(super) fn may_be_lost(&self, synced: Place) -> bool {
         let end = Place { file: self.file, offset: self.offset.saturating_add(u64::from(self.bytes)) };
         end > Place { offset: synced.offset - synced.offset % PAGE_BYTES, ..synced }
     }
 
-    /// What its checksum covers beside its bytes. Others may have lain there in an earlier life of the file.
+    /// The context that the checksum covers besides the block's bytes. It rejects stale blocks in a recycled file.
     fn key(&self, group: &GroupUuid) -> [u8; 40] {
         let mut key = [0; 40];
         key[..16].copy_from_slice(group);
@@ -73,19 +73,20 @@ impl Block {
         key
     }
 
-    /// Whether these bytes are what was written there.
+    /// Whether `bytes` match the block's checksum.
     pub(super) fn is_whole(&self, group: &GroupUuid, bytes: &[u8]) -> bool {
         record::unseal("log entry", &self.key(group), bytes).is_ok()
     }
 
-    /// The entries that count, from its bytes, which are checked.
+    /// Verifies the block's bytes, and returns its entries up to `last`.
     pub(super) fn entries<'a>(&self, group: &GroupUuid, bytes: &'a [u8]) -> Result<Vec<View<'a>>, StorageError> {
         let key = self.key(group);
         let body = record::unseal("log entry", &key, bytes)?;
         View::all(body, self.count as usize).ok_or_else(|| record::damaged("log entry", "undecodable", &key))
     }
 
-    /// Adds the same entries to `bytes`, which begin at `start`, from where they lie now.
+    /// Verifies the block's bytes `old`, and appends a copy to `bytes`, which will be written at `start`. Returns the
+    /// new block.
     pub(super) fn put_again(
         &self,
         bytes: &mut Vec<u8>,
@@ -102,7 +103,7 @@ impl Block {
     }
 }
 
-/// Adds entries that follow each other to `bytes`, which begin at `start`, in as many blocks as they take.
+/// Appends consecutive entries to `bytes`, which will be written at `start`. Returns the blocks that hold them.
 pub(super) fn put(bytes: &mut Vec<u8>, start: Place, group: &GroupUuid, entries: &[LogEntry]) -> Vec<Block> {
     let (mut blocks, mut began, mut count) = (Vec::new(), 0, 0);
     for (place, entry) in entries.iter().enumerate() {
@@ -137,7 +138,7 @@ fn push(bytes: &mut Vec<u8>, entry: &LogEntry) {
     bytes.extend_from_slice(context);
 }
 
-/// An entry in the bytes of a block.
+/// An entry that borrows from the bytes of its block.
 pub(super) struct View<'a> {
     pub(super) term: u64,
     pub(super) kind: u8,
@@ -147,10 +148,10 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The first `wanted` entries; `None` if these are not the bytes of a block that has as many.
+    /// Parses the first `wanted` entries. Returns `None` if the block is malformed or has fewer.
     fn all(body: &'a [u8], wanted: usize) -> Option<Vec<Self>> {
         let (count, mut rest) = body.split_first_chunk()?;
-        // Each takes 33 bytes: no more is allocated than was read.
+        // An entry takes at least 33 bytes, so a corrupt count cannot cause a huge allocation.
         let count = u32::from_be_bytes(*count) as usize;
         let mut entries = Vec::with_capacity(count.min(rest.len() / 33));
         for _ in 0..count {
@@ -178,7 +179,7 @@ impl<'a> View<'a> {
         (self.data.len() + self.context.len()) as u64
     }
 
-    /// The entry, which lies at `index`.
+    /// Copies the entry, and gives it the index `index`.
     pub(super) fn entry(&self, index: u64, payloads: &mut Payloads) -> LogEntry {
         let Self { term, kind, hash, data, context } = *self;
         let (data, context) = (payloads.copy(data), payloads.copy(context));
@@ -186,7 +187,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Copies of payloads, many in one allocation: a log may have hundreds of thousands, which are dropped in their order.
+/// Copies small payloads into shared allocations. A log can have hundreds of thousands, and they are freed in order.
 #[derive(Default)]
 pub(super) struct Payloads(BytesMut);
 

@@ -1,7 +1,8 @@
-//! Records of what was written: how they are laid out, and how a file of them is read again.
+//! The journal's records: their format and their validation.
 //!
-//! A record is one write. Byte format, integers little endian: CRC32C (4, over where the record lies, and all but the blocks), length of
-//! the blocks (8), length of the changes (8), blocks (`block.rs`), changes (protobuf).
+//! Each write is one record. It consists of a CRC32C (4 bytes), the length of the blocks (8), the length of the changes
+//! (8), the blocks (`block.rs`) and the changes (protobuf). The header's integers are little-endian. The CRC covers the
+//! record's location, the lengths and the changes. Blocks have their own checksums.
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,21 +13,21 @@ use crate::log::{Base, HardState, Known, LogBatch};
 
 const HEADER_BYTES: usize = 20;
 
-/// What one write did.
+/// The changes of one write.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Record {
-    /// In this order.
+    /// The changes, in the order in which they apply.
     #[prost(message, repeated, tag = "1")]
     pub(super) changes: Vec<Change>,
-    /// Everything before this place that is needed was durable by then.
+    /// When the record was written, all needed data before this position was durable.
     #[prost(message, required, tag = "2")]
     pub(super) synced: Place,
-    /// It tells all there is, as the first one of a file does.
+    /// Whether this is a checkpoint of all groups. The first record of each file is one.
     #[prost(bool, tag = "3")]
     pub(super) is_all: bool,
 }
 
-/// What became of one group: a [`LogBatch`] whose entries lie in blocks.
+/// A change to one group: a [`LogBatch`] whose entries are replaced by the locations of their blocks.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Change {
     #[prost(bytes = "bytes", tag = "1")]
@@ -45,7 +46,7 @@ pub(super) struct Change {
     pub(super) compact_to: Option<Position>,
     #[prost(message, optional, tag = "8")]
     pub(super) known: Option<Seen>,
-    /// Nothing is left of the group.
+    /// Whether the group is removed.
     #[prost(bool, tag = "9")]
     pub(super) forgotten: bool,
 }
@@ -64,7 +65,7 @@ pub(super) struct Position {
     index: u64,
     #[prost(uint64, tag = "2")]
     term: u64,
-    /// The hash, as two numbers, big endian.
+    /// The upper 64 bits of the hash, read as a big-endian number. `low` has the rest.
     #[prost(fixed64, tag = "3")]
     high: u64,
     #[prost(fixed64, tag = "4")]
@@ -88,7 +89,7 @@ pub(super) struct Seen {
 }
 
 impl Change {
-    /// What `batch` does, once its entries lie in `blocks`.
+    /// The change for `batch`, whose entries were encoded into `blocks`.
     pub(super) fn of(batch: &LogBatch, blocks: Vec<Block>) -> Self {
         let LogBatch { group, meta, reset, truncate_from, entries: _, hard_state, compact_to, known } = batch;
         Self {
@@ -108,12 +109,12 @@ impl Change {
         Self { group: Bytes::copy_from_slice(group), forgotten: true, ..Self::default() }
     }
 
-    /// Whether entries may be dropped by it.
+    /// Whether the change may drop entries.
     pub(super) fn drops(&self) -> bool {
         self.forgotten || self.reset.is_some() || self.truncate_from.is_some() || self.compact_to.is_some()
     }
 
-    /// `None` if it names none.
+    /// The group, or `None` if the field is not a UUID.
     pub(super) fn group(&self) -> Option<GroupUuid> {
         self.group.as_ref().try_into().ok()
     }
@@ -168,13 +169,13 @@ impl From<Seen> for Known {
 }
 
 impl Record {
-    /// Makes `bytes` ready to take the blocks of a record.
+    /// Resets `bytes` to an empty header, after which the caller appends the record's blocks.
     pub(super) fn begin(bytes: &mut Vec<u8>) {
         bytes.clear();
         bytes.resize(HEADER_BYTES, 0);
     }
 
-    /// Makes of `bytes`, which have the blocks by now, the whole record. It is to lie at `place`.
+    /// Completes the record in `bytes`, which already hold its blocks. It must be written at `place`.
     pub(super) fn end(&self, bytes: &mut Vec<u8>, place: Place) {
         let blocks = bytes.len() - HEADER_BYTES;
         // A Vec grows as needed: encoding into it cannot fail.
@@ -186,8 +187,8 @@ impl Record {
         bytes[..4].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// The record at `offset` in the bytes of file `file`, and where the next one begins. `None` where there is none. Its blocks are not
-    /// looked at.
+    /// Parses the record at `offset` in `bytes`, the contents of file `file`. Returns it with the offset of the next,
+    /// or `None` if there is no valid record. It does not verify the blocks.
     pub(super) fn read(file: u64, offset: usize, bytes: &[u8]) -> Option<(Self, usize)> {
         let rest = bytes.get(offset..)?;
         let (crc, lengths) = rest.get(..HEADER_BYTES)?.split_first_chunk()?;
@@ -202,7 +203,8 @@ impl Record {
         Some((record, offset + end))
     }
 
-    /// Whether the blocks that came with it are whole, in the bytes of its file: the system writes the parts of a file in any order.
+    /// Whether the record's blocks in this file are intact. A valid header does not prove that, because the kernel
+    /// writes pages in any order.
     pub(super) fn is_whole(&self, file: u64, bytes: &[u8]) -> bool {
         let is_whole = |group: GroupUuid, block: &Block| {
             let start = usize::try_from(block.offset).ok()?;

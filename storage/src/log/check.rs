@@ -1,4 +1,4 @@
-//! Whether a write fits the logs, before any of it is done.
+//! Validates a write against the logs before any of it is applied.
 
 use std::collections::hash_map::{Entry, HashMap};
 
@@ -7,16 +7,17 @@ use crate::ids::GroupUuid;
 use crate::log::journal::Journal;
 use crate::log::{LogBatch, LogEntry};
 
-/// Bound on one entry's data and context, each. Far above what fits in ZooKeeper; it only keeps lengths in 32 bits.
+/// The maximum size of an entry's data, and of its context. It only keeps lengths within 32 bits, and is far above
+/// ZooKeeper's limit.
 const ENTRY_BYTES_MAX: usize = 1 << 30;
 
-/// Bound on a base's index, so that the indexes behind it can be counted.
+/// The maximum index of a base, so that later indexes cannot overflow.
 const INDEX_MAX: u64 = u64::MAX / 2;
 
-/// A group's log as the batches so far will have left it.
+/// A group's log as it will be after the batches checked so far.
 struct Preview<'a> {
     base: u64,
-    /// Index of the last entry that is on the disk already and stays. Behind it come the `fresh` ones.
+    /// The index of the last stored entry that remains. The `fresh` entries follow it.
     on_disk: u64,
     fresh: Vec<&'a LogEntry>,
 }
@@ -27,8 +28,10 @@ impl Preview<'_> {
     }
 }
 
+/// Checks that `batches` can be applied in order.
+///
 /// # Errors
-/// As [`Store::write`](crate::Store::write) has them: nothing was written, and the store is well.
+/// See [`Store::write`](crate::Store::write). Nothing has been written, and the store is not stopped.
 pub(crate) fn check(journal: &Journal, batches: &[LogBatch]) -> Result<(), StorageError> {
     let mut previews: HashMap<GroupUuid, Preview<'_>> = HashMap::new();
     for batch in batches {
@@ -83,7 +86,7 @@ fn check_batch<'a>(journal: &Journal, preview: &mut Preview<'a>, batch: &'a LogB
         Some(place) => (preview.fresh[place].term, preview.fresh[place].hash),
         None => journal.position(&batch.group, to.index)?,
     };
-    // Past a wrong position the log would go on from a state it was not made for.
+    // With a wrong base, the log would continue a state that belongs to another history.
     if found != (to.term, to.hash) {
         return Err(invalid(batch, to.index, "compaction to another entry than the one in the log"));
     }

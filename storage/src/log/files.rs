@@ -1,15 +1,16 @@
-//! The files of the log: numbered, written one after the other, and used again.
+//! The journal's files, which are numbered, written in sequence, and recycled.
 //!
 //! ```text
 //! <16 hex digits>          the file of that number
-//! spare-<16 hex digits>    one that holds nothing any more
+//! spare-<16 hex digits>    a file that waits to be recycled
 //! ```
 //!
-//! The last four digits of a number are random: if a loss of power takes a file's name and leaves what was written to it, the next file
-//! does not mistake that for its own.
+//! The last four hex digits of a number are random. A power loss can undo a file's rename but keep the data that was
+//! written to it. Checksums cover the file's number, so the next use of that file does not mistake that data for its
+//! own.
 //!
-//! To write to what is on the disk already is cheaper than to let a file grow: the file system has nothing to write down for it, and a
-//! sync, of ZooKeeper's log too where that is on the same disk, need not wait for that (`docs/internals/local-storage.md`).
+//! Files are recycled because overwriting allocated blocks is cheaper than growing a file. The file system has no
+//! metadata to journal, so a sync need not wait for that. Nor do the syncs of a ZooKeeper server on the same disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -25,51 +26,52 @@ use crate::log::block::{Block, Place, PAGE_BYTES};
 use crate::record;
 
 const SPARE: &str = "spare-";
-/// Files that are kept to be used again. A compaction of a log at full speed sets half a dozen free.
+/// The maximum number of files kept for recycling. Under full load, a log compaction frees about six.
 const SPARE_MAX: usize = 8;
-/// Bits of a file's number that are drawn.
+/// The number of random bits in a file's number.
 const DRAWN_BITS: u32 = 16;
-/// Bytes that are read at once where small blocks lie side by side.
+/// The size of a read that fetches neighbouring blocks too.
 const WINDOW_BYTES: u64 = 256 << 10;
-/// Where the last one that was read begins so near, they do.
+/// A block that begins within this distance of the previously read one triggers such a read.
 const NEAR_BYTES: u64 = 4 << 10;
 
 pub(super) struct Files {
     folder: PathBuf,
-    /// All that may hold something. The last one is written to.
+    /// The numbers of all files that may hold needed data. The last is the one being written.
     numbers: BTreeSet<u64>,
-    /// Those that are not synced yet. The others are opened when they are read, however many there are.
+    /// The current file and those with unsynced data. Others are opened only for a read, because there can be many.
     open: BTreeMap<u64, Arc<File>>,
     spare: Vec<u64>,
-    /// Behind the last record.
+    /// The position after the last record.
     end: Place,
-    /// Everything before it that is needed is durable.
+    /// All needed data before this position is durable.
     synced: Place,
-    /// The last file whose name is durable.
+    /// The last file whose directory entry is durable.
     named: u64,
 }
 
-/// What a sync is to make durable.
+/// The work of one sync, which runs without the journal's lock.
 pub(crate) struct Unsynced {
     folder: PathBuf,
-    /// Whether files were begun.
+    /// Whether the directory must be synced, because a file was started.
     names: bool,
     files: Vec<Arc<File>>,
     end: Place,
-    /// Files that hold nothing any more once it is done, and how many of them there is use for.
+    /// The files that are no longer needed once the sync is done. Up to `wanted` of them are recycled.
     empty: Vec<u64>,
     wanted: usize,
-    /// Those that are kept to be used again.
+    /// The files that the sync has renamed for recycling.
     spare: Vec<u64>,
 }
 
 impl Files {
-    /// Finds the files in `folder`, or makes it.
+    /// Lists the files in `folder`, and creates the folder if necessary.
     pub(super) fn open(folder: &Path) -> Result<Self, StorageError> {
         let refused = |error| refused("list", folder, &error);
         fs::create_dir_all(folder).map_err(refused)?;
         folder.parent().map_or(Ok(()), sync_directory).map_err(refused)?;
-        // Also the names that the last life gave: `begin` counts on those of all files before.
+        // The previous process may not have synced the directory, and `begin` assumes that all earlier names are
+        // durable.
         sync_directory(folder).map_err(refused)?;
         let (mut numbers, mut spare) = (BTreeSet::new(), Vec::new());
         for entry in fs::read_dir(folder).map_err(refused)? {
@@ -90,12 +92,12 @@ impl Files {
         &self.folder
     }
 
-    /// The numbers of all files that may hold something, ascending.
+    /// The numbers of all files that may hold needed data, in ascending order.
     pub(super) fn numbers(&self) -> impl DoubleEndedIterator<Item = u64> + '_ {
         self.numbers.iter().copied()
     }
 
-    /// Behind the last record.
+    /// The position after the last record.
     pub(super) fn end(&self) -> Place {
         self.end
     }
@@ -104,12 +106,12 @@ impl Files {
         self.synced
     }
 
-    /// Goes on in another file, whose number is greater than all before.
+    /// Starts a new file, with a higher number than all earlier ones.
     ///
-    /// A crash behind this leaves a file without a record, which is passed over.
+    /// A crash right after this leaves a file without a valid record, which recovery skips.
     pub(super) fn begin(&mut self) -> Result<(), StorageError> {
         if self.end.file > self.named {
-            // Or a loss of power might leave this one's name alone.
+            // Otherwise a power loss could keep the new file's name and lose its predecessor's.
             sync_directory(&self.folder).map_err(|error| refused("sync", &self.folder, &error))?;
             self.named = self.end.file;
         }
@@ -133,12 +135,12 @@ impl Files {
         self.spare.drain(self.spare.len().min(1)..).map(|number| spare_path(&self.folder, number)).collect()
     }
 
-    /// Whether no file was between these two, the later one first.
+    /// Whether `later` directly follows `earlier`, with no file missing between them.
     pub(super) fn follow(later: u64, earlier: u64) -> bool {
         later >> DRAWN_BITS <= (earlier >> DRAWN_BITS) + 1
     }
 
-    /// Takes note that all files before the last are durable, as far as they are needed.
+    /// Records that all needed data before the current file is durable.
     pub(super) fn all_before_is_synced(&mut self) {
         self.synced = Place { file: self.end.file, offset: 0 };
     }
@@ -148,11 +150,11 @@ impl Files {
         let _ = fs::remove_file(path(&self.folder, self.end.file));
     }
 
-    /// Writes `record` behind all others. It survives the death of the process.
+    /// Appends `record`. On return it survives a process crash.
     pub(super) fn append(&mut self, record: &mut Vec<u8>) -> Result<(), StorageError> {
         let length = record.len();
-        // Whole pages: of one that is written in part, the system first reads the rest, if that has left its memory. The next
-        // record begins where this one ends.
+        // Pad the write to a page boundary. For a partial page that is not cached, the kernel would first read the rest
+        // from the disk. The next record overwrites the padding.
         let page = (self.end.offset + length as u64).next_multiple_of(PAGE_BYTES);
         record.resize((page - self.end.offset) as usize, 0);
         let path = || path(&self.folder, self.end.file);
@@ -163,7 +165,7 @@ impl Files {
         Ok(())
     }
 
-    /// All bytes of a file.
+    /// Reads a whole file.
     pub(super) fn read_all(&self, number: u64) -> Result<Vec<u8>, StorageError> {
         let path = path(&self.folder, number);
         fs::read(&path).map_err(|error| unreadable(&path, &error))
@@ -174,7 +176,7 @@ impl Files {
         self.numbers.contains(&number)
     }
 
-    /// What to sync for all that was written so far. Once that is done, nothing is needed any more of the files that are `empty`.
+    /// Prepares a sync of all writes so far. The files in `empty` are not needed once it is done.
     pub(super) fn unsynced(&self, empty: Vec<u64>) -> Unsynced {
         let files = self.open.values().cloned().collect();
         let names = self.end.file > self.named;
@@ -182,7 +184,7 @@ impl Files {
         Unsynced { folder: self.folder.clone(), names, files, end: self.end, empty, wanted, spare: Vec::new() }
     }
 
-    /// Takes note that a sync is done, and of the files it has set free. Gives back those that are closed by that: it takes time.
+    /// Records a finished sync and the files that it has freed. Returns the handles to close, which can be slow.
     pub(super) fn note_synced(&mut self, unsynced: Unsynced) -> Vec<Arc<File>> {
         self.synced = self.synced.max(unsynced.end);
         self.named = self.named.max(unsynced.end.file);
@@ -194,10 +196,10 @@ impl Files {
 }
 
 impl Unsynced {
-    /// Returns when it is on the disk. Files that are set free by that have the names of spare ones then, or are deleted.
+    /// Makes the writes durable, and then recycles or deletes the files that are no longer needed.
     ///
-    /// Nothing that is durable needs what lies in those: not the logs, and a file that was begun later has all else. A crash
-    /// between two steps leaves a file that is found empty, or spare.
+    /// That order is safe: no durable entry is in those files, and a later file's checkpoint has all the metadata. A
+    /// crash in between leaves a file that is either spare, or found to be unneeded by the next open.
     pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
         for file in &self.files {
             file.sync_data().map_err(|error| refused("sync", &self.folder, &error))?;
@@ -215,7 +217,7 @@ impl Unsynced {
             match freed {
                 Ok(()) if is_wanted => self.spare.push(*number),
                 Ok(()) => {}
-                // It only takes room. The next open finds it empty.
+                // The file only wastes space, and the next open frees it.
                 Err(error) => tracing::warn!(path = %path.display(), %error, "cannot free a file of the log"),
             }
         }
@@ -223,11 +225,11 @@ impl Unsynced {
     }
 }
 
-/// Reads blocks, and with small ones what lies around them if the next one is likely to be there.
+/// Reads blocks. While successive blocks are close together, it reads a larger window and serves the next ones from it.
 pub(super) struct Reader<'a> {
     files: &'a Files,
     open: Option<(u64, File)>,
-    /// Where the block that was read last lies.
+    /// The location of the last block that was read.
     last: Place,
     start: Place,
     bytes: Vec<u8>,
@@ -238,13 +240,13 @@ impl<'a> Reader<'a> {
         Self { files, open: None, last: Place::default(), start: Place::default(), bytes: Vec::new() }
     }
 
-    /// One that has the whole of a file already.
+    /// Creates a reader that has already loaded the whole file `number`.
     pub(super) fn of(files: &'a Files, number: u64) -> Result<Self, StorageError> {
         let start = Place { file: number, offset: 0 };
         Ok(Self { files, open: None, last: start, start, bytes: files.read_all(number)? })
     }
 
-    /// The bytes of `block`, not checked, or fewer if the file ends before.
+    /// Returns the unverified bytes of `block`. They are short if the file ends early.
     pub(super) fn read(&mut self, block: &Block) -> Result<&[u8], StorageError> {
         let (first, end) = (block.offset, block.offset.saturating_add(u64::from(block.bytes)));
         let is_here = self.start.file == block.file
@@ -271,7 +273,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Fills `bytes` from `offset` on as far as the file goes.
+/// Reads into `bytes` from `offset` until they are full or the file ends. Returns the number of bytes read.
 fn read_at(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut done = 0;
     while done < bytes.len() {
@@ -289,7 +291,7 @@ fn path(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("{number:016x}"))
 }
 
-/// Where a file lies once nothing in it is needed.
+/// The path of a file that waits to be recycled.
 fn spare_path(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("{SPARE}{number:016x}"))
 }
@@ -302,7 +304,7 @@ fn refused(what: &str, path: &Path, error: &io::Error) -> StorageError {
     }
 }
 
-/// What is missing, or what the disk cannot read, is as damaged as what is wrong. Any other error says nothing of the file.
+/// A missing file or an I/O error of the disk counts as corruption. Other errors say nothing about the file's contents.
 fn unreadable(path: &Path, error: &io::Error) -> StorageError {
     if error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) {
         record::damaged("log", &format!("a file cannot be read: {error}"), path.as_os_str().as_encoded_bytes())

@@ -1,4 +1,4 @@
-//! What is known of a group's log without reading it.
+//! The in-memory index of each group's log.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::collections::VecDeque;
@@ -11,14 +11,14 @@ use crate::log::{Base, HardState, Known};
 /// The logs of all groups.
 pub(crate) type Groups = HashMap<GroupUuid, GroupLog>;
 
-/// Where a group's log lies, and what else is kept of it.
+/// A group's metadata, and the locations of its entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupLog {
     pub(super) meta: GroupMeta,
     pub(super) base: Base,
     pub(super) hard_state: HardState,
     pub(super) known: Option<Known>,
-    /// Ascending without gaps. The first may begin at or below the base, never end there.
+    /// In order and without gaps. The first block may begin at or below the base, but always ends above it.
     pub(super) blocks: VecDeque<Block>,
 }
 
@@ -28,17 +28,17 @@ impl GroupLog {
         Self { meta, base, hard_state, known: None, blocks: VecDeque::new() }
     }
 
-    /// Index of the last entry; the base's if there is none.
+    /// The index of the last entry, or of the base if the log is empty.
     pub(super) fn last(&self) -> u64 {
         self.blocks.back().map_or(self.base.index, |block| block.last)
     }
 
-    /// The blocks from the one on that holds the entry at `index`.
+    /// The block that holds the entry at `index`, and all later ones.
     pub(super) fn blocks_from(&self, index: u64) -> impl Iterator<Item = &Block> {
         self.blocks.range(self.blocks.partition_point(|block| block.last < index)..)
     }
 
-    /// All there is of it, as the change that makes it so.
+    /// The change that recreates this log in a checkpoint.
     pub(super) fn whole(&self) -> Change {
         let Self { meta, base, hard_state, known, blocks } = self;
         Change {
@@ -73,7 +73,7 @@ impl GroupLog {
     fn append(&mut self, block: Block) -> Result<(), &'static str> {
         let follows = match self.blocks.back() {
             Some(before) => block.last.checked_sub(before.last) == Some(u64::from(block.count)),
-            // Some of it may have been left behind.
+            // The beginning of the first block may have been compacted.
             None => block.last > self.base.index && block.last - self.base.index <= u64::from(block.count),
         };
         if !follows || block.count == 0 || u64::from(block.count) > block.last {
@@ -84,10 +84,10 @@ impl GroupLog {
     }
 }
 
-/// Does to the logs what a record says.
+/// Applies a change to the in-memory logs.
 ///
 /// # Errors
-/// What is wrong with it: somebody wrote what this store never does.
+/// If the change is inconsistent. The store never writes such a change, so the journal is corrupt.
 pub(super) fn apply(groups: &mut Groups, change: Change) -> Result<(), &'static str> {
     let uuid = change.group().ok_or("a group whose uuid has not 16 bytes")?;
     let Change { group: _, meta, reset, truncate_from, blocks, hard_state, compact_to, known, forgotten } = change;

@@ -1,12 +1,12 @@
-//! The log of all groups' logs: what a write adds to it, and how it is found again.
+//! The journal that holds the logs of all groups: its writes and its recovery.
 //!
-//! Each file begins with a record of all there is: what is kept of each group, and where its entries lie, in whichever file. Behind
-//! it, each record tells what one write did. So the newest file is enough to go on from, and older ones are needed only for
-//! entries that lie in them.
+//! Each file starts with a checkpoint: every group's metadata and entry locations, which may be in older files. Each
+//! later record holds the changes of one write. Recovery therefore replays only the newest file, and older files are
+//! needed only for the entries in them.
 //!
-//! What a loss of power leaves is all writes up to one of those that were not synced, of all groups alike: a record that is not whole
-//! ends the log. A file that was begun behind lost entries is passed over, and the one before it taken: that is used again only
-//! once a later one is durable.
+//! A power loss leaves a prefix of the writes, the same for all groups, that includes every synced write. The first
+//! incomplete record ends the log. If a file's checkpoint refers to lost entries, recovery skips that file and uses the
+//! previous one. That one still exists, because a file is recycled only after a later one is durable.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
@@ -24,32 +24,32 @@ use crate::log::rewrite::Rewriter;
 use crate::log::{LogBatch, LogEntry};
 use crate::record;
 
-/// Bytes of memory that are kept for the next record.
+/// The largest record buffer that is kept for reuse.
 const RECORD_BYTES_KEPT: usize = 8 << 20;
 
-/// The logs of all groups, open.
+/// The open journal.
 pub(crate) struct Journal {
     files: Files,
     groups: Groups,
-    /// Bytes of records that a file takes behind the first.
+    /// The size of a file's records after its checkpoint.
     file_bytes: u64,
-    /// Where the last file is full.
+    /// The offset at which the current file is full.
     full_at: u64,
-    /// Whether entries were dropped that a sync has not made durable yet.
+    /// Whether entries were dropped or moved since the last sync began, so that the next one may free files.
     has_dropped: bool,
     record: Vec<u8>,
 }
 
 impl Journal {
-    /// Opens the log in `folder`, or begins a `new` one there. On return what was found is durable.
+    /// Opens the journal in `folder`, or creates it if `new`. On return, everything that was recovered is durable.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`]: none of its files can be gone on from.
+    /// [`StorageError::Damaged`] if no file can be recovered.
     pub(crate) fn open(folder: &Path, new: bool, file_bytes: u64) -> Result<Self, StorageError> {
         let files = Files::open(folder)?;
         let (groups, synced) = if new { Default::default() } else { recover(&files)? };
         let mut journal = Self { files, groups, file_bytes, full_at: 0, has_dropped: true, record: Vec::new() };
-        // In a new file, not behind what was found: of a record that was torn, later parts may be there.
+        // Start a new file instead of appending to the old one, which may still hold the later parts of a torn write.
         journal.begin_file(Some(synced)).inspect_err(|_| journal.files.abandon())?;
         let mut unsynced = journal.unsynced();
         unsynced.sync()?;
@@ -61,7 +61,7 @@ impl Journal {
         self.groups.get(group)
     }
 
-    /// What is kept of every group's genesis, in no order.
+    /// The metadata of all groups, in no particular order.
     pub(crate) fn metas(&self) -> Vec<GroupMeta> {
         self.groups.values().map(|log| log.meta.clone()).collect()
     }
@@ -70,7 +70,7 @@ impl Journal {
         Reader::new(&self.files)
     }
 
-    /// Where the group's log begins; 0 if there is none.
+    /// The index of the group's base, or 0 if the group has no log.
     pub(crate) fn base(&self, group: &GroupUuid) -> u64 {
         self.group(group).map_or(0, |log| log.base.index)
     }
@@ -111,10 +111,10 @@ impl Journal {
         Ok(entries)
     }
 
-    /// Adds all of `batches`, which were checked, or nothing. On return they survive the death of the process.
+    /// Atomically appends `batches`, which must have been validated. On return they survive a process crash.
     ///
     /// # Errors
-    /// What the disk holds is not known any more: nothing may be written behind it.
+    /// After an error, the disk's contents are unknown, and nothing more may be written.
     pub(crate) fn write(&mut self, batches: &[LogBatch]) -> Result<(), StorageError> {
         self.put(|start, bytes| {
             let changes = batches.iter().map(|batch| {
@@ -125,7 +125,7 @@ impl Journal {
         })
     }
 
-    /// Removes all that is kept of a group's log.
+    /// Removes a group's log and metadata.
     ///
     /// # Errors
     /// As for [`Journal::write`].
@@ -133,9 +133,9 @@ impl Journal {
         self.put(|_, _| vec![Change::forget(group)])
     }
 
-    /// Writes a record of the changes that `make` gives, which adds their blocks to the bytes it is given. These begin where it is told.
+    /// Writes one record. `make` gets the record's position and buffer, appends the blocks, and returns the changes.
     ///
-    /// A crash before the end leaves a record that is not whole, which nobody was told of.
+    /// A crash during the write leaves an incomplete record, which was never acknowledged and which recovery ignores.
     fn put(&mut self, make: impl FnOnce(Place, &mut Vec<u8>) -> Vec<Change>) -> Result<(), StorageError> {
         if self.files.end().offset >= self.full_at {
             self.begin_file(None)?;
@@ -146,7 +146,7 @@ impl Journal {
         self.append(changes, false)
     }
 
-    /// Completes the record that was begun, writes it, and does to the logs in memory what it says.
+    /// Completes the record in the buffer, writes it, and applies its changes to the in-memory logs.
     fn append(&mut self, changes: Vec<Change>, is_all: bool) -> Result<(), StorageError> {
         let record = Record { changes, synced: self.files.synced(), is_all };
         record.end(&mut self.record, self.files.end());
@@ -159,11 +159,11 @@ impl Journal {
         applied.map_err(|what| damaged(&self.files, what))
     }
 
-    /// Begins the next file with all there is.
+    /// Starts the next file with a checkpoint.
     ///
-    /// With it come entries that are nearly alone in their file, so that idle groups keep no files. When the log is opened, also those
-    /// behind the place up to which it `was_synced`: if a later sync had failed, the system may show what the disk does not have, and
-    /// find nothing more to sync in it.
+    /// The checkpoint copies the remaining entries of nearly empty files, so that idle groups do not keep old files
+    /// alive. When the journal is opened, it also copies the entries after `was_synced`. If a later sync had failed,
+    /// the page cache may show data that the disk lacks, and another sync would not write it.
     fn begin_file(&mut self, was_synced: Option<Place>) -> Result<(), StorageError> {
         let alone = self.nearly_empty();
         let is_moved =
@@ -183,13 +183,13 @@ impl Journal {
             changes.push(Change { blocks, ..all });
         }
         self.append(changes, true)?;
-        // However long that was, it is not more than half of what is written.
+        // However large the checkpoint is, it takes at most half of the file.
         let end = self.files.end().offset;
         self.full_at = end.saturating_add(self.file_bytes.max(end));
         Ok(())
     }
 
-    /// Files of which little is needed. Together that is a quarter of a file at most.
+    /// The files with little live data. Together, that data is at most a quarter of a file.
     fn nearly_empty(&self) -> HashSet<u64> {
         let mut left: BTreeMap<u64, u64> = BTreeMap::new();
         for block in self.groups.values().flat_map(|log| &log.blocks) {
@@ -209,7 +209,7 @@ impl Journal {
         self.files.take_spare()
     }
 
-    /// What to sync for all that was written so far.
+    /// Prepares a sync of all writes so far.
     pub(crate) fn unsynced(&mut self) -> Unsynced {
         let mut empty = Vec::new();
         if std::mem::take(&mut self.has_dropped) {
@@ -223,17 +223,18 @@ impl Journal {
         self.files.unsynced(empty)
     }
 
-    /// Takes note that `unsynced` was synced. What it gives back is to be dropped when the log is not held any more.
+    /// Records a finished sync. The caller should drop the returned files after it has unlocked the journal.
     pub(crate) fn note_synced(&mut self, unsynced: Unsynced) -> Vec<Arc<File>> {
         self.files.note_synced(unsynced)
     }
 }
 
-/// What the newest file tells that can be gone on from, and up to where the log was synced by then.
+/// Recovers the logs from the newest usable file. Also returns the position up to which they were known to be synced.
 fn recover(files: &Files) -> Result<(Groups, Place), StorageError> {
     let mut passed_over = None;
     for number in files.numbers().rev() {
-        // The one before is there until a later one is durable.
+        // A file stays until a later one is durable. If the predecessor of an unusable file is missing, synced data was
+        // lost, and an even older file must not be used.
         if passed_over.is_some_and(|later| !Files::follow(later, number)) {
             break;
         }
@@ -246,7 +247,8 @@ fn recover(files: &Files) -> Result<(Groups, Place), StorageError> {
     Err(damaged(files, "its last file is not whole"))
 }
 
-/// What a file tells; `None` if its beginning is lost, or entries before it that are needed.
+/// Replays one file. Returns `None` if its checkpoint is incomplete, or if unsynced entries that it needs from earlier
+/// files were lost.
 fn replay(files: &Files, number: u64) -> Result<Option<(Groups, Place)>, StorageError> {
     let bytes = files.read_all(number)?;
     let (mut groups, mut synced) = (Groups::new(), Place::default());
@@ -257,7 +259,8 @@ fn replay(files: &Files, number: u64) -> Result<Option<(Groups, Place)>, Storage
             torn = Some(place);
         }
         match torn {
-            // The system may have written later parts of the file and not this one, but for what was synced.
+            // The kernel may write later pages before earlier ones, so a torn record can precede intact ones. But if a
+            // later record says that it was synced, it is corrupt.
             Some(torn) if record.synced > torn => return Err(damaged(files, "a record is not what was written")),
             Some(_) => {}
             None if record.is_all != (next == 0) => return Err(damaged(files, "a record is not where it belongs")),
@@ -272,7 +275,7 @@ fn replay(files: &Files, number: u64) -> Result<Option<(Groups, Place)>, Storage
     if next == 0 || torn.is_some_and(|torn| torn.offset == 0) {
         return Ok(None);
     }
-    // Those in this file are whole, or the log ends before them. In others, what was not synced may be lost.
+    // The blocks in this file have been verified. Those in earlier files may be lost if they were not synced.
     let mut reader = Reader::new(files);
     for (group, log) in &groups {
         for block in log.blocks.iter().filter(|block| block.file != number && block.may_be_lost(synced)) {

@@ -1,4 +1,4 @@
-//! Loads a group's whole log in pieces. Every entry is checked, whether its payload is wanted or not.
+//! Loads a group's whole log in pieces. Every entry is verified, even if its payload is not needed.
 
 use std::sync::MutexGuard;
 
@@ -10,7 +10,7 @@ use crate::log::journal::Journal;
 use crate::log::{LocalLog, LogEntry, LogSlot};
 use crate::record;
 
-/// What is read of a log before others may write again, or a block that is larger.
+/// How much is read before the journal's lock is released. A piece always ends with a whole block.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Loads the log of `group` from the journal that `lock` returns, with the payloads from `whole_from` on.
@@ -22,7 +22,7 @@ pub(crate) fn load<'a>(
     let mut loading = Loading::new(whole_from);
     let mut seen = None;
     loop {
-        // Let go of between the pieces, and while one is looked through: others write meanwhile.
+        // The lock is released while each piece is verified, so that other groups can write.
         let journal = lock()?;
         let Some(log) = journal.group(&group) else { return Ok(None) };
         let state = (log.base, log.last(), log.hard_state);
@@ -43,10 +43,10 @@ pub(crate) fn load<'a>(
     }
 }
 
-/// A log on its way into memory, from its last entry to its first.
+/// A partly loaded log. It is read from its last entry to its first.
 struct Loading {
     whole_from: u64,
-    /// Everything from here on was read.
+    /// The entries from this index on have been read.
     below: u64,
     slots: Vec<LogSlot>,
     entries: Vec<LogEntry>,
@@ -57,7 +57,7 @@ impl Loading {
         Self { whole_from, below: u64::MAX, slots: Vec::new(), entries: Vec::new() }
     }
 
-    /// What lies before that, as it is in the files, newest first; nothing if all was read.
+    /// Reads the raw blocks of the next piece, newest first. The result is empty once the whole log has been read.
     fn next(&self, journal: &Journal, log: &GroupLog) -> Result<Vec<(Block, Vec<u8>)>, StorageError> {
         let (mut piece, mut bytes, mut reader) = (Vec::new(), 0, journal.reader());
         if self.below > log.base.index + 1 {
@@ -73,14 +73,14 @@ impl Loading {
         Ok(piece)
     }
 
-    /// Checks it, and keeps what is wanted of it.
+    /// Verifies a piece, and keeps its entries' summaries and the requested payloads.
     fn take(&mut self, group: &GroupUuid, base: u64, piece: Vec<(Block, Vec<u8>)>) -> Result<(), StorageError> {
         let mut payloads = Payloads::default();
         for (block, bytes) in piece {
             let items = block.entries(group, &bytes)?;
             for (place, item) in items.iter().enumerate().rev() {
                 let index = block.first() + place as u64;
-                // Blocks may have been put together since the last piece.
+                // A new checkpoint may have merged blocks since the last piece.
                 if index >= self.below {
                     continue;
                 }

@@ -1,22 +1,22 @@
-//! Entries that are written once more, when a new file begins.
+//! Copies and merges blocks into the checkpoint of a new file.
 
 use crate::error::StorageError;
 use crate::log::block::{self, Block, Payloads, Place};
 use crate::log::files::{Files, Reader};
 use crate::log::group::GroupLog;
 
-/// A block of fewer bytes is small.
+/// A block below this size counts as small.
 const SMALL_BYTES: u32 = 1 << 10;
-/// So many small ones in a row become one: each takes memory, and a place in the first record of every file.
+/// A run of this many small blocks is merged, because each block costs memory and space in every checkpoint.
 const SMALL_BLOCKS: usize = 16;
 
-/// Writes blocks to the first record of a file.
+/// Writes blocks into a file's checkpoint.
 pub(super) struct Rewriter<'a> {
     files: &'a Files,
-    /// The record, and where it will lie.
+    /// The checkpoint's bytes, which will be written at `place`.
     bytes: &'a mut Vec<u8>,
     place: Place,
-    /// The file before, in which most small ones lie, those of all groups among each other.
+    /// The previous file. It holds most of the small blocks, interleaved between groups, so it is read whole.
     before: u64,
     all_before: Option<Reader<'a>>,
     others: Reader<'a>,
@@ -27,7 +27,8 @@ impl<'a> Rewriter<'a> {
         Self { files, bytes, place, before, all_before: None, others: Reader::new(files) }
     }
 
-    /// Where a log lies from now on, if the blocks that `is_moved` tells are to come along.
+    /// Merges runs of small blocks, and copies the blocks that `is_moved` selects. Returns the log's new list of
+    /// blocks.
     pub(super) fn rewrite(
         &mut self,
         log: &GroupLog,

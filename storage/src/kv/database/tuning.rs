@@ -8,14 +8,14 @@ use crate::options::Options;
 /// Files in level 0 at which RocksDB stops writes. [`pace`](super::pace) keeps writers from reaching it.
 pub(crate) const LEVEL_0_FILES_MAX: i32 = 64;
 
-/// Write buffers of a column family, the one that is filled included, before writes wait for a flush.
+/// The number of write buffers of a column family, including the active one, at which writes wait for a flush.
 pub(crate) const WRITE_BUFFERS_MAX: i32 = 3;
 
 /// A file is compacted at once if half of so many consecutive entries are tombstones. This bounds the work of snapshots,
 /// and of the first scan of a range.
 const TOMBSTONE_WINDOW: usize = 1 << 16;
 
-/// What a column family holds, which decides how RocksDB treats it.
+/// The contents of a column family, which determine its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Family {
     /// Few, small, often overwritten records.
@@ -24,7 +24,7 @@ pub(crate) enum Family {
     State,
 }
 
-/// Turns [`Options`] into RocksDB's, with one cache for all column families.
+/// Translates [`Options`] into RocksDB's options, with one block cache for all column families.
 pub(crate) struct Tuning {
     options: Options,
     cache: Cache,
@@ -44,8 +44,8 @@ impl Tuning {
     pub(crate) fn database(&self) -> rocksdb::Options {
         let mut tuned = rocksdb::Options::default();
         tuned.set_paranoid_checks(true);
-        // A crash may leave any suffix of RocksDB's own log unwritten. RocksDB stops at the first record that is not whole, for
-        // all column families at the same point, and reports damage if a data file is ahead of that point.
+        // A crash may lose any suffix of RocksDB's own log. In this mode, RocksDB recovers all column families up to
+        // the first incomplete record, and reports corruption if a data file is ahead of that point.
         tuned.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         tuned.set_track_and_verify_wals_in_manifest(true);
         tuned.set_db_write_buffer_size(self.options.write_buffers_bytes_max);
@@ -54,10 +54,11 @@ impl Tuning {
         let open_files = u64::from(self.options.open_files_max).min(descriptors / 2);
         tuned.set_max_open_files(i32::try_from(open_files).unwrap_or(i32::MAX));
         tuned.set_max_background_jobs(2);
-        // Without it the system writes a whole file back at once, and a sync of the log waits behind it.
+        // Otherwise the kernel writes back a whole data file at once, and a sync of the Raft log waits behind it.
         tuned.set_bytes_per_sync(1 << 20);
         tuned.set_log_level(LogLevel::Warn);
-        // RocksDB writes down each file it makes or deletes, and reads all that at open; by its own choice up to a gigabyte.
+        // The manifest records every file that is created or deleted, and an open reads all of it. Its default limit is
+        // 1 GiB.
         tuned.set_max_manifest_file_size(4 << 20);
         tuned.set_keep_log_file_num(3);
         tuned.set_max_log_file_size(4 << 20);
@@ -76,8 +77,9 @@ impl Tuning {
             Family::Meta => self.options.write_buffer_bytes / 8,
         });
         tuned.set_max_write_buffer_number(WRITE_BUFFERS_MAX);
-        // Writes are stopped where merging falls too far behind, but never merely slowed: RocksDB counts the pause it asks for
-        // as taken, and who is told to come back later instead (`Database::put`) would be owed ever longer ones.
+        // Stop writes when compaction is too far behind, but never use RocksDB's slowdown. It books each delay as
+        // served, although our writes return instead of waiting (`Database::put`), so the delays would grow without
+        // bound.
         tuned.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_MAX);
         tuned.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_MAX);
         tuned.set_soft_pending_compaction_bytes_limit(0);
@@ -88,10 +90,10 @@ impl Tuning {
             Family::State => {
                 tuned.set_compression_type(DBCompressionType::Lz4);
                 tuned.add_compact_on_deletion_collector_factory(TOMBSTONE_WINDOW, TOMBSTONE_WINDOW / 2, 0.0);
-                // For puts of new keys, which are looked for too.
+                // Every put looks up its key, and the filter makes that cheap for new keys.
                 table.set_bloom_filter(10.0, false);
-                // In small parts, as the cache has 64 of its own. A whole index is as large as one of those: it would push out
-                // everything there, and be read anew for every few puts.
+                // Partition the indexes and filters, because the cache has 64 shards. A whole index is as large as a
+                // shard. It would evict everything else there, and be read again every few puts.
                 table.set_cache_index_and_filter_blocks(true);
                 table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
                 table.set_partition_filters(true);
