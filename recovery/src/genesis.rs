@@ -1,4 +1,4 @@
-//! What the explicit acts of founding create: a cluster once, a group once. Joining never does.
+//! The transactions that create a cluster and a group. Both are explicit operations: joining never creates either.
 
 use bytes::Bytes;
 
@@ -26,19 +26,20 @@ fn create(path: impl Into<String>, data: Bytes) -> Op {
     Op::Create { path: path.into(), data, ephemeral: false }
 }
 
-/// Content of the cluster's own znode, the chroot.
+/// The cluster record, which is the content of the chroot's znode.
 pub fn cluster_record(uuid: Uuid) -> Bytes {
     record::seal(&record::Cluster { format: FORMAT, uuid: uuid.to_bytes() })
 }
 
-/// The parents of everything else, to be created together with the cluster's record.
+/// The top-level parent znodes, which are created together with the cluster record.
 pub fn cluster_parents() -> Vec<Op> {
     vec![create(path::NODES, Bytes::new()), create(path::GROUPS, Bytes::new())]
 }
 
-/// The transaction that founds a group: genesis, a vacant ballot at term 0, an empty root WAL, an empty archive.
+/// The transaction that creates a group: its metadata, a vacant ballot at term 0, an empty root WAL, and a pointer
+/// without snapshots.
 ///
-/// All or nothing, so a crash leaves no half-founded group. `voters` ascend.
+/// It is atomic, so a crash leaves no partial group. `voters` must be in ascending order.
 pub fn found_group(name: &str, uuid: Uuid, voters: &[u64], limits: Limits) -> Request {
     create_group(name, uuid, genesis_record(uuid, voters, limits, None), None)
 }

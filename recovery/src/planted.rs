@@ -1,9 +1,9 @@
-//! Bugs that tests plant, to see that the tests find them.
+//! Injected bugs, which show that the tests can fail.
 //!
-//! Only the unpublished packages in `tools/planted/` compile this, by a cfg of their own. Everywhere else `planted!` is
-//! `false`, and nothing of this exists.
+//! Only the unpublished packages in `tools/planted/` compile them, with `cfg(planted)`. Everywhere else, `planted!` is
+//! the constant `false`.
 
-/// Whether this bug, or one of these, is planted: `false` in everything but the packages that exist to plant bugs.
+/// Whether any of the given bugs is injected. It is always `false` outside `tools/planted/`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! planted {
@@ -28,17 +28,17 @@ mod chosen {
 
     macro_rules! bugs {
         ($($bug:ident: $words:literal,)*) => {
-            /// What can be broken. Each is a rule of the protocol left out.
+            /// A bug that can be injected. Each one omits a rule of the protocol.
             #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
             pub enum Bug {
                 $(#[doc = $words] $bug,)*
             }
 
             impl Bug {
-                /// All of them.
+                /// Every bug.
                 pub const ALL: &[Self] = &[$(Self::$bug,)*];
 
-                /// What it does.
+                /// Describes the bug.
                 pub fn words(self) -> &'static str {
                     match self {
                         $(Self::$bug => $words,)*
@@ -185,12 +185,12 @@ mod chosen {
         static CHOSEN: [Cell<bool>; Bug::ALL.len()] = const { [const { Cell::new(false) }; Bug::ALL.len()] };
     }
 
-    /// Plants these bugs in everything this thread does from now on, and no other.
+    /// Injects exactly these bugs into the current thread, replacing any earlier ones.
     pub fn choose(bugs: &[Bug]) {
         CHOSEN.with(|chosen| Bug::ALL.iter().for_each(|bug| chosen[*bug as usize].set(bugs.contains(bug))));
     }
 
-    /// Whether it is planted on this thread.
+    /// Whether the bug is injected into the current thread.
     pub fn is_chosen(bug: Bug) -> bool {
         CHOSEN.with(|chosen| chosen[bug as usize].get())
     }

@@ -1,11 +1,11 @@
-//! A port whose connections end as soon as the process is killed, however much memory it has.
+//! A port whose connections close as soon as the process is killed, however much memory it has.
 //!
-//! Linux frees the memory of a killed process before it closes its files: about a tenth of a millisecond for each
-//! resident megabyte, in which its peers see nothing. Only the last of its threads has to free the memory, though, and
-//! a thread with a table of files of its own closes them as soon as it ends itself. [`Lifeline`] is such a thread.
+//! Linux frees a killed process's memory before it closes its files. That takes about 0.1 ms per resident megabyte,
+//! during which its peers notice nothing. Only the last thread to exit frees the memory, though, and a thread with its
+//! own file descriptor table closes its files as soon as it exits. [`Lifeline`] is such a thread.
 //!
-//! Should it happen to be the last one, then nothing holds up the others, and all other connections of the process end
-//! at once. So whoever watches an ordinary connection as well always learns of the death before the memory is freed.
+//! If it happens to be the last one, the other threads exit without delay, and the process's ordinary connections close
+//! at once. A peer that watches both kinds of connection thus always detects the kill before the memory is freed.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
@@ -16,35 +16,35 @@ use std::sync::{mpsc, Arc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Connections that are kept. The oldest is ended for one more; its owner may come again.
+/// The maximum number of connections. A further one closes the oldest, whose owner may reconnect.
 pub const CONNECTIONS_MAX: usize = 64;
 
-// Wait when no connection can be accepted, for instance for want of file descriptors.
+// The delay after a failed accept, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-// How long a dropped lifeline tries to wake its thread. It takes microseconds.
+// How long a drop tries to wake the thread. That normally takes microseconds.
 const WAKE_LIMIT: Duration = Duration::from_millis(500);
 const WAKE_PAUSE: Duration = Duration::from_micros(100);
 
-/// A port whose connections end when the process does, or when this is dropped.
+/// A port whose connections close when the process exits, or when this is dropped.
 ///
-/// Each connection is told the nonce, eight bytes in little endian, and nothing more.
+/// It sends each connection the nonce, as eight little-endian bytes, and nothing else.
 #[derive(Debug)]
 pub struct Lifeline {
     address: SocketAddr,
     over: Arc<AtomicBool>,
-    // Always there until dropped.
+    // `None` only during the drop.
     thread: Option<JoinHandle<()>>,
 }
 
 impl Lifeline {
-    /// Listens on a free port of this address.
+    /// Listens on a free port of `address`.
     ///
     /// # Errors
-    /// If the address cannot be listened on, and where the system does not give a thread files of its own: on anything
-    /// but Linux 5.9 or later, or where a sandbox forbids it.
+    /// If the address cannot be bound, or the thread cannot get its own descriptor table. That needs Linux 5.9 or
+    /// later, and a sandbox may forbid it.
     pub fn start(address: IpAddr, nonce: u64) -> io::Result<Self> {
         let over = Arc::<AtomicBool>::default();
-        // Nothing but plain data may pass: a descriptor means another file on the other side, or none.
+        // Only plain data may cross between the threads: a descriptor would refer to another file, or to none.
         let (told, bound) = mpsc::channel();
         let thread = {
             let over = over.clone();
@@ -65,14 +65,14 @@ impl Drop for Lifeline {
         let Some(thread) = self.thread.take() else { return };
         self.over.store(true, Ordering::Release);
         thread.thread().unpark();
-        // It waits for a connection. If it cannot be given one, it ends with the next that somebody else makes.
+        // The thread is blocked in `accept`, so connect to wake it. If that fails, it exits at the next connection.
         let began = Instant::now();
         drop(reachable(self.address).into_iter().find_map(|to| TcpStream::connect_timeout(&to, WAKE_LIMIT).ok()));
         while !thread.is_finished() && began.elapsed() < WAKE_LIMIT {
             std::thread::park_timeout(WAKE_PAUSE);
         }
         if thread.is_finished() {
-            // Nothing in there panics.
+            // The thread never panics.
             drop(thread.join());
         }
     }
@@ -93,7 +93,7 @@ fn run(address: IpAddr, nonce: u64, over: &AtomicBool, told: &mpsc::Sender<io::R
         let listener = TcpListener::bind((address, 0))?;
         Ok((listener.local_addr()?, listener))
     };
-    // Whoever started this thread waits for the answer.
+    // `start` waits for this message, so sending it cannot fail.
     match listen() {
         Ok((address, listener)) => {
             drop(told.send(Ok(address)));
@@ -114,30 +114,29 @@ fn accept(listener: TcpListener, nonce: u64, over: &AtomicBool) {
         if connections.len() == CONNECTIONS_MAX {
             connections.remove(0);
         }
-        // Eight bytes fit any new connection.
+        // Eight bytes always fit in a new connection's send buffer.
         let greeted = connection.set_nonblocking(true).and_then(|()| connection.write_all(&nonce.to_le_bytes()));
         if greeted.is_ok() {
             connections.push(connection);
         }
     }
-    // Before the connections: who sees one end and comes again must be refused.
+    // Close the listener first: a peer that sees its connection close and reconnects must be refused.
     drop(listener);
 }
 
-/// Whether the other side still listens, in both senses: it has nothing to say here.
+/// Whether the peer is still connected. Peers never send anything, so one that does counts as closed.
 fn is_open(connection: &mut TcpStream) -> bool {
     matches!(connection.read(&mut [0]), Err(error) if error.kind() == ErrorKind::WouldBlock)
 }
 
-/// Gives the current thread a table of file descriptors of its own, with nothing in it, and keeps the process' signal
-/// handlers away from it.
+/// Gives the current thread its own empty file descriptor table, and blocks all signals on it.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "none of these calls has a safe interface")]
 fn seclude() -> io::Result<()> {
     let mut signals = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
     // SAFETY: `sigfillset` initialises the set that `pthread_sigmask` reads, and a null pointer asks for no old set.
     //
-    // A handler may write to a descriptor, and would find another file under its number here: so none runs here.
+    // A signal handler may write to a descriptor whose number means another file here, so none may run on this thread.
     let blocked = unsafe {
         libc::sigfillset(signals.as_mut_ptr());
         libc::pthread_sigmask(libc::SIG_BLOCK, signals.as_ptr(), std::ptr::null_mut())
@@ -147,18 +146,19 @@ fn seclude() -> io::Result<()> {
     }
     // Not `unshare`, which containers usually forbid.
     //
-    // SAFETY: no memory is passed. Descriptors are closed in this thread's new table only: the old one is shared with
-    // the thread that waits for this one to listen, so there is a copy. This thread owns no descriptor from before,
-    // none that it opens is given to another thread, and nothing runs on it but this file: no logging, no foreign code.
+    // SAFETY: the call takes no pointers. It closes descriptors only in this thread's new table: the spawning thread
+    // waits in `start` and shares the old table, so the kernel makes a copy. This thread owns no earlier descriptor,
+    // and passes none that it opens to another thread. It runs only the code in this file, without logging or
+    // callbacks.
     let done = unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_UNSHARE) };
     if done != 0 {
         return Err(io::Error::last_os_error());
     }
-    // Whoever reads the process' output to its end must see one when the process closes it.
+    // Drop the copies of the standard streams, so that a reader sees end-of-file when the process closes them.
     let null = std::fs::File::options().read(true).write(true).open("/dev/null")?;
     for standard in 0..3 {
-        // SAFETY: as above, this thread's own table. Standard input, output and error must be something: what is opened next
-        // would otherwise take their numbers.
+        // SAFETY: as above, this affects only this thread's table. The numbers 0 to 2 must stay occupied, or the next
+        // sockets would take them.
         if unsafe { libc::dup2(null.as_raw_fd(), standard) } < 0 {
             return Err(io::Error::last_os_error());
         }

@@ -1,4 +1,4 @@
-//! What a lifeline promises, on the system that the tests run on.
+//! Tests the lifeline's guarantees against the running kernel.
 #![cfg(target_os = "linux")]
 
 use std::io::{ErrorKind, Read, Write};
@@ -31,16 +31,16 @@ fn assert_ended(mut connection: TcpStream) {
     assert_eq!(connection.read(&mut [0]).expect("an end"), 0);
 }
 
-/// What the descriptors from 3 on are, in this folder of `/proc`.
+/// The targets of the descriptors from 3 on, in this directory of `/proc`.
 fn files(descriptors: &Path) -> Vec<PathBuf> {
-    // The threads of other tests end when they like.
+    // The threads of other tests can exit at any time.
     let entries = std::fs::read_dir(descriptors).into_iter().flatten().filter_map(Result::ok);
     let own = entries.filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok_and(|number| number > 2));
-    // One that was closed meanwhile, by another test, is none of those that are looked for.
+    // A descriptor that another test has closed in the meantime is irrelevant.
     own.filter_map(|entry| std::fs::read_link(entry.path()).ok()).collect()
 }
 
-/// The socket in this state whose own port this is, and the other side's that one, as `/proc` names it.
+/// The `/proc` name of the socket in `state` with the local port `own` and the remote port `other`.
 fn socket(own: u16, other: Option<u16>, state: &str) -> Option<PathBuf> {
     let table = std::fs::read_to_string("/proc/self/net/tcp").expect("a table of sockets");
     let own = format!("0100007F:{own:04X}");
@@ -50,10 +50,10 @@ fn socket(own: u16, other: Option<u16>, state: &str) -> Option<PathBuf> {
     Some(format!("socket:[{}]", found[9]).into())
 }
 
-/// Ends a connection, and returns when the lifeline's side has learned of it.
+/// Closes a connection, and waits until the lifeline's side has seen that.
 fn give_up(connection: TcpStream, lifeline: u16) {
     let port = connection.local_addr().expect("connected").port();
-    // Closing it is not enough: a process that another test is just starting has it too, until it runs its program.
+    // Dropping it is not enough: a child process that another test is spawning holds a copy until its `exec`.
     connection.shutdown(Shutdown::Both).expect("connected");
     let began = Instant::now();
     while socket(lifeline, Some(port), CLOSE_WAIT).is_none() {
@@ -110,23 +110,23 @@ fn one_connection_too_many_ends_the_oldest_unless_another_was_given_up() {
     assert_ended(oldest);
 }
 
-// Where the process to be killed finds the port of the one that kills it.
+// The environment variable that gives the victim process the test's port.
 const VICTIM: &str = "BEQUEST_LIFELINE_VICTIM";
 
-/// A process with much memory, a lifeline, and an ordinary connection, which says when all of it is there.
+/// The victim: a process with much memory, a lifeline and an ordinary connection, on which it reports that it is ready.
 fn live_until_killed(port: &str) {
     let lifeline = Lifeline::start(LOCALHOST, NONCE).expect("a lifeline");
-    // As any node has. The last thread to end is usually one of them.
+    // A node has many threads, and one of them is usually the last to exit.
     let threads: Vec<_> = (0..32).map(|_| std::thread::spawn(std::thread::park)).collect();
     let memory = std::hint::black_box(vec![1_u8; 512 << 20]);
     let mut ordinary = TcpStream::connect((LOCALHOST, port.parse().expect("a port"))).expect("the test listens");
     ordinary.write_all(&lifeline.port().to_le_bytes()).expect("the test reads");
-    // Until the test ends, should it end without killing.
+    // Block until the test exits, in case it never kills this process.
     drop(ordinary.read(&mut [0]));
     drop((memory, threads));
 }
 
-/// Kills such a process; returns which of its connections ended first.
+/// Starts and kills a victim, and returns which of its connections closed first.
 async fn first_to_end(test: &str) -> &'static str {
     let listener = tokio::net::TcpListener::bind((LOCALHOST, 0)).await.expect("a port");
     let port = listener.local_addr().expect("bound").port();
@@ -142,12 +142,12 @@ async fn first_to_end(test: &str) -> &'static str {
     let mut ends = JoinSet::new();
     for (name, mut connection) in [("ordinary", ordinary), ("lifeline", lifeline)] {
         ends.spawn(async move {
-            // By an end or a reset.
+            // Either end-of-file or a reset.
             assert!(matches!(connection.read(&mut [0]).await, Ok(0) | Err(_)), "{name} says something");
             name
         });
     }
-    // Both are being waited for.
+    // Let both tasks start to read.
     tokio::task::yield_now().await;
     victim.kill().expect("it lives");
     let first = ends.join_next().await.expect("two of them").expect("an end");
@@ -160,9 +160,9 @@ fn the_lifeline_of_a_killed_process_ends_before_its_memory_is_freed() {
     if let Ok(port) = std::env::var(VICTIM) {
         return live_until_killed(&port);
     }
-    // One thread is told of ends, and tells them, in the order in which they happened.
+    // A single-threaded runtime reports the closes in the order in which they happened.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    // Now and then its thread is the last of all. Then it frees the memory, and the ordinary connection ends at once.
+    // Sometimes the lifeline's thread exits last. It then frees the memory, and the ordinary connection closes first.
     let test = "the_lifeline_of_a_killed_process_ends_before_its_memory_is_freed";
     assert!((0..10).any(|_| runtime.block_on(first_to_end(test)) == "lifeline"), "ten times the other one ended first");
 }

@@ -6,7 +6,7 @@ use crate::format::level::{is_node_id, Configuration, MEMBERS_MAX, STATE_BYTES_M
 use crate::format::record::{Limits, Uuid};
 use crate::store::Location;
 
-// With less there would be no room between one snapshot and the next.
+// A smaller WAL would leave no room between one snapshot and the next.
 const WAL_BYTES_MIN: u64 = 64 << 10;
 const WAL_SEGMENTS_MIN: u64 = 100;
 /// Far more than any ZooKeeper holds in memory.

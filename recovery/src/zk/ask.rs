@@ -1,4 +1,4 @@
-//! The output of the reader, the writer and the snapshot store.
+//! The output of the reader, the writer and the archive.
 
 use crate::zk::keeper::Request;
 
