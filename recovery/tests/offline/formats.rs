@@ -1,7 +1,7 @@
-//! The bytes of every record, held to a file: what one release wrote, every later one must read.
+//! Compares the bytes of every record with a golden file. Every later release must read what one release wrote.
 //!
-//! A change of these bytes is a change of the format. Where it is meant, run with `BEQUEST_GOLDEN=write` and review the
-//! difference.
+//! A change of these bytes is a change of the format. If it is intended, run with `BEQUEST_GOLDEN=write` and review the
+//! diff.
 
 use std::fmt::Write as _;
 
@@ -109,7 +109,7 @@ fn every_flipped_bit_of_every_record_is_refused() {
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            // Any kind will do: the checksum is judged before the first field.
+            // The kind does not matter, because the checksum is verified before any field.
             let opened = open::<Cluster>(&damaged.into(), None);
             assert!(
                 matches!(opened, Err(RecordError::Crc { .. } | RecordError::Unsealed { .. })),
@@ -154,7 +154,7 @@ fn the_rolling_hash_covers_every_field_of_an_entry() {
         Entry { term: 3, ..base.clone() },
         Entry { kind: 1, ..base.clone() },
         Entry { data: Bytes::from_static(b"datb"), ..base.clone() },
-        // The same bytes, cut elsewhere.
+        // The same bytes, split differently between data and context.
         Entry { data: Bytes::from_static(b"dat"), context: Bytes::from_static(b"a"), ..base.clone() },
     ];
     let hash = EntryHash::EMPTY.next(&base);
@@ -166,7 +166,7 @@ fn the_rolling_hash_covers_every_field_of_an_entry() {
 
 #[test]
 fn the_rolling_hash_is_xxh3_of_the_fields_whatever_their_length() {
-    // What `xxh128sum` tells of no bytes.
+    // The output of `xxh128sum` for empty input.
     assert_eq!(hex(&XxHash3_128::oneshot(b"").to_be_bytes()), "99aa06d3014798d86001c324468d497f");
     let before = EntryHash(*b"the hash before.");
     let seed = u64::from_le_bytes(*b"the hash");

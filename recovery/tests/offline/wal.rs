@@ -1,4 +1,4 @@
-//! Rules of the WAL and the archive, held against the model of ZooKeeper.
+//! Tests the rules of the WAL and of snapshots against the model of ZooKeeper.
 
 mod archive;
 mod backup;

@@ -7,8 +7,8 @@ use bequest_recovery::zookeeper::Config;
 
 use crate::support::*;
 
-/// A keeper that has one shared transaction under way at most, which the server does not answer until it is resumed:
-/// what is submitted meanwhile waits.
+/// A client whose only permitted bundle is in flight on a paused server. Further requests queue until the server
+/// resumes.
 async fn held_up(server: &ZooKeeperServer) -> (Rig, Proxy, RequestId) {
     let proxy = proxy(server.address()).await;
     let mut narrow = config(proxy.address());
@@ -65,7 +65,7 @@ async fn what_shares_a_transaction_with_a_refused_request_gets_an_answer_of_its_
             (append(&rig, "/a0", "/a1"), done()),
             (append(&rig, "/b0", "/b1"), refused(1, Reason::NoNode)),
             (append(&rig, "/a1", "/a0"), refused(2, Reason::NodeExists)),
-            // By itself it would be done, and it would be wrong to say that it is refused.
+            // This would succeed alone, so it must not be reported as refused.
             (rig.submit_as(Urgency::Shared, Request::Multi(vec![set("/first", b"", 0)])), done()),
         ];
         server.resume().expect("it can be resumed");
@@ -88,7 +88,7 @@ async fn whatever_shares_a_transaction_that_is_lost_is_unknown() {
             assert_eq!(rig.multi([create("/ballot", b""), create("/first", b"")]).await, done());
             let before = proxy.requests_forwarded();
             proxy.swallow_replies();
-            // All that is submitted while nobody waits for anything is there before anything of it is sent.
+            // Requests that are submitted without an `await` in between are all queued before the first is sent.
             let mut ids = vec![append(&rig, "/first", "/n0")];
             ids.extend((1..20).map(|n| append(&rig, &format!("/n{}", n - 1), &format!("/n{n}"))));
             let other = Rig::connected(zk).await;
@@ -96,7 +96,7 @@ async fn whatever_shares_a_transaction_that_is_lost_is_unknown() {
             if cut {
                 proxy.cut(Close::Reset);
             }
-            // Else they are given up at their deadline.
+            // Without the cut, they become unknown at their deadline.
             for id in ids {
                 assert!(matches!(rig.outcome(id).await, Outcome::Unknown(_)), "{id:?}");
             }
@@ -107,8 +107,8 @@ async fn whatever_shares_a_transaction_that_is_lost_is_unknown() {
     }
 }
 
-/// What comes of requests, and how many were sent for them. All that is submitted while nobody waits for anything is there
-/// before anything of it is sent.
+/// Submits `requests`, and returns their outcomes and the number of requests on the wire. All are queued before the
+/// first is sent.
 async fn sent_for(
     rig: &Rig,
     proxy: &Proxy,

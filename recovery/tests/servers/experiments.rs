@@ -1,5 +1,5 @@
-//! What real servers and the real client library do under faults: the facts the protocol is built on. Each was found
-//! by an experiment; a new version of either that behaves otherwise is told here.
+//! The behaviour of real servers and of the client library under faults, on which the protocol relies. These tests fail
+//! if a new version of either behaves differently.
 
 use bequest_harness::{Close, Ensemble, Framing, Proxy, ZooKeeperServer};
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reason, Reply, Request, RequestId};
@@ -13,7 +13,7 @@ fn disconnected(event: &KeeperEvent) -> bool {
     matches!(event, KeeperEvent::Disconnected { .. })
 }
 
-/// The append of segment `n`, chained to its predecessor, or not.
+/// The append of segment `n`, with or without the check of its predecessor.
 fn append(n: usize, chained: bool) -> Request {
     let segment = create(&format!("/wal/{n}"), b"");
     Request::Multi(match chained {
@@ -50,7 +50,7 @@ async fn nine_appends_over_a_broken_connection(zk: Endpoint, proxy: &Proxy, chai
     (rig, ids)
 }
 
-/// Waits until a znode exists, as a client of its own sees it.
+/// Waits until `client` sees the znode.
 async fn wait_exists(client: &Client, path: &str) {
     eventually(path, async || client.check_stat(path).await.expect("the server answers"), Option::is_some).await;
 }
@@ -67,7 +67,7 @@ async fn appends_chained_to_their_predecessors_land_as_a_prefix_when_the_connect
         assert!(outcomes[2..6].iter().all(is_unknown), "{outcomes:?}");
         assert_eq!(outcomes[6..], vec![refused(1, Reason::NoNode); 3]);
         assert_eq!(segments(&rig).await, ["0", "1", "2"]);
-        // Issued again, in order and unchanged, each is found applied or is applied.
+        // Resent in order and unchanged, each append either succeeds or finds that it was already applied.
         let again: Vec<RequestId> = (1..=9).map(|n| rig.submit(append(n, true))).collect();
         let outcomes = rig.outcomes(&again).await;
         assert_eq!(outcomes[..2], vec![refused(2, Reason::NodeExists); 2]);
@@ -104,9 +104,9 @@ async fn a_ballot_deleted_and_created_again_fences_nobody() {
         assert_eq!(zombie.multi([create("/ballot", b"zombie"), create("/wal", b"")]).await, done());
         let operator = Rig::connected(zk).await;
         assert_eq!(operator.multi([delete("/ballot", Some(0)), create("/ballot", b"successor")]).await, done());
-        // Its version is 0 again, so the check holds: a ballot is never deleted.
+        // Its version is 0 again, so the old leader's check passes. That is why a ballot is never deleted.
         assert_eq!(zombie.multi([check("/ballot", 0), create("/wal/1", b"")]).await, done());
-        // One that was set anew does fence.
+        // Overwriting the ballot does fence.
         assert_eq!(operator.multi([set("/ballot", b"successor", 0)]).await, done());
         let fenced = zombie.multi([check("/ballot", 0), create("/wal/2", b"")]).await;
         assert_eq!(fenced, refused(0, Reason::BadVersion));
@@ -187,7 +187,7 @@ async fn one_shot_watches_survive_a_reconnection_and_the_librarys_persistent_one
         watcher.wait_changed("/a", 1).await;
         let event = tokio::time::timeout(TIMEOUT, one_shot.changed()).await.expect("the one-shot watch fires");
         assert_eq!(event.event_type, EventType::NodeDataChanged);
-        // Events come before the answers that show what they tell of, so whatever was to come is here.
+        // An event arrives before any response that reflects its change, so all events have arrived after this read.
         assert_eq!(client.get_data("/c").await.expect("it exists").1.version, 1);
         for watcher in [&mut persistent, &mut recursive] {
             while let Ok(event) = tokio::time::timeout(Duration::ZERO, watcher.changed()).await {
@@ -222,7 +222,7 @@ async fn a_dead_leaders_write_lands_after_its_successor_has_read_unless_it_check
             |count| *count == forwarded + 2,
         )
         .await;
-        // As the kernel does for a process killed by -9.
+        // The kernel closes the socket like this after a SIGKILL.
         proxy.refuse().await;
         proxy.cut(Close::Fin);
         assert_successor_sees_neither(other).await;
@@ -235,7 +235,7 @@ async fn a_dead_leaders_write_lands_after_its_successor_has_read_unless_it_check
     }
 }
 
-/// Even `sync` does not bring what lies in another member's socket. Then the successor takes the ballot.
+/// Asserts that even `sync` does not reveal requests that wait in another server's socket. Then takes the ballot.
 async fn assert_successor_sees_neither(address: SocketAddr) {
     let client = raw_client(address).await;
     client.sync("/").await.expect("the server answers");
@@ -257,14 +257,14 @@ async fn a_wiped_server_takes_clients_and_writes_without_any_error() {
         let (_, before) = found(&rig.ask(get("/9")).await).expect("it exists");
         server.wipe().await.expect("it can be wiped");
         server.restart().await.expect("it comes back");
-        // The session is unknown there; a new one sees an empty tree that has never been anything else.
+        // The server no longer knows the session. A new one sees an empty tree, with no trace of the old data.
         rig.wait_connected(2).await;
         let over = |event: &KeeperEvent| matches!(event, KeeperEvent::Expired { session } if session.0 == 1);
         rig.wait_count(1, "the end of session 1", over).await;
         assert_eq!(rig.ask(get("/9")).await, Outcome::Ok(Reply::Data(None)));
         assert_eq!(rig.multi([create("/9", b"")]).await, done());
         let (_, after) = found(&rig.ask(get("/9")).await).expect("it exists");
-        // Only this tells: transaction numbers began anew.
+        // The only sign of the wipe is that zxids have restarted.
         assert!(after.czxid < before.czxid, "before={}, after={}", before.czxid, after.czxid);
     }
 }

@@ -1,6 +1,6 @@
 //! The in-memory model and a real server give the same answers to the same requests.
 //!
-//! Random scripts for two sessions; one seed, one script. `BEQUEST_SEED=n` runs that one alone.
+//! Each seed generates a random script for two sessions. `BEQUEST_SEED=n` runs only that seed.
 
 use bequest_harness::Installation;
 use bequest_recovery::keeper::{KeeperEvent, Op, Outcome, Reply, Request, RequestId, Stat};
@@ -17,14 +17,14 @@ use crate::support::*;
 const SEEDS: u64 = 12;
 const STEPS: usize = 150;
 const HISTORY: usize = 40;
-// Another user's, so that everything about it is denied.
+// It belongs to another user, so all access is denied.
 const LOCKED: &str = "/locked";
 const PATHS: [&str; 7] = ["/a", "/a/b", "/a/b/c", "/a/d", "/e", "/e/f", "/g"];
 const RARE_PATHS: [&str; 3] = ["/none/h", LOCKED, "/locked/i"];
 const BAD_PATHS: [&str; 4] = ["/a//b", "a", "/a/", "/a/./b"];
 
-/// Which watches a script leaves. A deleted znode fires both kinds on it, and how often that is told is not promised;
-/// so no script leaves both.
+/// The kind of watches that a script sets. A deletion fires both kinds, and the number of events is unspecified, so no
+/// script sets both.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Watching {
     Content,
@@ -65,7 +65,7 @@ impl Script {
             0..=1 => Op::Check { path, version },
             2..=5 => Op::Create { path, data, ephemeral: self.random.random_bool(0.2) },
             6..=7 => Op::Set { path, data, version },
-            // Whoever may change the parent may delete it, and create it unlocked.
+            // Anyone who may change the parent could delete the locked znode, and recreate it without its ACL.
             _ if path == LOCKED => Op::Check { path, version },
             _ => Op::Delete { path, version: self.random.random_bool(0.7).then_some(version) },
         }
@@ -73,7 +73,8 @@ impl Script {
 
     fn request(&mut self) -> Request {
         if self.random.random_bool(0.03) {
-            // Alone, because the keeper does not even send it: what else a multi is refused for remains unsaid.
+            // A single operation, because the client refuses a bad path before the server could refuse an earlier
+            // operation.
             let path = self.pick(&BAD_PATHS).to_owned();
             return Request::Multi(vec![Op::Check { path, version: 0 }]);
         }
@@ -92,7 +93,7 @@ impl Script {
     }
 }
 
-/// A session of the model and its twin on the real server, with how often each path was reported as changed.
+/// A session of the model, its twin on the real server, and the number of change events for each path.
 struct Twin {
     session: SessionId,
     rig: Rig,
@@ -106,8 +107,8 @@ impl Twin {
         Self { session: zoo.connect(0), rig, changed: BTreeMap::new() }
     }
 
-    /// Waits until the real session was told of every change the model's was told of, and compares. Being told once
-    /// more is allowed: a watch that was just replaced by a newer one may still fire with it.
+    /// Waits until the real session has received every event that the model's has, and compares them. One extra event
+    /// is allowed, because a watch that was just replaced may still fire with its replacement.
     async fn compare_changes(&mut self, zoo: &mut ZooModel, context: &str, history: &[String]) {
         for delivery in zoo.deliveries(self.session) {
             if let Delivery::Changed { path } = delivery {
@@ -126,7 +127,7 @@ impl Twin {
     }
 }
 
-/// What both must agree on: all but the transactions' numbers and the order of children.
+/// Normalizes an outcome for comparison: ignores the zxids and the order of children.
 fn comparable(outcome: Outcome) -> Outcome {
     let plain = |stat: Stat| Stat { czxid: 0, mzxid: i64::from(stat.czxid != stat.mzxid), ..stat };
     match outcome {
@@ -156,7 +157,7 @@ async fn run_script(zk: Endpoint, owner: &Client, seed: u64, reached: &mut BTree
     let mut twins = [Twin::connect(&mut zoo, zk, &chroot).await, Twin::connect(&mut zoo, zk, &chroot).await];
     let watching = if seed.is_multiple_of(2) { Watching::Content } else { Watching::Children };
     let mut script = Script { random: StdRng::seed_from_u64(seed), watching, versions: BTreeMap::new() };
-    // What a failure shows.
+    // The history is printed if the test fails.
     let mut history = Vec::new();
     for step in 0..STEPS {
         let context = format!("seed={seed}, step={step}");
@@ -174,7 +175,7 @@ async fn run_script(zk: Endpoint, owner: &Client, seed: u64, reached: &mut BTree
             *reached.entry(kind(&real)).or_default() += 1;
         }
         for twin in &mut twins {
-            // Whatever was to be told to this session is told before this answer.
+            // All pending events of this session arrive before this response.
             twin.rig.ask(exists("/")).await;
             twin.compare_changes(&mut zoo, &context, &history).await;
         }

@@ -1,4 +1,4 @@
-//! Watches of the keeper on real servers: each fires once, none is lost without a word.
+//! The client's watches on real servers: each fires once, and every lost watch is reported.
 
 use bequest_harness::Close;
 use bequest_recovery::keeper::{KeeperEvent, Outcome, Reply, Request};
@@ -74,7 +74,7 @@ async fn a_renewed_watch_replaces_the_older_one() {
     rig.wait_changed("/a", 1).await;
     rig.ask(get("/a")).await;
     let fired = rig.events().iter().filter(|event| matches!(event, KeeperEvent::Changed { .. })).count();
-    // The one before the newest may not have heard yet that it was replaced.
+    // The second newest watch may fire before its task has seen that it was replaced.
     assert!((1..=2).contains(&fired), "{fired} of 100 watches fired");
 }
 

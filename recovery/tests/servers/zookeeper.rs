@@ -1,4 +1,4 @@
-//! The keeper on real servers: what it promises at its boundary.
+//! The guarantees of the ZooKeeper client, on real servers.
 
 use bequest_harness::{Close, ZooKeeperServer};
 use bequest_recovery::address::Address;
@@ -33,7 +33,7 @@ async fn each_refusal_is_reported_with_its_reason_and_the_operation_that_failed(
         for (ops, expected) in cases {
             assert_eq!(rig.multi(ops.clone()).await, expected, "{ops:?}");
         }
-        // Nothing of all that took effect.
+        // None of these requests took effect.
         let (data, stat) = found(&rig.ask(get("/a")).await).expect("it exists");
         assert_eq!((data, stat.version, stat.num_children), (Bytes::from("x"), 0, 1));
         rig.assert_one_outcome_each();
@@ -49,7 +49,7 @@ async fn an_acl_and_an_exhausted_quota_are_definite_refusals() {
         let owner = Rig::start(Config::new(owner_address(address)));
         owner.wait_connected(1).await;
         assert_eq!(owner.multi([create("/mine", b""), create("/mine/a", b"")]).await, done());
-        // Another session of the same user is the same user.
+        // Another session of the same user has the same access.
         let again = Rig::start(Config::new(owner_address(address)));
         again.wait_connected(1).await;
         assert_eq!(again.multi([set("/mine/a", b"1", 0)]).await, done());
@@ -177,7 +177,7 @@ async fn requests_take_effect_in_the_order_submitted_through_a_small_window() {
     let mut small = config(zk);
     small.window = 3;
     let rig = Rig::start(small);
-    // Each depends on the one before; they are submitted before there is a session, and in one go.
+    // Each request depends on the previous one. All are submitted at once, before there is a session.
     let mut ids = vec![rig.submit(Request::Multi(vec![create("/n", b"0")]))];
     for version in 0..200 {
         ids.push(rig.submit(Request::Multi(vec![set("/n", b"x", version)])));
@@ -216,7 +216,7 @@ async fn an_urgent_request_overtakes_what_is_queued_and_not_what_is_sent() {
 
 #[tokio::test]
 async fn a_session_that_finds_no_server_is_given_up_for_a_new_one() {
-    // By the keeper, or by the library after 1.4 session timeouts.
+    // The session is ended by our client, or by the library after 1.4 session timeouts.
     let searches = [Duration::from_millis(50), TIMEOUT];
     for (installation, search) in
         installations().into_iter().flat_map(|one| searches.map(|search| (one.clone(), search)))
@@ -244,7 +244,7 @@ async fn a_session_that_finds_no_server_is_given_up_for_a_new_one() {
         server.restart().await.expect("it comes back");
         rig.wait_connected(2).await;
         assert!(found(&rig.ask(get("/a")).await).is_some());
-        // Its client ends the old session when it finds a server as well, or the server does.
+        // The old session ends when its client reaches a server and closes it, or when the server expires it.
         eventually("the ephemeral znode to go", async || found(&rig.ask(get("/e")).await), Option::is_none).await;
         rig.assert_one_outcome_each();
     }
@@ -275,13 +275,13 @@ async fn a_session_that_cannot_take_its_many_watches_along_is_given_up_at_once()
     let proxy = proxy(zk).await;
     let rig = Rig::start(config(zk.via(&proxy)).session_timeout(Duration::from_secs(10)));
     rig.wait_connected(1).await;
-    // More than the library says in one request.
+    // More watches than the library restores in one request.
     let watches = (0..1400).map(|number| Request::Exists { path: format!("/{number:0100}"), watch: true });
     let ids: Vec<_> = watches.map(|watch| rig.submit(watch)).collect();
     rig.outcomes(&ids).await;
     proxy.cut(Close::Reset);
     let answered = rig.ask_until_known(exists("/"));
-    // By itself the library would try to take them along until the session is over, which is after 14 s.
+    // The library alone would keep trying to restore them until it gives up the session, after 14 s.
     tokio::time::timeout(Duration::from_secs(7), answered).await.expect("a new session answers");
 }
 
@@ -301,7 +301,7 @@ async fn every_request_gets_exactly_one_outcome_whatever_breaks() {
             for n in 0..12 {
                 let path = format!("/n/{round}-{n}");
                 let urgency = if n % 2 == 0 { Urgency::Shared } else { Urgency::Normal };
-                // Refused now and then, and with it whatever shares its transaction.
+                // Some requests are refused, and so is the bundle that holds them.
                 let version = if n % 8 == 2 { 7 } else { 0 };
                 ids.push(rig.submit_as(urgency, Request::Multi(vec![check("/n", version), create(&path, b"")])));
                 ids.push(rig.submit_as(Urgency::Urgent, Request::Get { path, watch: n % 3 == 0 }));
@@ -322,7 +322,7 @@ async fn every_request_gets_exactly_one_outcome_whatever_breaks() {
             for n in 0..4 {
                 ids.push(rig.submit(Request::Multi(vec![create(&format!("/n/{round}-late-{n}"), b"")])));
             }
-            // By the deadline, if not before, all have an outcome.
+            // Every request has an outcome by its deadline at the latest.
             rig.outcomes(&ids).await;
             if server.is_paused() {
                 server.resume().expect("it can be resumed");
@@ -330,7 +330,7 @@ async fn every_request_gets_exactly_one_outcome_whatever_breaks() {
             proxy.cut(Close::Reset);
             proxy.resume().await;
         }
-        // Then it recovers, by itself.
+        // The client then recovers by itself.
         rig.ask_until_known(exists("/n")).await;
         rig.assert_one_outcome_each();
     }
@@ -348,7 +348,7 @@ async fn a_deadline_is_kept_while_the_server_is_silent_and_the_late_answer_is_no
     let late = rig.submit(Request::Multi(vec![create("/late", b"")]));
     assert_eq!(rig.outcome(late).await, Outcome::Unknown("no answer until the deadline".to_owned()));
     proxy.resume().await;
-    // It was sent all the same, and its answer comes before the next one's.
+    // The request was still sent, and its response precedes that of the next one.
     assert!(found(&rig.ask_until_known(get("/late")).await).is_some());
     rig.assert_one_outcome_each();
 }
@@ -365,7 +365,7 @@ async fn dropping_the_keeper_reports_what_is_outstanding_as_unknown_and_ends_the
     rig.drop_keeper();
     assert!(rig.outcomes(&ids).await.iter().all(is_unknown));
     rig.assert_one_outcome_each();
-    // The session ends as soon as the server can be told, not when it times out.
+    // The session is closed as soon as the server is reachable, without waiting for its timeout.
     let (stat, watcher) = raw.check_and_watch_stat("/e").await.expect("the server answers");
     if stat.is_some() {
         proxy.resume().await;

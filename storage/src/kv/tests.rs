@@ -23,7 +23,7 @@ mod snapshots;
 const GROUP: GroupUuid = [7; 16];
 
 fn open_store(dir: &Path) -> Store {
-    // A small write buffer, so that states of different history lie in different files.
+    // A small write buffer, so that the same state is laid out in different files if its history differs.
     Store::open(dir, Options { write_buffer_bytes: 256 << 10, ..Options::default() }).expect("opens").0
 }
 
@@ -130,7 +130,7 @@ fn commands_do_what_they_say_and_see_those_before_them() {
         (cas(some(""), some("5")), done(12), some("5")),
         (KvCommand::delete("a"), done(13), None),
     ];
-    // Committed after each step, and all in one batch: the answers are the same.
+    // The responses are the same with a commit after each step as with a single commit.
     for (number, (command, response, value)) in steps.iter().enumerate() {
         let index = number as u64 + 1;
         assert_eq!(apply(&mut machine, index, command), *response, "{index}");
@@ -196,7 +196,7 @@ fn a_full_state_refuses_growth_and_lets_everything_else_pass() {
     machine.commit(8, &[]).expect("commits");
     assert_eq!(machine.state_bytes(), 100);
     drop(machine);
-    // A limit that was lowered: what shrinks still passes.
+    // After the limit is lowered, commands that shrink the state are still accepted.
     let mut machine = KvMachine::open(&store, [9; 16], KvOptions { state_bytes_max: 10 }).expect("opens");
     assert!(matches!(apply(&mut machine, 9, &KvCommand::put("d", "")), Response::StateFull(_)));
     assert_eq!(apply(&mut machine, 10, &KvCommand::put("a", value(50))), done(10));
@@ -301,7 +301,7 @@ fn a_prefix_of_the_greatest_bytes_ends_where_pairs_end() {
 
 #[test]
 fn random_commands_leave_what_a_map_says_across_crashes_and_restores() {
-    // However much of what changed lately it keeps, and of the lengths of the rest: nothing, a little, some, all.
+    // The write-back cache and the cache of lengths range from disabled to large enough for everything.
     for (seed, recent_bytes, lengths_bytes) in
         [(0, 0, 0), (1, 3000, 128), (2, 20_000, 1 << 10), (3, 1 << 20, 1 << 20), (4, 0, 1 << 20)]
     {
@@ -334,7 +334,7 @@ fn random_run(seed: u64, recent_bytes: usize, lengths_bytes: usize) {
             }
             20..22 => {
                 let applied = machine.applied();
-                // Dropped without a word: what was not committed must be gone.
+                // Reopen without a commit: the uncommitted changes must be gone.
                 drop((machine, store));
                 store = open_store(&dir.path().join("data"));
                 machine = open(&store);
@@ -346,7 +346,7 @@ fn random_run(seed: u64, recent_bytes: usize, lengths_bytes: usize) {
             }
             22 => saved = (chunks(&machine), committed.clone()),
             23 => {
-                // Another state than the one in force; given up half-way, it leaves that.
+                // Restore an earlier state. An abandoned restore must leave the live state unchanged.
                 let (applied, rows) = (machine.applied(), machine.recover().expect("recovers").rows);
                 let mut restore = machine.restore().expect("begins");
                 saved.0.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
@@ -481,7 +481,7 @@ fn what_one_machine_writes_back_overtakes_no_later_change_of_another() {
     let mut other = KvMachine::open(&store, [8; 16], KvOptions::default()).expect("opens");
     let done = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
-        // Each long value takes all short ones to RocksDB with it.
+        // Each long value causes a write-back of all short ones.
         scope.spawn(|| {
             while !done.load(std::sync::atomic::Ordering::Relaxed) {
                 put(&mut other, "k", &long(0));
@@ -493,7 +493,7 @@ fn what_one_machine_writes_back_overtakes_no_later_change_of_another() {
             machine.commit(machine.applied() + 1, &[]).expect("commits");
             put(&mut machine, "k", &long(number));
             machine.commit(machine.applied() + 1, &[]).expect("commits");
-            // Only RocksDB has it.
+            // A long value is read from RocksDB, not from the cache.
             if get(&machine, "k").as_deref() != Some(&long(number)) {
                 done.store(true, std::sync::atomic::Ordering::Relaxed);
                 panic!("{number}: an older value came after it");

@@ -215,7 +215,7 @@ fn a_failed_sync_stops_the_store_for_good() {
     store.shared.latch.fail_next_sync.store(true, SeqCst);
     let error = store.sync().expect_err("was made to fail");
     assert!(matches!(&error, StorageError::Database { cause, .. } if cause.contains("injected")), "{error}");
-    // The next sync would succeed: it must not be tried, or what the first one lost would count as durable.
+    // A second sync would succeed, and the writes that the first has lost would count as durable. It must be refused.
     let poisoned = |error: StorageError| assert!(matches!(error, StorageError::Poisoned { .. }), "{error}");
     poisoned(store.sync().expect_err("stopped"));
     poisoned(store.write(&[appended(GROUP, 2..=2, 1)], false).expect_err("stopped"));
@@ -233,13 +233,13 @@ fn a_failed_sync_stops_the_store_for_good() {
 fn a_flush_that_fails_while_nobody_writes_to_rocksdb_is_found_by_who_looks() {
     let (dir, store) = scratch();
     drop(KvMachine::open(&store, OTHER, KvOptions::default()).expect("a new state"));
-    // RocksDB's own log is empty then, and a flush begins no other.
+    // After a reopen, RocksDB's own log is empty, so a flush does not start a new log file.
     let store = reopened(&dir, store);
     let mut machine = KvMachine::open(&store, OTHER, KvOptions::default()).expect("is there");
     machine.apply(1, &KvCommand::put("key", "value").encode_to_vec().into());
     machine.commit(1, &[]).expect("is in memory");
     store.check().expect("is well");
-    // No file can be made any more where RocksDB has its own.
+    // RocksDB can now create no more files.
     std::fs::rename(store.path().join("rocksdb"), store.path().join("elsewhere")).expect("renames");
     store.shared.database.begin_flush_of_states().expect("begins");
     let began = std::time::Instant::now();
@@ -274,14 +274,14 @@ fn a_flush_that_rocksdb_puts_off_stops_no_store() {
     store.write(&[appended(GROUP, 2..=2, 1)], false).expect("the store is well");
 }
 
-/// Has RocksDB hold back all writes, or let them go on.
+/// Starts or ends a write stall in RocksDB.
 fn hold_back(database: &Database, all: bool) {
     let (rocks, states) = (database.rocks().expect("is well"), database.family(STATE).expect("is open"));
     let files = if all { 0 } else { LEVEL_0_FILES_MAX };
     rocks.set_options_cf(&states, &[("level0_stop_writes_trigger", &files.to_string())]).expect("takes effect");
 }
 
-/// Runs `write` while RocksDB holds back all writes, and lets them go on when it has been.
+/// Runs `write` during a write stall, and ends the stall once the write has hit it.
 fn while_held_back(database: &Database, write: impl FnOnce() + Send) {
     let before = database.held_back.load(SeqCst);
     hold_back(database, true);
@@ -343,7 +343,7 @@ fn random_batches_leave_what_a_simple_model_says_across_reopening() {
     for turn in 0..1500 {
         let mut batches = Vec::new();
         for (model, group) in models.iter_mut().zip([GROUP, OTHER]) {
-            // The disk's thread puts down together what has come in meanwhile.
+            // The disk thread writes all batches that have accumulated in one call.
             for _ in 0..random.random_range(1..=4) {
                 batches.push(random_batch(&mut random, model, group));
             }

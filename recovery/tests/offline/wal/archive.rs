@@ -1,4 +1,4 @@
-//! What a leader may publish and delete, and which late copies of it are refused.
+//! What a leader may publish and delete, and that delayed duplicates of its requests are refused.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::world::{create, cut, done, World, SESSION, UUID};
 
-/// A leadership that writes, and keeps the archive.
+/// A leader with its WAL writer and its archive.
 pub(crate) struct Keeping {
     pub(crate) wal: WalName,
     pub(crate) writer: Writer,
@@ -24,21 +24,21 @@ pub(crate) struct Keeping {
     clock: Duration,
 }
 
-/// On which session a request is answered, and how.
+/// Decides the session and the outcome of a request.
 pub(crate) type Answering<'a> = &'a mut dyn FnMut(&mut World, &Request) -> (SessionNumber, Outcome);
 
-/// As a keeper does that nothing happens to.
+/// Executes a request without any fault.
 fn well(world: &mut World, request: &Request) -> (SessionNumber, Outcome) {
     (SESSION, world.execute(request))
 }
 
 impl World {
-    /// Seals, reads, and begins a WAL and the archive's care.
+    /// Seals, reads the log, and creates the new leader's writer and archive.
     pub(crate) fn keep(&mut self, node: u64) -> Keeping {
         self.keep_from(node, Position::START)
     }
 
-    /// The same for a node whose own log is right up to here.
+    /// Like `keep`, for a node whose local log is correct up to `committed`.
     pub(crate) fn keep_from(&mut self, node: u64, committed: Position) -> Keeping {
         let ballot = self.seal(node);
         let tail = done(self.read(true, committed));
@@ -48,7 +48,7 @@ impl World {
         Keeping { wal, writer, archive, marked: false, clock: Duration::ZERO }
     }
 
-    /// Appends one entry and lets the archive know.
+    /// Appends one entry, and reports it to the archive.
     pub(crate) fn append_kept(&mut self, keeping: &mut Keeping) {
         self.append(&mut keeping.writer, 1);
         if !std::mem::replace(&mut keeping.marked, true) {
@@ -57,7 +57,7 @@ impl World {
         keeping.archive.acknowledged(keeping.writer.take_done());
     }
 
-    /// Lets time pass until the archive has nothing to do.
+    /// Advances the clock until the archive is idle.
     pub(crate) fn settle_archive(&mut self, keeping: &mut Keeping, answering: Answering<'_>) -> Vec<ArchiveEvent> {
         let step = keeping.archive.advance(keeping.clock);
         self.run(keeping, step, answering)
@@ -124,7 +124,7 @@ impl World {
         self.zoo.head().below(below).filter(|(path, _)| *path != below).count()
     }
 
-    /// Sends a late copy of what was sent before: the version it checks has moved on.
+    /// Sends a delayed duplicate of an earlier request, and asserts that its version check fails.
     fn assert_refused(&mut self, late: &Request, why: &str) {
         let refused = Outcome::Refused(Refusal { op: 1, reason: Reason::BadVersion });
         assert_eq!(self.execute(late), refused, "{why}");
@@ -148,7 +148,7 @@ fn trimming_leaves_what_the_previous_snapshot_does_not_cover_and_the_last_segmen
     assert_eq!(world.count(&world.paths.wal(wal)), 4, "segments 4 to 6 and a bucket");
     assert!(world.zoo.head().get(&world.paths.wal(WalName::ROOT)).is_none(), "the root WAL is covered wholly");
     assert_eq!(world.zoo.head().get(&world.paths.wal(wal)).map(|znode| znode.stat().version), Some(1));
-    // A stranger with nothing at all reads snapshot and rest.
+    // A node with an empty disk reads the snapshot and the tail.
     world.seal(2);
     let tail = done(world.read(true, Position::START));
     assert_eq!(tail.base, positions[6]);
@@ -188,7 +188,7 @@ fn chunks_of_an_upload_that_was_given_up_are_collected_unless_the_pointer_may_na
         world.run(&mut keeping, step, &mut well);
         assert_eq!(world.count(&chunks), 1, "the snapshot's own is left");
     }
-    // The outcome of the pointer's move is not known when this one is given up.
+    // This upload is abandoned while the move of the pointer has an unknown outcome.
     world.append_kept(&mut keeping);
     keeping.archive.begin(keeping.writer.end(), vec![1, 2]);
     let step = keeping.archive.chunk(Bytes::from_static(b"cccc"));
@@ -235,7 +235,7 @@ fn a_late_copy_of_a_manifest_is_refused_once_the_pointer_names_it() {
     world.append_kept(&mut keeping);
     let end = keeping.writer.end();
     let manifest = world.paths.manifest(end.index, end.term);
-    // Left by an upload that was given up: it is replaced.
+    // A manifest that an abandoned upload has left is replaced.
     assert_eq!(world.execute(&Request::Multi(vec![create(&manifest, Bytes::new())])), Outcome::Ok(Reply::Done));
     world.sent.clear();
     world.snapshot(&mut keeping, &[b"state"]);

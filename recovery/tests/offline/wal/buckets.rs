@@ -1,4 +1,4 @@
-//! A WAL of many buckets: who took part in it lists and reads the end alone, and whoever trims lists the rest.
+//! WALs with many buckets. An up-to-date candidate lists and reads only the end, and lists the rest before it trims.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use bytes::Bytes;
 use super::archive::Keeping;
 use super::world::{create, done, unknown, World, SESSION};
 
-/// Segments of the first and the second leadership; the second ends just where a bucket does, so that its mark has one of
-/// its own.
+/// The number of segments of the first two leaders. The second WAL fills its last bucket, so its end marker needs a new
+/// one.
 const LENGTHS: [u64; 2] = [2 * BUCKET_SEGMENTS + BUCKET_SEGMENTS / 2, 3 * BUCKET_SEGMENTS];
 
-/// Two leaderships have written, a third has sealed and written one segment.
+/// Two leaders have written their WALs, and a third has sealed and written one segment.
 fn world() -> World {
     world_and_its_leader().0
 }
@@ -47,7 +47,7 @@ fn whatever_a_reader_knows_it_finds_the_same_end_and_everything_behind_that() {
     let all = world.tail_of_observer();
     let last = LENGTHS[0] + LENGTHS[1] + 1;
     assert_eq!(all.end.index, last);
-    // Around every border of a bucket or a WAL, and here and there.
+    // The indexes near every boundary of a bucket or WAL, and a sample of the others.
     let borders = (0..=last).filter(|index| {
         let own = index.checked_sub(LENGTHS[0]).unwrap_or(*index);
         own % BUCKET_SEGMENTS <= 2 || own % BUCKET_SEGMENTS >= BUCKET_SEGMENTS - 2 || index % 61 == 0
@@ -108,7 +108,7 @@ fn a_leader_that_listed_the_end_alone_trims_as_one_that_listed_everything() {
         let known = if informed { all.end } else { Position::START };
         let mut keeping = world.keep_from(2, known);
         (0..3).for_each(|_| world.append_kept(&mut keeping));
-        // In the midst of the second WAL's second bucket.
+        // In the middle of the second WAL's second bucket.
         let covered = position(&all, LENGTHS[0] + BUCKET_SEGMENTS + BUCKET_SEGMENTS / 2);
         world.snapshot_at(&mut keeping, covered, &[b"one"]);
         assert_eq!(keeping.archive.segments(), LENGTHS[0] + LENGTHS[1] + 1 + 3 + 4, "segments and marks");
@@ -148,7 +148,7 @@ fn what_others_put_below_an_old_wal_is_left_alone_and_hinders_no_trim() {
     assert!(world.zoo.head().get(&world.paths.segment(old, 1, 2)).is_none(), "so are the old one's segments");
 }
 
-/// A world in which much is to be trimmed, and the end of its log: the leadership that published two snapshots was deposed
+/// Returns a world with much to trim, and the end of its log. A leader has published two snapshots, but was deposed
 /// before it deleted anything.
 fn untrimmed_world() -> (World, Position) {
     let (mut world, mut third) = world_and_its_leader();
@@ -170,27 +170,27 @@ fn deletes(request: &Request) -> bool {
     matches!(request, Request::Multi(ops) if ops.iter().any(|op| matches!(op, Op::Delete { .. })))
 }
 
-/// What becomes of listings of old WALs.
+/// A fault in the listings of old WALs.
 #[derive(Clone, Copy, Debug)]
 struct Trouble {
-    /// So many are answered before.
+    /// The number of listings that succeed before the fault.
     after: usize,
-    /// The outcomes of so many are unknown.
+    /// The number of listings with an unknown outcome.
     lost: usize,
-    /// On which session requests are answered from then on.
+    /// The session that answers requests after the fault.
     session: SessionNumber,
 }
 
-/// What a new leader's first activity did.
+/// The result of a new leader's first listing and sweep.
 #[derive(Debug, PartialEq, Eq)]
 struct Activity {
-    /// WALs and buckets that were listed when the first deletion was asked for.
+    /// The WALs and buckets that had been listed when the first deletion was sent.
     listed: BTreeSet<String>,
-    /// What was left of all WALs.
+    /// The znodes that remain of all WALs.
     left: Vec<String>,
-    /// How often it began to list.
+    /// How often the listing was started.
     opened: usize,
-    /// Listings whose outcomes were unknown.
+    /// The number of listings with an unknown outcome.
     lost: usize,
 }
 
@@ -232,17 +232,17 @@ fn a_listing_whose_outcome_is_unknown_is_asked_again_on_whatever_session_before_
         first_activity(&mut world, end, trouble)
     };
     let well = activity(Trouble { after: 0, lost: 0, session: SESSION });
-    // Three WALs that the takeover did not look at, and their buckets.
+    // The three WALs that the failover has skipped, and their buckets.
     assert_eq!((well.listed.len(), well.opened), (3 + 1 + 3 + 4, 1));
     let next = SessionNumber(SESSION.0 + 1);
     for after in 0..well.listed.len() {
-        // That one alone, or whatever else is on its way too.
+        // Lose one request, or all that are in flight.
         for (lost, session) in [(1, SESSION), (1, next), (20, SESSION), (20, next)] {
             let trouble = Trouble { after, lost, session };
             let Activity { listed, left, opened, lost: found } = activity(trouble);
             assert_eq!(found, lost, "{trouble:?}");
             assert_eq!((&listed, &left), (&well.listed, &well.left), "{trouble:?}");
-            // What one session shows may be older than what another has shown.
+            // A new session may lag behind the old one, so the listing must restart.
             assert_eq!(opened, if session == SESSION { 1 } else { 2 }, "{trouble:?}");
         }
     }

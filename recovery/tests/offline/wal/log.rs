@@ -1,4 +1,4 @@
-//! What a writer may do, and what a reader believes.
+//! The rules of the WAL's writer and reader.
 
 use bequest_recovery::entry::Position;
 use bequest_recovery::keeper::{Outcome, Reason, Refusal, Reply, Request};
@@ -117,7 +117,7 @@ fn a_leadership_that_read_short_collides_at_the_mark_before_anything_is_acknowle
     let (mut first, tail) = world.lead(1);
     world.append(&mut first, 1);
     world.seal(2);
-    // As if a lagging server had hidden the first leadership's segment.
+    // As if a lagging server had hidden the first leader's segment.
     let wal = WalName { term: 2, node: 2 };
     let mut short = Writer::new(world.paths.clone(), UUID, wal, world.version, tail.last, tail.end);
     let events = world.append(&mut short, 1);

@@ -1,4 +1,4 @@
-//! A founded group on the model of ZooKeeper, and those who write and read its WAL.
+//! A group on the model of ZooKeeper, with helpers that write and read its WAL.
 
 use std::collections::VecDeque;
 
@@ -16,16 +16,16 @@ use bytes::Bytes;
 pub(crate) const UUID: Uuid = Uuid([5; 16]);
 pub(crate) const SESSION: SessionNumber = SessionNumber(1);
 
-/// A founded group on one server, and the ballot's version.
+/// A new group on one server, and its ballot's version.
 pub(crate) struct World {
     pub(crate) zoo: ZooModel,
     pub(crate) session: SessionId,
     pub(crate) paths: GroupPaths,
     pub(crate) version: i32,
     pub(crate) term: u64,
-    /// Every request so far: any of them may have a copy that ZooKeeper still holds.
+    /// Every request so far. A delayed duplicate of any of them could still arrive.
     pub(crate) sent: Vec<Request>,
-    /// What readers had outstanding whenever they had asked for more.
+    /// The requests that a reader had in flight, each time that it had sent more.
     pub(crate) windows: Vec<Vec<Request>>,
 }
 
@@ -51,7 +51,7 @@ impl World {
         self.zoo.execute(self.session, request)
     }
 
-    /// Wins the ballot of the next term for `node`.
+    /// Seals the next term for `node`.
     pub(crate) fn seal(&mut self, node: u64) -> Ballot {
         self.term += 1;
         let uuid = UUID.to_bytes();
@@ -92,12 +92,12 @@ impl World {
         panic!("the pass ran out of requests without an end");
     }
 
-    /// What the holder of the newest ballot reads.
+    /// Reads the whole log as the ballot's holder.
     pub(crate) fn tail(&mut self) -> Tail {
         done(self.read(true, Position::START))
     }
 
-    /// What an observer reads.
+    /// Reads the whole log as an observer.
     pub(crate) fn tail_of_observer(&mut self) -> Tail {
         done(self.read(false, Position::START))
     }
@@ -126,7 +126,7 @@ impl World {
     }
 }
 
-/// Appends so many entries of this term.
+/// Appends `count` entries of `term` as one segment.
 pub(crate) fn cut(writer: &mut Writer, count: u64, term: u64) -> Ask {
     let entries = entries(writer.end().index + 1, count, term);
     let end = entries.iter().fold(writer.end(), |end, entry| end.next(entry));
@@ -153,7 +153,7 @@ pub(crate) fn acknowledged(events: &[WriterEvent]) -> Option<u64> {
     })
 }
 
-/// What a pass read that came to its end.
+/// The result of a successful pass. Panics for any other.
 pub(crate) fn done(end: End) -> Tail {
     match end {
         End::Done(tail) => *tail,

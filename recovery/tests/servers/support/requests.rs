@@ -47,7 +47,7 @@ pub(crate) fn is_unknown(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Unknown(_))
 }
 
-/// What a get returned; panics if it was no success.
+/// The result of a get. Panics unless it succeeded.
 pub(crate) fn found(outcome: &Outcome) -> Option<(Bytes, Stat)> {
     match outcome {
         Outcome::Ok(Reply::Data(found)) => found.clone(),

@@ -50,14 +50,14 @@ impl Rig {
         Self::start(config(endpoint))
     }
 
-    /// The same, and connected.
+    /// Like `at`, and waits until it is connected.
     pub(crate) async fn connected(endpoint: impl Into<Endpoint>) -> Self {
         let rig = Self::at(endpoint);
         rig.wait_connected(1).await;
         rig
     }
 
-    /// A keeper whose session looks for a server for so long before it is given up.
+    /// A connected client whose session tries to reconnect for `search` before it is replaced.
     pub(crate) async fn searching(endpoint: impl Into<Endpoint>, search: Duration) -> Self {
         let mut config = config(endpoint);
         config.search = search;
@@ -110,7 +110,7 @@ impl Rig {
             .await;
     }
 
-    /// Waits until `count` events are as wanted.
+    /// Waits until `count` events match `wanted`.
     pub(crate) async fn wait_count(&self, count: usize, what: &str, wanted: impl Fn(&KeeperEvent) -> bool) {
         let what = format!("{what}, {count} times");
         self.wait_for(&what, |events| (events.iter().filter(|event| wanted(event)).count() >= count).then_some(()))
@@ -153,7 +153,7 @@ impl Rig {
         counts
     }
 
-    /// Drops the keeper; what it says afterwards is still heard.
+    /// Drops the client. Its later events are still recorded.
     pub(crate) fn drop_keeper(&mut self) {
         self.keeper = None;
     }

@@ -13,7 +13,7 @@ fn restored(chunks: &[Bytes]) -> (TempDir, Store, KvMachine) {
     (dir, store, machine)
 }
 
-/// Pairs of about `bytes` in all, of which values do not compress away.
+/// Puts `count` pairs with random, incompressible values of `value_bytes` each.
 pub(super) fn fill(machine: &mut KvMachine, random: &mut StdRng, count: usize, value_bytes: usize) {
     for number in 0..count {
         let mut value = vec![0; value_bytes];
@@ -90,10 +90,10 @@ fn a_changed_key_changes_one_chunk_or_two() {
         machine.commit(machine.applied() + 1, &[]).expect("commits");
         let after: HashSet<Bytes> = chunks(&machine).into_iter().collect();
         let new = after.difference(&before).count();
-        // Up to three places changed so far, each at most two chunks, and the end.
+        // Up to three keys have changed so far. Each affects at most two chunks, and the end chunk changes too.
         assert!((1..=7).contains(&new), "{key}: {new} of {} chunks are new", after.len());
     }
-    // Nothing changed, but the log went on: nothing is new.
+    // A higher applied index alone changes no chunk.
     let before = chunks(&machine);
     machine.commit(machine.applied() + 100, &[]).expect("commits");
     assert_eq!(chunks(&machine), before);
@@ -105,7 +105,7 @@ fn equal_states_give_equal_chunks_whatever_their_history() {
     fill(&mut machine, &mut StdRng::seed_from_u64(7), 5000, 300);
     let pairs = all(&machine);
     let (_dir2, _store2, mut other) = scratch();
-    // Backwards, with detours, in other batches, and never compacted.
+    // Build the same state in reverse order, with temporary values and keys, in other batches, and without compaction.
     for (number, (key, value)) in pairs.iter().rev().enumerate() {
         let key = String::from_utf8(key.to_vec()).expect("text");
         put(&mut other, &key, b"detour");
@@ -133,7 +133,7 @@ fn a_snapshot_shows_the_moment_it_was_taken_while_the_state_goes_on() {
     let snapshot = machine.snapshot().expect("takes a view");
     assert_eq!(snapshot.applied(), machine.applied());
     let later = machine.snapshot().expect("takes another");
-    // The state is changed before a single chunk was asked for, on disk as well.
+    // Change the state, also on disk, before the first chunk is read.
     for number in (0..3000).step_by(2) {
         put(&mut machine, &format!("key-{number:08}"), b"later");
         apply(&mut machine, 1, &KvCommand::delete(format!("key-{:08}", number + 1)));
@@ -145,7 +145,7 @@ fn a_snapshot_shows_the_moment_it_was_taken_while_the_state_goes_on() {
     database.rocks().expect("is well").compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
     drop(family);
     let writer = std::thread::spawn(move || written(snapshot));
-    // Even when the state is replaced meanwhile, and its files are given back.
+    // The snapshot also survives a restore that replaces the state and deletes its files.
     let restore = machine.restore().expect("begins");
     drop(restore);
     let empty = scratch();
@@ -254,7 +254,7 @@ fn a_restore_cut_short_by_death_leaves_the_old_state_and_is_removed_at_the_next_
     let mut restore = machine.restore().expect("begins");
     parts[..parts.len() - 1].iter().for_each(|chunk| restore.write(chunk).expect("takes"));
     restore.write_files().expect("writes");
-    // Death runs no destructors.
+    // A crash runs no destructors.
     std::mem::forget(restore);
     assert_eq!(spaces(&store), 2);
     let (store, mut machine) = reopened(&dir, store, machine);
@@ -276,7 +276,7 @@ fn a_restore_cut_short_by_death_leaves_the_old_state_and_is_removed_at_the_next_
 fn what_becomes_of_a_state_leaves_those_beside_it_alone() {
     let (dir, store, mut machine) = scratch();
     let mut random = StdRng::seed_from_u64(13);
-    // The keys of these lie right before and right behind the group's.
+    // The keys of these groups sort directly before and after those of the group.
     let beside = [6, 8].map(|last| {
         let mut group = GROUP;
         group[15] = last;
@@ -307,7 +307,7 @@ fn what_becomes_of_a_state_leaves_those_beside_it_alone() {
     drop(machine);
     store.forget(GROUP).expect("forgets");
     assert_eq!((neighbours.each_ref().map(shown), spaces(&store)), (before.clone(), 2));
-    // A group of the same name and uuid finds nothing of what was there.
+    // A new group with the same name and UUID starts empty.
     let machine = open(&store);
     assert_eq!((all(&machine), machine.applied()), (BTreeMap::new(), 0));
     drop(neighbours);
@@ -364,7 +364,7 @@ fn the_bytes_of_chunks_never_change_by_accident() {
     let parts = chunks(&machine);
     let lengths: Vec<usize> = parts.iter().map(Bytes::len).collect();
     let hash = blake3::hash(&parts.concat()).to_hex();
-    // If this is meant to change once there is a release: raise the format, and keep reading the old one. Archives hold it.
+    // Stored snapshots depend on these bytes. To change them, raise the format and keep reading the old one.
     assert_eq!(lengths, [412_302, 267_162, 167_286, 137_274, 524_288, 32, 47]);
     assert_eq!(hash.as_str(), "db7d674f792e8f9fc2a5e61e59c4ac5ea0ba1dd24d4e58a2f463d2ff55de92af");
 }
@@ -375,7 +375,7 @@ fn another_group_s_restore_leaves_the_lengths_of_values_known() {
     let options = Options { recent_bytes: 0, lengths_bytes: 1 << 20, ..Options::default() };
     let (store, _) = Store::open(dir.path(), options).expect("opens");
     let mut machine = open(&store);
-    // With the mark as many as have places for certain.
+    // Together with the mark, these fill exactly one set of the cache, so none is evicted.
     for key in ["known", "a", "b"] {
         put(&mut machine, key, b"12345");
         let applied = machine.applied() + 1;
@@ -389,7 +389,7 @@ fn another_group_s_restore_leaves_the_lengths_of_values_known() {
     let mut restore = other.restore().expect("begins");
     empty.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
     restore.finish(9, &[]).expect("finishes");
-    // Waits until its former state is removed.
+    // This waits until its old generation is removed.
     drop(other);
     assert_eq!(known(), Some(Some(5)));
     drop(machine);

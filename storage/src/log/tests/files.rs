@@ -1,4 +1,4 @@
-//! The files of the log: what is in them, what a loss of power leaves of them, and when they are used again.
+//! The journal's files: their contents, recovery after a power loss, and recycling.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ fn large(group: GroupUuid, range: std::ops::RangeInclusive<u64>) -> LogBatch {
     batch
 }
 
-/// Writes these large entries, so many together.
+/// Writes large entries at the indexes in `range`, in batches of `together`.
 fn fill(store: &Store, range: std::ops::RangeInclusive<u64>, together: usize, sync: bool) {
     for first in range.step_by(together) {
         store.write(&[large(GROUP, first..=first + together as u64 - 1)], sync).expect("writes");
@@ -35,7 +35,7 @@ fn compacted(group: GroupUuid, to: u64) -> LogBatch {
     LogBatch { compact_to: Some(base(to, 1)), ..LogBatch::new(group) }
 }
 
-/// The files of the log, those that hold something and the spare ones.
+/// The journal's files: those in use, and the spare ones.
 fn files(dir: &TempDir) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let folder = fs::read_dir(dir.path().join("data/rocksdb/raft")).expect("lists");
     let mut paths: Vec<_> = folder.map(|entry| entry.expect("lists").path()).collect();
@@ -89,7 +89,7 @@ fn a_file_that_cannot_be_freed_stops_nothing() {
     assert_eq!(whole(&small(&dir), GROUP), large(GROUP, 196..=400).entries);
 }
 
-/// The entries in files that were left behind.
+/// Loads the group's entries from a recovered journal.
 fn entries_in(journal: Journal) -> Result<Vec<LogEntry>, StorageError> {
     let journal = std::sync::Mutex::new(journal);
     Ok(load::load(|| Ok(journal.lock().expect("no panic")), GROUP, 0)?.expect("is there").entries)
@@ -102,7 +102,7 @@ fn what_comes_while_a_sync_is_under_way_waits_for_the_next_one() {
     let mut expected = Vec::new();
     for first in (1..=2000).step_by(100) {
         let mut unsynced = store.shared.log().expect("is well").unsynced();
-        // Several files are begun meanwhile, and others hold nothing any more.
+        // During the sync, several files are started and others become empty.
         fill(&store, first..=first + 99, 20, false);
         store.write(&[compacted(GROUP, first + 70)], false).expect("compacts");
         unsynced.sync().expect("syncs");
@@ -146,7 +146,7 @@ fn a_flipped_byte_loses_a_suffix_or_is_told_and_is_never_served() {
     let expected = whole(&store, GROUP);
     let (paths, _) = files(&dir);
     assert!(paths.len() > 2, "{paths:?}");
-    // While the store is open nothing may be lost of it.
+    // While the store is open, corruption must never shorten the log silently.
     for path in &paths {
         let good = fs::read(path).expect("reads");
         for place in (0..good.len()).step_by(good.len() / 16) {
@@ -209,7 +209,7 @@ fn a_file_that_was_begun_behind_lost_entries_is_passed_over() {
     let left = tempfile::tempdir().expect("scratch directory");
     let folder = left.path().join("raft");
     copy(&paths, &folder);
-    // The system wrote all of the last file to the disk before power was lost, and not the end of the one before.
+    // Before the power loss, the kernel wrote all of the last file, but not the end of the previous one.
     let before = folder.join(paths[paths.len() - 2].file_name().expect("named"));
     let mut bytes = fs::read(&before).expect("reads");
     let end = bytes.len();
@@ -257,7 +257,7 @@ fn what_a_file_held_in_an_earlier_life_is_not_taken_for_the_log() {
     assert_eq!(read(7, 0, &bytes), None, "it lay elsewhere");
     assert!(blocks[0].is_whole(&GROUP, &file[4096 + 20..][..blocks[0].bytes as usize]));
     assert!(!blocks[0].is_whole(&OTHER, &file[4096 + 20..][..blocks[0].bytes as usize]));
-    // Each byte counts, and the last one too.
+    // Corrupting or truncating any byte, including the last, invalidates the record.
     for place in 4096..file.len() {
         let mut bad = file.clone();
         bad[place] ^= 1;
