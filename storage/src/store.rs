@@ -282,7 +282,7 @@ impl Store {
     /// [`StorageError::Poisoned`] with the original cause, or the failure that this call finds.
     pub fn check(&self) -> Result<(), StorageError> {
         #[cfg(feature = "rocksdb")]
-        self.shared.database.look()?;
+        self.shared.database.check_background_jobs()?;
         self.shared.latch.check()
     }
 

@@ -31,9 +31,9 @@ pub(crate) const STATE: &str = "state";
 const FAMILIES: [(&str, Family); 2] = [(META, Family::Meta), (STATE, Family::State)];
 
 /// The delay before a stalled write is retried.
-const HELD_BACK: Duration = Duration::from_millis(1);
+const STALL_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// A write that has stalled for this long may be waiting for space on a full disk.
-const HELD_BACK_MAX: Duration = Duration::from_secs(2);
+const STALL_MAX: Duration = Duration::from_secs(2);
 
 /// The open RocksDB of one directory.
 pub(crate) struct Database {
@@ -45,13 +45,13 @@ pub(crate) struct Database {
     /// Files that were built for ingestion, which numbers the next one.
     staged: AtomicU64,
     /// RocksDB's count of failed flushes and compactions when it was last seen to have recovered from them.
-    healed: AtomicU64,
+    recovered_failures: AtomicU64,
     /// Bytes of removed states in files, since [`Self::reclaim`] last flushed.
     garbage_bytes: AtomicU64,
     pub(crate) store_latch: Arc<Latch>,
     /// The number of write stalls.
     #[cfg(test)]
-    pub(crate) held_back: std::sync::atomic::AtomicUsize,
+    pub(crate) write_stalls: std::sync::atomic::AtomicUsize,
 }
 
 impl Database {
@@ -70,11 +70,11 @@ impl Database {
             tuning,
             pace: Pace::default(),
             staged: AtomicU64::new(0),
-            healed: AtomicU64::new(0),
+            recovered_failures: AtomicU64::new(0),
             garbage_bytes: AtomicU64::new(0),
             store_latch,
             #[cfg(test)]
-            held_back: std::sync::atomic::AtomicUsize::new(0),
+            write_stalls: std::sync::atomic::AtomicUsize::new(0),
         })
     }
 
@@ -153,7 +153,7 @@ impl Database {
                 return Ok(());
             }
             match rocks.write_opt(batch, &options) {
-                Err(error) if error.kind() == ErrorKind::Incomplete => self.wait_while_held_back(began)?,
+                Err(error) if error.kind() == ErrorKind::Incomplete => self.wait_while_stalled(began)?,
                 written => return written.map_err(|error| self.latch(error)),
             }
         }
@@ -193,7 +193,7 @@ impl Database {
     ///
     /// # Errors
     /// If RocksDB has failed, or the store was already stopped.
-    pub(crate) fn look(&self) -> Result<(), StorageError> {
+    pub(crate) fn check_background_jobs(&self) -> Result<(), StorageError> {
         self.check()?;
         match self.write_nothing() {
             // Writes are stalled by a flush or compaction in progress, which is not a failure.
@@ -211,19 +211,16 @@ impl Database {
     }
 
     /// Waits until a write that has been stalled since `began` can be retried.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "RocksDB has no way to wait until it lets writes go on, but for ever"
-    )]
-    fn wait_while_held_back(&self, began: Instant) -> Result<(), StorageError> {
+    #[expect(clippy::disallowed_methods, reason = "RocksDB has no bounded wait for the end of a write stall")]
+    fn wait_while_stalled(&self, began: Instant) -> Result<(), StorageError> {
         #[cfg(test)]
-        self.held_back.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+        self.write_stalls.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
         loop {
-            std::thread::sleep(HELD_BACK);
+            std::thread::sleep(STALL_RETRY_DELAY);
             self.check()?;
             match self.write_nothing() {
                 Err(error) if error.kind() == ErrorKind::Incomplete => {
-                    if began.elapsed() > HELD_BACK_MAX {
+                    if began.elapsed() > STALL_MAX {
                         self.refuse_after_failure()?;
                     }
                 }
@@ -247,15 +244,15 @@ impl Database {
         // The default column family counts the failures of all families, and the count never decreases.
         let failed = self.rocks()?.property_int_value(properties::BACKGROUND_ERRORS);
         let failed = failed.map_err(|error| self.latch(error))?.unwrap_or(0);
-        if failed > self.healed.load(Relaxed) && self.has_nothing_to_do()? {
+        if failed > self.recovered_failures.load(Relaxed) && self.is_idle()? {
             // No work is pending, so RocksDB has retried the failed job successfully.
-            self.healed.fetch_max(failed, Relaxed);
+            self.recovered_failures.fetch_max(failed, Relaxed);
         }
-        Ok(failed > self.healed.load(Relaxed))
+        Ok(failed > self.recovered_failures.load(Relaxed))
     }
 
     /// Whether the states have no flush or compaction pending.
-    fn has_nothing_to_do(&self) -> Result<bool, StorageError> {
+    fn is_idle(&self) -> Result<bool, StorageError> {
         let due =
             [properties::NUM_IMMUTABLE_MEM_TABLE, properties::MEM_TABLE_FLUSH_PENDING, properties::COMPACTION_PENDING];
         for property in due {
@@ -285,14 +282,14 @@ impl Database {
 
     /// Waits, for a bounded time, while a flush would stall after a failure. A flush has no option to fail instead of
     /// stalling, so it could block for hours.
-    #[expect(clippy::disallowed_methods, reason = "as for a write that is held back")]
+    #[expect(clippy::disallowed_methods, reason = "RocksDB has no bounded wait for a flush to start")]
     fn wait_for_a_flush_to_begin(&self) -> Result<(), StorageError> {
         let began = Instant::now();
         while self.has_failed()? && self.flush_would_wait()? {
-            if began.elapsed() > HELD_BACK_MAX {
+            if began.elapsed() > STALL_MAX {
                 return self.refuse_after_failure();
             }
-            std::thread::sleep(HELD_BACK);
+            std::thread::sleep(STALL_RETRY_DELAY);
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::kv::space::Space;
 
 pub(super) struct Live {
     /// Dropped first, which waits until a restored generation has been recorded as live.
-    pub(super) keeping: Option<Keeping>,
+    pub(super) persisting: Option<Persisting>,
     pub(super) database: Arc<Database>,
     pub(super) space: Space,
     /// The highest generation that was started, even if its restore was abandoned.
@@ -32,12 +32,12 @@ impl Live {
         let space = read_generation(&database, group)?.map_or_else(|| create(&database, group), Ok)?;
         let mark = read_mark(&database, space)?;
         let (newest, state_bytes) = (space.generation, mark.state_bytes);
-        Ok(Self { keeping: None, database, space, newest, mark, state_bytes, failed: None })
+        Ok(Self { persisting: None, database, space, newest, mark, state_bytes, failed: None })
     }
 
     /// Switches to a restored generation at once, and makes it durable in the background.
     pub(super) fn replace(&mut self, space: Space, mark: Mark) {
-        self.keeping = Some(Keeping::begin(&self.database, self.space, space));
+        self.persisting = Some(Persisting::begin(&self.database, self.space, space));
         (self.space, self.mark, self.state_bytes, self.failed) = (space, mark, mark.state_bytes, None);
     }
 }
@@ -53,28 +53,28 @@ fn create(database: &Database, group: GroupUuid) -> Result<Space, StorageError> 
 }
 
 /// The thread that makes a restored state durable. Dropping this waits for the thread.
-pub(super) struct Keeping(Option<JoinHandle<()>>);
+pub(super) struct Persisting(Option<JoinHandle<()>>);
 
-impl Keeping {
+impl Persisting {
     fn begin(database: &Arc<Database>, old: Space, new: Space) -> Self {
-        let keep = move |database: &Database| {
-            if let Err(error) = keep(database, old, new) {
+        let persist = move |database: &Database| {
+            if let Err(error) = persist(database, old, new) {
                 // A disk failure has stopped the store, which reports it to its next caller. The next open removes the
                 // remains.
                 tracing::warn!(%error, generation = new.generation, "cannot keep a restored state");
             }
         };
         let theirs = database.clone();
-        let thread = std::thread::Builder::new().name("kv-restored".to_owned()).spawn(move || keep(&theirs));
+        let thread = std::thread::Builder::new().name("kv-restored".to_owned()).spawn(move || persist(&theirs));
         if thread.is_err() {
             // No thread could be started, so do the work synchronously.
-            keep(database);
+            persist(database);
         }
         Self(thread.ok())
     }
 }
 
-impl Drop for Keeping {
+impl Drop for Persisting {
     fn drop(&mut self) {
         if let Some(thread) = self.0.take() {
             // If it has panicked, the panic hook has already reported that.
@@ -86,7 +86,7 @@ impl Drop for Keeping {
 /// Flushes `new` with its commits so far, records it as the live generation, and then removes `old`.
 ///
 /// In this order, the generation that is recorded as live is complete on disk at every crash point.
-fn keep(database: &Database, old: Space, new: Space) -> Result<(), StorageError> {
+fn persist(database: &Database, old: Space, new: Space) -> Result<(), StorageError> {
     database.flush_states()?;
     let mut batch = WriteBatch::default();
     put_generation(database, &mut batch, new)?;

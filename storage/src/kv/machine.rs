@@ -67,17 +67,17 @@ pub struct KvMachine {
     /// Changes that were applied but not yet committed. Later commands see them.
     pub(super) pending: HashMap<Bytes, Option<Bytes>, ahash::RandomState>,
     /// The total size of the commands applied since the last commit.
-    commands: usize,
+    command_bytes: usize,
     /// A scratch buffer for building keys.
-    place: Vec<u8>,
+    key_buffer: Vec<u8>,
     answers: Answers,
     gaps: Mutex<Gaps>,
 }
 
 impl KvMachine {
     pub(crate) fn new(database: Arc<Database>, group: GroupUuid, options: KvOptions) -> Result<Self, StorageError> {
-        let (pending, place, answers, gaps) = Default::default();
-        Ok(Self { live: Live::open(database, group)?, options, pending, commands: 0, place, answers, gaps })
+        let (pending, key_buffer, answers, gaps) = Default::default();
+        Ok(Self { live: Live::open(database, group)?, options, pending, command_bytes: 0, key_buffer, answers, gaps })
     }
 
     /// Returns the applied index of the stored state, and the rows stored with it.
@@ -108,7 +108,7 @@ impl KvMachine {
         if self.live.failed.is_some() {
             return Bytes::new();
         }
-        self.commands += command.len();
+        self.command_bytes += command.len();
         match self.respond(index, command) {
             Ok(response) => self.answers.encode(&response),
             Err(error) => {
@@ -136,10 +136,10 @@ impl KvMachine {
             return Err(StorageError::MarkBackwards { applied: self.live.mark.applied, given: applied });
         }
         let mark = Mark { applied, state_bytes: self.live.state_bytes };
-        let mut written = self.put_in_force(mark, rows);
+        let mut written = self.write_commit(mark, rows);
         // The log of a restored group starts here, so an earlier state could not be rescued after a crash.
         if applied >> EPOCH_SHIFT > self.live.mark.applied >> EPOCH_SHIFT {
-            self.live.keeping = None;
+            self.live.persisting = None;
             written = written.and_then(|()| self.live.database.flush_states());
         }
         if let Err(error) = &written {
@@ -147,7 +147,7 @@ impl KvMachine {
         } else {
             self.live.mark = mark;
             self.pending.clear();
-            self.commands = 0;
+            self.command_bytes = 0;
         }
         written
     }
@@ -201,7 +201,7 @@ impl KvMachine {
     /// If the disk has failed.
     pub fn restore(&mut self) -> Result<KvRestore<'_>, StorageError> {
         self.pending.clear();
-        self.commands = 0;
+        self.command_bytes = 0;
         self.live.state_bytes = self.live.mark.state_bytes;
         KvRestore::begin(&mut self.live)
     }
@@ -261,13 +261,13 @@ impl KvMachine {
         if let Some(pending) = self.pending.get(key) {
             return Ok(pending.as_ref().map(Bytes::len));
         }
-        self.live.space.set_key(&mut self.place, PAIR, key);
+        self.live.space.set_key(&mut self.key_buffer, PAIR, key);
         let database = &self.live.database;
-        if let Some(length) = database.recent.length(&self.place) {
+        if let Some(length) = database.recent.length(&self.key_buffer) {
             return Ok(length);
         }
         let family = database.family(STATE)?;
-        let found = database.rocks()?.get_pinned_cf(&family, &self.place);
+        let found = database.rocks()?.get_pinned_cf(&family, &self.key_buffer);
         Ok(found.map_err(|error| database.latch(error))?.map(|value| value.len()))
     }
 
@@ -305,7 +305,7 @@ impl KvMachine {
         self.gaps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put_in_force(&self, mark: Mark, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), StorageError> {
+    fn write_commit(&self, mark: Mark, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), StorageError> {
         let mut gaps = self.gaps();
         if !gaps.is_empty() {
             for (key, _) in self.pending.iter().filter(|(_, value)| value.is_some()) {
@@ -316,7 +316,7 @@ impl KvMachine {
         let pairs = self.pending.iter().map(|(key, value)| (PAIR, &key[..], value.as_deref()));
         let rows = rows.iter().map(|(key, value)| (ROW, &key[..], value.as_deref()));
         let mark = (MARK, Space::name(&key), Some(&record[..]));
-        self.live.database.commit(self.live.space, self.commands, pairs.chain(rows).chain([mark]))
+        self.live.database.commit(self.live.space, self.command_bytes, pairs.chain(rows).chain([mark]))
     }
 }
 

@@ -33,7 +33,7 @@ impl<'a> KvRestore<'a> {
     pub(super) fn begin(live: &'a mut Live) -> Result<Self, StorageError> {
         live.database.rocks()?;
         // Wait until the previous restore is recorded as live. Otherwise it could be recorded after this one.
-        live.keeping = None;
+        live.persisting = None;
         // Do not reuse the generation of an abandoned restore: its deleted keys remain until RocksDB compacts them.
         live.newest += 1;
         let space = Space { generation: live.newest, ..live.space };

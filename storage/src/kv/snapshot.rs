@@ -52,7 +52,7 @@ impl KvSnapshot {
         match snapshot.next() {
             Read::Ready => Ok(snapshot),
             Read::Failed(error) => Err(error),
-            Read::Chunk(_) | Read::End => unreachable!("the thread first says that it is ready"),
+            Read::Chunk(_) | Read::End => unreachable!("the snapshot thread sends Ready first"),
         }
     }
 
@@ -72,7 +72,7 @@ impl KvSnapshot {
                 Read::Chunk(chunk) => sink(chunk)?,
                 Read::End => return Ok(()),
                 Read::Failed(error) => return Err(error.into()),
-                Read::Ready => unreachable!("the thread is ready only once"),
+                Read::Ready => unreachable!("the snapshot thread sends Ready only once"),
             }
         }
     }

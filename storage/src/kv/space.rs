@@ -64,7 +64,8 @@ impl Space {
 /// The smallest key above all keys that start with `prefix`. It exists because `prefix` contains a kind, which is never
 /// 0xff.
 pub(super) fn successor(prefix: &[u8]) -> Vec<u8> {
-    let keep = prefix.iter().rposition(|byte| *byte != u8::MAX).expect("a kind is not the greatest byte");
+    let keep =
+        prefix.iter().rposition(|byte| *byte != u8::MAX).expect("the prefix contains a kind, which is never 0xff");
     let mut successor = prefix[..=keep].to_vec();
     successor[keep] += 1;
     successor

@@ -74,7 +74,7 @@ impl Block {
     }
 
     /// Whether `bytes` match the block's checksum.
-    pub(super) fn is_whole(&self, group: &GroupUuid, bytes: &[u8]) -> bool {
+    pub(super) fn is_intact(&self, group: &GroupUuid, bytes: &[u8]) -> bool {
         record::unseal("log entry", &self.key(group), bytes).is_ok()
     }
 
@@ -87,7 +87,7 @@ impl Block {
 
     /// Verifies the block's bytes `old`, and appends a copy to `bytes`, which will be written at `start`. Returns the
     /// new block.
-    pub(super) fn put_again(
+    pub(super) fn copy_to(
         &self,
         bytes: &mut Vec<u8>,
         start: Place,

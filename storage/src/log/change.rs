@@ -24,7 +24,7 @@ pub(super) struct Record {
     pub(super) synced: Place,
     /// Whether this is a checkpoint of all groups. The first record of each file is one.
     #[prost(bool, tag = "3")]
-    pub(super) is_all: bool,
+    pub(super) is_checkpoint: bool,
 }
 
 /// A change to one group: a [`LogBatch`] whose entries are replaced by the locations of their blocks.
@@ -205,16 +205,16 @@ impl Record {
 
     /// Whether the record's blocks in this file are intact. A valid header does not prove that, because the kernel
     /// writes pages in any order.
-    pub(super) fn is_whole(&self, file: u64, bytes: &[u8]) -> bool {
-        let is_whole = |group: GroupUuid, block: &Block| {
+    pub(super) fn is_intact(&self, file: u64, bytes: &[u8]) -> bool {
+        let is_intact = |group: GroupUuid, block: &Block| {
             let start = usize::try_from(block.offset).ok()?;
             let bytes = bytes.get(start..start.checked_add(block.bytes as usize)?)?;
-            Some(block.is_whole(&group, bytes))
+            Some(block.is_intact(&group, bytes))
         };
         self.changes.iter().all(|change| {
             let group = change.group().unwrap_or_default();
             let mut here = change.blocks.iter().filter(|block| block.file == file);
-            here.all(|block| is_whole(group, block) == Some(true))
+            here.all(|block| is_intact(group, block) == Some(true))
         })
     }
 }

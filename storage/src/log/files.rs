@@ -29,7 +29,7 @@ const SPARE: &str = "spare-";
 /// The maximum number of files kept for recycling. Under full load, a log compaction frees about six.
 const SPARE_MAX: usize = 8;
 /// The number of random bits in a file's number.
-const DRAWN_BITS: u32 = 16;
+const RANDOM_BITS: u32 = 16;
 /// The size of a read that fetches neighbouring blocks too.
 const WINDOW_BYTES: u64 = 256 << 10;
 /// A block that begins within this distance of the previously read one triggers such a read.
@@ -115,9 +115,9 @@ impl Files {
             sync_directory(&self.folder).map_err(|error| refused("sync", &self.folder, &error))?;
             self.named = self.end.file;
         }
-        let before = self.numbers.last().map_or(0, |last| last >> DRAWN_BITS);
-        let drawn = RandomState::new().hash_one(before) >> (u64::BITS - DRAWN_BITS);
-        let number = (before + 1) << DRAWN_BITS | drawn;
+        let before = self.numbers.last().map_or(0, |last| last >> RANDOM_BITS);
+        let random = RandomState::new().hash_one(before) >> (u64::BITS - RANDOM_BITS);
+        let number = (before + 1) << RANDOM_BITS | random;
         let path = path(&self.folder, number);
         if let Some(spare) = self.spare.pop() {
             let old = spare_path(&self.folder, spare);
@@ -137,11 +137,11 @@ impl Files {
 
     /// Whether `later` directly follows `earlier`, with no file missing between them.
     pub(super) fn follow(later: u64, earlier: u64) -> bool {
-        later >> DRAWN_BITS <= (earlier >> DRAWN_BITS) + 1
+        later >> RANDOM_BITS <= (earlier >> RANDOM_BITS) + 1
     }
 
     /// Records that all needed data before the current file is durable.
-    pub(super) fn all_before_is_synced(&mut self) {
+    pub(super) fn note_earlier_files_synced(&mut self) {
         self.synced = Place { file: self.end.file, offset: 0 };
     }
 

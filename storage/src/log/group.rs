@@ -39,7 +39,7 @@ impl GroupLog {
     }
 
     /// The change that recreates this log in a checkpoint.
-    pub(super) fn whole(&self) -> Change {
+    pub(super) fn checkpoint(&self) -> Change {
         let Self { meta, base, hard_state, known, blocks } = self;
         Change {
             group: meta.uuid.to_vec().into(),
@@ -60,10 +60,10 @@ impl GroupLog {
             block.count -= (block.last + 1 - from) as u32;
             block.last = from - 1;
         }
-        self.begin_behind(self.base);
+        self.set_base(self.base);
     }
 
-    fn begin_behind(&mut self, base: Base) {
+    fn set_base(&mut self, base: Base) {
         self.base = base;
         while self.blocks.front().is_some_and(|block| block.last <= base.index) {
             self.blocks.pop_front();
@@ -121,7 +121,7 @@ pub(super) fn apply(groups: &mut Groups, change: Change) -> Result<(), &'static 
         if to.index > log.last() {
             return Err("compaction behind the last entry");
         }
-        log.begin_behind(to);
+        log.set_base(to);
     }
     if let Some(known) = known {
         log.known = Some(known.into());

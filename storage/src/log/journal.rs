@@ -147,14 +147,14 @@ impl Journal {
     }
 
     /// Completes the record in the buffer, writes it, and applies its changes to the in-memory logs.
-    fn append(&mut self, changes: Vec<Change>, is_all: bool) -> Result<(), StorageError> {
-        let record = Record { changes, synced: self.files.synced(), is_all };
+    fn append(&mut self, changes: Vec<Change>, is_checkpoint: bool) -> Result<(), StorageError> {
+        let record = Record { changes, synced: self.files.synced(), is_checkpoint };
         record.end(&mut self.record, self.files.end());
         self.files.append(&mut self.record)?;
         if self.record.capacity() > RECORD_BYTES_KEPT {
             self.record = Vec::new();
         }
-        self.has_dropped |= is_all || record.changes.iter().any(Change::drops);
+        self.has_dropped |= is_checkpoint || record.changes.iter().any(Change::drops);
         let applied = record.changes.into_iter().try_for_each(|change| apply(&mut self.groups, change));
         applied.map_err(|what| damaged(&self.files, what))
     }
@@ -171,14 +171,14 @@ impl Journal {
         let before = self.files.numbers().next_back().unwrap_or_default();
         self.files.begin()?;
         if was_synced.is_some() {
-            self.files.all_before_is_synced();
+            self.files.note_earlier_files_synced();
         }
         let place = self.files.end();
         Record::begin(&mut self.record);
         let mut rewriter = Rewriter::new(&self.files, before, place, &mut self.record);
         let mut changes = Vec::with_capacity(self.groups.len());
         for log in self.groups.values() {
-            let all = log.whole();
+            let all = log.checkpoint();
             let blocks = rewriter.rewrite(log, &all.blocks, is_moved)?;
             changes.push(Change { blocks, ..all });
         }
@@ -231,18 +231,18 @@ impl Journal {
 
 /// Recovers the logs from the newest usable file. Also returns the position up to which they were known to be synced.
 fn recover(files: &Files) -> Result<(Groups, Place), StorageError> {
-    let mut passed_over = None;
+    let mut skipped = None;
     for number in files.numbers().rev() {
         // A file stays until a later one is durable. If the predecessor of an unusable file is missing, synced data was
         // lost, and an even older file must not be used.
-        if passed_over.is_some_and(|later| !Files::follow(later, number)) {
+        if skipped.is_some_and(|later| !Files::follow(later, number)) {
             break;
         }
         if let Some(found) = replay(files, number)? {
             return Ok(found);
         }
         tracing::info!(file = format!("{number:x}"), "skipping a log file that follows lost writes");
-        passed_over = Some(number);
+        skipped = Some(number);
     }
     Err(damaged(files, "its last file is not whole"))
 }
@@ -255,7 +255,7 @@ fn replay(files: &Files, number: u64) -> Result<Option<(Groups, Place)>, Storage
     let (mut next, mut torn) = (0, None);
     while let Some((record, end)) = Record::read(number, next, &bytes) {
         let place = Place { file: number, offset: next as u64 };
-        if torn.is_none() && !record.is_whole(number, &bytes) {
+        if torn.is_none() && !record.is_intact(number, &bytes) {
             torn = Some(place);
         }
         match torn {
@@ -263,7 +263,9 @@ fn replay(files: &Files, number: u64) -> Result<Option<(Groups, Place)>, Storage
             // later record says that it was synced, it is corrupt.
             Some(torn) if record.synced > torn => return Err(damaged(files, "a record is not what was written")),
             Some(_) => {}
-            None if record.is_all != (next == 0) => return Err(damaged(files, "a record is not where it belongs")),
+            None if record.is_checkpoint != (next == 0) => {
+                return Err(damaged(files, "a record is not where it belongs"))
+            }
             None => {
                 let applied = record.changes.into_iter().try_for_each(|change| apply(&mut groups, change));
                 applied.map_err(|what| damaged(files, what))?;
@@ -279,7 +281,7 @@ fn replay(files: &Files, number: u64) -> Result<Option<(Groups, Place)>, Storage
     let mut reader = Reader::new(files);
     for (group, log) in &groups {
         for block in log.blocks.iter().filter(|block| block.file != number && block.may_be_lost(synced)) {
-            if !files.has(block.file) || !block.is_whole(group, reader.read(block)?) {
+            if !files.has(block.file) || !block.is_intact(group, reader.read(block)?) {
                 return Ok(None);
             }
         }

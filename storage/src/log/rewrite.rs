@@ -39,7 +39,7 @@ impl<'a> Rewriter<'a> {
         let mut rewritten = Vec::with_capacity(blocks.len());
         for run in blocks.chunk_by(|one, next| is_small(one) && is_small(next)) {
             if run.len() >= SMALL_BLOCKS {
-                rewritten.extend(self.put_together(log, run)?);
+                rewritten.extend(self.merge(log, run)?);
                 continue;
             }
             for block in run {
@@ -51,10 +51,10 @@ impl<'a> Rewriter<'a> {
 
     fn copy(&mut self, log: &GroupLog, block: &Block) -> Result<Block, StorageError> {
         let old = self.others.read(block)?;
-        block.put_again(self.bytes, self.place, &log.meta.uuid, old)
+        block.copy_to(self.bytes, self.place, &log.meta.uuid, old)
     }
 
-    fn put_together(&mut self, log: &GroupLog, run: &[Block]) -> Result<Vec<Block>, StorageError> {
+    fn merge(&mut self, log: &GroupLog, run: &[Block]) -> Result<Vec<Block>, StorageError> {
         let (mut entries, mut payloads) = (Vec::new(), Payloads::default());
         for block in run {
             let reader = match &mut self.all_before {

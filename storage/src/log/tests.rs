@@ -264,35 +264,35 @@ fn a_flush_that_rocksdb_puts_off_stops_no_store() {
     let database = &store.shared.database;
     let rocks = database.rocks().expect("is well");
     let states = database.family(STATE).expect("is open");
-    hold_back(database, true);
+    stall_writes(database, true);
     let mut at_once = rocksdb::FlushOptions::default();
     at_once.set_wait(false);
     let error = rocks.flush_cf_opt(&states, &at_once).expect_err("all writes are held back");
     assert_eq!(error.kind(), rocksdb::ErrorKind::TryAgain);
     database.begin_flush_of_states().expect("is put off");
-    hold_back(database, false);
+    stall_writes(database, false);
     store.write(&[appended(GROUP, 2..=2, 1)], false).expect("the store is well");
 }
 
 /// Starts or ends a write stall in RocksDB.
-fn hold_back(database: &Database, all: bool) {
+fn stall_writes(database: &Database, all: bool) {
     let (rocks, states) = (database.rocks().expect("is well"), database.family(STATE).expect("is open"));
     let files = if all { 0 } else { LEVEL_0_FILES_MAX };
     rocks.set_options_cf(&states, &[("level0_stop_writes_trigger", &files.to_string())]).expect("takes effect");
 }
 
 /// Runs `write` during a write stall, and ends the stall once the write has hit it.
-fn while_held_back(database: &Database, write: impl FnOnce() + Send) {
-    let before = database.held_back.load(SeqCst);
-    hold_back(database, true);
+fn while_stalled(database: &Database, write: impl FnOnce() + Send) {
+    let before = database.write_stalls.load(SeqCst);
+    stall_writes(database, true);
     std::thread::scope(|threads| {
         let written = threads.spawn(write);
-        while database.held_back.load(SeqCst) == before && !written.is_finished() {
+        while database.write_stalls.load(SeqCst) == before && !written.is_finished() {
             std::thread::yield_now();
         }
-        hold_back(database, false);
+        stall_writes(database, false);
     });
-    assert!(database.held_back.load(SeqCst) > before, "was not held back");
+    assert!(database.write_stalls.load(SeqCst) > before, "was not held back");
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn what_is_held_back_is_written_whole_and_once_when_writes_go_on() {
     let mut machine = KvMachine::open(&store, OTHER, KvOptions::default()).expect("a new state");
     let database = &store.shared.database;
     let pairs = [("long", vec![7; 5000]), ("short", vec![8; 50])];
-    while_held_back(database, || {
+    while_stalled(database, || {
         for (key, value) in &pairs {
             machine.apply(1, &KvCommand::put(*key, value.clone()).encode_to_vec().into());
         }

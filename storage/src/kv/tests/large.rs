@@ -20,7 +20,7 @@ fn restore(machine: &mut KvMachine, chunks: &[Bytes]) {
     let mut restore = machine.restore().expect("begins");
     chunks.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
     restore.finish(9, &[]).expect("finishes");
-    machine.live.keeping = None;
+    machine.live.persisting = None;
 }
 
 /// The bytes of the states' files that `counts` selects.

@@ -264,7 +264,7 @@ fn a_restore_cut_short_by_death_leaves_the_old_state_and_is_removed_at_the_next_
     parts.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
     restore.finish(50, &[("row".into(), "1".into())]).expect("finishes");
     assert_eq!(all(&machine), all(&other), "in force, whether named or not");
-    machine.live.keeping = None;
+    machine.live.persisting = None;
     assert_eq!(spaces(&store), 1);
     let (_store, machine) = reopened(&dir, store, machine);
     assert_eq!(all(&machine), all(&other));
@@ -300,7 +300,7 @@ fn what_becomes_of_a_state_leaves_those_beside_it_alone() {
         let mut restore = machine.restore().expect("begins");
         parts.iter().for_each(|chunk| restore.write(chunk).expect("takes"));
         restore.finish(100 * round, &[]).expect("finishes");
-        machine.live.keeping = None;
+        machine.live.persisting = None;
         assert_eq!((all(&machine), spaces(&store)), (state.clone(), 3));
         assert_eq!(neighbours.each_ref().map(shown), before, "round {round}");
     }

@@ -246,17 +246,18 @@ fn what_a_file_held_in_an_earlier_life_is_not_taken_for_the_log() {
     Record::begin(&mut bytes);
     let batch = appended(GROUP, 1..=3, 1);
     let blocks = block::put(&mut bytes, place, &GROUP, &batch.entries);
-    let record = Record { changes: vec![Change::of(&batch, blocks.clone())], synced: Place::default(), is_all: false };
+    let record =
+        Record { changes: vec![Change::of(&batch, blocks.clone())], synced: Place::default(), is_checkpoint: false };
     record.end(&mut bytes, place);
     let file = [vec![0; 4096], bytes.clone()].concat();
     let read = |file, offset, bytes: &[u8]| {
-        Record::read(file, offset, bytes).filter(|(record, _)| record.is_whole(file, bytes))
+        Record::read(file, offset, bytes).filter(|(record, _)| record.is_intact(file, bytes))
     };
     assert_eq!(read(7, 4096, &file), Some((record, file.len())));
     assert_eq!(read(8, 4096, &file), None, "the file had another number");
     assert_eq!(read(7, 0, &bytes), None, "it lay elsewhere");
-    assert!(blocks[0].is_whole(&GROUP, &file[4096 + 20..][..blocks[0].bytes as usize]));
-    assert!(!blocks[0].is_whole(&OTHER, &file[4096 + 20..][..blocks[0].bytes as usize]));
+    assert!(blocks[0].is_intact(&GROUP, &file[4096 + 20..][..blocks[0].bytes as usize]));
+    assert!(!blocks[0].is_intact(&OTHER, &file[4096 + 20..][..blocks[0].bytes as usize]));
     // Corrupting or truncating any byte, including the last, invalidates the record.
     for place in 4096..file.len() {
         let mut bad = file.clone();
