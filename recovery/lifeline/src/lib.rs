@@ -31,7 +31,7 @@ const WAKE_PAUSE: Duration = Duration::from_micros(100);
 #[derive(Debug)]
 pub struct Lifeline {
     address: SocketAddr,
-    over: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
     // `None` only during the drop.
     thread: Option<JoinHandle<()>>,
 }
@@ -43,15 +43,17 @@ impl Lifeline {
     /// If the address cannot be bound, or the thread cannot get its own descriptor table. That needs Linux 5.9 or
     /// later, and a sandbox may forbid it.
     pub fn start(address: IpAddr, nonce: u64) -> io::Result<Self> {
-        let over = Arc::<AtomicBool>::default();
+        let stopped = Arc::<AtomicBool>::default();
         // Only plain data may cross between the threads: a descriptor would refer to another file, or to none.
-        let (told, bound) = mpsc::channel();
+        let (bound_sender, bound) = mpsc::channel();
         let thread = {
-            let over = over.clone();
-            std::thread::Builder::new().name("bequest-life".into()).spawn(move || run(address, nonce, &over, &told))?
+            let stopped = stopped.clone();
+            std::thread::Builder::new()
+                .name("bequest-life".into())
+                .spawn(move || run(address, nonce, &stopped, &bound_sender))?
         };
         let address = bound.recv().map_err(io::Error::other)??;
-        Ok(Self { address, over, thread: Some(thread) })
+        Ok(Self { address, stopped, thread: Some(thread) })
     }
 
     /// The port.
@@ -63,7 +65,7 @@ impl Lifeline {
 impl Drop for Lifeline {
     fn drop(&mut self) {
         let Some(thread) = self.thread.take() else { return };
-        self.over.store(true, Ordering::Release);
+        self.stopped.store(true, Ordering::Release);
         thread.thread().unpark();
         // The thread is blocked in `accept`, so connect to wake it. If that fails, it exits at the next connection.
         let began = Instant::now();
@@ -87,25 +89,25 @@ fn reachable(address: SocketAddr) -> Vec<SocketAddr> {
     ipv6.into_iter().chain([Ipv4Addr::LOCALHOST.into()]).map(|ip| SocketAddr::new(ip, address.port())).collect()
 }
 
-fn run(address: IpAddr, nonce: u64, over: &AtomicBool, told: &mpsc::Sender<io::Result<SocketAddr>>) {
+fn run(address: IpAddr, nonce: u64, stopped: &AtomicBool, bound_sender: &mpsc::Sender<io::Result<SocketAddr>>) {
     let listen = || {
-        seclude()?;
+        isolate_thread()?;
         let listener = TcpListener::bind((address, 0))?;
         Ok((listener.local_addr()?, listener))
     };
     // `start` waits for this message, so sending it cannot fail.
     match listen() {
         Ok((address, listener)) => {
-            drop(told.send(Ok(address)));
-            accept(listener, nonce, over);
+            drop(bound_sender.send(Ok(address)));
+            accept(listener, nonce, stopped);
         }
-        Err(error) => drop(told.send(Err(error))),
+        Err(error) => drop(bound_sender.send(Err(error))),
     }
 }
 
-fn accept(listener: TcpListener, nonce: u64, over: &AtomicBool) {
+fn accept(listener: TcpListener, nonce: u64, stopped: &AtomicBool) {
     let mut connections = Vec::with_capacity(CONNECTIONS_MAX);
-    while !over.load(Ordering::Acquire) {
+    while !stopped.load(Ordering::Acquire) {
         let Ok((mut connection, _)) = listener.accept() else {
             std::thread::park_timeout(ACCEPT_PAUSE);
             continue;
@@ -132,7 +134,7 @@ fn is_open(connection: &mut TcpStream) -> bool {
 /// Gives the current thread its own empty file descriptor table, and blocks all signals on it.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "none of these calls has a safe interface")]
-fn seclude() -> io::Result<()> {
+fn isolate_thread() -> io::Result<()> {
     let mut signals = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
     // SAFETY: `sigfillset` initialises the set that `pthread_sigmask` reads, and a null pointer asks for no old set.
     //
@@ -167,6 +169,6 @@ fn seclude() -> io::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn seclude() -> io::Result<()> {
+fn isolate_thread() -> io::Result<()> {
     Err(ErrorKind::Unsupported.into())
 }

@@ -46,7 +46,7 @@ use crate::zk::keeper::{Keeper, KeeperEvent, Request, RequestId, Urgency};
 use connection::Connection;
 use std::future::Future;
 use std::sync::Arc;
-use ticket::{Desk, Submission};
+use ticket::{Dispatcher, Submission};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
@@ -68,7 +68,7 @@ pub use transport::{four_letter_word, four_letter_word_with};
 /// Dropping the client ends its session. Requests that are still in flight then have an unknown outcome.
 #[derive(Debug)]
 pub struct ZooKeeper {
-    desk: Arc<Desk>,
+    dispatcher: Arc<Dispatcher>,
     submissions: mpsc::UnboundedSender<Submission>,
     // Carries no message. The channel closes when the session has ended.
     ended: oneshot::Receiver<()>,
@@ -105,16 +105,16 @@ impl ZooKeeper {
         options: Options,
         sink: impl Fn(KeeperEvent) + Send + Sync + 'static,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let desk = Arc::new(Desk::new(&config, sink));
+        let dispatcher = Arc::new(Dispatcher::new(&config, sink));
         let (submissions, inbox) = mpsc::unbounded_channel();
         let (end, ended) = oneshot::channel();
         let security = options.security.clone().unwrap_or_else(|| Security::of(&config.address.servers));
-        let shared = Arc::clone(&desk);
+        let shared = Arc::clone(&dispatcher);
         let work = async move {
             Box::pin(Connection::new(config, security, options, shared, inbox).run()).await;
             drop(end);
         };
-        (Self { desk, submissions, ended }, work)
+        (Self { dispatcher, submissions, ended }, work)
     }
 
     /// Closes the session, so that ZooKeeper deletes its ephemeral znodes without waiting for it to expire.
@@ -130,11 +130,11 @@ impl ZooKeeper {
 
 impl Keeper for ZooKeeper {
     fn unwatch(&self, path: String) {
-        self.desk.unwatched().push(path);
+        self.dispatcher.unwatched().push(path);
     }
 
     fn submit(&self, id: RequestId, urgency: Urgency, request: Request) {
-        let submission = self.desk.accept(id, urgency, request);
+        let submission = self.dispatcher.accept(id, urgency, request);
         if let Err(error) = self.submissions.send(submission) {
             // The runtime has shut down. Dropping the ticket reports an unknown outcome. Another thread does that,
             // because `sink` must never run inside the caller's own call.

@@ -10,10 +10,10 @@ use super::relay::STABLE_AFTER;
 use super::request::{chroot_bytes, empty_transaction, frame_bytes};
 use super::search::{Ensemble, Outage, Search};
 use super::security::{Changes, Security};
-use super::session::{Happening, Outstanding};
+use super::session::{Outstanding, SessionEvent};
 use super::siblings::parent;
 use super::survey::Survey;
-use super::ticket::{Desk, Submission, Ticket};
+use super::ticket::{Dispatcher, Submission, Ticket};
 use super::transport::Target;
 use super::watchdog::Watchdog;
 use crate::backoff::Backoff;
@@ -34,7 +34,7 @@ const BEHIND_MAX: usize = 12;
 /// The delay after a short-lived session.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 // How long a shutdown waits for the server to close the session.
-const GOODBYE_MAX: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a session stays open after a move, so that its owner can take over its ephemeral znodes without a gap.
 const OVERLAP: Duration = Duration::from_secs(2);
 // The maximum number of submissions that one iteration of the event loop takes.
@@ -78,7 +78,7 @@ pub(super) struct Connection {
     ensemble: Ensemble,
     watchdog: Watchdog,
     survey: Option<Survey>,
-    desk: Arc<Desk>,
+    dispatcher: Arc<Dispatcher>,
     inbox: mpsc::UnboundedReceiver<Submission>,
     queue: Queue<Ticket>,
     // The last outage and the last timeout warning, so that each is reported once.
@@ -93,7 +93,7 @@ impl Connection {
         config: Config,
         security: Security,
         options: Options,
-        desk: Arc<Desk>,
+        dispatcher: Arc<Dispatcher>,
         inbox: mpsc::UnboundedReceiver<Submission>,
     ) -> Self {
         let ensemble = Ensemble::new(config.clone(), security.clone()).with_options(options.clone());
@@ -105,7 +105,7 @@ impl Connection {
             ensemble,
             watchdog,
             survey,
-            desk,
+            dispatcher,
             inbox,
             queue,
             outage: None,
@@ -122,10 +122,10 @@ impl Connection {
             let (began, state) = (Instant::now(), opened.client.state_watcher());
             let end = self.serve(opened).await;
             if let End::Closed = end {
-                return say_goodbye(state).await;
+                return wait_until_closed(state).await;
             }
-            info!(session = self.desk.session().0, cause = end.cause(), "ZooKeeper session ended");
-            self.desk.next_session();
+            info!(session = self.dispatcher.session().0, cause = end.cause(), "ZooKeeper session ended");
+            self.dispatcher.next_session();
             let search = self.watchdog.reset();
             if let Some(survey) = self.survey.as_mut().filter(|_| !matches!(end, End::Moved(_))) {
                 survey.restart();
@@ -141,7 +141,7 @@ impl Connection {
                 pause = PAUSE.min;
             } else {
                 // Each session costs the ensemble two transactions, so short-lived ones back off exponentially.
-                if self.meanwhile(sleep(pause)).await.is_none() {
+                if self.run_without_session(sleep(pause)).await.is_none() {
                     return;
                 }
                 pause = PAUSE.after(pause);
@@ -153,7 +153,7 @@ impl Connection {
     /// Connects, however long it takes. Returns `None` if the client is dropped.
     async fn connect(&mut self, mut search: Search) -> Option<Opened> {
         loop {
-            match self.meanwhile(search.next()).await? {
+            match self.run_without_session(search.next()).await? {
                 Ok(opened) => {
                     self.outage = None;
                     return Some(opened);
@@ -165,7 +165,7 @@ impl Connection {
 
     /// Awaits `future` while there is no session, and queues or times out requests meanwhile. Returns `None` if the
     /// client is dropped.
-    async fn meanwhile<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+    async fn run_without_session<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
         let mut future = std::pin::pin!(future);
         let mut batch = Vec::new();
         let mut alarm = self.give_up_without_session();
@@ -218,8 +218,8 @@ impl Connection {
         // The task is aborted when the set is dropped.
         let mut following = JoinSet::new();
         following.spawn(follow(self.ensemble.clone(), Arc::clone(&current.client)));
-        let end = self.carry_requests(&mut current, &mut outstanding).await;
-        let session = self.desk.session();
+        let end = self.serve_requests(&mut current, &mut outstanding).await;
+        let session = self.dispatcher.session();
         let watched = outstanding.end(end.cause()).await;
         if let End::Moved(_) = end {
             // No request was lost, so the queued ones can follow on the new session.
@@ -231,18 +231,18 @@ impl Connection {
             self.queue.drain().into_iter().for_each(|ticket| ticket.unknown(end.cause()));
         }
         if !matches!(end, End::Closed) {
-            watched.into_iter().for_each(|path| self.desk.emit(KeeperEvent::Changed { path }));
-            self.desk.emit(KeeperEvent::Expired { session });
+            watched.into_iter().for_each(|path| self.dispatcher.emit(KeeperEvent::Changed { path }));
+            self.dispatcher.emit(KeeperEvent::Expired { session });
         }
         end
     }
 
     /// Sends requests and reports their outcomes until the session ends or the client is dropped.
-    async fn carry_requests(&mut self, current: &mut Current, outstanding: &mut Outstanding) -> End {
+    async fn serve_requests(&mut self, current: &mut Current, outstanding: &mut Outstanding) -> End {
         let Current { client, server, diagnostics, credentials, expiry } = current;
         let mut states = client.state_watcher();
         // The client may have lost its connection, or even its session, since it was built.
-        let mut news = Some(states.state());
+        let mut new_state = Some(states.state());
         let (mut up, mut up_since) = (false, None::<Instant>);
         // Since when there has been no stable connection, and whether the last connection was short-lived.
         let (mut searching, mut broke) = (None::<Instant>, false);
@@ -252,7 +252,7 @@ impl Connection {
         // A faster session, which waits for the requests in flight.
         let mut faster = None;
         loop {
-            if let Some(state) = news.take() {
+            if let Some(state) = new_state.take() {
                 if let Some(end) = self.note_state(state, &mut up, client, diagnostics) {
                     return end;
                 }
@@ -295,20 +295,20 @@ impl Connection {
             }
             tokio::select! {
                 biased;
-                happening = outstanding.next() => match happening {
-                    Happening::Answered(again) => {
+                event = outstanding.next() => match event {
+                    SessionEvent::Answered(again) => {
                         if up {
                             self.watchdog.heard();
                         }
                         again.into_iter().for_each(|(ticket, ops)| self.queue.push_again(ticket, ops));
                     }
-                    Happening::Broken(cause) => {
-                        self.desk.emit(KeeperEvent::Trouble(cause.clone()));
+                    SessionEvent::Broken(cause) => {
+                        self.dispatcher.emit(KeeperEvent::Trouble(cause.clone()));
                         return End::Over(cause);
                     }
-                    Happening::Fired(path) => self.desk.emit(KeeperEvent::Changed { path }),
+                    SessionEvent::Fired(path) => self.dispatcher.emit(KeeperEvent::Changed { path }),
                 },
-                state = states.changed() => news = Some(state),
+                state = states.changed() => new_state = Some(state),
                 count = self.inbox.recv_many(&mut batch, BATCH) => {
                     if count == 0 {
                         return End::Closed;
@@ -334,7 +334,7 @@ impl Connection {
 
     /// Sends queued requests while the window has room.
     async fn launch(&mut self, client: &Client, outstanding: &mut Outstanding) {
-        self.desk.unwatched().drain(..).for_each(|path| outstanding.unwatch(&path));
+        self.dispatcher.unwatched().drain(..).for_each(|path| outstanding.unwatch(&path));
         let window = self.config.window.max(1);
         while outstanding.len() < window {
             if outstanding.ends_with_transaction() {
@@ -368,7 +368,7 @@ impl Connection {
             return End::Over(diagnostics.with_timeout_warning("could not reconnect to ZooKeeper".to_owned()));
         }
         let cause = diagnostics.instability();
-        self.desk.emit(KeeperEvent::Trouble(cause.clone()));
+        self.dispatcher.emit(KeeperEvent::Trouble(cause.clone()));
         End::Over(cause)
     }
 
@@ -379,12 +379,12 @@ impl Connection {
         client: &Client,
         diagnostics: &Diagnostics,
     ) -> Option<End> {
-        let session = self.desk.session();
+        let session = self.dispatcher.session();
         // The library keeps only the latest state. Two connected states in a row mean that it was disconnected in
         // between.
         if std::mem::replace(up, false) {
             info!(session = session.0, "disconnected from ZooKeeper");
-            self.desk.emit(KeeperEvent::Disconnected { session });
+            self.dispatcher.emit(KeeperEvent::Disconnected { session });
         }
         match state {
             SessionState::SyncConnected => {
@@ -408,7 +408,7 @@ impl Connection {
     }
 
     fn connected(&mut self, client: &Client, diagnostics: &Diagnostics) {
-        let session = self.desk.session();
+        let session = self.dispatcher.session();
         let (server, granted) = (diagnostics.server(), diagnostics.session_timeout());
         info!(session = session.0, id = %client.session_id(), %server, ?granted, "connected to ZooKeeper");
         let previous = std::mem::replace(&mut self.timeout_warning, diagnostics.timeout_warning());
@@ -416,7 +416,7 @@ impl Connection {
             warn!("{warning}");
         }
         let timeout_ms = u64::try_from(granted.as_millis()).unwrap_or(u64::MAX);
-        self.desk.emit(KeeperEvent::Connected { session, timeout_ms });
+        self.dispatcher.emit(KeeperEvent::Connected { session, timeout_ms });
     }
 
     /// Reports an outage. Details vary between attempts, so only a new kind of problem is logged at once.
@@ -428,7 +428,7 @@ impl Connection {
         }
         if self.outage.as_ref() != Some(&outage) {
             self.outage = Some(outage);
-            self.desk.emit(KeeperEvent::Trouble(text));
+            self.dispatcher.emit(KeeperEvent::Trouble(text));
         }
     }
 }
@@ -441,10 +441,10 @@ async fn faster_session(survey: Option<&mut Survey>, server: &Target) -> Opened 
 }
 
 /// Waits until the library has closed its session, which it does when its last handle is dropped.
-async fn say_goodbye(mut state: StateWatcher) {
+async fn wait_until_closed(mut state: StateWatcher) {
     let closed = async { while matches!(state.changed().await, SessionState::SyncConnected) {} };
     // If the server is unreachable, the session is left to expire.
-    let _ = timeout(GOODBYE_MAX, closed).await;
+    let _ = timeout(CLOSE_TIMEOUT, closed).await;
 }
 
 async fn wait_until(instant: Option<Instant>) {

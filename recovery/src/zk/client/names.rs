@@ -105,8 +105,8 @@ impl Names {
             });
             (all, began)
         });
-        let patience = if self.known.iter().all(Vec::is_empty) { LOOK_UP_MAX } else { SLOW };
-        self.by_address = match timeout(patience, looking).await {
+        let wait_max = if self.known.iter().all(Vec::is_empty) { LOOK_UP_MAX } else { SLOW };
+        self.by_address = match timeout(wait_max, looking).await {
             Ok(found) => {
                 self.looking = None;
                 let (found, took) = found.unwrap_or_default();
@@ -115,7 +115,7 @@ impl Names {
             }
             Err(_) => {
                 let hosts: Vec<_> = self.servers.iter().map(|server| server.host.as_str()).collect();
-                self.warn(&format!("hosts={} cause=no answer within {patience:?}", hosts.join(",")));
+                self.warn(&format!("hosts={} cause=no answer within {wait_max:?}", hosts.join(",")));
                 true
             }
         };

@@ -90,7 +90,7 @@ impl Answer {
 }
 
 /// Sends a request when first polled, and waits for the response.
-pub(super) async fn carry(client: Arc<Client>, acls: Acls<'static>, request: Request) -> Answer {
+pub(super) async fn send_request(client: Arc<Client>, acls: Acls<'static>, request: Request) -> Answer {
     let watched = Watched::by(&request);
     let answer = match request {
         Request::Multi(ops) => {
@@ -122,7 +122,7 @@ pub(super) async fn carry(client: Arc<Client>, acls: Acls<'static>, request: Req
 }
 
 /// Reads the contents or children of several znodes, without watches, in one `multiRead`. That is much cheaper for the
-/// client and the server than separate requests. Like [`carry`], it sends the request when first polled.
+/// client and the server than separate requests. Like [`send_request`], it sends the request when first polled.
 pub(super) async fn read_together(client: Arc<Client>, reads: Vec<Request>) -> Answer {
     let mut reader = client.new_multi_reader();
     let mut ask = |read: &Request| match read {
@@ -156,8 +156,8 @@ pub(super) async fn read_together(client: Arc<Client>, reads: Vec<Request>) -> A
     Answer { each: each.collect(), reads, ..Answer::of(Outcome::Ok(Reply::Done)) }
 }
 
-/// Polls [`carry`] and catches a panic in the library. The panic then ends the request and its session, but not the
-/// connection task.
+/// Polls [`send_request`] and catches a panic in the library. The panic then ends the request and its session, but not
+/// the connection task.
 pub(super) fn poll_guarded(
     future: &mut std::pin::Pin<Box<dyn std::future::Future<Output = Answer> + Send>>,
     context: &mut std::task::Context<'_>,

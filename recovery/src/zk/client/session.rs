@@ -2,7 +2,7 @@
 
 use super::diagnostics::Diagnostics;
 use super::refusals::Refusals;
-use super::request::{carry, chroot_bytes, frame_bytes, poll_guarded, read_together, Answer};
+use super::request::{chroot_bytes, frame_bytes, poll_guarded, read_together, send_request, Answer};
 use super::siblings::Siblings;
 use super::ticket::Ticket;
 use super::watches::Watches;
@@ -65,7 +65,7 @@ impl Flight {
 }
 
 /// What [`Outstanding::next`] waited for.
-pub(super) enum Happening {
+pub(super) enum SessionEvent {
     /// A request was answered, and its outcome reported. The listed transactions were in a refused bundle, had no
     /// effect, and must be resent.
     Answered(Vec<(Ticket, Vec<Op>)>),
@@ -136,8 +136,8 @@ impl Outstanding {
             _ => None,
         };
         self.shared += usize::from(bundle.is_some());
-        let answer = carry(Arc::clone(&self.client), self.acls, request);
-        self.fly(Flight { bundle, transaction_bytes, ..Flight::new(owners, Box::pin(answer)) }).await;
+        let answer = send_request(Arc::clone(&self.client), self.acls, request);
+        self.start_flight(Flight { bundle, transaction_bytes, ..Flight::new(owners, Box::pin(answer)) }).await;
     }
 
     /// Like [`launch`](Self::launch), for reads without watches. With a `parent`, the sizes of the results are
@@ -146,11 +146,11 @@ impl Outstanding {
         let (owners, requests) = reads.into_iter().unzip();
         // Even a single read is a multiRead: servers cache their last 400 getData responses, also of deleted znodes.
         let answer = Box::pin(read_together(Arc::clone(&self.client), requests));
-        self.fly(Flight { parent, ..Flight::new(owners, answer) }).await;
+        self.start_flight(Flight { parent, ..Flight::new(owners, answer) }).await;
     }
 
     // The library queues a request when its method is called, which happens when the future is first polled.
-    async fn fly(&mut self, mut flight: Flight) {
+    async fn start_flight(&mut self, mut flight: Flight) {
         poll_fn(|context| {
             // Even an immediate answer is reported only after those of earlier requests.
             let _ = flight.poll(context);
@@ -165,17 +165,17 @@ impl Outstanding {
     ///
     /// A server answers in order, so waiting for the oldest request delays no other. It also keeps the outcomes in
     /// order when the library fails all its requests at once.
-    pub(super) async fn next(&mut self) -> Happening {
+    pub(super) async fn next(&mut self) -> SessionEvent {
         let Self { flights, watches, .. } = self;
         tokio::select! {
             biased;
             () = oldest_answered(flights) => {}
-            path = watches.fired() => return Happening::Fired(path),
+            path = watches.fired() => return SessionEvent::Fired(path),
         }
-        let Some(flight) = self.pop_oldest() else { return Happening::Answered(Vec::new()) };
+        let Some(flight) = self.pop_oldest() else { return SessionEvent::Answered(Vec::new()) };
         self.weight -= flight.weight();
         let Flight { tickets, bundle, parent, state: State::Ready(answer), .. } = flight else {
-            return Happening::Answered(Vec::new());
+            return SessionEvent::Answered(Vec::new());
         };
         self.shared -= usize::from(bundle.is_some());
         if let Some(parent) = parent {
@@ -190,7 +190,7 @@ impl Outstanding {
             _ => None,
         };
         let again = self.settle(tickets, bundle, answer);
-        broken.map_or(Happening::Answered(again), Happening::Broken)
+        broken.map_or(SessionEvent::Answered(again), SessionEvent::Broken)
     }
 
     /// Removes the oldest request. If it was lost with its connection, replaces the library's error with the cause.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Admits requests and emits events.
-pub(super) struct Desk {
+pub(super) struct Dispatcher {
     sink: Box<dyn Fn(KeeperEvent) + Send + Sync>,
     deadline: Duration,
     requests_max: usize,
@@ -21,7 +21,7 @@ pub(super) struct Desk {
     unwatched: Mutex<Vec<String>>,
 }
 
-impl Desk {
+impl Dispatcher {
     pub(super) fn new(config: &Config, sink: impl Fn(KeeperEvent) + Send + Sync + 'static) -> Self {
         Self {
             sink: Box::new(sink),
@@ -43,7 +43,8 @@ impl Desk {
         let waiting_bytes = self.bytes.fetch_add(bytes, Ordering::SeqCst);
         let fits = waiting < self.requests_max && waiting_bytes.saturating_add(bytes) <= self.bytes_max;
         let now = Instant::now();
-        let ticket = Ticket { id, submitted: now, deadline: now + self.deadline, bytes, desk: Some(Arc::clone(self)) };
+        let ticket =
+            Ticket { id, submitted: now, deadline: now + self.deadline, bytes, dispatcher: Some(Arc::clone(self)) };
         Submission { ticket, urgency, request: fits.then_some(request) }
     }
 
@@ -65,9 +66,12 @@ impl Desk {
     }
 }
 
-impl fmt::Debug for Desk {
+impl fmt::Debug for Dispatcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Desk").field("requests", &self.requests).field("bytes", &self.bytes).finish_non_exhaustive()
+        f.debug_struct("Dispatcher")
+            .field("requests", &self.requests)
+            .field("bytes", &self.bytes)
+            .finish_non_exhaustive()
     }
 }
 
@@ -87,7 +91,7 @@ pub(super) struct Ticket {
     pub(super) submitted: Instant,
     pub(super) deadline: Instant,
     bytes: usize,
-    desk: Option<Arc<Desk>>,
+    dispatcher: Option<Arc<Dispatcher>>,
 }
 
 impl Ticket {
@@ -100,10 +104,10 @@ impl Ticket {
     }
 
     fn close(&mut self, outcome: Outcome) {
-        let Some(desk) = self.desk.take() else { return };
-        desk.requests.fetch_sub(1, Ordering::SeqCst);
-        desk.bytes.fetch_sub(self.bytes, Ordering::SeqCst);
-        desk.emit(KeeperEvent::Outcome { id: self.id, session: desk.session(), outcome });
+        let Some(dispatcher) = self.dispatcher.take() else { return };
+        dispatcher.requests.fetch_sub(1, Ordering::SeqCst);
+        dispatcher.bytes.fetch_sub(self.bytes, Ordering::SeqCst);
+        dispatcher.emit(KeeperEvent::Outcome { id: self.id, session: dispatcher.session(), outcome });
     }
 }
 

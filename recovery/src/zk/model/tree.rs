@@ -148,21 +148,21 @@ impl Tree {
         let mut undo = Vec::new();
         let mut touched = Vec::new();
         for (index, op) in ops.iter().enumerate() {
-            if let Err(reason) = self.judge(op) {
+            if let Err(reason) = self.validate(op) {
                 for (path, before) in undo.into_iter().rev() {
-                    self.put_back(path, before);
+                    self.revert(path, before);
                 }
                 return Err(Refusal { op: index, reason });
             }
             undo.push((op.path(), self.nodes.get(op.path()).cloned()));
-            touched.extend(self.carry_out(session, op, zxid));
+            touched.extend(self.apply_op(session, op, zxid));
         }
         Ok(touched)
     }
 
     /// Applies a committed transaction. It is not validated again, because the ACLs may have changed since.
     pub(super) fn replay(&mut self, session: SessionId, ops: &[Op], zxid: i64) -> Vec<Touched> {
-        ops.iter().filter_map(|op| self.carry_out(session, op, zxid)).collect()
+        ops.iter().filter_map(|op| self.apply_op(session, op, zxid)).collect()
     }
 
     /// Deletes a session's ephemeral znodes.
@@ -172,7 +172,7 @@ impl Tree {
         paths.into_iter().map(|path| self.remove(&path)).collect()
     }
 
-    fn judge(&self, op: &Op) -> Result<(), Reason> {
+    fn validate(&self, op: &Op) -> Result<(), Reason> {
         let path = op.path();
         if !valid(path) {
             return Err(Reason::BadArguments);
@@ -233,7 +233,7 @@ impl Tree {
         }
     }
 
-    fn carry_out(&mut self, session: SessionId, op: &Op, zxid: i64) -> Option<Touched> {
+    fn apply_op(&mut self, session: SessionId, op: &Op, zxid: i64) -> Option<Touched> {
         match op {
             Op::Check { .. } => None,
             Op::Create { path, data, ephemeral } => {
@@ -251,7 +251,7 @@ impl Tree {
         }
     }
 
-    fn put_back(&mut self, path: &str, before: Option<Znode>) {
+    fn revert(&mut self, path: &str, before: Option<Znode>) {
         let Some(znode) = before else {
             self.remove(path);
             return;
