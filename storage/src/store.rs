@@ -214,7 +214,8 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the directory of the state machine of `group`, and creates it if necessary. `api` becomes part of its name.
+    /// Returns the directory of the state machine of `group`, and creates it if necessary. `api` becomes part of its
+    /// name.
     ///
     /// # Errors
     /// If it cannot be created.

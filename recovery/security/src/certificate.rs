@@ -21,8 +21,8 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
-    /// Returns the certificates among `blocks`, at least one. Other blocks that were meant to have an effect are errors,
-    /// or are added to `warnings`.
+    /// Returns the certificates among `blocks`, at least one. Other blocks that were meant to have an effect are
+    /// errors, or are added to `warnings`.
     pub(crate) fn all(blocks: &[Block], warnings: &mut Vec<String>) -> Result<Vec<Self>, String> {
         let mut certificates = Vec::new();
         for block @ Block { line, label, .. } in blocks {

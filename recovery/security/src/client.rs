@@ -151,7 +151,8 @@ fn explain(error: io::Error) -> io::Error {
     Refusal::of_io(&error).map_or(error, |why| io::Error::new(ErrorKind::PermissionDenied, why))
 }
 
-/// Explains errors after the handshake: in TLS 1.3, the rejection of a client's certificate arrives with the first read.
+/// Explains errors after the handshake: in TLS 1.3, the rejection of a client's certificate arrives with the first
+/// read.
 struct Explained(TlsStream<TcpStream>);
 
 impl AsyncRead for Explained {

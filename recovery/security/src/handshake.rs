@@ -1,7 +1,7 @@
 //! Bounds incoming handshakes in time and number.
 //!
-//! A full table makes room by dropping the oldest handshake of the busiest address. Rejecting the newcomer instead would
-//! let stalled connections lock everybody else out.
+//! A full table makes room by dropping the oldest handshake of the busiest address. Rejecting the newcomer instead
+//! would let stalled connections lock everybody else out.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;

@@ -149,7 +149,8 @@ impl Material {
         Ok(trusted)
     }
 
-    /// Follows the issuers by name, up to a root or a certificate of the CA file. Of several, it takes the most durable.
+    /// Follows the issuers by name, up to a root or a certificate of the CA file. Of several, it takes the most
+    /// durable.
     fn check_validity(&mut self, path: &Path, chain: &[Certificate]) -> Result<(), SecurityError> {
         let authorities =
             self.authorities.iter().flat_map(|(path, all)| all.iter().map(|one| (one, path.as_path(), true)));

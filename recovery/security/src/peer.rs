@@ -24,8 +24,8 @@ use crate::{handshake, SecurityError};
 
 /// A node's certificate for mutual TLS 1.3 with its peers. Clones share the files and the counters.
 ///
-/// The certificate of node `N` must have the DNS name `bequest-node-N` among its subject alternative names, and be valid
-/// for both server and client authentication. Each side of a link checks that name. Host names are not checked.
+/// The certificate of node `N` must have the DNS name `bequest-node-N` among its subject alternative names, and be
+/// valid for both server and client authentication. Each side of a link checks that name. Host names are not checked.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
     node: u64,

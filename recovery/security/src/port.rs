@@ -29,8 +29,8 @@ const USE_TLS: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: application/jso
 
 /// The security of a client port. The default is plaintext, with write access for everybody. Clones share everything.
 ///
-/// A server calls [`accept`](Self::accept) for each connection and [`authenticate`](Self::authenticate) for each request.
-/// Credentials are required if there are tokens or a client CA.
+/// A server calls [`accept`](Self::accept) for each connection and [`authenticate`](Self::authenticate) for each
+/// request. Credentials are required if there are tokens or a client CA.
 #[derive(Clone, Debug)]
 pub struct ClientPort {
     tls: Option<ServerTls>,

@@ -17,8 +17,8 @@ const READ_ONLY_NAME: &str = "bequest-read-only";
 
 /// The certificate of a client port, and optionally the CA of client certificates. Clones share the files.
 ///
-/// It offers TLS 1.2 and 1.3, and the protocols `h2` and `http/1.1`. An invalid client certificate fails the handshake. A
-/// missing one does not, because health checks have none: [`ClientPort`](crate::ClientPort) refuses its requests.
+/// It offers TLS 1.2 and 1.3, and the protocols `h2` and `http/1.1`. An invalid client certificate fails the handshake.
+/// A missing one does not, because health checks have none: [`ClientPort`](crate::ClientPort) refuses its requests.
 ///
 /// A client certificate grants write access, unless it has the DNS name `bequest-read-only`.
 #[derive(Clone, Debug)]

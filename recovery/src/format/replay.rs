@@ -8,8 +8,8 @@
 //! buffered:  ReplayChunks, the backup's own chunks                  (no longer written)
 //! ```
 //!
-//! A state machine's chunk can hold any bytes. It is never mistaken for one of these, because only the leading chunks of
-//! a snapshot are examined, and the header counts the backup's own. Those can again have either layout.
+//! A state machine's chunk can hold any bytes. It is never mistaken for one of these, because only the leading chunks
+//! of a snapshot are examined, and the header counts the backup's own. Those can again have either layout.
 //!
 //! A chunk is a magic string, a format byte, a protobuf message and a little-endian CRC32C of the rest.
 

@@ -126,11 +126,11 @@ impl Client {
         Ok(Self { shared: Arc::new(shared), runtime, retry_time: Duration::ZERO })
     }
 
-    /// Makes each request outlast an outage of up to `time`, with exponential back-off. Without this, a request is retried
-    /// for about a second.
+    /// Makes each request outlast an outage of up to `time`, with exponential back-off. Without this, a request is
+    /// retried for about a second.
     ///
-    /// Until a request has succeeded, the limit is 20 s, or 2 s if the store is unreachable. A refusal is retried only for
-    /// as long as the store has worked before.
+    /// Until a request has succeeded, the limit is 20 s, or 2 s if the store is unreachable. A refusal is retried only
+    /// for as long as the store has worked before.
     #[must_use]
     pub fn with_retry_time(self, time: Duration) -> Self {
         Self { retry_time: time, ..self }
@@ -169,8 +169,8 @@ impl Client {
 
     /// Prepares the store for a group, and [checks](Self::check) it.
     ///
-    /// A directory is created and marked as a store. Call this only when an operator names the store: on a host where the
-    /// file system is not mounted, it would mark the empty mount point.
+    /// A directory is created and marked as a store. Call this only when an operator names the store: on a host where
+    /// the file system is not mounted, it would mark the empty mount point.
     ///
     /// # Errors
     /// The first step that failed.
@@ -267,7 +267,8 @@ impl fmt::Debug for Client {
 }
 
 impl Shared {
-    /// Waits for a free slot while the requests ahead make progress. Otherwise a queue would time out one batch at a time.
+    /// Waits for a free slot while the requests ahead make progress. Otherwise a queue would time out one batch at a
+    /// time.
     async fn slot(&self) -> Result<OwnedSemaphorePermit, Fault> {
         tokio::select! {
             biased;

@@ -196,7 +196,8 @@ impl Reader {
         self.plan.last().map(|item| item.first)
     }
 
-    /// The catalog of the chosen snapshot, if that is in an object store. It is still available after the pass has ended.
+    /// The catalog of the chosen snapshot, if that is in an object store. It is still available after the pass has
+    /// ended.
     #[doc(hidden)]
     pub fn catalog(&self) -> Option<&Catalog> {
         self.catalog.as_ref()

@@ -193,7 +193,7 @@ pub struct RequestId(pub u64);
 /// A request's priority when the window of requests in flight is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Urgency {
-    /// Overtakes the queued requests. For seals, the reads behind them, and answers to liveness probes.
+    /// Overtakes the queued requests. For failovers, resignations and probes.
     Urgent,
     /// Sent in order of submission.
     Normal,
@@ -251,7 +251,8 @@ pub trait Keeper: Send + Sync {
     /// Submits a request. Its outcome is reported as a [`KeeperEvent::Outcome`].
     fn submit(&self, id: RequestId, urgency: Urgency, request: Request);
 
-    /// Allows the watches on a path and below it to be removed. Each removed one is reported as [`KeeperEvent::Changed`].
+    /// Allows the watches on a path and below it to be removed. Each removed one is reported as
+    /// [`KeeperEvent::Changed`].
     #[doc(hidden)]
     fn unwatch(&self, _path: String) {}
 }

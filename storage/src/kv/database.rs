@@ -270,7 +270,8 @@ impl Database {
         self.rocks()?.flush_cf(&self.family(STATE)?).map_err(|error| self.latch(error))
     }
 
-    /// Counts `bytes` in files as deleted. RocksDB compacts them away only after a flush, which an idle node never needs.
+    /// Counts `bytes` in files as deleted. RocksDB compacts them away only after a flush, which an idle node never
+    /// needs.
     pub(crate) fn reclaim(&self, bytes: u64) -> Result<(), StorageError> {
         // It can take four flushes to start a compaction.
         if self.garbage_bytes.fetch_add(bytes, Relaxed) + bytes <= self.tuning.write_buffer_bytes() as u64 / 4 {

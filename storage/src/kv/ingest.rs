@@ -1,7 +1,7 @@
 //! Writes the sorted pairs of a large restore straight into RocksDB's data files.
 //!
-//! The files overlap nothing, so RocksDB puts them in its lowest level. Each byte is written once, and the write buffers
-//! stay free for the other groups.
+//! The files overlap nothing, so RocksDB puts them in its lowest level. Each byte is written once, and the write
+//! buffers stay free for the other groups.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -169,8 +169,8 @@ impl KvMachine {
         Ok(answer.encode_to_vec().into())
     }
 
-    /// Replaces [`KvOptions::state_bytes_max`] for later commands. The limit is not stored: the caller must set it at the
-    /// same index on every node and in every replay.
+    /// Replaces [`KvOptions::state_bytes_max`] for later commands. The limit is not stored: the caller must set it at
+    /// the same index on every node and in every replay.
     pub fn set_state_limit(&mut self, bytes: u64) {
         self.options.state_bytes_max = bytes;
     }

@@ -1,8 +1,8 @@
 //! Which states and snapshots may be corrupt.
 //!
-//! Every state and every snapshot has a [`Doubt`]. A snapshot has that of the state that it was taken from, and a restore
-//! passes it on. An application's report raises the doubt of its state, and of all snapshots that its node has taken. That
-//! is stored with the snapshots, so it outlives the report, the state and the node's membership.
+//! Every state and every snapshot has a [`Doubt`]. A snapshot has that of the state that it was taken from, and a
+//! restore passes it on. An application's report raises the doubt of its state, and of all snapshots that its node has
+//! taken. That is stored with the snapshots, so it outlives the report, the state and the node's membership.
 
 use prost::Message;
 
@@ -80,7 +80,8 @@ pub trait Trust {
     /// The highest index that a reported state is known to have reached, or 0.
     fn reported_until(&self) -> u64;
 
-    /// Records that `node`, as leader of `term`, takes a snapshot at `index`. `newest` is the index of the last published one.
+    /// Records that `node`, as leader of `term`, takes a snapshot at `index`. `newest` is the index of the last
+    /// published one.
     fn add_author(&mut self, node: u64, term: u64, index: u64, newest: u64);
 
     /// Adds the report of an application whose state is at `index`, unless that state counts as reported already.
@@ -89,10 +90,11 @@ pub trait Trust {
     /// Removes the report against a state that has reached `index`.
     fn remove_report(&mut self, node: u64, index: u64);
 
-    /// Records that `snapshot` may have replaced the state of `node`, which was at `applied`. That never lowers a doubt.
+    /// Records that `snapshot` may have replaced the state of `node`, which was at `applied`. That never lowers a
+    /// doubt.
     ///
-    /// If the snapshot has more doubt than the state, the node gets a report with this `cause`. An empty replica gets none:
-    /// it has nothing to lose, and starting one is the operator's way out when no sound state is left.
+    /// If the snapshot has more doubt than the state, the node gets a report with this `cause`. An empty replica gets
+    /// none: it has nothing to lose, and starting one is the operator's way out when no sound state is left.
     fn take_over(&mut self, node: u64, snapshot: SnapshotName, applied: u64, cause: &str);
 
     /// Records that `snapshot` has replaced the state of `node`, in case it has less doubt. Its index then becomes the
@@ -192,7 +194,8 @@ impl Trust for Notes {
     }
 }
 
-/// An operator accepts the state of `node`, and with it every state and snapshot that was recovered from no later snapshot.
+/// An operator accepts the state of `node`, and with it every state and snapshot that was recovered from no later
+/// snapshot.
 ///
 /// The snapshots that were reported stay so, because the node's engine may have repaired its state since.
 pub(super) fn overrule(notes: &mut Notes, node: u64) {

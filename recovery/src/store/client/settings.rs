@@ -68,7 +68,8 @@ impl Settings {
         settings
     }
 
-    /// Returns the settings that apply to a store: those registered closest to it, or the default, or the environment's.
+    /// Returns the settings that apply to a store: those registered closest to it, or the default, or the
+    /// environment's.
     pub fn of(location: &Location) -> Self {
         let table = table();
         // A location sorts after those that contain it.

@@ -66,7 +66,8 @@ struct Transport {
     https_only: bool,
     /// Built at the first request, because that reads certificates from disk.
     client: OnceCell<reqwest::Client>,
-    /// The last upload has failed. Until one succeeds, the caller's back-off alone decides when megabytes are sent again.
+    /// The last upload has failed. Until one succeeds, the caller's back-off alone decides when megabytes are sent
+    /// again.
     uploads_fail: AtomicBool,
 }
 

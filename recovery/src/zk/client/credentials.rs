@@ -14,7 +14,8 @@ pub struct Identities {
 }
 
 impl Identities {
-    /// Parses lines of `digest USER:PASSWORD` and `sasl USER:PASSWORD`. The password is the rest of the line, literally.
+    /// Parses lines of `digest USER:PASSWORD` and `sasl USER:PASSWORD`. The password is the rest of the line,
+    /// literally.
     ///
     /// # Errors
     /// The first problem, by line number. It never quotes the file.

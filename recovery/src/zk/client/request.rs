@@ -222,7 +222,8 @@ fn miscounted(results: usize, ops: usize) -> Answer {
     Answer::fault(format_args!("the server answered {results} of {ops} operations"), Fault::MalformedReply)
 }
 
-/// ZooKeeper's leader names the cause only for its own sessions. It takes a follower's local session for an expired one.
+/// ZooKeeper's leader names the cause only for its own sessions. It takes a follower's local session for an expired
+/// one.
 fn is_local_session(op: Option<&Op>, error: &Error) -> bool {
     matches!(op, Some(Op::Create { ephemeral: true, .. }))
         && matches!(error, Error::UnexpectedErrorCode(EPHEMERAL_ON_LOCAL_SESSION) | Error::SessionExpired)

@@ -260,7 +260,8 @@ impl Sessions<'_> {
         Ok(names.iter().map(|name| format!("{}/{name}", path.trim_end_matches('/'))).collect())
     }
 
-    /// Sends a request with the current credentials and, if denied, with the previous ones. `None` if the znode is gone.
+    /// Sends a request with the current credentials and, if denied, with the previous ones. `None` if the znode is
+    /// gone.
     async fn either<'s, T, F>(&'s self, path: &str, request: impl Fn(&'s Client) -> F) -> Result<Option<T>, SecureError>
     where
         F: Future<Output = Result<T, Error>>,

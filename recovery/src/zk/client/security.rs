@@ -49,8 +49,8 @@ impl Security {
 
     /// Authenticates with the credentials in a file, and makes new znodes private to them.
     ///
-    /// Each line is `digest USER:PASSWORD`, `sasl USER:PASSWORD` (DIGEST-MD5; at most one), empty, or a `#` comment. When
-    /// the file changes, clients replace their sessions.
+    /// Each line is `digest USER:PASSWORD`, `sasl USER:PASSWORD` (DIGEST-MD5; at most one), empty, or a `#` comment.
+    /// When the file changes, clients replace their sessions.
     ///
     /// # Errors
     /// If the file is unreadable, has an invalid line, or has no credentials.
@@ -64,8 +64,8 @@ impl Security {
 
     /// Authenticates with Kerberos, and makes new znodes private to the client's principal.
     ///
-    /// `service` is the servers' service name, usually `zookeeper`, or their principal, in which `_HOST` stands for each
-    /// server's host. The system's GSSAPI library finds the ticket cache (`KRB5CCNAME`) and the keytab
+    /// `service` is the servers' service name, usually `zookeeper`, or their principal, in which `_HOST` stands for
+    /// each server's host. The system's GSSAPI library finds the ticket cache (`KRB5CCNAME`) and the keytab
     /// (`KRB5_CLIENT_KTNAME`), so a process has one principal. A credentials file may add only `digest` lines.
     ///
     /// # Errors

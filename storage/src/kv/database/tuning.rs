@@ -11,8 +11,8 @@ pub(crate) const LEVEL_0_FILES_MAX: i32 = 64;
 /// The number of write buffers of a column family, including the active one, at which writes wait for a flush.
 pub(crate) const WRITE_BUFFERS_MAX: i32 = 3;
 
-/// A file is compacted at once if half of so many consecutive entries are tombstones. This bounds the work of snapshots,
-/// and of the first scan of a range.
+/// A file is compacted at once if half of so many consecutive entries are tombstones. This bounds the work of
+/// snapshots, and of the first scan of a range.
 const TOMBSTONE_WINDOW: usize = 1 << 16;
 
 /// The contents of a column family, which determine its settings.

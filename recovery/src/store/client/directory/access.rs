@@ -11,8 +11,8 @@ const STICKY: u32 = 0o1000;
 
 /// Gives the file or directory at `path`, which is open as `entry`, to those who may write to its parent.
 ///
-/// Only root can change an owner, and some file systems have none, so a refusal is not an error. A node reports it if it
-/// lacks access.
+/// Only root can change an owner, and some file systems have none, so a refusal is not an error. A node reports it if
+/// it lacks access.
 pub(super) fn inherit(entry: &File, path: &Path) -> io::Result<()> {
     let (own, parent) = (entry.metadata()?, fs::metadata(path.parent().unwrap_or(path))?);
     // Root must not give away what a symbolic link leads to.
