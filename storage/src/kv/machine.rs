@@ -17,16 +17,16 @@ use crate::kv::{gaps::Gaps, generation::Mark, live::Live, restore::KvRestore, sn
 /// A restored backup continues at the index `epoch << EPOCH_SHIFT`.
 const EPOCH_SHIFT: u32 = 52;
 
-/// Bound on the pairs of one scan's answer.
+/// The maximum number of pairs in the answer to a scan.
 pub const SCAN_PAIRS_MAX: u32 = 10_000;
-/// Bound on the bytes of one scan's answer; a first pair always fits.
+/// The maximum size of the pairs in the answer to a scan. The first pair is always included.
 pub const SCAN_BYTES_MAX: usize = 1 << 20;
 
-/// Limits of a key-value machine.
+/// The limits of a key-value state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KvOptions {
-    /// Bytes of all keys and values together above which the state may not grow. It decides what a command does, so
-    /// it must be the same on all nodes of the group at each index.
+    /// The limit on the total size of all keys and values. It affects the result of commands, so it must be the same on
+    /// all nodes of the group at each index.
     pub state_bytes_max: u64,
 }
 
@@ -36,20 +36,20 @@ impl Default for KvOptions {
     }
 }
 
-/// How far a machine's durable state reaches.
+/// The position of a state machine's stored state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Index of the last entry whose effect is in the state; 0 for a new one.
+    /// The index of the last entry that the state reflects, or 0 for a new state.
     pub applied: u64,
     /// The caller's rows as of that index, in the order of their keys.
     pub rows: Vec<(Bytes, Bytes)>,
 }
 
-/// Why a query has no answer.
+/// Why a query failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KvError {
-    /// The bytes are no query, or one that makes no sense.
+    /// The bytes are not a valid query.
     #[error("query is malformed: reason={reason}")]
     Malformed {
         /// What is wrong with it.
@@ -60,30 +60,30 @@ pub enum KvError {
     Storage(#[from] StorageError),
 }
 
-/// The key-value state of one group. One machine per group may be open at a time.
+/// The key-value state of one group. At most one `KvMachine` per group may be open at a time.
 pub struct KvMachine {
     pub(super) live: Live,
     options: KvOptions,
-    /// What was applied and not yet committed; later commands see it.
+    /// Changes that were applied but not yet committed. Later commands see them.
     pub(super) pending: HashMap<Bytes, Option<Bytes>, ahash::RandomState>,
-    /// Bytes of the commands that were.
-    commands: usize,
-    /// Where keys are put together.
-    place: Vec<u8>,
+    /// The total size of the commands applied since the last commit.
+    command_bytes: usize,
+    /// A scratch buffer for building keys.
+    key_buffer: Vec<u8>,
     answers: Answers,
     gaps: Mutex<Gaps>,
 }
 
 impl KvMachine {
     pub(crate) fn new(database: Arc<Database>, group: GroupUuid, options: KvOptions) -> Result<Self, StorageError> {
-        let (pending, place, answers, gaps) = Default::default();
-        Ok(Self { live: Live::open(database, group)?, options, pending, commands: 0, place, answers, gaps })
+        let (pending, key_buffer, answers, gaps) = Default::default();
+        Ok(Self { live: Live::open(database, group)?, options, pending, command_bytes: 0, key_buffer, answers, gaps })
     }
 
-    /// How far the durable state reaches, and the rows kept with it.
+    /// Returns the applied index of the stored state, and the rows stored with it.
     ///
     /// # Errors
-    /// [`StorageError::Damaged`], or the disk failed.
+    /// [`StorageError::Damaged`], or a disk failure.
     pub fn recover(&self) -> Result<Recovered, StorageError> {
         let database = &self.live.database;
         database.write_back()?;
@@ -99,16 +99,16 @@ impl KvMachine {
         Ok(Recovered { applied: self.live.mark.applied, rows })
     }
 
-    /// Applies the encoded [`KvCommand`] of the entry at `index`; returns its encoded [`KvResponse`]. Bytes that are no
-    /// command are answered with `Invalid`: the same bytes get the same answer on every node.
+    /// Applies the encoded [`KvCommand`] of the entry at `index`, and returns the encoded [`KvResponse`]. Bytes that
+    /// are not a valid command get the response `Invalid`, which is the same on every node.
     ///
-    /// If the state cannot be read, the answer is empty, and the next [`KvMachine::commit`] fails with the reason:
-    /// give no answer to anybody before the commit.
+    /// If the state cannot be read, the response is empty, and the next [`KvMachine::commit`] fails with the cause. The
+    /// caller must therefore not deliver a response before that commit has succeeded.
     pub fn apply(&mut self, index: u64, command: &Bytes) -> Bytes {
         if self.live.failed.is_some() {
             return Bytes::new();
         }
-        self.commands += command.len();
+        self.command_bytes += command.len();
         match self.respond(index, command) {
             Ok(response) => self.answers.encode(&response),
             Err(error) => {
@@ -118,15 +118,17 @@ impl KvMachine {
         }
     }
 
-    /// Puts what was applied in force, together with the applied index and the changed rows (`None` deletes), or none
-    /// of it. It survives an orderly close of the store. After a death of the process [`KvMachine::recover`] may give an
-    /// earlier index that was committed, and the state as it was then: the entries behind it are to be applied again.
+    /// Atomically commits the applied changes, the applied index and the changed rows. A row of `None` is deleted.
+    ///
+    /// The commit survives a graceful close of the store. After a crash, [`KvMachine::recover`] may return the index
+    /// and state of an earlier commit, and the caller must apply the later entries again.
     ///
     /// # Errors
-    /// [`StorageError::MarkBackwards`]: nothing was written. Any other: the machine is of no further use.
+    /// After [`StorageError::MarkBackwards`], nothing was written. After any other error, the state machine is
+    /// unusable.
     pub fn commit(&mut self, applied: u64, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), StorageError> {
         if let Some(error) = self.live.failed.take() {
-            // The pending changes lack what could not be decided: they must never be written.
+            // The pending changes lack the effects of the failed command, so they must never be written.
             self.live.failed = Some(StorageError::Poisoned { cause: error.to_string() });
             return Err(error);
         }
@@ -134,10 +136,10 @@ impl KvMachine {
             return Err(StorageError::MarkBackwards { applied: self.live.mark.applied, given: applied });
         }
         let mark = Mark { applied, state_bytes: self.live.state_bytes };
-        let mut written = self.put_in_force(mark, rows);
+        let mut written = self.write_commit(mark, rows);
         // The log of a restored group starts here, so an earlier state could not be rescued after a crash.
         if applied >> EPOCH_SHIFT > self.live.mark.applied >> EPOCH_SHIFT {
-            self.live.keeping = None;
+            self.live.persisting = None;
             written = written.and_then(|()| self.live.database.flush_states());
         }
         if let Err(error) = &written {
@@ -145,7 +147,7 @@ impl KvMachine {
         } else {
             self.live.mark = mark;
             self.pending.clear();
-            self.commands = 0;
+            self.command_bytes = 0;
         }
         written
     }
@@ -167,18 +169,18 @@ impl KvMachine {
         Ok(answer.encode_to_vec().into())
     }
 
-    /// Replaces [`KvOptions::state_bytes_max`] for later commands. The limit is not stored: the caller must set it at the
-    /// same index on every node and in every replay.
+    /// Replaces [`KvOptions::state_bytes_max`] for later commands. The limit is not stored: the caller must set it at
+    /// the same index on every node and in every replay.
     pub fn set_state_limit(&mut self, bytes: u64) {
         self.options.state_bytes_max = bytes;
     }
 
-    /// Index of the last entry whose effect is committed here.
+    /// The applied index of the last commit.
     pub fn applied(&self) -> u64 {
         self.live.mark.applied
     }
 
-    /// Bytes of all keys and values together, as committed.
+    /// The total size of all keys and values, as of the last commit.
     pub fn state_bytes(&self) -> u64 {
         self.live.mark.state_bytes
     }
@@ -186,20 +188,20 @@ impl KvMachine {
     /// Takes a consistent view of the committed state.
     ///
     /// # Errors
-    /// The store is stopped, or the system has no thread left.
+    /// If the store is stopped, or no thread can be started.
     pub fn snapshot(&self) -> Result<KvSnapshot, StorageError> {
         self.live.database.write_back()?;
         KvSnapshot::take(self.live.database.clone(), self.live.space, self.live.mark.applied)
     }
 
-    /// Begins to replace the state by that of a snapshot. Until [`KvRestore::finish`] the old one is untouched.
-    /// What was applied and not committed is dropped.
+    /// Starts to replace the state with a snapshot, and discards uncommitted changes. The old state stays intact until
+    /// [`KvRestore::finish`].
     ///
     /// # Errors
-    /// The disk failed.
+    /// If the disk has failed.
     pub fn restore(&mut self) -> Result<KvRestore<'_>, StorageError> {
         self.pending.clear();
-        self.commands = 0;
+        self.command_bytes = 0;
         self.live.state_bytes = self.live.mark.state_bytes;
         KvRestore::begin(&mut self.live)
     }
@@ -237,7 +239,7 @@ impl KvMachine {
         let old = size(before);
         let new = size(after.as_ref().map(Bytes::len));
         let total = self.live.state_bytes - old + new;
-        // What does not grow passes even above the limit, or a full state could not be brought down.
+        // A change that does not grow the state is allowed even above the limit, or a full state could never shrink.
         if new > old && total > self.options.state_bytes_max {
             return KvResponse::state_full(self.live.state_bytes, self.options.state_bytes_max);
         }
@@ -259,20 +261,20 @@ impl KvMachine {
         if let Some(pending) = self.pending.get(key) {
             return Ok(pending.as_ref().map(Bytes::len));
         }
-        self.live.space.set_key(&mut self.place, PAIR, key);
+        self.live.space.set_key(&mut self.key_buffer, PAIR, key);
         let database = &self.live.database;
-        if let Some(length) = database.recent.length(&self.place) {
+        if let Some(length) = database.recent.length(&self.key_buffer) {
             return Ok(length);
         }
         let family = database.family(STATE)?;
-        let found = database.rocks()?.get_pinned_cf(&family, &self.place);
+        let found = database.rocks()?.get_pinned_cf(&family, &self.key_buffer);
         Ok(found.map_err(|error| database.latch(error))?.map(|value| value.len()))
     }
 
     pub(super) fn committed(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let (database, key) = (&self.live.database, self.live.space.key(PAIR, key));
         match database.recent.value(&key) {
-            // What a stopped store holds may be more than it keeps.
+            // A stopped store must not serve its cache, which may hold changes that will never reach the disk.
             Some(value) => database.rocks().map(|_| value),
             None => Ok(database.get(STATE, &key)?.map(Bytes::from)),
         }
@@ -303,7 +305,7 @@ impl KvMachine {
         self.gaps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put_in_force(&self, mark: Mark, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), StorageError> {
+    fn write_commit(&self, mark: Mark, rows: &[(Bytes, Option<Bytes>)]) -> Result<(), StorageError> {
         let mut gaps = self.gaps();
         if !gaps.is_empty() {
             for (key, _) in self.pending.iter().filter(|(_, value)| value.is_some()) {
@@ -314,7 +316,7 @@ impl KvMachine {
         let pairs = self.pending.iter().map(|(key, value)| (PAIR, &key[..], value.as_deref()));
         let rows = rows.iter().map(|(key, value)| (ROW, &key[..], value.as_deref()));
         let mark = (MARK, Space::name(&key), Some(&record[..]));
-        self.live.database.commit(self.live.space, self.commands, pairs.chain(rows).chain([mark]))
+        self.live.database.commit(self.live.space, self.command_bytes, pairs.chain(rows).chain([mark]))
     }
 }
 

@@ -215,7 +215,7 @@ fn a_failed_sync_stops_the_store_for_good() {
     store.shared.latch.fail_next_sync.store(true, SeqCst);
     let error = store.sync().expect_err("was made to fail");
     assert!(matches!(&error, StorageError::Database { cause, .. } if cause.contains("injected")), "{error}");
-    // The next sync would succeed: it must not be tried, or what the first one lost would count as durable.
+    // A second sync would succeed, and the writes that the first has lost would count as durable. It must be refused.
     let poisoned = |error: StorageError| assert!(matches!(error, StorageError::Poisoned { .. }), "{error}");
     poisoned(store.sync().expect_err("stopped"));
     poisoned(store.write(&[appended(GROUP, 2..=2, 1)], false).expect_err("stopped"));
@@ -233,13 +233,13 @@ fn a_failed_sync_stops_the_store_for_good() {
 fn a_flush_that_fails_while_nobody_writes_to_rocksdb_is_found_by_who_looks() {
     let (dir, store) = scratch();
     drop(KvMachine::open(&store, OTHER, KvOptions::default()).expect("a new state"));
-    // RocksDB's own log is empty then, and a flush begins no other.
+    // After a reopen, RocksDB's own log is empty, so a flush does not start a new log file.
     let store = reopened(&dir, store);
     let mut machine = KvMachine::open(&store, OTHER, KvOptions::default()).expect("is there");
     machine.apply(1, &KvCommand::put("key", "value").encode_to_vec().into());
     machine.commit(1, &[]).expect("is in memory");
     store.check().expect("is well");
-    // No file can be made any more where RocksDB has its own.
+    // RocksDB can now create no more files.
     std::fs::rename(store.path().join("rocksdb"), store.path().join("elsewhere")).expect("renames");
     store.shared.database.begin_flush_of_states().expect("begins");
     let began = std::time::Instant::now();
@@ -264,35 +264,35 @@ fn a_flush_that_rocksdb_puts_off_stops_no_store() {
     let database = &store.shared.database;
     let rocks = database.rocks().expect("is well");
     let states = database.family(STATE).expect("is open");
-    hold_back(database, true);
+    stall_writes(database, true);
     let mut at_once = rocksdb::FlushOptions::default();
     at_once.set_wait(false);
     let error = rocks.flush_cf_opt(&states, &at_once).expect_err("all writes are held back");
     assert_eq!(error.kind(), rocksdb::ErrorKind::TryAgain);
     database.begin_flush_of_states().expect("is put off");
-    hold_back(database, false);
+    stall_writes(database, false);
     store.write(&[appended(GROUP, 2..=2, 1)], false).expect("the store is well");
 }
 
-/// Has RocksDB hold back all writes, or let them go on.
-fn hold_back(database: &Database, all: bool) {
+/// Starts or ends a write stall in RocksDB.
+fn stall_writes(database: &Database, all: bool) {
     let (rocks, states) = (database.rocks().expect("is well"), database.family(STATE).expect("is open"));
     let files = if all { 0 } else { LEVEL_0_FILES_MAX };
     rocks.set_options_cf(&states, &[("level0_stop_writes_trigger", &files.to_string())]).expect("takes effect");
 }
 
-/// Runs `write` while RocksDB holds back all writes, and lets them go on when it has been.
-fn while_held_back(database: &Database, write: impl FnOnce() + Send) {
-    let before = database.held_back.load(SeqCst);
-    hold_back(database, true);
+/// Runs `write` during a write stall, and ends the stall once the write has hit it.
+fn while_stalled(database: &Database, write: impl FnOnce() + Send) {
+    let before = database.write_stalls.load(SeqCst);
+    stall_writes(database, true);
     std::thread::scope(|threads| {
         let written = threads.spawn(write);
-        while database.held_back.load(SeqCst) == before && !written.is_finished() {
+        while database.write_stalls.load(SeqCst) == before && !written.is_finished() {
             std::thread::yield_now();
         }
-        hold_back(database, false);
+        stall_writes(database, false);
     });
-    assert!(database.held_back.load(SeqCst) > before, "was not held back");
+    assert!(database.write_stalls.load(SeqCst) > before, "was not held back");
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn what_is_held_back_is_written_whole_and_once_when_writes_go_on() {
     let mut machine = KvMachine::open(&store, OTHER, KvOptions::default()).expect("a new state");
     let database = &store.shared.database;
     let pairs = [("long", vec![7; 5000]), ("short", vec![8; 50])];
-    while_held_back(database, || {
+    while_stalled(database, || {
         for (key, value) in &pairs {
             machine.apply(1, &KvCommand::put(*key, value.clone()).encode_to_vec().into());
         }
@@ -343,7 +343,7 @@ fn random_batches_leave_what_a_simple_model_says_across_reopening() {
     for turn in 0..1500 {
         let mut batches = Vec::new();
         for (model, group) in models.iter_mut().zip([GROUP, OTHER]) {
-            // The disk's thread puts down together what has come in meanwhile.
+            // The disk thread writes all batches that have accumulated in one call.
             for _ in 0..random.random_range(1..=4) {
                 batches.push(random_batch(&mut random, model, group));
             }

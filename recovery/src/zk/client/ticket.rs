@@ -1,4 +1,4 @@
-//! Exactly one outcome for every request.
+//! Ensures that every request gets exactly one outcome.
 
 use super::config::Config;
 use crate::zk::keeper::{KeeperEvent, Op, Outcome, Request, RequestId, SessionNumber, Urgency};
@@ -8,20 +8,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Where requests are taken in and events given out.
-pub(super) struct Desk {
+/// Admits requests and emits events.
+pub(super) struct Dispatcher {
     sink: Box<dyn Fn(KeeperEvent) + Send + Sync>,
     deadline: Duration,
     requests_max: usize,
     bytes_max: usize,
     requests: AtomicUsize,
     bytes: AtomicUsize,
-    // The session there is, or the one that is being built.
+    // The number of the current session, or of the one that is being opened.
     session: AtomicU64,
     unwatched: Mutex<Vec<String>>,
 }
 
-impl Desk {
+impl Dispatcher {
     pub(super) fn new(config: &Config, sink: impl Fn(KeeperEvent) + Send + Sync + 'static) -> Self {
         Self {
             sink: Box::new(sink),
@@ -35,14 +35,16 @@ impl Desk {
         }
     }
 
-    /// Takes a request in. One too many loses its content here, so that nothing piles up before it is answered.
+    /// Admits a request. If it exceeds a limit, its content is dropped here, so that rejected requests do not
+    /// accumulate in memory before they are reported.
     pub(super) fn accept(self: &Arc<Self>, id: RequestId, urgency: Urgency, request: Request) -> Submission {
         let bytes = content_bytes(&request);
         let waiting = self.requests.fetch_add(1, Ordering::SeqCst);
         let waiting_bytes = self.bytes.fetch_add(bytes, Ordering::SeqCst);
         let fits = waiting < self.requests_max && waiting_bytes.saturating_add(bytes) <= self.bytes_max;
         let now = Instant::now();
-        let ticket = Ticket { id, submitted: now, deadline: now + self.deadline, bytes, desk: Some(Arc::clone(self)) };
+        let ticket =
+            Ticket { id, submitted: now, deadline: now + self.deadline, bytes, dispatcher: Some(Arc::clone(self)) };
         Submission { ticket, urgency, request: fits.then_some(request) }
     }
 
@@ -64,27 +66,32 @@ impl Desk {
     }
 }
 
-impl fmt::Debug for Desk {
+impl fmt::Debug for Dispatcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Desk").field("requests", &self.requests).field("bytes", &self.bytes).finish_non_exhaustive()
+        f.debug_struct("Dispatcher")
+            .field("requests", &self.requests)
+            .field("bytes", &self.bytes)
+            .finish_non_exhaustive()
     }
 }
 
-/// A request as it was taken in; without its content if there were too many.
+/// A submitted request. `request` is `None` if it exceeded a limit.
 pub(super) struct Submission {
     pub(super) ticket: Ticket,
     pub(super) urgency: Urgency,
     pub(super) request: Option<Request>,
 }
 
-/// The duty to report one outcome. Dropped unreported it reports that nothing is known: so no path out of this
-/// module, not even a panic or the end of the runtime, leaves a request without an outcome, and none has two.
+/// The obligation to report one outcome.
+///
+/// Reporting consumes the ticket, and dropping it reports an unknown outcome. Every request thus gets exactly one
+/// outcome, even after a panic or a shutdown of the runtime.
 pub(super) struct Ticket {
     id: RequestId,
     pub(super) submitted: Instant,
     pub(super) deadline: Instant,
     bytes: usize,
-    desk: Option<Arc<Desk>>,
+    dispatcher: Option<Arc<Dispatcher>>,
 }
 
 impl Ticket {
@@ -97,10 +104,10 @@ impl Ticket {
     }
 
     fn close(&mut self, outcome: Outcome) {
-        let Some(desk) = self.desk.take() else { return };
-        desk.requests.fetch_sub(1, Ordering::SeqCst);
-        desk.bytes.fetch_sub(self.bytes, Ordering::SeqCst);
-        desk.emit(KeeperEvent::Outcome { id: self.id, session: desk.session(), outcome });
+        let Some(dispatcher) = self.dispatcher.take() else { return };
+        dispatcher.requests.fetch_sub(1, Ordering::SeqCst);
+        dispatcher.bytes.fetch_sub(self.bytes, Ordering::SeqCst);
+        dispatcher.emit(KeeperEvent::Outcome { id: self.id, session: dispatcher.session(), outcome });
     }
 }
 
