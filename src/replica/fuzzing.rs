@@ -1,4 +1,4 @@
-//! Peers' messages, as bytes and as raft-rs' fields, against engines in every state a message can meet.
+//! Fuzz targets that pass peer messages, as bytes or field by field, to engines in any state.
 
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use crate::fuzzing::source::Source;
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const OWN: NodeId = NODES[0];
 
-/// A message on a link, down to raft-rs' own, or a peer's report in ZooKeeper.
+/// Decodes `data` as a link's envelope, down to the Raft message in it, and as a peer's report in ZooKeeper.
 pub fn envelopes(data: &[u8]) -> bool {
     if let Ok(report) = Report::decode(data) {
         assert!(report.objects().count() <= data.len(), "a report names more objects than it has bytes");
@@ -30,12 +30,12 @@ pub fn envelopes(data: &[u8]) -> bool {
     true
 }
 
-/// An engine and then messages to it, field by field: what is judged to be stepped must not make raft-rs panic.
+/// Builds an engine and a series of messages from `data`. No message that passes validation may make raft-rs panic.
 pub fn messages(data: &[u8]) -> bool {
     let mut source = Source::new(data);
     let (mut engine, mut holder) = engine(&mut source);
     let mut accepted = false;
-    // The numbers of writes ascend; how many of them the disk has done lags behind.
+    // `write` numbers the disk writes, and `written` is the last one that has completed.
     let (mut write, mut written) = (1, 0);
     while !source.is_empty() {
         match source.pick(8) {
@@ -53,7 +53,7 @@ pub fn messages(data: &[u8]) -> bool {
                 settle(&mut engine, &mut write, &mut written);
                 engine.acknowledge(engine.last());
             }
-            // The ballot moves on, and this node hears of it.
+            // The ballot changes, and this node sees that.
             4 if holder.node != OWN.0 => {
                 holder = Holder { term: holder.term + 1, node: NODES[usize::from(1 + source.pick(2))].0 };
                 if source.pick(2) == 0 {
@@ -72,12 +72,12 @@ pub fn messages(data: &[u8]) -> bool {
     accepted
 }
 
-/// As the replica does it: judged, and stepped only if it fits.
+/// Validates a message as the replica does, and passes it to raft-rs only if it is valid.
 fn step(engine: &mut Engine, holder: Holder, message: Message, peer: NodeId) -> bool {
     let (commit, term) = (engine.commit(), engine.term());
     let fits = judge(&message, peer, OWN, engine, holder) == Judgement::Step;
     if fits {
-        // What raft-rs makes of it must be sound whether the histories are the same or not.
+        // This check must not panic, and raft-rs must cope with the message whatever its result.
         let _ = is_of_another_history(&message, EntryHash::EMPTY, engine);
         engine.step(message);
     }
@@ -98,7 +98,7 @@ fn settle(engine: &mut Engine, write: &mut u64, written: &mut u64) {
     }
 }
 
-/// A follower or a leader, with a log that begins anywhere.
+/// Builds a follower or a leader, with a log that starts at any index.
 fn engine(source: &mut Source<'_>) -> (Engine, Holder) {
     let base_index = source.number().min(1 << 40);
     let mut term = if base_index == 0 { 0 } else { 1 + source.number().min(1 << 20) };
@@ -134,7 +134,7 @@ fn engine(source: &mut Source<'_>) -> (Engine, Holder) {
     (engine, Holder { term: ballot, node: OWN.0 })
 }
 
-/// A message near what a correct peer says, and far from it.
+/// Builds a message whose fields are either close to a correct peer's, or arbitrary.
 fn message(source: &mut Source<'_>, engine: &Engine, holder: Holder, peer: NodeId) -> Message {
     const KINDS: [MessageType; 8] = [
         MessageType::MsgAppend,
@@ -155,7 +155,7 @@ fn message(source: &mut Source<'_>, engine: &Engine, holder: Holder, peer: NodeI
         1 => engine.term(),
         _ => holder.term,
     };
-    // Indexes count back from the log's end, where a message means something, or are anything.
+    // Most indexes are near the log's end, where they have an effect. The others are arbitrary.
     let index = |source: &mut Source<'_>| match source.pick(4) {
         0 => source.number(),
         _ => engine.last().saturating_sub(u64::from(source.pick(14))),
@@ -182,7 +182,7 @@ fn message(source: &mut Source<'_>, engine: &Engine, holder: Holder, peer: NodeI
     });
     let entries: Vec<_> = entries.collect();
     message.set_entries(entries.into());
-    // What was built is also what arrives.
+    // Encode and decode it, as a link does.
     encode_raft(&message).and_then(|bytes| decode_raft(&bytes)).expect("raft-rs decodes what it encodes")
 }
 
@@ -316,7 +316,7 @@ mod tests {
 
     #[test]
     fn the_corpus_of_messages_never_makes_raft_panic() {
-        // A follower and a leader, each told everything once.
+        // A follower and a leader each receive every type of message once.
         let told: Vec<u8> =
             (0..8).flat_map(|kind| [7, 0, kind, 9, 9, 2, 1, 0, 1, 0, 1, 0, 0, 2, 1, 9, 9, 1, 0, 1]).collect();
         let state = |leads: u8| vec![0, 5, 1, 0, 1, 0, 0, 3, 3, 1, leads, 1];

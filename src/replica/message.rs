@@ -32,19 +32,19 @@ pub(crate) struct Envelope {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(crate) enum Body {
-    /// A sign of life, with what the cores of this node hold.
+    /// A heartbeat, with the ballots that the sender holds.
     #[prost(message, tag = "3")]
     Beat(Beat),
-    /// raft-rs' message of a group.
+    /// A Raft message of one group.
     #[prost(message, tag = "4")]
     Raft(RaftBytes),
-    /// First on every link: the groups this node hosts and how far their logs reach.
+    /// The first message on every link: the sender's groups, and the last index of each.
     #[prost(message, tag = "5")]
     Hello(Hello),
     /// The leader asks the receiver to seal.
     #[prost(message, tag = "6")]
     HandOver(HandOver),
-    /// The leader's log no longer reaches back to the receiver's: fetch from the archive.
+    /// The leader's log starts after the receiver's ends, so the receiver must restore the stored snapshot.
     #[prost(message, tag = "7")]
     Fetch(GroupVersion),
     /// A call that a follower forwards, or the leader's answer.
@@ -297,10 +297,10 @@ pub(crate) struct ReadIndex {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Beat {
-    /// Ballots under which this node's cores lead.
+    /// The ballots under which the sender leads.
     #[prost(message, repeated, tag = "1")]
     pub(crate) leading: Vec<GroupVersion>,
-    /// Those under which they are on the way to it.
+    /// The ballots under which it is a candidate.
     #[prost(message, repeated, tag = "2")]
     pub(crate) succeeding: Vec<GroupVersion>,
     /// The silence after which the sender may be challenged, in microseconds, if it uses fast timers.
@@ -323,30 +323,30 @@ pub(crate) struct RaftBytes {
     pub(crate) group: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) message: Bytes,
-    /// A leader's: where its WAL ends, for whoever has to read it one day.
+    /// From a leader: the end of its WAL, so that a future candidate can read ahead.
     #[prost(message, optional, tag = "3")]
     pub(crate) end: Option<WalEnd>,
-    /// Of an append: the hash of the leader's log at the message's index.
+    /// In an append: the hash of the leader's log at the message's index.
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) before: Bytes,
-    /// A leader's: index of its previous snapshot. Nobody's log need reach further back, and a follower without ZooKeeper hears of it in no
-    /// other way.
+    /// From a leader: the index of its previous snapshot. No log needs older entries, and a follower without ZooKeeper
+    /// has no other way to learn this index.
     #[prost(uint64, tag = "5")]
     pub(crate) trimmed: u64,
 }
 
-/// The last places in the WAL of the sender, one after the other. Advice: who reads there is faster where it is right.
+/// The last consecutive places in the sender's WAL. This is only a hint, which speeds up a read pass if it is right.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct WalEnd {
-    /// Ordinal of the first of them.
+    /// The ordinal of the first place.
     #[prost(uint64, tag = "1")]
     pub(crate) ordinal: u64,
-    /// First index of each.
+    /// The index of the first entry at each place.
     #[prost(uint64, repeated, tag = "2")]
     pub(crate) firsts: Vec<u64>,
 }
 
-/// More places than these are of no use: whoever is so far behind has to list them anyway.
+/// More places would be useless: a candidate that is so far behind has to list the WAL anyway.
 const WAL_END_MAX: usize = 8;
 
 impl WalEnd {
@@ -356,7 +356,7 @@ impl WalEnd {
         Self { ordinal, firsts: places.map(|place| place.index).collect() }
     }
 
-    /// The places, in this WAL.
+    /// Returns the places, given the WAL that they belong to.
     pub(crate) fn places(&self, wal: WalName) -> Vec<Place> {
         let ordinals = (0..WAL_END_MAX as u64).map_while(|at| self.ordinal.checked_add(at));
         self.firsts.iter().zip(ordinals).map(|(index, ordinal)| Place { wal, ordinal, index: *index }).collect()
@@ -367,7 +367,7 @@ impl WalEnd {
 pub(crate) struct Hello {
     #[prost(message, repeated, tag = "1")]
     pub(crate) groups: Vec<GroupLast>,
-    /// Groups whose log this node has to read before it can follow.
+    /// The groups that the sender is still starting: it must read their WALs before it can follow.
     #[prost(message, repeated, tag = "2")]
     pub(crate) newborns: Vec<GroupLast>,
 }

@@ -1,38 +1,38 @@
-//! Whose turn it is to append, where many groups want to at once.
+//! Limits the appends and snapshot uploads that all groups of a node have in flight.
 //!
-//! With more appends on their way ZooKeeper does not get through more: it takes several groups' in one transaction anyway.
-//! What a group is asked for while it waits here goes into one segment with what it was asked for before, and so into one
-//! message, one write to each disk and one batch of each state machine.
+//! More appends in flight do not raise ZooKeeper's throughput, because several groups share a transaction anyway. While
+//! a group waits here, its new proposals join its batch. They then share one segment, one message, one write to each
+//! disk and one batch of each state machine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::replica::event::{GroupNumber, Now};
 
-/// Groups that wait for their turn, in the order in which they came.
+/// The groups that wait to append, first in, first out.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
-    /// Appends of all groups that have no outcome yet.
+    /// The number of appends in flight, across all groups.
     appends: usize,
     line: VecDeque<GroupNumber>,
-    /// Those in the line.
+    /// The groups in `line`, for quick lookup.
     waiting: BTreeSet<GroupNumber>,
-    /// Whose turn it is.
+    /// The group whose turn it is.
     called: Option<GroupNumber>,
 }
 
 impl Turns {
-    /// A group asked ZooKeeper for an append.
+    /// Records that an append has been sent to ZooKeeper.
     pub(crate) fn asked(&mut self) {
         self.appends += 1;
     }
 
-    /// What became of one is known, or that it will never be.
+    /// Records that an append has completed, even if its outcome is unknown.
     pub(crate) fn answered(&mut self) {
         self.appends -= 1;
     }
 
-    /// Whether a group may begin to append, where all groups together should have `max` appends on their way.
+    /// Whether this group may append now, given a limit of `max` appends in flight across all groups.
     pub(crate) fn allow(&self, group: GroupNumber, max: usize) -> bool {
         self.is_called(group) || self.has_room(max)
     }
@@ -57,7 +57,7 @@ impl Turns {
         self.waiting.contains(&group)
     }
 
-    /// Puts a group at the end of the line; `false` if it is in there.
+    /// Adds a group to the end of the queue. Returns `false` if it is already queued.
     pub(crate) fn line_up(&mut self, group: GroupNumber) -> bool {
         let is_new = self.waiting.insert(group);
         if is_new {
@@ -66,7 +66,8 @@ impl Turns {
         is_new
     }
 
-    /// Whose turn it is now, until this is called again. Whoever has nothing to append by then gives it up.
+    /// Gives the turn to the next group, if there is room. The turn lasts until the next call, whether it is used or
+    /// not.
     pub(crate) fn call(&mut self, max: usize) -> Option<GroupNumber> {
         self.called = if self.appends < max { self.line.pop_front() } else { None };
         if let Some(group) = &self.called {
@@ -76,10 +77,10 @@ impl Turns {
     }
 }
 
-/// Groups whose snapshots are on their way at once. Groups that are written to alike have theirs due together, and their chunks would keep
-/// the appends of all others waiting.
+/// The maximum number of concurrent snapshot uploads. Groups with similar load take their snapshots at the same time,
+/// and their chunks would delay every other group's appends.
 const UPLOADS_MAX: usize = 4;
-/// A snapshot of which nothing is heard for so long holds up no others. That of a leadership that ended is not heard of again.
+/// An upload without progress for this long loses its slot. This also frees the slot of one whose tenure has ended.
 const UPLOAD_SILENCE: Duration = Duration::from_secs(5);
 /// A group that waits to start a snapshot asks again more often than this.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
@@ -95,7 +96,7 @@ struct Upload {
     is_gentle: bool,
 }
 
-/// Snapshots on their way, and when they last got on.
+/// The snapshot uploads in flight, and when each last made progress.
 #[derive(Debug, Default)]
 pub(crate) struct Uploads {
     running: BTreeMap<GroupNumber, Upload>,
@@ -110,7 +111,7 @@ impl Uploads {
         self.running.values().filter(is_heavy).any(|upload| now.since(upload.moved) < UPLOAD_SILENCE)
     }
 
-    /// Whether the group may begin with one.
+    /// Whether the group may start an upload.
     pub(crate) fn allow(&mut self, group: GroupNumber, now: Now) -> bool {
         self.running.retain(|_, upload| now.since(upload.moved) < UPLOAD_SILENCE);
         self.running.len() < UPLOADS_MAX || self.running.contains_key(&group)
@@ -194,11 +195,11 @@ mod tests {
         assert!(turns.line_up(groups[2]) && turns.line_up(groups[1]) && !turns.line_up(groups[2]));
         assert_eq!(turns.call(MAX), None);
         turns.answered();
-        // Not one that comes right when there is room.
+        // A newcomer must not pass the queue, even though there is room.
         assert!(!turns.allow(groups[3], MAX));
         assert_eq!(turns.call(MAX), Some(groups[2]));
         assert!(turns.allow(groups[2], MAX) && !turns.allow(groups[1], MAX) && turns.is_waiting(groups[1]));
-        // It had nothing to append: the next one has its turn at once.
+        // That group had nothing to append, so the next one gets its turn at once.
         assert_eq!(turns.call(MAX), Some(groups[1]));
         turns.asked();
         assert_eq!(turns.call(MAX), None);

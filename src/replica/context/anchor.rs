@@ -88,7 +88,7 @@ enum Step {
 pub(crate) enum Next {
     /// Send this request.
     Send(Install, Request),
-    /// Read the genesis. The anchor exists, or the genesis is corrupt and reading it stops the group.
+    /// Read the group's metadata. The anchor exists, or the metadata is corrupt and reading it stops the group.
     Done,
     /// Start again from [`probe`] after a short pause.
     Retry,

@@ -14,26 +14,26 @@ use super::store::StoreSettings;
 use super::unjoined::Unjoined;
 use crate::replica::event::{Config, GroupNumber, Incarnation, NodeId, Now};
 
-/// Of the time between two looks at a group's ballot, for each group there is.
+/// The time that each of the node's groups adds to the poll interval.
 const POLL_EACH: Duration = Duration::from_millis(20);
-/// But no longer than this, or twice that.
+/// The limit on that interval, before staggering, which can almost double it.
 const POLL_MAX: Duration = Duration::from_secs(20);
 
 /// What this node knows of a peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peer {
-    /// As registered in ZooKeeper.
+    /// Its incarnation according to its registration in ZooKeeper.
     pub(crate) registered: Option<Incarnation>,
-    /// The newest incarnation met, in ZooKeeper or by a handshake.
+    /// Its newest incarnation seen, in ZooKeeper or in a handshake.
     pub(crate) known: Option<Incarnation>,
     /// Incarnation at the other end of the link, while there is one.
     pub(crate) link: Option<Incarnation>,
-    /// When something arrived on a link last.
+    /// When a message last arrived from it.
     pub(crate) heard: Now,
-    /// How its beats arrive.
+    /// The jitter of its heartbeats.
     pub(crate) pace: Pace,
     pub(crate) echo: Echo,
-    /// Whether a refused reconnect still counts: once per completed handshake.
+    /// Whether a refused connection counts as evidence of a crash. It does so once per completed handshake.
     pub(crate) armed: bool,
     /// The addresses in its registration.
     pub(crate) addresses: Option<Addresses>,
@@ -45,7 +45,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Learns of an incarnation; whether it is newer than any met before.
+    /// Records an incarnation of the peer. Returns whether it is newer than all those seen before.
     pub(crate) fn meet(&mut self, incarnation: Incarnation) -> bool {
         let newer = self.known.is_none_or(|known| incarnation > known);
         if newer {
@@ -62,40 +62,40 @@ pub(crate) struct Registered {
     pub(crate) version: i32,
 }
 
-/// What holds for the whole node.
+/// The state that all replicas of the node share.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
     /// The ZooKeeper session in use.
     pub(crate) session: Option<SessionNumber>,
-    /// Whether it has a connection now.
+    /// Whether that session is connected.
     pub(crate) connected: bool,
-    /// Why there is none, if more is known than that.
+    /// Why it is not connected, if the cause is known.
     pub(crate) obstacle: Option<String>,
-    /// When the connection was lost, while there is none.
+    /// When the connection was last lost.
     pub(crate) disconnected: Now,
-    /// When the local disk finished a write last, of any group.
+    /// When the local disk last completed a write, of any group.
     pub(crate) written: Now,
-    /// How long there was none before the present one.
+    /// The length of the outage before the current connection.
     pub(crate) outage: Duration,
-    /// What the server granted.
+    /// The session timeout that the server granted.
     pub(crate) session_timeout: Duration,
     /// This node's incarnation and the version of its registration, once registered.
     pub(crate) registered: Option<Registered>,
-    /// Peers of any group.
+    /// The peers of all groups.
     pub(crate) peers: BTreeMap<NodeId, Peer>,
     /// The number of this node's last heartbeat. See [`Echo`].
     pub(crate) heartbeat_number: Duration,
-    /// Smoothed time a write to ZooKeeper takes.
+    /// The smoothed latency of writes to ZooKeeper.
     write_latency: Duration,
-    /// The same of those that followed each other closely, of which the last was answered lately.
+    /// The same, but restarted after each long pause between writes.
     recent_latency: Duration,
-    /// When an append was answered last, of whatever group.
+    /// When an append of any group last completed.
     pub(crate) appended: Now,
-    /// The last write that was counted: when its answer came, and after how long.
+    /// The completion time and the latency of the last sampled write.
     last_write: Option<(Now, Duration)>,
-    /// That is too long ago to say how ZooKeeper is now: who only follows writes nothing.
+    /// That write is too old to describe ZooKeeper now. A node that only follows rarely writes.
     outdated: bool,
-    /// The node is going away.
+    /// The node is shutting down.
     pub(crate) shutting_down: bool,
     /// The replicas that have not been released.
     pub(crate) groups: u32,
@@ -111,14 +111,15 @@ pub(crate) struct Facts {
     connected_at: Now,
 }
 
-/// After how long the last write says nothing of the next one any more.
+/// The age at which a write's latency no longer predicts the next one's.
 const OUTDATED: Duration = Duration::from_secs(10);
 
 impl Facts {
-    /// A write was answered: smoothed like a round-trip time (RFC 6298), one eighth of each sample.
+    /// Samples the latency of a completed write. It is smoothed like a round-trip time (RFC 6298), with a weight of
+    /// 1/8.
     ///
-    /// What was out on a dead connection is answered late all at once, and says nothing about ZooKeeper. So writes that
-    /// were out together count as one, and it takes two in a row to make ZooKeeper slow.
+    /// All writes in flight on a dead connection complete late together, which says nothing about ZooKeeper.
+    /// Overlapping writes therefore count as one sample, and it takes two slow samples in a row to raise the estimate.
     pub(crate) fn wrote(&mut self, now: Now, issued: Now) {
         if self.last_write.is_some_and(|(answered, _)| issued < answered) {
             return;
@@ -135,12 +136,12 @@ impl Facts {
         self.last_write = Some((now, took));
     }
 
-    /// Lets time pass.
+    /// Marks the latency as outdated if the last sample is too old.
     pub(crate) fn time(&mut self, now: Now) {
         self.outdated = self.last_write.is_some_and(|(answered, _)| now.since(answered) >= OUTDATED);
     }
 
-    /// Silence that makes a leader doubted where nothing calls for more patience.
+    /// The base timeout for suspecting a leader: the election timeout, or more if ZooKeeper has recently been slow.
     pub(crate) fn patience(&self, config: &Config) -> Duration {
         config.election_timeout.max(self.latency_floor())
     }
@@ -176,7 +177,8 @@ impl Facts {
         self.fast.heartbeat_interval(config, self.groups)
     }
 
-    /// The same for a leader that waits for ZooKeeper itself, which may have been slow whenever it wrote.
+    /// The timeout of a leader's own wait for ZooKeeper. Old samples count too, because each of its rare writes may be
+    /// slow.
     pub(crate) fn own_patience(&self) -> Duration {
         self.write_latency * 4
     }
@@ -185,10 +187,10 @@ impl Facts {
         self.write_latency
     }
 
-    /// How often this group's watches are doubled by plain reads: more rarely where there are more than a hundred groups. They are
-    /// only for when a watch gets lost, and a thousand groups would keep ZooKeeper busy with them.
+    /// The interval at which this group polls its ballot. It grows with the number of groups: polls only make up for
+    /// lost watches, and those of a thousand groups would keep ZooKeeper busy.
     ///
-    /// It differs between groups, or those that began together would read together for ever.
+    /// The longer interval differs between groups. Otherwise, groups that started together would always poll together.
     pub(crate) fn poll(&self, usual: Duration, group: GroupNumber) -> Duration {
         let many = (POLL_EACH * self.groups).min(POLL_MAX);
         if many <= usual {
@@ -228,7 +230,7 @@ impl Facts {
         self.connected && self.registered.is_some()
     }
 
-    /// There is a connection (again).
+    /// Records that the connection to ZooKeeper is established or restored.
     pub(crate) fn connect(&mut self, now: Now) {
         self.outage = if self.connected { Duration::ZERO } else { now.since(self.disconnected) };
         self.connected = true;
@@ -237,7 +239,7 @@ impl Facts {
         self.appended = self.without_outage(now, self.appended);
     }
 
-    /// The later moment from which as much time has passed as ZooKeeper could answer in since `moment`.
+    /// Shifts `moment` forward by the last outage, so that a timeout from it counts only time with a connection.
     pub(crate) fn without_outage(&self, now: Now, moment: Now) -> Now {
         now.min(moment + self.outage)
     }
@@ -276,7 +278,7 @@ mod tests {
             write(round * 500, round * 500 + 500);
         }
         assert_eq!(write(10_000, 10_500), (Duration::from_secs(2), Duration::from_secs(2)));
-        // Who only follows writes nothing, but for the challenge that counts now.
+        // A follower writes nothing until its liveness probe, and that write's latency is the one that counts.
         let (patience, own) = write(40_000, 40_005);
         assert_eq!(patience, config.election_timeout);
         assert!(own > Duration::from_secs(1), "{own:?}: it may be slow again for who writes now and then");

@@ -1,10 +1,10 @@
-//! Hints: znodes with one writer each that tell others something. No safety rests on them, so they carry no fence.
+//! Hints: advisory znodes with a single writer each. Safety never depends on them, so their writes are not fenced.
 
 use bequest_recovery::keeper::{Op, Request};
 use bytes::Bytes;
 
-/// Puts a hint in place. `replace` says whether one is there already; if that is wrong, the first operation is refused,
-/// and the other way is to be tried.
+/// Builds the request that writes a hint. `replace` says whether the znode exists. If that is wrong, ZooKeeper refuses
+/// the first operation, and the caller should retry with the opposite value.
 pub(crate) fn put(path: String, data: Bytes, replace: bool) -> Request {
     let mut ops = Vec::new();
     if replace {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Numbers that look random, from a seed alone: the core stays deterministic (SplitMix64, Steele et al. 2014).
+/// A generator that depends only on its seed, which keeps the core deterministic (SplitMix64, Steele et al. 2014).
 #[derive(Debug)]
 pub(crate) struct Random(u64);
 
@@ -19,7 +19,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Somewhere from zero up to `duration`.
+    /// Returns a random duration from zero up to `duration`.
     pub(crate) fn up_to(&mut self, duration: Duration) -> Duration {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1);
         Duration::from_micros(self.next() % micros)

@@ -1,36 +1,36 @@
-//! The entries of a log in memory: of all of them where they are, of the last ones also what they carry.
+//! A log in memory: the positions of all its entries, and the payloads of the newest.
 
 use std::collections::VecDeque;
 
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 
-/// What is always known of an entry.
+/// The metadata of an entry, which always stays in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
-    /// Where it is.
+    /// Its index, term and hash.
     pub position: Position,
-    /// Bytes of data and context.
+    /// The size of its data and context.
     pub bytes: u64,
 }
 
-/// Bytes an entry takes in a segment beside data and context, at most.
+/// The maximum size of an entry in a segment, not counting its data and context.
 pub(crate) const ENTRY_OVERHEAD: u64 = 32;
 
-/// Bytes that a whole entry takes in memory beside what it carries: its own fields, and an allocation.
+/// The memory that a resident entry takes besides its payload: its fields, and one allocation.
 pub(crate) const ENTRY_MEMORY: u64 = 128;
 
-/// Elements that there is always room for.
+/// The spare capacity that a list always keeps when it shrinks.
 const SPARE: usize = 1024;
 
-/// Entries that follow one another, ascending without gaps.
+/// Consecutive entries of a log.
 ///
-/// Everything is here of the last ones. Older ones may have been left on disk, but for their positions and sizes: those of a
-/// long log take a fraction of the memory.
+/// The newest entries are *resident*: their payloads are in memory. Older payloads may have been evicted and exist only
+/// on disk. Only their positions and sizes remain, so a long log takes a fraction of the memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entries {
     base: Position,
     slots: VecDeque<Slot>,
-    /// The last of them.
+    /// The resident entries, which are a suffix of the log.
     whole: VecDeque<Entry>,
     total_bytes: u64,
     whole_bytes: u64,
@@ -40,7 +40,7 @@ pub(crate) fn size(entry: &Entry) -> u64 {
     (entry.data.len() + entry.context.len()) as u64
 }
 
-/// Gives memory back that is hardly used any more.
+/// Shrinks a list that uses little of its capacity.
 fn release<T>(list: &mut VecDeque<T>) {
     if list.len() + SPARE < list.capacity() / 4 {
         list.shrink_to(list.len() * 2 + SPARE);
@@ -48,15 +48,15 @@ fn release<T>(list: &mut VecDeque<T>) {
 }
 
 impl Entries {
-    /// None yet, behind `base`.
+    /// Creates an empty log that begins after `base`.
     pub fn new(base: Position) -> Self {
         Self::from_parts(base, Vec::new(), Vec::new())
     }
 
-    /// All that lie behind `base`, and again the last of them, with what they carry.
+    /// Creates a log from the slots of all entries after `base`, and the resident entries at its end.
     ///
     /// # Panics
-    /// If there is a gap, or they do not end alike.
+    /// If there is a gap, or `whole` is not a suffix of `slots`.
     pub fn from_parts(base: Position, slots: Vec<Slot>, whole: Vec<Entry>) -> Self {
         let mut next = base.index;
         for Slot { position, .. } in &slots {
@@ -72,22 +72,22 @@ impl Entries {
         Self { base, slots: slots.into(), whole: whole.into(), total_bytes, whole_bytes }
     }
 
-    /// The entry before the first.
+    /// The position just before the first entry.
     pub fn base(&self) -> Position {
         self.base
     }
 
-    /// The last entry; the base if there is none.
+    /// The position of the last entry, or the base if the log is empty.
     pub fn last(&self) -> Position {
         self.slots.back().map_or(self.base, |slot| slot.position)
     }
 
-    /// What is known of all of them, ascending.
+    /// The metadata of all entries, in ascending order.
     pub fn slots(&self) -> impl Iterator<Item = &Slot> {
         self.slots.iter()
     }
 
-    /// The position at this index, if they reach there. That of the base is known too.
+    /// The position at this index, if it is the base or an entry of the log.
     pub fn position(&self, index: u64) -> Option<Position> {
         if index == self.base.index {
             return Some(self.base);
@@ -96,32 +96,33 @@ impl Entries {
         self.slots.get(usize::try_from(at).ok()?).map(|slot| slot.position)
     }
 
-    /// The index from which on everything is here.
+    /// The index from which all entries are resident.
     pub fn whole_from(&self) -> u64 {
         self.last().index + 1 - self.whole.len() as u64
     }
 
-    /// Bytes of all of them in segments, at most.
+    /// An upper bound on the size of all entries in segments.
     pub(crate) fn bytes(&self) -> u64 {
         self.total_bytes + self.slots.len() as u64 * ENTRY_OVERHEAD
     }
 
-    /// Bytes of those behind `index` in segments, at most.
+    /// An upper bound on the size in segments of the entries after `index`.
     pub(crate) fn bytes_behind(&self, index: u64) -> u64 {
         self.bytes_between(index + 1, self.last().index)
     }
 
-    /// Bytes of entries `low..=high` in segments, at most.
+    /// An upper bound on the size in segments of the entries `low..=high`.
     pub(crate) fn bytes_between(&self, low: u64, high: u64) -> u64 {
         let skip = low.saturating_sub(self.base.index + 1) as usize;
         let count = (high + 1).saturating_sub(low) as usize;
         self.slots.iter().skip(skip).take(count).map(|slot| slot.bytes + ENTRY_OVERHEAD).sum()
     }
 
-    /// The last index of those from `low` to `high` that have no more than `limit` bytes together in a segment, but at least `low`.
+    /// Returns the highest index up to `high` such that the entries from `low` to it fit into `limit` bytes of a
+    /// segment, but at least `low`.
     ///
     /// # Panics
-    /// If one of them is not there.
+    /// If the range is empty or outside the log.
     pub(crate) fn reach(&self, low: u64, high: u64, limit: u64) -> u64 {
         let (base, last) = (self.base.index, self.last().index);
         assert!(base < low && low <= high && high <= last, "reach from {low} to {high}: base={base} last={last}");
@@ -134,15 +135,15 @@ impl Entries {
         low + (fitting.count() as u64).saturating_sub(1)
     }
 
-    /// Memory taken by those that are here as a whole.
+    /// The memory that the resident entries take.
     pub(crate) fn resident_bytes(&self) -> u64 {
         self.whole_bytes + self.whole.len() as u64 * ENTRY_MEMORY
     }
 
-    /// Adds the next one.
+    /// Appends an entry.
     ///
     /// # Panics
-    /// If it leaves a gap.
+    /// If its index does not follow the last one.
     pub fn push(&mut self, entry: Entry, hash: EntryHash) {
         let last = self.last().index;
         assert!(entry.index == last + 1, "gap: last={last} entry={}", entry.index);
@@ -153,10 +154,10 @@ impl Entries {
         self.whole.push_back(entry);
     }
 
-    /// Drops everything from `index` on.
+    /// Drops all entries from `index` on.
     ///
     /// # Panics
-    /// If they begin only behind it.
+    /// If `index` is at or below the base.
     pub fn truncate(&mut self, index: u64) {
         assert!(index > self.base.index, "truncated before the log: base={} index={index}", self.base.index);
         while self.last().index >= index {
@@ -168,10 +169,10 @@ impl Entries {
         }
     }
 
-    /// Drops everything at and below `index`, which they must reach. Returns the new base.
+    /// Drops all entries up to and including `index`. Returns the new base.
     ///
     /// # Panics
-    /// If they do not.
+    /// If `index` is beyond the last entry.
     pub fn compact(&mut self, index: u64) -> Position {
         while self.base.index < index {
             if self.whole.len() == self.slots.len() {
@@ -186,13 +187,13 @@ impl Entries {
         self.base
     }
 
-    /// Leaves to the disk what entries carry, the oldest first, until those that are whole take no more than `budget` bytes of
-    /// memory, but none above `settled`.
+    /// Evicts the oldest payloads until the resident entries take at most `budget` bytes, but none above index
+    /// `settled`.
     pub fn shrink(&mut self, settled: u64, budget: u64) {
         while self.resident_bytes() > budget && self.whole_from() <= settled {
             self.drop_oldest();
         }
-        // All of a long log is here while a node that starts applies it.
+        // A starting node has held its whole log in memory to apply it.
         release(&mut self.whole);
     }
 
@@ -210,10 +211,11 @@ impl Entries {
         }
     }
 
-    /// Entries `low..=high`, with their positions.
+    /// Returns the entries `low..=high`, with their positions.
     ///
     /// # Panics
-    /// If one is not here as a whole: nobody may ask for what is applied and persisted, and nothing else is left to the disk.
+    /// If one is not resident. Only entries that are applied and persisted are evicted, and callers must not ask for
+    /// those.
     pub fn range(&self, low: u64, high: u64) -> impl Iterator<Item = (&Entry, Position)> {
         let (from, last) = (self.whole_from(), self.last().index);
         assert!(low >= from && high <= last, "entries {low}..={high} of {from}..={last}");
@@ -233,7 +235,7 @@ mod tests {
         Entry { index, term: 1, data: Bytes::from(vec![7; length]), ..Entry::default() }
     }
 
-    /// What is kept in step must be what counting says.
+    /// Checks the running totals against a recount.
     fn check(entries: &Entries) {
         let slots: Vec<Slot> = entries.slots().copied().collect();
         assert_eq!(entries.total_bytes, slots.iter().map(|slot| slot.bytes).sum::<u64>());
@@ -253,11 +255,11 @@ mod tests {
         entries.shrink(70, 0);
         assert_eq!((entries.whole_from(), entries.range(71, 100).count()), (71, 30));
         check(&entries);
-        // Positions and sizes of what was left to the disk are still known.
+        // Evicted entries keep their positions and sizes.
         assert_eq!(entries.position(1).map(|position| position.index), Some(1));
         assert_eq!(entries.bytes_between(1, 10), 10 * (100 + ENTRY_OVERHEAD));
 
-        // Cut in the middle of what is whole, of what is not, and down to nothing.
+        // Cut among the evicted entries, among the resident ones, and down to an empty log.
         entries.compact(65);
         assert_eq!((entries.base().index, entries.whole_from()), (65, 71));
         check(&entries);

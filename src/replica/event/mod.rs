@@ -1,7 +1,7 @@
-//! What the core is told, and what it wants done.
+//! The core's events and effects.
 //!
-//! The core decides and the driver acts. Effects are carried out in the order given; those that name the same
-//! group's machine or disk are carried out one after the other (first in, first out), all others may overlap.
+//! The core decides, and the driver acts. The driver starts effects in the given order. Those for the same group's
+//! state machine, or for its local log, run one after the other. All others may overlap.
 
 mod entries;
 mod persist;
@@ -25,7 +25,7 @@ pub use persist::{Birth, Known, Persist};
 pub struct Now(pub Duration);
 
 impl Now {
-    /// Time from `earlier` to here; zero if `earlier` is later.
+    /// The time since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Now) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
@@ -38,175 +38,175 @@ impl std::ops::Add<Duration> for Now {
     }
 }
 
-/// One life of a node, counted from 1.
+/// The number of one run of a node's process, counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
-/// A group as this process numbers it; chosen by the driver at [`Event::Join`], never reused.
+/// A group's number within this process. The driver chooses it at [`Event::Join`], and never reuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupNumber(pub u32);
 
-/// A caller that waits for an answer; chosen by the driver, never reused.
+/// Identifies a caller that waits for an answer. The driver chooses it, and never reuses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// What is durable on this node of one group, as read when it is joined. All of it is a cache of what is in ZooKeeper.
+/// A group's data on this node's disk, as read at the join. All of it is a cache of what ZooKeeper has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalGroup {
-    /// The group's uuid.
+    /// The group's UUID.
     pub uuid: Uuid,
-    /// Transaction that created the group's genesis.
+    /// The ID of the ZooKeeper transaction that created the group's metadata.
     pub genesis_czxid: i64,
     /// Raft's term.
     pub term: u64,
     /// Raft's commit index.
     pub commit: u64,
-    /// The log. What its older entries carry may have been left on disk.
+    /// The log. The payloads of its older entries may be only on disk.
     pub entries: Entries,
     /// The highest position this node knows to be in ZooKeeper, and the highest ballot term it has seen.
     pub known: Known,
 }
 
-/// Something that happened.
+/// An input to the core.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Time passed. To be given no later than the moment in [`Output::wake_at`](super::output::Output::wake_at).
+    /// Time has passed. Due no later than [`Output::wake_at`](super::output::Output::wake_at).
     Tick,
-    /// From ZooKeeper.
+    /// An event of the ZooKeeper client.
     Keeper(KeeperEvent),
-    /// From the link to a peer.
+    /// An event on the link to a peer.
     Link(NodeId, LinkEvent),
-    /// Whether the process recorded at a registration's address answered (see [`Effect::Probe`]).
+    /// The result of an [`Effect::Probe`].
     Probed {
-        /// The process nonce that answered; `None` if nobody did within the probe's deadline.
+        /// The nonce of the process that answered, or `None` if none did in time.
         nonce: Option<u64>,
     },
-    /// Effects [`Effect::Persist`] of the group up to this number are in the local log.
+    /// The group's [`Effect::Persist`] writes up to this number are in the local log.
     Persisted {
         /// The group.
         group: GroupNumber,
-        /// The highest number done.
+        /// The number of the last completed write.
         number: u64,
     },
-    /// Answer to [`Effect::FetchLog`].
+    /// The result of an [`Effect::FetchLog`].
     LogFetched {
         /// The group.
         group: GroupNumber,
-        /// Entries from `low` on, at least one; fewer than asked for where a byte limit ended it.
+        /// At least one entry, starting at `low`. A size limit may have cut the range short.
         entries: Vec<Entry>,
     },
-    /// From the group's state machine.
+    /// An event of the group's state machine.
     Machine(GroupNumber, MachineEvent),
     /// Host a replica of a group.
     Join {
-        /// Number by which all later events and effects call it.
+        /// The number that identifies the group in all later events and effects.
         group: GroupNumber,
         /// Its name.
         name: String,
-        /// What the local disk has of it.
+        /// Its data on the local disk, if any.
         local: Option<Box<LocalGroup>>,
-        /// Index to which the state machine's durable state reaches.
+        /// The applied index of the state machine's durable state.
         applied: u64,
     },
     /// Replicate an encoded command (see `command.rs`).
     Propose {
         /// The group.
         group: GroupNumber,
-        /// Who waits.
+        /// The waiting caller.
         token: Token,
         /// The command.
         data: Bytes,
     },
-    /// Make the linearizable read of this token possible: answered by [`Effect::Query`] or [`Effect::RefuseRead`].
+    /// Request a linearizable read. The core answers with [`Effect::Query`] or [`Effect::RefuseRead`].
     Read {
         /// The group.
         group: GroupNumber,
-        /// Who waits.
+        /// The waiting caller.
         token: Token,
     },
-    /// Give the leadership of the group to a caught-up follower, or vacate it; ends in a changed status.
+    /// Transfer the group's leadership to a caught-up follower, or vacate the ballot. The status shows the result.
     HandOver {
         /// The group.
         group: GroupNumber,
     },
-    /// Hand over everything, then emit [`Effect::ShutDown`].
+    /// Give up the leadership of all groups, then emit [`Effect::ShutDown`].
     ShutDown,
 }
 
-/// Something that happened on the link to a peer.
+/// An event on the link to a peer.
 #[derive(Clone, Debug)]
 pub enum LinkEvent {
-    /// A handshake is complete: cluster and node ids fit.
+    /// A handshake has completed, with the expected cluster and node IDs.
     Up {
         /// The peer's incarnation.
         incarnation: Incarnation,
     },
     /// The link ended.
     Down,
-    /// A fresh connection attempt was actively refused: nothing listens at the address.
+    /// A new connection was actively refused, so nothing listens at the peer's address.
     Refused,
-    /// A message arrived, as encoded by [`Effect::Send`] on the other side. May be any bytes.
+    /// A message from the peer's [`Effect::Send`]. It is not validated yet, and may be any bytes.
     Message(Bytes),
 }
 
-/// Something the machine's thread did.
+/// An event of a state machine.
 #[derive(Clone, Debug)]
 pub enum MachineEvent {
-    /// It has not come back for long, with whatever it is at: a query, perhaps.
+    /// It has not returned from its current call, such as a query, for a long time.
     Silent,
     /// Everything up to this index is applied.
     Applied {
         /// The index.
         index: u64,
-        /// Whether the machine lets this node lead.
+        /// Whether the state machine allows this node to lead.
         ready_to_lead: bool,
     },
-    /// A snapshot begun by [`Effect::SnapshotTake`] is of the state at this index.
+    /// The state machine has captured its state for an [`Effect::SnapshotTake`].
     SnapshotTaken {
-        /// Which.
+        /// The snapshot's number.
         upload: u64,
-        /// Index of the last entry in it.
+        /// The index of the last entry that it covers.
         applied: u64,
     },
-    /// The next chunk of a snapshot. At most the chunks granted are sent.
+    /// The next chunk of a snapshot. Each chunk uses one credit.
     SnapshotChunk {
-        /// Which.
+        /// The snapshot's number.
         upload: u64,
         /// Its bytes.
         chunk: Bytes,
     },
     /// All chunks of a snapshot have been sent.
     SnapshotEnd {
-        /// Which.
+        /// The snapshot's number.
         upload: u64,
     },
-    /// A snapshot cannot be made now.
+    /// The snapshot could not be taken.
     SnapshotFailed {
-        /// Which.
+        /// The snapshot's number.
         upload: u64,
-        /// Why.
+        /// The cause.
         message: String,
     },
-    /// A chunk of a restore was taken.
+    /// The state machine has consumed one chunk of a restore.
     RestoreTook {
-        /// Which restore.
+        /// The restore's number.
         restore: u64,
     },
-    /// The restored state is in force.
+    /// The restored state has replaced the old one.
     Restored {
-        /// Which restore.
+        /// The restore's number.
         restore: u64,
     },
-    /// The restore was refused; the old state is in force.
+    /// The restore has failed. The old state remains, unless the restore had begun to replay entries.
     RestoreFailed {
-        /// Which restore.
+        /// The restore's number.
         restore: u64,
-        /// Why.
+        /// The cause.
         message: String,
     },
-    /// The machine cannot go on.
+    /// The state machine has failed, and cannot continue.
     Failed {
-        /// Why.
+        /// The cause.
         message: String,
     },
 }
@@ -216,45 +216,44 @@ pub enum MachineEvent {
 pub struct Apply {
     /// The committed entry.
     pub entry: Entry,
-    /// Who waits for its answer on this node.
+    /// The caller on this node that waits for its answer, if any.
     pub token: Option<Token>,
 }
 
-/// Something to be done.
+/// An action for the driver to execute.
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Submit a request to ZooKeeper.
     Keeper {
-        /// To be named in the outcome.
+        /// The ID that its outcome will carry.
         id: RequestId,
-        /// What may overtake what.
+        /// Which other requests it may overtake.
         urgency: Urgency,
         /// The request.
         request: Request,
     },
-    /// Keep a link to this incarnation of a peer at this address, for ever, with back-off: replaces any earlier order
-    /// for the peer.
+    /// Keep a link to this incarnation of a peer, reconnecting with back-off. Replaces any earlier `Dial` of that peer.
     Dial {
         /// The peer.
         peer: NodeId,
-        /// Its incarnation; a handshake with an older one is to be closed.
+        /// Its incarnation. A handshake with an older one must be rejected.
         incarnation: Incarnation,
         /// `host:port`.
         address: String,
     },
-    /// Find out, within a second or so, whether a process with some nonce answers handshakes at this address.
+    /// Ask the process at this address for its nonce, waiting about a second. The result is an [`Event::Probed`].
     Probe {
         /// `host:port`.
         address: String,
     },
-    /// Send to a peer on its link; dropped where there is none or its queue is full.
+    /// Send a message to a peer. It is dropped if there is no link, or the link's queue is full.
     Send {
         /// The peer.
         peer: NodeId,
         /// The encoded message.
         message: Bytes,
     },
-    /// Remember, synced, which cluster and node this data directory belongs to, before anything else is written.
+    /// Durably record which cluster and node own this data directory, before anything else is written.
     PersistIdentity {
         /// The cluster.
         cluster: Uuid,
@@ -265,73 +264,73 @@ pub enum Effect {
     FetchLog {
         /// The group.
         group: GroupNumber,
-        /// First index.
+        /// The first index.
         low: u64,
-        /// Behind the last index.
+        /// One past the last index.
         high: u64,
     },
     /// Apply entries, in order, and answer their tokens.
     Apply(GroupNumber, Vec<Apply>),
-    /// Answer the read of this token from the state as it then is.
+    /// Answer this token's read from the state at this point in the queue.
     Query(GroupNumber, Token),
-    /// Take a view of the state at this place in the queue and send its chunks, no more than granted.
+    /// Take a snapshot of the state at this point in the queue, and send its chunks as credit allows.
     SnapshotTake {
         /// The group.
         group: GroupNumber,
-        /// Number for it; any earlier one is abandoned.
+        /// The snapshot's number. Any earlier snapshot is abandoned.
         upload: u64,
-        /// How many chunks may be sent to begin with.
+        /// The number of chunks that may be sent initially.
         credit: u32,
     },
-    /// Send this many more chunks.
+    /// Allow more chunks of a snapshot to be sent.
     SnapshotCredit {
         /// The group.
         group: GroupNumber,
-        /// Which.
+        /// The snapshot's number.
         upload: u64,
-        /// How many more.
+        /// The number of additional chunks.
         credit: u32,
     },
     /// Stop sending chunks of this snapshot and forget it.
     SnapshotAbandon {
         /// The group.
         group: GroupNumber,
-        /// Which.
+        /// The snapshot's number.
         upload: u64,
     },
-    /// Begin to replace the state, at this place in the queue. An earlier restore is dropped.
+    /// Begin to replace the state, at this point in the queue. Any earlier restore is abandoned.
     RestoreBegin {
         /// The group.
         group: GroupNumber,
-        /// Number for it.
+        /// The restore's number.
         restore: u64,
     },
-    /// The next chunk.
+    /// Pass the next chunk to a restore.
     RestoreChunk {
         /// The group.
         group: GroupNumber,
-        /// Which.
+        /// The restore's number.
         restore: u64,
         /// Its bytes.
         chunk: Bytes,
     },
-    /// Put the restored state in force at this index.
+    /// Install the restored state.
     RestoreFinish {
         /// The group.
         group: GroupNumber,
-        /// Which.
+        /// The restore's number.
         restore: u64,
-        /// Index it covers.
+        /// The index of the last entry that it covers.
         applied: u64,
     },
-    /// Drop the restore; the old state stays.
+    /// Abandon a restore, without installing its state.
     RestoreAbandon {
         /// The group.
         group: GroupNumber,
-        /// Which.
+        /// The restore's number.
         restore: u64,
     },
-    /// Tell the machine that this node leads, or no longer does.
+    /// Notify the state machine that this node leads, or no longer does.
     Leadership(GroupNumber, bool),
     /// Answer a proposal that will not be answered by [`Effect::Apply`].
     RefuseProposal(Token, ProposeError),
@@ -339,18 +338,18 @@ pub enum Effect {
     RefuseRead(Token, ReadError),
     /// The group's status changed.
     Status(GroupNumber, Box<GroupStatus>),
-    /// This group is refused on this node until an operator acts. Its other effects end here.
+    /// This group has stopped on this node, and needs an operator. No further effects of it follow.
     StopGroup(GroupNumber, GroupError),
-    /// This node cannot go on. Nothing follows.
+    /// This node has failed. No further effects follow.
     StopNode(NodeError),
-    /// The node is registered: peers may be told this incarnation and linked to.
+    /// The node is registered, so it may link to peers under this incarnation.
     Registered {
         /// The cluster.
         cluster: Uuid,
         /// This node's incarnation.
         incarnation: Incarnation,
     },
-    /// Everything was handed over or given up: the process may end.
+    /// The node has given up all its leaderships, and the process may exit.
     ShutDown,
 }
 
@@ -358,44 +357,45 @@ pub enum Effect {
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// In order.
+    /// The effects, in order.
     pub list: Vec<Effect>,
-    /// When [`Event::Tick`] must be given at the latest.
+    /// When the next [`Event::Tick`] is due.
     pub wake_at: Option<Now>,
 }
 
-/// How a node is set up. Plain values, checked before by who sets them.
+/// The core's settings. The caller must have validated them.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node.
     pub node: NodeId,
     /// Where it can be reached.
     pub addresses: Addresses,
-    /// Random number of this process: tells its registration from that of another with the same id.
+    /// A random number that distinguishes this process's registration from that of another with the same ID.
     pub nonce: u64,
-    /// Seed of the core's own pseudo-random numbers: nonces of seals, back-off.
+    /// The seed of the core's pseudo-random numbers, which it uses for the nonces of seals and for back-off.
     pub seed: u64,
     /// The cluster that the data directory belongs to, if it was used before.
     pub cluster: Option<Uuid>,
-    /// How often a link tells its other end that this node lives.
+    /// The interval between heartbeats on a link.
     pub beat: Duration,
-    /// Silence after which a leader is doubted; grows by itself where ZooKeeper is slow, or the leader beats unevenly.
+    /// The time without a heartbeat before a leader is suspected. It grows with ZooKeeper's latency and heartbeat
+    /// jitter.
     pub election_timeout: Duration,
-    /// How often watches are doubled by a plain read. Where there are many groups, those are more rarely.
+    /// The interval between the reads that make up for lost watches. A node with many groups polls less often.
     pub poll: Duration,
-    /// Bytes of entries a segment holds, unless one entry alone is larger.
+    /// The maximum size of the entries in a segment, unless a single entry is larger.
     pub segment_bytes: usize,
-    /// Segments of a group outstanding at once.
+    /// The maximum number of segments in flight per group.
     pub segments_in_flight: usize,
-    /// Segments of all groups outstanding at once, before groups wait for their turn to append.
+    /// The number of segments in flight, across all groups, at which groups start to queue for their appends.
     pub appends_in_flight: usize,
-    /// Bytes of proposals of a group not yet applied.
+    /// The maximum total size of a group's unapplied proposals.
     pub proposal_bytes_in_flight: usize,
-    /// Number of proposals of a group not yet applied.
+    /// The maximum number of a group's unapplied proposals.
     pub proposals_in_flight: usize,
-    /// Reads of a group waiting at once.
+    /// The maximum number of a group's waiting reads.
     pub reads_in_flight: usize,
-    /// Memory for entries that are applied and persisted, per group.
+    /// The memory budget, per group, for entries that are applied and persisted.
     pub log_cache_bytes: u64,
 }
 

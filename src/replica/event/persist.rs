@@ -1,9 +1,9 @@
-//! What the core asks the local disk to write.
+//! The core's writes to the local log.
 
 use bequest_recovery::entry::{Entry, EntryHash, Position};
 use bequest_recovery::record::Uuid;
 
-/// What this node knows ZooKeeper to hold of a group. If ZooKeeper shows less, it has gone backwards.
+/// What this node has seen of a group in ZooKeeper. If ZooKeeper later shows less, it has been rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Known {
     /// Highest term seen in the ballot.
@@ -12,18 +12,18 @@ pub struct Known {
     pub position: Position,
 }
 
-/// A write to the local log. Numbers ascend per group; writes are carried out in order.
+/// A write to the local log. A group's writes have ascending numbers, and are executed in order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Persist {
-    /// To be named in [`Event::Persisted`](super::Event::Persisted).
+    /// The number that [`Event::Persisted`](super::Event::Persisted) will report.
     pub number: u64,
-    /// First write of a group: who it is.
+    /// The group's identity. Set in its first write.
     pub birth: Option<Birth>,
-    /// Drop the whole log and begin behind this position.
+    /// Drop the whole log, and restart it after this position.
     pub reset: Option<Position>,
     /// Drop entries from this index on, before `entries` are added.
     pub truncate_from: Option<u64>,
-    /// Entries to add, each with the hash up to it.
+    /// The entries to append, each with the log's hash up to it.
     pub entries: Vec<(Entry, EntryHash)>,
     /// Raft's term and commit index.
     pub hard_state: Option<(u64, u64)>,
@@ -46,10 +46,12 @@ impl Persist {
             && known.is_none()
     }
 
-    /// The same as several writes, each with as many entries as it takes to reach so many bytes.
+    /// Splits this write into parts, each of which ends once its entries reach `bytes_max`.
     ///
-    /// A death between them leaves fewer of the entries, as if they had come one after the other. So the first part has what
-    /// belongs before them, and the term, which is never behind an entry's; the last has what may only be said of all of them.
+    /// A crash between parts leaves a prefix of the entries, as if they had been written separately. The first part
+    /// therefore has everything that must precede the entries, including the term, which must never be below an
+    /// entry's. No part's commit index exceeds its last entry. Only the last part has `compact` and `known`, which
+    /// presuppose all the entries.
     pub fn parts(mut self, bytes_max: usize) -> Vec<Self> {
         if self.entries.iter().map(|(entry, _)| entry.data.len()).sum::<usize>() <= bytes_max {
             return vec![self];
@@ -76,13 +78,13 @@ impl Persist {
     }
 }
 
-/// Who a group is, as its genesis says.
+/// A group's identity, from its metadata in ZooKeeper.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Birth {
     /// Its name.
     pub name: String,
-    /// Its uuid.
+    /// Its UUID.
     pub uuid: Uuid,
-    /// Transaction that created its genesis.
+    /// The ID of the ZooKeeper transaction that created its metadata.
     pub genesis_czxid: i64,
 }

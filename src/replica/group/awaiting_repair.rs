@@ -45,7 +45,7 @@ impl AwaitingRepair {
         }
     }
 
-    /// Reads the same data again, in case it has been put back.
+    /// Reads the same data again, in case it has been restored.
     fn retry(shared: &mut Shared) -> Step {
         shared.snapshots.forget_bad_objects();
         Break(Transition::CatchUp)

@@ -1,4 +1,4 @@
-//! When each replica is to be ticked, so that a step asks those whose time has come and not all there are.
+//! The timer queue of all replicas, so that a step visits only those that are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::replica::context::plan::Plan;
 use crate::replica::event::{GroupNumber, Now};
 
-/// Greater than every group's number, to end a range with.
+/// The highest group number, as the upper bound of a range.
 const LAST: GroupNumber = GroupNumber(u32::MAX);
 
-/// The plans of all replicas, by time.
+/// The plans of all replicas, indexed by time.
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
     plans: BTreeMap<GroupNumber, Plan>,
@@ -17,19 +17,19 @@ pub(super) struct Agenda {
     idle: BTreeSet<(Duration, GroupNumber)>,
     resting: BTreeSet<GroupNumber>,
     alone: BTreeSet<(Now, GroupNumber)>,
-    /// How many rest and wake the core all the same.
+    /// The number of blocked replicas that still keep the core waking up.
     waking: usize,
-    /// The step that made the plans.
+    /// The time of the last step.
     stepped: Now,
 }
 
 impl Agenda {
-    /// The step that was made before this one.
+    /// Records the time of the step that has just ended.
     pub(super) fn set_stepped(&mut self, now: Now) {
         self.stepped = now;
     }
 
-    /// Puts a plan in the place of the replica's former one.
+    /// Replaces the replica's plan.
     pub(super) fn set(&mut self, group: GroupNumber, plan: Plan) {
         let before = self.plans.insert(group, plan);
         if before == Some(plan) {
@@ -73,7 +73,7 @@ impl Agenda {
         }
     }
 
-    /// From when on the replica is ticked, as planned in the last step.
+    /// The time from which the replica is due, as planned in the last step.
     pub(super) fn from(&self, group: GroupNumber) -> Now {
         match self.plans.get(&group) {
             Some(Plan::Tick { at, idle }) => idle.map_or(*at, |idle| (self.stepped + idle).min(*at)),
@@ -82,7 +82,7 @@ impl Agenda {
         }
     }
 
-    /// Who is to be ticked now, ascending. `touched`: whom something happened to in this step.
+    /// The groups to tick now, in ascending order. `touched` holds those that received an event in this step.
     pub(super) fn due(&self, now: Now, touched: &BTreeSet<GroupNumber>) -> Vec<GroupNumber> {
         let gap = now.since(self.stepped);
         let timed = self.timed.range(..=(now, LAST)).map(|(_, group)| *group);
@@ -95,12 +95,12 @@ impl Agenda {
         due
     }
 
-    /// Everybody who rests though its time has come.
+    /// The blocked replicas that would otherwise be due.
     pub(super) fn resting(&self, now: Now) -> impl Iterator<Item = GroupNumber> + '_ {
         self.resting.iter().copied().filter(move |group| self.from(*group) <= now)
     }
 
-    /// When to be woken; that may be over already.
+    /// When the core must wake up next. That time may have passed.
     pub(super) fn wake_at(&self) -> Option<Now> {
         let timed = self.timed.first().map(|(at, _)| *at);
         let idle = self.idle.first().map(|(idle, _)| self.stepped + *idle);
@@ -132,7 +132,7 @@ mod tests {
         }
     }
 
-    /// As if each replica were asked.
+    /// The naive model: whether one plan is due.
     fn asked(plan: Plan, now: Now, stepped: Now, touched: bool) -> bool {
         match plan {
             Plan::Tick { at, idle } => at <= now || idle.is_some_and(|idle| now.since(stepped) >= idle),

@@ -1,8 +1,11 @@
-//! This node's place in the cluster: which incarnation it is, and who its peers are.
+//! Registers this node's incarnation in ZooKeeper, and watches the registrations of its peers.
 //!
-//! A starting process takes the next incarnation by compare-and-set, unless the process recorded there answers. It is
-//! told apart by its random nonce, also when the reply to its own registration was lost. Once another process has
-//! registered later, this one stops.
+//! A starting process takes the next incarnation by compare-and-set, unless the registered process still answers. It
+//! recognizes its own registration by a random nonce, even if the response to that write was lost. It stops once
+//! another process has registered after it.
+//!
+//! Safety does not depend on the probe. Every seal checks the version of the candidate's registration, so a superseded
+//! process cannot take a ballot.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +18,26 @@ use crate::error::NodeError;
 use crate::replica::context::{Context, Owner, RegistryCall as Call, RETRY};
 use crate::replica::event::{Effect, Incarnation, NodeId, Now};
 
-/// `challenge`, `answer` and `live`.
+/// The number of a registration's children: `challenge`, `answer` and `live`.
 const REGISTRATION_CHILDREN: i32 = 3;
 
 #[derive(Debug)]
 enum Phase {
     /// Waiting for a session.
     Idle,
-    /// One of the requests on the way to a registration is outstanding.
+    /// One of the requests that lead to a registration is in flight.
     Asking,
-    /// Waiting for the probe of the recorded process.
+    /// Waiting for the probe of the registered process.
     Probing {
         found: Registration,
         version: i32,
     },
-    /// An outcome was unknown: go on from reading at this time.
+    /// A request has failed, or its outcome is unknown. Start over at this time.
     Retry(Now),
     Registered,
 }
 
-/// What the registry found out that concerns the rest of the node.
+/// A result that the rest of the node must act on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum News {
     Registered {
@@ -55,7 +58,7 @@ pub(super) enum News {
 pub(super) struct Registry {
     phase: Phase,
     cluster: Option<Uuid>,
-    /// The registration this process tries to create, or has.
+    /// The registration that this process has written or is writing, and its version.
     record: Option<(Registration, i32)>,
     live_on: Option<SessionNumber>,
     peers: BTreeMap<NodeId, bool>,
@@ -78,7 +81,7 @@ impl Registry {
         cx.call(Owner::Registry(call), Urgency::Normal, request);
     }
 
-    /// A session is there, or back.
+    /// Handles a new or restored connection to ZooKeeper.
     pub(super) fn connected(&mut self, cx: &mut Context<'_>) {
         match self.phase {
             Phase::Idle | Phase::Retry(_) => self.begin(cx),
@@ -97,7 +100,7 @@ impl Registry {
         self.phase = Phase::Retry(cx.now + cx.config.election_timeout);
     }
 
-    /// Reads everything that is watched once more, and renews the hint of life.
+    /// Rereads all watched registrations, and recreates the `live` znode if the session has changed.
     fn look(&mut self, cx: &mut Context<'_>) {
         self.polled = cx.now;
         let own = path::node(cx.config.node.0);
@@ -115,7 +118,8 @@ impl Registry {
         let path = path::live(cx.config.node.0);
         let mut ops = vec![Op::Create { path: path.clone(), data: Bytes::new(), ephemeral: true }];
         if call == Call::LiveAgain {
-            // Left over from this node's former session or life; only a hint, so nobody minds the moment without.
+            // The znode is left over from an earlier session or incarnation. It is only a hint, so replacing it is
+            // harmless.
             ops.insert(0, Op::Delete { path, version: None });
         }
         Self::call(cx, call, Request::Multi(ops));
@@ -129,7 +133,7 @@ impl Registry {
         }
     }
 
-    /// Follow the registration of a peer from now on.
+    /// Starts to watch a peer's registration.
     pub(super) fn watch_peer(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         if self.peers.insert(peer, false).is_none() && cx.facts.connected {
             self.look_at(cx, peer);
@@ -179,7 +183,7 @@ impl Registry {
         }
     }
 
-    /// The probe of the recorded process ended.
+    /// Handles the result of probing the registered process.
     pub(super) fn probed(&mut self, cx: &mut Context<'_>, nonce: Option<u64>) -> Option<News> {
         let Phase::Probing { found, version } = &self.phase else { return None };
         let (found, version) = (found.clone(), *version);
@@ -191,7 +195,7 @@ impl Registry {
         None
     }
 
-    /// Takes the incarnation. A crash right after is harmless: the next process takes the one after it.
+    /// Takes the incarnation. A crash right after this is harmless: the next process takes the next number.
     fn register(&mut self, cx: &mut Context<'_>, incarnation: u64, version: Option<i32>) {
         let Some(cluster) = self.cluster else { return self.retry(cx) };
         let node = cx.config.node.0;
@@ -240,7 +244,7 @@ impl Registry {
                 (!matches!(self.phase, Phase::Registered))
                     .then(|| News::Stop(NodeError::Denied { path: path::node(node) }))
             }
-            // What somebody wrote again is there as well.
+            // The znode exists even if someone has changed its version.
             (Call::Exists, Outcome::Ok(_) | Outcome::Refused(Refusal { reason: Reason::BadVersion, .. })) => {
                 Self::call(cx, Call::Cluster, Request::Get { path: "/".to_owned(), watch: false });
                 None
@@ -254,7 +258,7 @@ impl Registry {
                 let version = self.record.as_ref().map_or(0, |(_, version)| *version);
                 self.registered(cx, version)
             }
-            // Lost a race, or an earlier attempt of our own won it: the nonce tells.
+            // Either another process has won, or an earlier attempt of this one has. The nonce shows which.
             (Call::Register, Outcome::Refused(refusal))
                 if matches!(refusal.reason, Reason::BadVersion | Reason::NodeExists) =>
             {
@@ -275,13 +279,13 @@ impl Registry {
             }
             (Call::Peer(peer), Outcome::Ok(Reply::Data(data))) => self.read_peer(cx, peer, data),
             (Call::Peer(_), Outcome::Unknown(_)) => {
-                // Whom to link to must not wait for the poll.
+                // Retry soon: linking to a peer must not wait for the next poll.
                 self.polled = Now(cx.now.0.saturating_sub(cx.config.poll)) + RETRY;
                 None
             }
             (Call::Watch | Call::Live | Call::LiveAgain | Call::Peer(_) | Call::PeerWatch(_), _) => None,
-            // Unknown, or a server that has not seen the cluster yet; or where registrations lie is gone, and the check at
-            // the next beginning says so.
+            // The outcome is unknown, or the server has not seen the cluster yet. If the parent of the registrations is
+            // gone, the check at the start of the retry reports that.
             (Call::Exists | Call::Cluster | Call::Read | Call::Register, _) => {
                 self.retry(cx);
                 None
@@ -335,7 +339,7 @@ impl Registry {
 
     fn watched(&mut self, cx: &mut Context<'_>, bytes: &Bytes, stat: Stat) -> Option<News> {
         let (own, version) = self.record.as_ref()?;
-        // A server that lags behind our own registration shows an older one.
+        // A lagging server may show a version from before our own registration.
         if stat.version <= *version {
             return None;
         }
@@ -347,11 +351,11 @@ impl Registry {
 
     fn read_peer(&mut self, cx: &mut Context<'_>, peer: NodeId, data: Option<(Bytes, Stat)>) -> Option<News> {
         let Some((bytes, _)) = data else {
-            // Never registered yet: the poll finds it where the watch does not.
+            // The peer has never registered. If the watch misses its registration, the poll finds it.
             Self::call(cx, Call::PeerWatch(peer), Request::Exists { path: path::node(peer.0), watch: true });
             return None;
         };
-        // A damaged registration of a peer is the peer's trouble; it is found again at the next poll.
+        // A corrupt registration is the peer's problem. The next poll reads it again.
         let found: Registration = record::open(&bytes, self.cluster).ok().filter(|found| !is_placeholder(found))?;
         let incarnation = Incarnation(found.incarnation);
         Some(News::Peer { peer, incarnation, addresses: found.addresses.unwrap_or_default() })

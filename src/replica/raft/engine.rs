@@ -1,8 +1,8 @@
-//! raft-rs, driven in the one order that works.
+//! The adapter around raft-rs's `RawNode`, which makes its calls in the required order.
 //!
-//! Everything raft-rs asks of its surroundings is answered here or handed to the replica: what to send, what to
-//! persist, what to apply. Seven virtual voters, the witnesses, stand for ZooKeeper. With at most seven nodes no
-//! majority exists without one of them, so neither a commit nor an election can happen unless ZooKeeper took part.
+//! The adapter serves raft-rs's reads from memory, and returns the rest of the work to the replica: messages to send,
+//! and entries to persist and to apply. Seven virtual voters, the witnesses, represent ZooKeeper. A group has at most
+//! seven nodes, so every majority includes a witness, and no commit or election can happen without ZooKeeper.
 
 use std::collections::VecDeque;
 
@@ -14,19 +14,19 @@ use raft::{Config as RaftConfig, ProgressState, RawNode, StateRole};
 use super::log::{from_raft, Log};
 use crate::replica::event::{Entries, NodeId};
 
-/// Witnesses of every group, whatever its size.
+/// The number of witnesses in every group, whatever its size.
 const WITNESSES: u64 = 7;
-/// Nodes a group may have: nodes alone must never be a majority.
+/// The maximum number of nodes in a group. The nodes alone must never be a majority.
 pub const NODES_MAX: usize = bequest_recovery::level::MEMBERS_MAX;
-/// The bit that tells a witness' Raft id from a node's.
+/// The bit that distinguishes a witness's Raft ID from a node's.
 const WITNESS_BIT: u64 = 1 << 63;
 const LAST_WITNESS: u64 = WITNESS_BIT | WITNESSES;
 
 const _: () = assert!(NODES_MAX as u64 <= WITNESSES);
 
-/// Bytes of entries raft-rs puts into one message to a peer.
+/// The maximum size of the entries in one message to a peer, unless a single entry is larger.
 pub(crate) const MESSAGE_BYTES: u64 = 1 << 20;
-/// Messages with entries to one peer without an answer.
+/// The maximum number of unacknowledged append messages per peer.
 const MESSAGES_IN_FLIGHT: usize = 64;
 
 pub(crate) fn is_witness(id: u64) -> bool {
@@ -37,46 +37,46 @@ fn witnesses() -> impl Iterator<Item = u64> {
     (1..=WITNESSES).map(|number| WITNESS_BIT | number)
 }
 
-/// Raft's voters for these nodes.
+/// Returns the Raft voters of a group: these nodes and the witnesses.
 pub(crate) fn conf_state(nodes: &[NodeId]) -> ConfState {
     let mut state = ConfState::default();
     state.set_voters(nodes.iter().map(|node| node.0).chain(witnesses()).collect());
     state
 }
 
-/// What one round with raft-rs wants done.
+/// The work that one `Ready` of raft-rs leaves to the replica.
 #[derive(Debug, Default)]
 pub(crate) struct Outputs {
-    /// To peers, at once.
+    /// Messages for peers that need not wait for the disk.
     pub(crate) messages: Vec<Message>,
-    /// Drop the log from here on before adding `appended`.
+    /// The index from which to truncate the local log, before adding `appended`.
     pub(crate) truncate_from: Option<u64>,
     /// New entries of the local log.
     pub(crate) appended: Vec<(Entry, EntryHash)>,
-    /// Raft's term and commit index, if its term changed.
+    /// The term and commit index to persist. Set if there are new entries, or the term has changed.
     pub(crate) hard_state: Option<(u64, u64)>,
     /// Committed entries to be applied.
     pub(crate) committed: Vec<Entry>,
 }
 
-/// A Ready whose entries are on their way to disk.
+/// A `Ready` that waits for a write to the local log.
 #[derive(Debug)]
 struct Unpersisted {
     write: u64,
     ready: u64,
-    /// The last index that is on the disk once all earlier writes are, and once this one is too.
+    /// The last index that is on disk once all earlier writes are. `last` is the same once this write is too.
     after: u64,
     last: u64,
     messages: Vec<Message>,
 }
 
-/// One replica's Raft.
+/// The raft-rs instance of one replica.
 #[derive(Debug)]
 pub(crate) struct Engine {
     node: NodeId,
     raft: Raw,
     unpersisted: VecDeque<Unpersisted>,
-    /// Highest index handed out for applying.
+    /// The highest index that has been returned for applying.
     handed: u64,
     /// The term last written to disk.
     term_written: u64,
@@ -92,11 +92,11 @@ impl std::fmt::Debug for Raw {
 }
 
 impl Engine {
-    /// A follower at `term` on this log, of which everything up to `commit` is committed and everything up to `handed`
-    /// was handed to the state machine.
+    /// Creates a follower at `term`. Its log is committed up to `commit`, and has been passed to the state machine up
+    /// to `handed`.
     ///
     /// # Panics
-    /// Unless base <= handed <= commit <= last: whoever builds an engine has checked that.
+    /// Unless `base <= handed <= commit <= last`, which the caller must have checked.
     pub(crate) fn new(node: NodeId, mut log: Log, term: u64, commit: u64, handed: u64) -> Self {
         let (base, last) = (log.base().index, log.last().index);
         assert!(base <= handed && handed <= commit && commit <= last, "engine: {base} {handed} {commit} {last}");
@@ -104,26 +104,26 @@ impl Engine {
         let config = RaftConfig {
             id: node.0,
             applied: handed,
-            // Nobody is ticked but leaders; the ballot does the work of elections.
+            // Only leaders are ticked, so the election timer never fires. The ballot replaces elections.
             election_tick: 10,
             heartbeat_tick: 1,
             check_quorum: false,
             pre_vote: false,
             max_size_per_msg: MESSAGE_BYTES,
             max_inflight_msgs: MESSAGES_IN_FLIGHT,
-            // A node that starts may have hundreds of thousands to apply: not all in one list.
+            // A starting node may have hundreds of thousands of entries to apply, so split them into batches.
             max_committed_size_per_ready: MESSAGE_BYTES,
             ..RaftConfig::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        // Fails for configurations only, and this one is constant.
+        // This fails only for an invalid configuration, and ours is constant.
         let raft = RawNode::new(&config, log, &logger).unwrap_or_else(|error| panic!("raft configuration: {error}"));
         Self { node, raft: Raw(raft), unpersisted: VecDeque::new(), handed, term_written: term }
     }
 
-    /// Gives the log back, to build another engine on it.
+    /// Returns the log, so that another engine can be built on it.
     pub(crate) fn into_log(self) -> Log {
-        // RawNode cannot be taken apart; the log is swapped out instead.
+        // `RawNode` cannot be destructured, so swap the log out.
         let Raw(mut raft) = self.raft;
         std::mem::replace(raft.mut_store(), Log::new(Entries::new(Position::START), ConfState::default()))
     }
@@ -179,15 +179,15 @@ impl Engine {
         self.is_leader() && self.raft.0.raft.commit_to_current_term()
     }
 
-    /// Steps a validated message of a peer.
+    /// Passes a validated message to raft-rs.
     pub(crate) fn step(&mut self, message: Message) {
-        // Errors concern messages of strangers and local messages, which validation has dropped already.
+        // Errors concern only unknown senders and local message types, which validation has already dropped.
         let _ = self.raft.0.step(message);
     }
 
-    /// Adds commands to the leader's log, all or none: `false` where raft-rs refuses for now.
+    /// Appends commands to the leader's log, all or none. Returns `false` if raft-rs refuses them for now.
     ///
-    /// To be given no more at once than one message to a peer holds: raft-rs sends one for each time this is called.
+    /// raft-rs sends one message per call, so pass no more than fits into one message to a peer.
     pub(crate) fn propose(&mut self, commands: impl IntoIterator<Item = Bytes>) -> bool {
         self.propose_with_contexts(commands.into_iter().map(|data| (data, Bytes::new())))
     }
@@ -201,23 +201,23 @@ impl Engine {
         self.raft.0.step(message).is_ok()
     }
 
-    /// Lets a leader's heartbeat pass.
+    /// Advances a leader's heartbeat timer. Other roles are never ticked, so raft-rs never starts an election.
     pub(crate) fn tick(&mut self) {
         if self.is_leader() {
             self.raft.0.tick();
         }
     }
 
-    /// Becomes follower at `term` or above, never below.
+    /// Becomes a follower at `term`, or at the current term if that is higher.
     pub(crate) fn follow(&mut self, term: u64) {
         let term = term.max(self.term());
         self.raft.0.raft.become_follower(term, raft::INVALID_ID);
     }
 
-    /// Stands at `term` with the witnesses' votes; whether it leads now.
+    /// Campaigns at `term`, and casts the witnesses' votes. Returns whether this node is now the leader.
     ///
-    /// The votes are ZooKeeper's: to be called only by the holder of the ballot of exactly this term, on a log that holds
-    /// everything the sealed WALs do.
+    /// W2: these votes represent ZooKeeper. The caller must hold the ballot of exactly this term, and the log must
+    /// contain every sealed WAL. Only one node can hold that ballot, so the term has at most one leader.
     pub(crate) fn stand(&mut self, term: u64) -> bool {
         assert!(self.term() + 1 == term, "stands at another term: raft={} ballot={term}", self.term());
         assert!(!self.raft.0.has_ready(), "stands with work outstanding");
@@ -235,7 +235,10 @@ impl Engine {
         self.is_leader()
     }
 
-    /// ZooKeeper holds everything up to `index` under this leadership: the witnesses acknowledge it.
+    /// Makes the witnesses acknowledge all entries up to `index`.
+    ///
+    /// W1: ZooKeeper must have acknowledged all those entries in this tenure. The witnesses and one node are a
+    /// majority, so this call can commit them.
     pub(crate) fn acknowledge(&mut self, index: u64) {
         assert!(self.is_leader() && index <= self.last(), "acknowledged by nobody: index={index}");
         for witness in witnesses() {
@@ -243,14 +246,14 @@ impl Engine {
             let known =
                 progress.filter(|progress| progress.state == ProgressState::Replicate && witness != LAST_WITNESS);
             if let Some(progress) = known {
-                // They say the same thing: to let raft-rs count the votes once is enough, at the last one's message.
+                // All witnesses acknowledge the same index, so raft-rs need count only once, on the last one's message.
                 progress.maybe_update(index);
                 continue;
             }
             let mut response = self.witness_message(witness, MessageType::MsgAppendResponse);
             response.index = index;
             self.step(response);
-            // Nothing is ever sent to a witness: keep raft-rs from building such messages.
+            // Nothing is ever sent to a witness, so keep raft-rs from building such messages.
             self.raft.0.raft.adjust_max_inflight_msgs(witness, 0);
         }
     }
@@ -264,7 +267,7 @@ impl Engine {
         message
     }
 
-    /// Entries found in the leader's WAL, stepped as if the leader had sent them: attached behind `prev`.
+    /// Appends entries that were read from the leader's WAL after `prev`, as if the leader had sent them.
     pub(crate) fn adopt(&mut self, leader: NodeId, term: u64, prev: Position, entries: &[Entry]) {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgAppend);
@@ -277,7 +280,7 @@ impl Engine {
         self.step(message);
     }
 
-    /// Everything up to `index`, which the log holds, is known to be committed.
+    /// Advances the commit index to `index`, which must be in the log and known to be committed.
     pub(crate) fn learn_commit(&mut self, leader: NodeId, index: u64) {
         assert!(index <= self.last(), "committed beyond the log: index={index}");
         let mut message = Message::default();
@@ -289,7 +292,7 @@ impl Engine {
         self.step(message);
     }
 
-    /// A peer began a new life: what it acknowledged before means nothing.
+    /// Forgets what a peer has acknowledged, because its new incarnation may have lost those entries.
     pub(crate) fn reset_progress(&mut self, peer: NodeId) {
         if !self.is_leader() {
             return;
@@ -307,8 +310,8 @@ impl Engine {
         raft.send_append(peer.0);
     }
 
-    /// Whether raft-rs knows that the peer has everything up to `told` and knows what is committed: nothing is to be
-    /// repeated.
+    /// Whether the peer has acknowledged all entries up to `told`, and the commit index, so that nothing needs
+    /// resending.
     pub(crate) fn is_up_to_date(&self, peer: NodeId, told: u64) -> bool {
         let progress = self.raft.0.raft.prs().get(peer.0);
         progress.is_some_and(|progress| progress.matched >= told && progress.committed_index >= self.commit())
@@ -319,8 +322,10 @@ impl Engine {
         self.raft.0.raft.prs().get(peer.0).map_or(0, |progress| progress.matched)
     }
 
-    /// The follower among `peers` that has most of the log, and up to where. What it was told counts if that is little, and
-    /// raft-rs takes it for one that keeps up: it will have it in a moment.
+    /// Returns the follower among `peers` with the longest log, and its last index.
+    ///
+    /// Entries in flight count too if they fit into one message and raft-rs is streaming to that follower, because it
+    /// will have them in a moment.
     pub(crate) fn most_caught_up(&self, peers: impl Iterator<Item = NodeId>) -> Option<(NodeId, u64)> {
         let progress = self.raft.0.raft.prs();
         let told = peers.filter_map(|peer| {
@@ -334,8 +339,9 @@ impl Engine {
         told.max_by_key(|(_, told)| *told)
     }
 
-    /// Takes what raft-rs has ready. `write` numbers the write that will carry this round's entries; where there is
-    /// nothing to write it is not used.
+    /// Processes the pending `Ready` of raft-rs, if there is one.
+    ///
+    /// `write` is the number of the disk write that will hold its entries. It is unused if there is nothing to write.
     pub(crate) fn round(&mut self, write: u64) -> Option<Outputs> {
         let raw = &mut self.raft.0;
         if !raw.has_ready() {
@@ -354,7 +360,7 @@ impl Engine {
             outputs.appended = raw.mut_store().append(entries.into_iter().map(from_raft));
         }
         let state = raw.raft.hard_state();
-        // The commit index alone is not worth a write: a restart takes what ZooKeeper has.
+        // The commit index alone is not worth a write: after a restart, the node catches up from ZooKeeper.
         if !outputs.appended.is_empty() || state.term != self.term_written {
             outputs.hard_state = Some((state.term, state.commit));
             self.term_written = state.term;
@@ -371,7 +377,8 @@ impl Engine {
         raw.advance_append_async(ready);
         let writes = !outputs.appended.is_empty() || outputs.hard_state.is_some();
         if writes || !self.unpersisted.is_empty() {
-            // What needs no write still waits for the writes before it: raft-rs takes a number to cover all lower ones.
+            // A `Ready` without a write still waits for earlier writes, because `on_persist_ready` covers all lower
+            // numbers.
             let write = if writes { write } else { self.unpersisted.back().map_or(write, |last| last.write) };
             let last = raw.store().last().index;
             self.unpersisted.push_back(Unpersisted { write, ready: number, after, last, messages });
@@ -383,19 +390,19 @@ impl Engine {
         Some(outputs)
     }
 
-    /// Whether there is nothing to be taken, nor to be fetched for raft-rs, until something is told it.
+    /// Whether raft-rs has no `Ready`, and has made no new request for entries or a snapshot.
     pub(crate) fn is_quiet(&self) -> bool {
         let requests = self.log().requests.borrow();
         let fetches = requests.fetch.as_ref().is_some_and(|wanted| !wanted.asked);
         !fetches && requests.archive.is_empty() && !self.raft.0.has_ready()
     }
 
-    /// The oldest write to the local log that is under way.
+    /// The number of the oldest pending write to the local log.
     pub(crate) fn unwritten(&self) -> Option<u64> {
         self.unpersisted.front().map(|first| first.write)
     }
 
-    /// The write of this number and all before it are in the local log; what may now be sent.
+    /// Reports that all writes up to number `write` are in the local log. Returns the messages that waited for them.
     pub(crate) fn persisted_to(&mut self, write: u64) -> Vec<Message> {
         let mut messages = Vec::new();
         while self.unpersisted.front().is_some_and(|first| first.write <= write) {
@@ -407,7 +414,7 @@ impl Engine {
         messages
     }
 
-    /// Payloads were fetched from disk: raft-rs asks again for what it wanted to send.
+    /// Delivers payloads that were fetched from disk, so that raft-rs retries the sends that needed them.
     pub(crate) fn on_fetched(&mut self, entries: Vec<Entry>) {
         for context in self.log_mut().fetched(entries) {
             self.raft.0.on_entries_fetched(context);

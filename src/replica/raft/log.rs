@@ -1,8 +1,8 @@
-//! The log as raft-rs reads it: in memory, so that no read can fail or block.
+//! The log as raft-rs reads it. It is in memory, so that no read blocks or meets an I/O error.
 //!
-//! What entries carry is left to the disk, the oldest first, beyond a budget and only at or below what is both applied and
-//! persisted; raft-rs, which then asks for it only to bring a peer up to date, is told that it is temporarily unavailable and
-//! asks again once it was fetched.
+//! Beyond a memory budget the oldest payloads are evicted, but only those of entries that are both applied and
+//! persisted. raft-rs needs those only for a lagging peer. It then gets `LogTemporarilyUnavailable`, and retries once
+//! they have been fetched from disk.
 
 use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
@@ -21,19 +21,19 @@ pub(crate) struct Wanted {
     pub(crate) low: u64,
     pub(crate) high: u64,
     contexts: Vec<GetEntriesContext>,
-    /// Whether the driver was asked.
+    /// Whether the fetch has been requested from the driver.
     pub(crate) asked: bool,
 }
 
-/// What raft-rs asked for that is not in memory. Behind a cell, since raft-rs reads through a shared reference.
+/// raft-rs's requests for data that is not in memory. They are in a cell, because it reads through a shared reference.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     pub(crate) fetch: Option<Wanted>,
-    /// Peers that need what lies before the log: they must fetch from the archive.
+    /// Peers that need entries from before the log's start, and must restore the stored snapshot.
     pub(crate) archive: Vec<u64>,
 }
 
-/// The in-memory log: entries, and what else raft-rs asks its storage for.
+/// The in-memory implementation of raft-rs's `Storage`.
 #[derive(Debug)]
 pub(crate) struct Log {
     entries: Entries,
@@ -43,7 +43,7 @@ pub(crate) struct Log {
     pub(crate) requests: RefCell<Requests>,
 }
 
-/// raft-rs' form of an entry.
+/// Converts an entry to raft-rs's type.
 pub(crate) fn to_raft(entry: &Entry) -> RaftEntry {
     RaftEntry {
         entry_type: EntryType::from_i32(entry.kind as i32).unwrap_or(EntryType::EntryNormal),
@@ -55,7 +55,7 @@ pub(crate) fn to_raft(entry: &Entry) -> RaftEntry {
     }
 }
 
-/// Our form of an entry.
+/// Converts an entry from raft-rs's type.
 pub(crate) fn from_raft(entry: RaftEntry) -> Entry {
     Entry {
         index: entry.index,
@@ -81,7 +81,7 @@ impl DerefMut for Log {
 }
 
 impl Log {
-    /// A log of these entries.
+    /// Creates a log with these entries.
     pub(crate) fn new(entries: Entries, voters: ConfState) -> Self {
         let (fetched, hard_state, requests) = Default::default();
         Self { entries, fetched, hard_state, voters, requests }
@@ -92,15 +92,15 @@ impl Log {
         self.voters = voters;
     }
 
-    /// Sets what raft-rs reads at its start.
+    /// Sets the term and commit index that raft-rs reads at its start.
     pub(crate) fn set_hard_state(&mut self, term: u64, commit: u64) {
         self.hard_state = HardState { term, commit, ..HardState::default() };
     }
 
-    /// Adds entries, first dropping everything from the first one's index on. Returns each with its hash.
+    /// Truncates the log at the first entry's index, and appends the entries. Returns each with its hash.
     ///
     /// # Panics
-    /// If they leave a gap or reach back before the log's beginning.
+    /// If they leave a gap, or begin at or before the log's base.
     pub(crate) fn append(&mut self, entries: impl ExactSizeIterator<Item = Entry>) -> Vec<(Entry, EntryHash)> {
         let mut added = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -114,7 +114,7 @@ impl Log {
         added
     }
 
-    /// As [`Log::append`], of entries whose hashes were found to continue this log's.
+    /// Like [`Log::append`], for entries whose hashes have been verified to continue this log.
     pub(crate) fn append_verified(&mut self, entries: &[(Entry, EntryHash)]) {
         if let Some((first, hash)) = entries.first() {
             self.truncate(first.index);
@@ -125,11 +125,11 @@ impl Log {
         }
     }
 
-    /// Takes payloads that were fetched from disk, to answer raft-rs' next question; returns who asked.
+    /// Keeps fetched payloads for raft-rs's next read. Returns the contexts of the reads that waited for them.
     pub(crate) fn fetched(&mut self, entries: Vec<Entry>) -> Vec<GetEntriesContext> {
         let requests = self.requests.get_mut();
         let Some(wanted) = requests.fetch.take() else { return Vec::new() };
-        // What was truncated or compacted meanwhile must not come back.
+        // Entries that were truncated or compacted during the fetch must not reappear.
         self.fetched = entries
             .into_iter()
             .skip_while(|entry| entry.index != wanted.low)
@@ -141,13 +141,16 @@ impl Log {
         wanted.contexts
     }
 
-    /// Forgets fetched payloads once raft-rs had its chance.
+    /// Drops the fetched payloads, after raft-rs has retried its reads.
     pub(crate) fn drop_fetched(&mut self) {
         self.fetched = Vec::new();
     }
 
-    /// At least one of the entries `low..high`, and no more of them than have `max_bytes`, encoded: raft-rs asks for everything
-    /// that a peer lacks, for every message, and a peer may lack hundreds of thousands.
+    /// Returns a prefix of the entries `low..high` that encodes to at most `max_bytes`, but at least one entry. Returns
+    /// `None` if the first payload is not in memory.
+    ///
+    /// The limit matters because for each message raft-rs asks for all that a peer lacks, which may be hundreds of
+    /// thousands of entries.
     fn stored(&self, low: u64, high: u64, max_bytes: u64) -> Option<Vec<RaftEntry>> {
         if low >= self.whole_from() {
             let last = self.reach(low, high - 1, max_bytes);
@@ -183,15 +186,15 @@ impl Storage for Log {
             None if context.can_async() => {
                 let mut requests = self.requests.borrow_mut();
                 match &mut requests.fetch {
-                    // raft-rs asks once more for each message that it would like to send meanwhile. Each peer needs one answer, and who gets none
-                    // is thought of with its next heartbeat.
+                    // raft-rs asks again for each message that it wants to send meanwhile. One context per peer is
+                    // enough, and a peer without one is retried after its next heartbeat.
                     Some(wanted) if wanted.contexts.len() >= self.voters.voters.len() => {}
                     Some(wanted) => wanted.contexts.push(context),
                     None => requests.fetch = Some(Wanted { low, high, contexts: vec![context], asked: false }),
                 }
                 Err(Error::Store(StorageError::LogTemporarilyUnavailable))
             }
-            // Entries that were not applied yet are never dropped, and raft-rs reads no others synchronously.
+            // raft-rs reads only unapplied entries synchronously, and those are never evicted.
             None => Err(Error::Store(StorageError::Unavailable)),
         }
     }
@@ -213,7 +216,7 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, _request_index: u64, to: u64) -> Result<Snapshot> {
-        // State never travels between nodes: the archive has it already, verified and fenced.
+        // Snapshots never travel between nodes. The peer restores the stored one, which is verified and fenced.
         let mut requests = self.requests.borrow_mut();
         if !requests.archive.contains(&to) {
             requests.archive.push(to);

@@ -1,21 +1,21 @@
-//! Fewer messages of raft-rs that say the same.
+//! Merges consecutive Raft messages to the same peer.
 //!
-//! raft-rs builds a message to every peer for each batch of proposals and each time something is committed, and answers each. What
-//! one turn of the core has for a peer is put together here: to a peer it looks as if the leader had been given the
-//! proposals all at once, and as if the network had lost all answers but the last.
+//! raft-rs builds a message to every peer for each batch of proposals and for each commit, and answers each of them.
+//! This module merges those of one step of the core. That is safe, because to the peer it looks as if the leader had
+//! received all proposals at once, and the network had lost all responses but the last.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::engine::MESSAGE_BYTES;
 use crate::replica::event::ENTRY_OVERHEAD;
 
-/// Puts together what can be, for each peer in order.
+/// Merges messages where possible, preserving the order for each peer.
 pub(crate) fn merged(messages: Vec<Message>) -> Vec<Message> {
     let mut list: Vec<(Message, u64)> = Vec::with_capacity(messages.len());
     for mut message in messages {
         let size = |entry: &Entry| (entry.data.len() + entry.context.len()) as u64 + ENTRY_OVERHEAD;
         let bytes = message.entries.iter().map(size).sum();
-        // Only with the last one to the same peer: between two of them nothing may change places.
+        // Merge only with the last message to the same peer, so that nothing is reordered.
         let last = list.iter_mut().rev().find(|(before, _)| before.to == message.to);
         if !last.is_some_and(|last| absorb(last, &mut message, bytes)) {
             list.push((message, bytes));
@@ -24,7 +24,7 @@ pub(crate) fn merged(messages: Vec<Message>) -> Vec<Message> {
     list.into_iter().map(|(message, _)| message).collect()
 }
 
-/// Makes the last one say what the next one does as well, if one message can.
+/// Merges `next` into `last`, if one message can express both. Returns whether it did.
 fn absorb((last, last_bytes): &mut (Message, u64), next: &mut Message, next_bytes: u64) -> bool {
     let kind = last.get_msg_type();
     if kind != next.get_msg_type() || last.term != next.term || last.from != next.from {
@@ -39,7 +39,7 @@ fn absorb((last, last_bytes): &mut (Message, u64), next: &mut Message, next_byte
             last.entries.extend(next.take_entries());
             *last_bytes += next_bytes;
         }
-        // They speak for everything before as well.
+        // An acknowledgement covers all earlier entries too.
         MessageType::MsgAppendResponse if !last.reject && !next.reject => last.index = last.index.max(next.index),
         MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse
             if last.context.is_empty() && next.context.is_empty() => {}
@@ -61,7 +61,7 @@ mod tests {
         message
     }
 
-    /// An append of entries of term 3 behind `index`, each of `bytes`.
+    /// An append of entries of term 3 after `index`, each with `bytes` of data.
     fn append(to: u64, index: u64, entries: u64, bytes: usize) -> Message {
         let mut message = message(MessageType::MsgAppend, to, index, index);
         message.log_term = 3;
@@ -70,7 +70,7 @@ mod tests {
         message
     }
 
-    /// Receiver, index before, last index and commit of each.
+    /// The receiver, previous index, last index and commit index of each merged message.
     fn shapes(messages: Vec<Message>) -> Vec<(u64, u64, u64, u64)> {
         let shape = |message: Message| {
             (
@@ -105,7 +105,7 @@ mod tests {
         let half = (MESSAGE_BYTES / 2 - ENTRY_OVERHEAD) as usize;
         let list = vec![append(2, 5, 1, half), append(2, 6, 1, half), append(2, 7, 1, 1)];
         assert_eq!(shapes(list), [(2, 5, 7, 6), (2, 7, 8, 7)]);
-        // Entries that are nearly nothing but what they take beside their data.
+        // Tiny entries, whose size is mostly overhead.
         let many = (0..4_000).map(|message| append(2, (1 << 60) + message * 100, 100, 2)).collect();
         let sizes: Vec<_> = merged(many).iter().map(|message| u64::from(message.compute_size())).collect();
         assert!(sizes.len() > 10 && sizes.iter().all(|size| *size <= MESSAGE_BYTES + 100), "{sizes:?}");

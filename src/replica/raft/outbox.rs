@@ -1,9 +1,9 @@
-//! What raft-rs has to say to peers, until they are told.
+//! Holds outgoing Raft messages until they may be sent.
 //!
-//! A follower's copy of an entry commits nothing, and whoever succeeds a leader reads in ZooKeeper what lies beyond its
-//! own log. So a leader tells its followers of entries when ZooKeeper has them, in the message that also says that they
-//! are committed: one message and one answer instead of two, and none of it while a caller waits for ZooKeeper. Few entries wait
-//! a moment for more (`leader/replication.rs`).
+//! A follower's copy of an entry commits nothing, and a candidate reads whatever its log lacks from ZooKeeper. A leader
+//! therefore sends entries only once ZooKeeper has them, in the message that also reports them as committed. That takes
+//! one message and one response instead of two, and none while a caller waits for ZooKeeper. A small batch waits
+//! briefly for more entries (`leader/replication.rs`).
 
 use bequest_recovery::planted;
 use raft::eraftpb::{Message, MessageType};
@@ -12,49 +12,52 @@ use super::engine::is_witness;
 use super::merge::merged;
 use crate::replica::event::NodeId;
 
-/// Messages of one replica's raft-rs, in order.
+/// The outgoing Raft messages of one replica, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    /// Of this step.
+    /// The messages of the current step.
     list: Vec<Message>,
-    /// Of a leader's steps before it: appends that are not to be told yet, and those behind them.
+    /// A leader's appends from earlier steps that may not be sent yet, and the appends queued behind them.
     kept: Vec<Message>,
 }
 
 impl Outbox {
     pub(crate) fn put(&mut self, messages: Vec<Message>) {
-        // Votes are ZooKeeper's, and the witnesses are told nothing: what they acknowledge is known otherwise.
+        // Votes come from ZooKeeper, and the witnesses' acknowledgements are generated locally. Neither needs a
+        // message.
         let told = |message: &Message| !is_witness(message.to) && message.get_msg_type() != MessageType::MsgRequestVote;
         self.list.extend(messages.into_iter().filter(told));
     }
 
-    /// Whether nothing was put in since it was looked through last.
+    /// Whether no message has been added since the last [`Self::take`].
     pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    /// Drops what is for this peer.
+    /// Drops all messages to this peer.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.list.retain(|message| message.to != peer.0);
         self.kept.retain(|message| message.to != peer.0);
     }
 
-    /// Takes what is to be told now. For a leader that is no entry beyond `acknowledged`, nor what follows such a message;
-    /// what is told says that everything up to `commit` is committed.
+    /// Takes the messages that may be sent now.
+    ///
+    /// A leader holds back each append with an entry beyond `acknowledged`, and later appends to the same peer. The
+    /// appends that it sends carry its current commit index.
     pub(crate) fn take(&mut self, leads: Option<Leads>) -> Vec<Message> {
         let (list, kept) = (std::mem::take(&mut self.list), std::mem::take(&mut self.kept));
         let mut told = Vec::with_capacity(kept.len() + list.len());
         for mut message in kept.into_iter().chain(list) {
             if message.get_msg_type() == MessageType::MsgAppend {
-                // What a leader had to say ends with its leadership, also where it is said late, behind a write to the disk.
+                // Appends end with the tenure that built them, even if a disk write has delayed them into a later one.
                 let Some(Leads { acknowledged, commit, .. }) = leads.filter(|leads| leads.term == message.term) else {
                     continue;
                 };
                 let last = message.entries.last().map_or(message.index, |entry| entry.index);
                 let early = last > acknowledged && !planted!(ToldBeforeZooKeeper);
                 if early || self.kept.iter().any(|before| before.to == message.to) {
-                    // raft-rs says it again and again to a peer that does not answer, as it cannot before it is told. What was said first is due
-                    // first: with the entries that came since it would be put off for ever.
+                    // raft-rs repeats an append to a peer that does not answer, and the peer cannot answer one that is
+                    // held back. Keep the first copy: if longer ones kept replacing it, it might never be sent.
                     let is_first = |before: &Message| before.to == message.to && before.index == message.index;
                     let first = self.kept.iter().position(|before| is_first(before) && !before.entries.is_empty());
                     if first.is_some_and(|first| self.kept[first].entries.len() >= message.entries.len()) {
@@ -67,7 +70,7 @@ impl Outbox {
                     self.kept.push(message);
                     continue;
                 }
-                // As if it were built now. Whoever receives it believes this of what the message reaches.
+                // As if the message were built now. The receiver commits no further than the message's last entry.
                 message.commit = message.commit.max(commit);
             }
             told.push(message);
@@ -76,11 +79,11 @@ impl Outbox {
     }
 }
 
-/// How far a leader has come.
+/// A leader's term and progress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Leads {
     pub(crate) term: u64,
-    /// The last index that followers may be told: ZooKeeper has it.
+    /// The last index that followers may receive, because ZooKeeper has it.
     pub(crate) acknowledged: u64,
     pub(crate) commit: u64,
 }
@@ -100,7 +103,7 @@ mod tests {
         message
     }
 
-    /// Receiver, index before, entries and commit of each.
+    /// The receiver, previous index, entry count and commit index of each message that may be sent.
     fn told(outbox: &mut Outbox, acknowledged: u64) -> Vec<(u64, u64, usize, u64)> {
         let told = outbox.take(Some(Leads { term: 3, acknowledged, commit: acknowledged }));
         told.into_iter().map(|message| (message.to, message.index, message.entries.len(), message.commit)).collect()
@@ -112,7 +115,7 @@ mod tests {
         outbox.put(vec![append(2, 5, 2), append(3, 5, 2), append(2, 7, 1)]);
         assert_eq!(told(&mut outbox, 6), []);
         assert_eq!(told(&mut outbox, 7), [(2, 5, 2, 7), (3, 5, 2, 7)]);
-        // That it is committed is said by a message without entries, which is for after the ones kept.
+        // An empty append announces the commit. It waits behind the held appends to the same peer.
         outbox.put(vec![append(2, 8, 0), append(3, 7, 0)]);
         assert_eq!(told(&mut outbox, 7), [(3, 7, 0, 7)]);
         assert_eq!(told(&mut outbox, 8), [(2, 7, 1, 8)]);
@@ -139,7 +142,7 @@ mod tests {
         outbox.put(vec![append(3, 9, 1), answer]);
         let kinds: Vec<_> = outbox.take(None).iter().map(Message::get_msg_type).collect();
         assert_eq!(kinds, [MessageType::MsgAppendResponse]);
-        // Nor is it said in a later one, which knows more to be committed.
+        // Nor is it sent in a later tenure, whose commit index is higher.
         let mut late = append(2, 5, 1);
         late.term = 2;
         outbox.put(vec![late]);

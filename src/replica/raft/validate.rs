@@ -13,64 +13,64 @@ use super::engine::Engine;
 use super::log::from_raft;
 use crate::replica::event::NodeId;
 
-/// Decodes raft-rs' message, whose payloads stay where they are; `None` if it is none.
+/// Decodes a Raft message without copying its payloads. Returns `None` if it is malformed.
 pub(crate) fn decode_raft(bytes: &Bytes) -> Option<Message> {
     Message::parse_from_carllerche_bytes(bytes).ok()
 }
 
-/// Encodes raft-rs' message; `None` if it cannot be (it always can).
+/// Encodes a Raft message. The `None` of an encoding error does not occur in practice.
 pub(crate) fn encode_raft(message: &Message) -> Option<Bytes> {
     message.write_to_bytes().ok().map(Bytes::from)
 }
 
-/// What a follower or leader knows of the ballot, as far as messages are concerned.
+/// The term and the holder of the newest known ballot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Holder {
     pub(crate) term: u64,
     pub(crate) node: u64,
 }
 
-/// What is to be done with a message.
+/// What to do with an incoming message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Judgement {
-    /// Step it.
+    /// Pass it to raft-rs.
     Step,
     /// Drop it.
     Drop,
-    /// Drop it, and tell the sender how far this log reaches: it believes that it reaches further.
+    /// Drop it, and tell the sender this log's last index. The sender believes that this log is longer.
     Short,
-    /// Drop it, and have the sender read the WAL: it has committed more than this leader's log holds.
+    /// Drop it, and have the sender read the WAL. It has acknowledged or committed entries beyond this leader's log.
     Long,
-    /// Drop it, and look at the ballot: it speaks of a term this node has not seen there.
+    /// Drop it, and read the ballot again. The message has a term that this node has not seen there.
     Ahead,
 }
 
-/// Whether a message from `peer` may be stepped into this engine.
+/// Decides whether a message from `peer` may be passed to this engine.
 pub(crate) fn judge(message: &Message, peer: NodeId, own: NodeId, engine: &Engine, holder: Holder) -> Judgement {
     if message.from != peer.0 || message.to != own.0 || !message.context.is_empty() || message.request_snapshot != 0 {
         return Judgement::Drop;
     }
-    // Terms come from the ballot alone. A term it does not show yet is never believed from a peer.
+    // Terms come only from the ballot, never from a peer.
     if message.term > holder.term && !planted!(TermsFromPeers) {
         return Judgement::Ahead;
     }
     let last = engine.last();
     let fits = match message.get_msg_type() {
         MessageType::MsgAppend => from_leader(message, holder) && entries_fit(message),
-        // Beyond the log's end raft-rs panics; the leader has not heard yet that this incarnation has less.
+        // raft-rs panics on a commit index beyond the log. The leader does not know yet that this incarnation has less.
         MessageType::MsgHeartbeat if message.commit > last && from_leader(message, holder) => return Judgement::Short,
         MessageType::MsgHeartbeat => from_leader(message, holder),
-        // A leader begins with all that was ever committed, unless ZooKeeper was put back.
+        // A leader begins with everything that was ever committed, unless ZooKeeper was rolled back.
         MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
             if message.term == engine.term()
                 && (message.commit > last || (message.index > last && !message.reject)) =>
         {
             return Judgement::Long;
         }
-        // A hint beyond the rejected index is none that raft-rs gives, and it counts on from there.
+        // raft-rs never sends a hint beyond the rejected index, and would resume from such a hint unchecked.
         MessageType::MsgAppendResponse => message.index <= last && message.reject_hint <= message.index,
         MessageType::MsgHeartbeatResponse => message.commit <= last,
-        // Votes are ZooKeeper's, snapshots the archive's, reads and transfers go other ways.
+        // Votes come from ZooKeeper and snapshots from storage. Reads and transfers have their own messages.
         _ => false,
     };
     if fits {
@@ -80,16 +80,16 @@ pub(crate) fn judge(message: &Message, peer: NodeId, own: NodeId, engine: &Engin
     }
 }
 
-/// Whether an append that fits comes from another history than this log, which holds some of the same entries. `before` is the hash of
-/// the sender's log at the message's index.
+/// Whether a valid append contradicts the hashes of entries that this log already has. `before` is the hash of the
+/// sender's log at the message's index.
 ///
-/// raft-rs compares index and term alone. After ZooKeeper was put back to an older state, a term may have been taken once more, with other
-/// entries: raft-rs would keep those it has, and add behind them what follows the others.
+/// raft-rs compares only index and term. After a rollback of ZooKeeper, a term may have been used twice, with different
+/// entries. raft-rs would keep the entries that it has, and append the other history's later entries to them.
 pub(crate) fn is_of_another_history(append: &Message, before: EntryHash, engine: &Engine) -> bool {
-    // Not what is committed: raft-rs may know of entries in the place of others that this log still has.
+    // Use `handed`, not the commit index: raft-rs may have committed new entries where this log still has the old ones.
     let (log, handed) = (engine.log(), engine.handed());
     let differs = |index, term, hash| {
-        // Of another term, an entry that is not committed may be replaced.
+        // An uncommitted entry of another term may be replaced.
         let held = log.position(index).filter(|held| held.term == term || index <= handed);
         held.is_some_and(|held| held.hash != hash)
     };

@@ -1,4 +1,4 @@
-//! What a group's replica says about itself.
+//! The status that a replica reports.
 
 mod cause;
 mod divergence;
@@ -20,17 +20,17 @@ pub use store::{RestoreProgress, StoreContents, StoreStatus};
 /// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// Reads ZooKeeper, before it may follow.
+    /// Recovers from ZooKeeper before it can follow: at startup, during a rebuild, or while it awaits a repair.
     Birth,
     /// Follows a leader, or waits for one.
     Follower,
-    /// Has sealed, or tries to, and is on the way to lead.
+    /// A candidate: it is sealing, or has sealed and not yet committed in its term.
     Successor,
     /// Leads and serves.
     Leader,
-    /// Gives its ballot back.
+    /// Gives up its ballot.
     Resigning,
-    /// Refused on this node. The reason tells what to mend; then the node is to be started again.
+    /// Has stopped on this node. The reason says what to fix before restarting the node or joining again.
     Stopped,
 }
 
@@ -41,11 +41,11 @@ pub enum Mode {
     Full,
     /// A leader serves, but not all nodes are linked.
     Solo,
-    /// No leader serves yet; somebody is on the way.
+    /// No leader serves yet, because a startup or a failover is in progress.
     Recovering,
-    /// This node has no ZooKeeper.
+    /// This node has no connection to ZooKeeper.
     NoKeeper,
-    /// The group is refused on this node, or the node has ended.
+    /// The group has stopped on this node, or the node itself has stopped.
     Fenced,
 }
 
@@ -58,11 +58,11 @@ pub struct SuccessionReport {
     pub bytes: u64,
     /// From the last sign of the old leader to the decision to seal.
     pub detect: Duration,
-    /// From there until the seal was won.
+    /// From then until the seal succeeded.
     pub seal: Duration,
-    /// From there until everything was read.
+    /// From then until the WALs were read.
     pub read: Duration,
-    /// From there until it was in the local log (and, where needed, the snapshot in the machine).
+    /// From then until their entries were in the local log, and any snapshot was restored.
     pub replay: Duration,
     /// The commit phase: from the end of the replay until the term's first entry was committed.
     pub stand: Duration,
@@ -71,15 +71,15 @@ pub struct SuccessionReport {
 /// A replica's role, leader and progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// What this replica does.
+    /// This replica's role.
     pub role: Role,
-    /// Raft's term here.
+    /// This replica's Raft term.
     pub term: u64,
-    /// Who leads, if known.
+    /// The leader, if known.
     pub leader: Option<Leader>,
-    /// How well the group is off.
+    /// The group's availability.
     pub mode: Mode,
-    /// Why, in words.
+    /// A human-readable explanation of the mode.
     pub reason: String,
     /// Highest index in the local log.
     pub last: u64,
@@ -87,7 +87,7 @@ pub struct GroupStatus {
     pub commit: u64,
     /// Highest index the state machine has applied.
     pub applied: u64,
-    /// Index of the newest snapshot in the archive.
+    /// Index of the newest published snapshot.
     pub snapshot: u64,
     /// Bytes of entries in the WAL.
     pub wal_bytes: u64,
@@ -97,16 +97,16 @@ pub struct GroupStatus {
     pub busy: u64,
     /// Proposals accepted since this replica was joined.
     pub proposals: u64,
-    /// Successions won on this node since the replica was joined.
+    /// Failovers to this node since the replica was joined.
     pub successions: u64,
-    /// The last of them.
+    /// The timing of the last of them.
     pub succession: SuccessionReport,
-    /// Set when stopped.
+    /// The cause, if the replica has stopped.
     pub stopped: Option<GroupError>,
 }
 
 impl GroupStatus {
-    /// Of a group that has told nothing yet, or stopped before it did.
+    /// The status of a group that has not reported one yet, or stopped before it did.
     pub(crate) fn unknown() -> Self {
         Self {
             role: Role::Stopped,

@@ -1,6 +1,6 @@
 //! Writes the leader's entries to the WAL, and reports ZooKeeper's acknowledgements to raft-rs.
 //!
-//! A new leader skips the node's append queue, because the death of one node can leave a thousand groups leaderless.
+//! A new leader skips the node's append queue, because the crash of one node can leave a thousand groups leaderless.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(super) struct Appender {
     retry_at: Option<Now>,
     /// When the WAL last made progress, or got work after being idle.
     progressed_at: Now,
-    /// A new leader skips the append queue, because a node's death can leave a thousand groups without a leader.
+    /// A new leader skips the append queue, because a node's crash can leave a thousand groups without a leader.
     takes_turns: bool,
 }
 

@@ -20,8 +20,8 @@ pub(super) const REQUESTS_MAX: usize = 8;
 const SLOW: Duration = Duration::from_millis(150);
 /// Full speed recovers while requests take less than this.
 const QUICK: Duration = Duration::from_millis(100);
-/// So many gentle requests in a row show that the next will be gentle too. Such a request is alone in flight, and delays
-/// heartbeats and liveness probes by less than fast timers tolerate.
+/// This many gentle requests in a row show that the next will be gentle too. Such a request is alone in flight, and
+/// delays heartbeats and liveness probes by less than fast timers tolerate.
 const GENTLE_REQUESTS_MIN: u32 = 4;
 
 #[derive(Debug, Default)]

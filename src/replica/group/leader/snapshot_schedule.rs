@@ -12,10 +12,11 @@ use crate::replica::event::Now;
 use crate::replica::group::shared::Shared;
 use crate::replica::notice::SnapshotCause;
 
-/// A snapshot is due when the WAL has grown by so many fifteenths of its limit. The WAL then holds two such intervals.
+/// A snapshot is due when the WAL has grown by this many fifteenths of its limit. The WAL then holds two such
+/// intervals.
 const INTERVAL: u64 = 4;
-/// A snapshot that is on schedule ends when the WAL holds so many fifteenths. The last third stays free for a burst of
-/// writes, or for a new leader that has to repeat the snapshot.
+/// A snapshot that is on schedule ends when the WAL holds this many fifteenths. The last third stays free for a burst
+/// of writes, or for a new leader that has to repeat the snapshot.
 const PLANNED_PEAK: u64 = 10;
 /// A snapshot is also due with this many WALs of earlier terms, because every new leader lists them all.
 const WALS_MAX: usize = 32;
@@ -208,7 +209,7 @@ fn fifteenths(count: u64, shared: &Shared) -> WalSize {
     WalSize { bytes: limits.wal_bytes, segments: limits.wal_segments }.scaled(count, 15)
 }
 
-/// How far the WAL can grow until it holds so many fifteenths of its limits.
+/// How far the WAL can grow until it holds `count` fifteenths of its limits.
 fn space_below(count: u64, shared: &Shared, archive: &Archive) -> WalSize {
     fifteenths(count, shared).minus(WalSize { bytes: shared.log.engine().log().bytes(), segments: archive.segments() })
 }

@@ -144,7 +144,7 @@ impl Verifier {
         let is_bad = check.tries >= TRIES;
         if is_bad {
             shared.snapshots.mark_bad(BadObject { name: check.name, what });
-            // Damage rarely comes alone, so a new round begins at once.
+            // Corruption rarely affects only one object, so a new round begins at once.
             (self.state, self.left) = (State::Resting(now), 0);
         }
         is_bad
