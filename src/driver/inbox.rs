@@ -68,11 +68,11 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// The inbox' other end, for tests that wait on their own thread.
+    /// The receiving end of the inbox, for tests that block their own thread.
     pub(crate) struct Waiting(RefCell<UnboundedReceiver<Input>>);
 
     impl Waiting {
-        /// The next input, unless there is none for so long.
+        /// The next input, or `None` after the timeout.
         pub(crate) fn recv_timeout(&self, wait: Duration) -> Option<Input> {
             let mut inputs = self.0.borrow_mut();
             async_io::block_on(async {

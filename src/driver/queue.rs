@@ -1,7 +1,7 @@
-//! Queues between the node's threads, whose receivers sleep as soon as there is nothing.
+//! Queues between the node's threads, whose receivers sleep as soon as the queue is empty.
 //!
-//! crossbeam's own blocking calls yield the processor a dozen times before they sleep. With several threads that wait for each
-//! other's small jobs, on the few cores that they share with ZooKeeper's, that took more time than the jobs themselves.
+//! crossbeam's blocking calls yield the processor a dozen times before they sleep. With several threads that exchange
+//! small jobs, on a few cores that they share with ZooKeeper, that costs more than the jobs themselves.
 
 use std::sync::atomic::{
     fence, AtomicUsize,
@@ -11,21 +11,21 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use crossbeam_channel::{RecvError, SendError, TryRecvError};
 
-/// A new queue without a bound: what is put in is bounded by who does it.
+/// Creates an unbounded queue. Its senders must limit what they have in flight.
 pub(crate) fn queue<T>() -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = crossbeam_channel::unbounded();
     let sleepers = Arc::<Sleepers>::default();
     (Sender { queue: sender, end: End(sleepers.clone()) }, Receiver { queue: receiver, sleepers })
 }
 
-/// Puts things into a queue. Clones share it.
+/// The sending end of a queue. Clones share the queue.
 pub(crate) struct Sender<T> {
-    // Dropped in this order: who is woken by the end must find that there is nobody left.
+    // The drop order matters: a receiver that `end` wakes must find the channel disconnected.
     queue: crossbeam_channel::Sender<T>,
     end: End,
 }
 
-/// Takes things out of a queue, each once. Clones share it.
+/// The receiving end of a queue. Clones share the queue, and each item goes to one of them.
 pub(crate) struct Receiver<T> {
     queue: crossbeam_channel::Receiver<T>,
     sleepers: Arc<Sleepers>,
@@ -33,18 +33,19 @@ pub(crate) struct Receiver<T> {
 
 struct End(Arc<Sleepers>);
 
-/// Receivers that found nothing.
+/// The receivers that wait on an empty queue.
 #[derive(Default)]
 struct Sleepers {
-    /// How many there are.
+    /// Their number.
     count: Mutex<usize>,
-    /// How many of them nobody has called since they last poll_pending, or more. Changed by who holds the count.
+    /// An upper bound on those that have not been notified since they last checked the queue. Written only under the
+    /// lock.
     uncalled: AtomicUsize,
     call: Condvar,
 }
 
 impl<T> Sender<T> {
-    /// Puts something in; gives it back if no receiver is left.
+    /// Sends an item, or returns it if no receiver is left.
     pub(crate) fn send(&self, item: T) -> Result<(), SendError<T>> {
         self.queue.send(item)?;
         self.end.0.call_one();
@@ -53,12 +54,12 @@ impl<T> Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Takes what is there.
+    /// Takes an item without blocking.
     pub(crate) fn try_recv(&self) -> Result<T, TryRecvError> {
         self.queue.try_recv()
     }
 
-    /// Waits for something, or until no sender is left.
+    /// Blocks until an item arrives, or no sender is left.
     pub(crate) fn recv(&self) -> Result<T, RecvError> {
         if let Ok(item) = self.try_recv() {
             return Ok(item);
@@ -68,7 +69,7 @@ impl<T> Receiver<T> {
         *count += 1;
         let result = loop {
             sleepers.uncalled.store((sleepers.uncalled.load(Relaxed) + 1).min(*count), Relaxed);
-            // Either whoever puts something in sees this, or it is seen by the look that follows.
+            // Either the sender sees this store, or the `try_recv` below sees its item.
             fence(SeqCst);
             match self.queue.try_recv() {
                 Ok(item) => break Ok(item),
@@ -88,18 +89,18 @@ impl Sleepers {
         self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Calls one of them, if not each has been called already.
+    /// Wakes one receiver, unless all have already been notified.
     fn call_one(&self) {
         fence(SeqCst);
         if self.uncalled.load(Relaxed) == 0 {
             return;
         }
-        // Who is about to sleep holds the count until it does.
+        // A receiver holds the lock until it sleeps, so it cannot miss this notification.
         let count = self.lock();
         let uncalled = self.uncalled.load(Relaxed);
         if uncalled > 0 {
             self.uncalled.store(uncalled - 1, Relaxed);
-            // Or who is called would only wake to wait for it.
+            // Unlock first, or the receiver would wake only to wait for the lock.
             drop(count);
             self.call.notify_one();
         }
@@ -108,7 +109,7 @@ impl Sleepers {
 
 impl Drop for End {
     fn drop(&mut self) {
-        // If this was the last sender, they are to find that out.
+        // If this was the last sender, the receivers must notice the disconnection.
         let _count = self.0.lock();
         self.0.call.notify_all();
     }

@@ -1,4 +1,4 @@
-//! Asks ZooKeeper single questions outside the core: before it starts, and to create a group.
+//! Sends single requests to ZooKeeper from outside the core: before the core starts, and to create a group.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bequest_recovery::keeper::{Keeper, KeeperEvent, Outcome, Request, RequestId, Urgency};
 use tokio::sync::oneshot;
 
-// The core counts its requests from 1 and never comes here.
+// Marks the IDs of these requests. The core counts its own from 1, and never reaches this bit.
 const OWN: u64 = 1 << 63;
 
-/// Whoever waits for an outcome.
+/// The callers that wait for an outcome.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     callers: Mutex<HashMap<RequestId, oneshot::Sender<Outcome>>>,
@@ -20,18 +20,18 @@ pub(crate) struct Waiting {
 /// Sends requests and waits for their outcomes.
 #[derive(Clone)]
 pub(crate) struct Requester {
-    // Whoever shuts down is the last to hold it, and closes its session.
+    // Weak, so that the shutdown holds the last reference to the client and closes its session.
     keeper: Weak<dyn Keeper>,
     waiting: Arc<Waiting>,
 }
 
 impl Waiting {
-    /// Takes an event that belongs to a request of a [`Requester`]; gives every other one back.
+    /// Delivers the outcome of a [`Requester`]'s request to its caller. Returns any other event unchanged.
     pub(crate) fn sift(&self, event: KeeperEvent) -> Option<KeeperEvent> {
         match event {
             KeeperEvent::Outcome { id, outcome, .. } if id.0 & OWN != 0 => {
                 if let Some(caller) = self.callers().remove(&id) {
-                    // Whoever asked may have gone away.
+                    // The caller may have given up.
                     let _ = caller.send(outcome);
                 }
                 None
@@ -46,13 +46,13 @@ impl Waiting {
 }
 
 impl Requester {
-    /// Requests are answered as unknown once the keeper is gone.
+    /// Once the ZooKeeper client is dropped, every request has an unknown outcome.
     pub(crate) fn new(keeper: &Arc<dyn Keeper>, waiting: Arc<Waiting>) -> Self {
         let keeper = Arc::downgrade(keeper);
         Self { keeper, waiting }
     }
 
-    /// Sends one request, once.
+    /// Sends one request, without retries.
     pub(crate) async fn request(&self, request: Request) -> Outcome {
         let gone = || Outcome::Unknown("the zookeeper client was closed".to_owned());
         let id = RequestId(OWN | self.waiting.requests.fetch_add(1, Ordering::Relaxed));

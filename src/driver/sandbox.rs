@@ -8,11 +8,11 @@ use bequest_recovery::keeper::{Keeper, KeeperEvent};
 
 use crate::node_id::NodeId;
 
-/// Receives a keeper's events. It must not block or call the keeper.
+/// Receives a ZooKeeper client's events. It must not block or call the client.
 pub(crate) type Sink = Box<dyn Fn(KeeperEvent) + Send + Sync>;
 
 pub(crate) trait Sandbox: Debug + Send + Sync + RefUnwindSafe {
-    /// Opens a session on a stand-in for ZooKeeper. Dropping the keeper closes it.
+    /// Opens a session on a stand-in for ZooKeeper. Dropping the client closes it.
     fn connect(&self, node: NodeId, sink: Sink) -> Arc<dyn Keeper>;
 
     /// Whether a peer message gets through.

@@ -30,7 +30,7 @@ const POLLS_MISSED: u32 = 50;
 /// Maximum queries queued for one state machine.
 pub(super) const QUERIES_WAITING_MAX: usize = 1 << 16;
 
-/// The threads of all machines of a node.
+/// The thread pool of a node's state machines.
 pub(crate) type Machines = Pool<Hosted>;
 
 /// A handle to a group's state machine.
@@ -41,10 +41,10 @@ pub(crate) struct Machine {
     hosted: Arc<Hosted>,
 }
 
-/// A started machine.
+/// A state machine whose recovery has begun.
 pub(crate) struct Started {
     pub(crate) machine: Machine,
-    /// Closed when the machine has been dropped and its threads have ended.
+    /// Closed when the state machine has been dropped and its threads have exited.
     pub(crate) ended: Ended,
     pub(crate) recovered: oneshot::Receiver<Result<Recovery, GroupError>>,
 }
@@ -57,11 +57,11 @@ pub(crate) struct Recovery {
     pub(crate) uses_time: bool,
 }
 
-/// Nothing is ever sent: it is closed at the end.
+/// A channel that never carries a message. It signals by closing.
 pub(crate) type Ended = Receiver<()>;
 
 impl Machine {
-    /// Begins by recovering the machine's durable state, on a thread of its own.
+    /// Starts a state machine by recovering its durable state, on a separate thread.
     pub(crate) fn start(
         pool: &Arc<Machines>,
         group: GroupNumber,
@@ -76,7 +76,7 @@ impl Machine {
         let shared = Arc::<Shared>::default();
         let hosted = Arc::new(Hosted {
             jobs,
-            // Recovering comes first.
+            // No job may run before the recovery has finished.
             busy: AtomicBool::new(true),
             poll_pending: AtomicBool::new(false),
             missed: AtomicU32::new(0),
@@ -177,7 +177,7 @@ pub(crate) struct Hosted {
     group: GroupNumber,
     inbox: Inbox,
     shared: Arc<Shared>,
-    // Places for queries.
+    // Permits for queued queries.
     queries: Arc<Semaphore>,
     // `None` while running, and after stopping.
     body: Mutex<Option<Body>>,
@@ -185,7 +185,7 @@ pub(crate) struct Hosted {
     pool: Weak<Machines>,
 }
 
-/// The machine, and what works on it.
+/// A state machine and its worker.
 struct Body {
     applier: Applier,
     worker: Worker,
@@ -210,7 +210,7 @@ impl Hosted {
     fn run(self: &Arc<Self>) {
         match self.pool.upgrade() {
             Some(pool) => pool.run(self.clone()),
-            // The node is gone.
+            // The node has stopped.
             None => self.abandon(),
         }
     }
@@ -223,7 +223,7 @@ impl Hosted {
         *lock(&self.body) = Some(body);
     }
 
-    /// Restores a snapshot on a thread of its own, and then goes on.
+    /// Restores a snapshot on a separate thread, and then returns the state machine to the pool.
     fn restore_aside(self: &Arc<Self>, restore: u64) {
         // A strong reference would keep the queue open after all handles are dropped.
         let back = Arc::downgrade(self);
@@ -264,7 +264,7 @@ impl Work for Hosted {
         // Any progress counts, however long the queue is.
         self.missed.store(0, Ordering::Relaxed);
         let Body { applier, worker, .. } = &mut body;
-        // An assertion that fails must not leave a leader behind whose machine is gone.
+        // A failed assertion must be reported, or the node would keep leading without a state machine.
         match catch_unwind(AssertUnwindSafe(|| worker.run(applier, &self.poll_pending))) {
             Ok(Next::More) => {
                 self.put(body);

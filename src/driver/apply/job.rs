@@ -24,7 +24,7 @@ impl ProposeAnswer {
         (Self { ticket: None, sender }, receiver)
     }
 
-    /// A caller that has left gets no answer. Its command has taken effect all the same.
+    /// Answers the caller, unless it has given up. Its command has taken effect either way.
     pub(crate) fn succeed(self, index: u64, answer: Answer, served: Served) {
         if let Some(ticket) = &mut { self.ticket } {
             ticket.served = Some(served);
@@ -41,7 +41,7 @@ impl ProposeAnswer {
 /// Returns a read's result. Dropping it reports that the node has stopped.
 pub(crate) type ReadAnswer = oneshot::Sender<Result<Bytes, ReadError>>;
 
-/// Where the answer of [`MachineJob::QueryStale`] goes.
+/// The channel for the answer to a [`MachineJob::QueryStale`].
 pub(crate) type StaleAnswer = oneshot::Sender<Result<(u64, Bytes), ReadError>>;
 
 /// A job for a state machine. Jobs run in order.
@@ -50,7 +50,7 @@ pub(crate) enum MachineJob {
     Joined,
     /// Makes the worker send the core a digest of each further entry.
     RecordDigests,
-    /// The answers are those of the entries with a token, in their order.
+    /// `answers` has one element for each entry with a token, in the same order.
     Apply {
         entries: Vec<Apply>,
         answers: Vec<Option<ProposeAnswer>>,

@@ -1,11 +1,11 @@
-//! The threads on which the state machines of all groups work: a few, however many groups there are.
+//! A small thread pool that runs the state machines of all groups.
 //!
-//! A thread for each group would be simpler. But with a thousand groups a node then spends most of its time on going
-//! from one thread to the next for a single small job each.
+//! A thread per group would be simpler, but a node with a thousand groups would then spend most of its time on context
+//! switches, each for one small job.
 //!
-//! A group's jobs are done in their order and one at a time: it waits for a thread, or is at work on one, or neither. For
-//! a machine that keeps its thread another is started, so that no group waits for another's code for long. Threads once
-//! started stay until the end.
+//! A group's jobs run in order, one at a time: the group is queued, running or idle. If a state machine blocks its
+//! thread, the pool starts another, so that no group waits long for another group's code. Threads exit only with the
+//! pool.
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{fence, AtomicBool, AtomicU64, Ordering};
@@ -19,25 +19,25 @@ use crate::driver::monitor::log_relay;
 use crate::driver::queue::{queue, Receiver, Sender};
 use crate::driver::sync::lock;
 
-/// How often groups are looked after that have nothing to do, and threads that do not come back.
+/// The interval at which the supervisor thread polls all tasks and checks for blocked threads.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// What is done on the pool's threads.
+/// A task that runs on the pool.
 pub(crate) trait Work: Send + Sync + 'static {
-    /// Does some of what there is to do; never on two threads at once. Whether to be put behind the others for more.
+    /// Does some work, and returns whether to be queued again for more. Never called on two threads at once.
     fn work(self: &Arc<Self>) -> bool;
 
-    /// Says, now and then, that time goes on. Must not block.
+    /// Called periodically by the supervisor thread. Must not block.
     fn poll(self: &Arc<Self>);
 
-    /// Ends what waits for a thread, as there will be none.
+    /// Ends a queued task, because the pool is closed and will never run it.
     fn abandon(&self);
 }
 
-/// A few threads, and who waits for one. The threads end when it is dropped.
+/// A few threads and their run queue. Dropping the pool ends the threads.
 pub(crate) struct Pool<W: Work> {
     shared: Arc<Shared<W>>,
-    // It ends when its sender is dropped.
+    // The supervisor thread, which exits when the sender is dropped.
     looker: Option<(crossbeam_channel::Sender<()>, JoinHandle<()>)>,
 }
 
@@ -45,7 +45,7 @@ struct Shared<W> {
     turns: Sender<Turn<W>>,
     waiting: Receiver<Turn<W>>,
     closed: AtomicBool,
-    // As many that come back there are at least.
+    // The minimum number of threads that are not blocked.
     threads_min: usize,
     threads: Mutex<Vec<Thread>>,
     everybody: Mutex<Vec<Weak<W>>>,
@@ -58,14 +58,14 @@ enum Turn<W> {
 
 struct Thread {
     handle: JoinHandle<()>,
-    // Turns begun and ended there: odd while at work.
+    // Incremented when a turn begins and when it ends, so it is odd while the thread works.
     turns: Arc<AtomicU64>,
-    // What it was when it was looked at last.
+    // The value of `turns` at the supervisor's last check.
     seen: u64,
 }
 
 impl<W: Work> Pool<W> {
-    /// Starts so many threads, and one that looks after them.
+    /// Starts this many worker threads, and the supervisor thread.
     pub(crate) fn start(threads: usize) -> std::io::Result<Arc<Self>> {
         let (turns, waiting) = queue();
         let shared = Arc::new(Shared {
@@ -76,7 +76,7 @@ impl<W: Work> Pool<W> {
             threads: Mutex::default(),
             everybody: Mutex::default(),
         });
-        // From here on, what was started is ended if anything else cannot be.
+        // If a later thread cannot be started, dropping the pool ends the earlier ones.
         let mut pool = Self { shared: shared.clone(), looker: None };
         (0..threads).try_for_each(|_| shared.add_thread())?;
         let (looking, ends) = crossbeam_channel::bounded(0);
@@ -92,19 +92,19 @@ impl<W: Work> Pool<W> {
         Ok(Arc::new(pool))
     }
 
-    /// Has it looked after from now on.
+    /// Registers a task for periodic polls.
     pub(crate) fn add(&self, work: &Arc<W>) {
         lock(&self.shared.everybody).push(Arc::downgrade(work));
     }
 
-    /// Gives it a thread as soon as there is one. It must not be waiting for one already, nor be at work.
+    /// Queues a task for the next free thread. The task must be neither queued nor running.
     pub(crate) fn run(&self, work: Arc<W>) {
         self.shared.run(work);
     }
 }
 
 impl<W: Work> Drop for Pool<W> {
-    /// Waits for the threads, each for the work it is at, unless one of them does this.
+    /// Joins all threads but the current one. Each finishes its current turn first.
     fn drop(&mut self) {
         let threads = {
             let mut threads = lock(&self.shared.threads);
@@ -117,7 +117,7 @@ impl<W: Work> Drop for Pool<W> {
         let own = std::thread::current().id();
         for thread in threads.into_iter().map(|thread| thread.handle).chain(looker) {
             if thread.thread().id() != own {
-                // A panic there has been printed.
+                // The thread's panic has already been printed.
                 drop(thread.join());
             }
         }
@@ -127,16 +127,16 @@ impl<W: Work> Drop for Pool<W> {
 
 impl<W: Work> Shared<W> {
     fn run(&self, work: Arc<W>) {
-        // The receiver is here as well: it is taken.
+        // This cannot fail, because `self` also holds the receiver.
         let _ = self.turns.send(Turn::Work(work));
-        // Either the end comes later, and finds it there, or it is seen here.
+        // Either the closing thread finds this task in the queue, or this thread sees `closed`.
         fence(Ordering::SeqCst);
         if self.closed.load(Ordering::Acquire) {
             self.abandon_all();
         }
     }
 
-    /// Nobody is left behind who waits for a thread.
+    /// Abandons all queued tasks.
     fn abandon_all(&self) {
         let mut ends = 0;
         while let Ok(turn) = self.waiting.try_recv() {
@@ -145,14 +145,14 @@ impl<W: Work> Shared<W> {
                 Turn::End => ends += 1,
             }
         }
-        // They are for threads that have not come to them yet.
+        // Put the end markers back, for the threads that have not received one yet.
         (0..ends).for_each(|_| drop(self.turns.send(Turn::End)));
     }
 
     fn add_thread(self: &Arc<Self>) -> std::io::Result<()> {
         let mut threads = lock(&self.threads);
         if self.closed.load(Ordering::Acquire) {
-            // Nobody would tell it to end.
+            // A new thread would never receive an end marker.
             return Ok(());
         }
         let (shared, turns) = (self.clone(), Arc::<AtomicU64>::default());
@@ -166,7 +166,7 @@ impl<W: Work> Shared<W> {
     fn serve(&self, turns: &AtomicU64) {
         while let Ok(Turn::Work(work)) = self.waiting.recv() {
             turns.fetch_add(1, Ordering::Relaxed);
-            // What goes wrong in there is told there; nothing may cost the others their thread.
+            // A task reports its own failures. Its panic must not cost the other tasks a thread.
             if catch_unwind(AssertUnwindSafe(|| work.work())).unwrap_or(false) {
                 self.run(work);
             } else {
@@ -176,7 +176,8 @@ impl<W: Work> Shared<W> {
         }
     }
 
-    /// With `short`, that there are too few threads was said already.
+    /// Adds threads in place of blocked ones, and polls all tasks. `short` records that a failure to add one was
+    /// logged.
     fn look_after(self: &Arc<Self>, short: &mut bool) {
         let missing = {
             let mut threads = lock(&self.threads);
@@ -205,7 +206,7 @@ impl<W: Work> Shared<W> {
             is_there
         });
         for work in there {
-            // The last one to hold it drops it.
+            // This may be the last reference, and dropping the task may panic too.
             drop(catch_unwind(AssertUnwindSafe(|| work.poll())));
             drop(catch_unwind(AssertUnwindSafe(|| drop(work))));
         }

@@ -25,13 +25,13 @@ const LIMIT: Duration = Duration::from_secs(20);
 const GROUP: GroupNumber = GroupNumber(3);
 const GATE: &[u8] = b"gate";
 
-/// Its state is the last command, its snapshots repeat that in ten chunks, and it leads when told to.
+/// A state machine whose state is the last command. A snapshot repeats it in ten chunks. `ready` allows it to lead.
 #[derive(Clone, Default)]
 struct Register {
     value: Bytes,
     ready: Arc<AtomicBool>,
     leading: Arc<AtomicBool>,
-    /// While this is locked, its snapshots do not end, nor does a query that asks for it.
+    /// While this is locked, snapshots and the query `GATE` block.
     gate: Arc<Mutex<()>>,
 }
 
@@ -103,20 +103,20 @@ fn entry(index: u64, command: &[u8]) -> Apply {
     Apply { entry: Entry { index, term: 1, kind: 0, data, context: Bytes::new() }, token: Some(Token(index)) }
 }
 
-/// Has a machine apply a command; and where its answer comes.
+/// Returns a job that applies a command, and the receiver of its answer.
 fn job(index: u64, command: &[u8]) -> (MachineJob, oneshot::Receiver<ProposeResult>) {
     let (sender, answer) = ProposeAnswer::channel();
     (MachineJob::Apply { entries: vec![entry(index, command)], answers: vec![Some(sender)] }, answer)
 }
 
-/// Asks a machine; and where its answer comes.
+/// Submits a query, and returns the receiver of its answer.
 fn ask(machine: &Machine, query: &'static [u8]) -> oneshot::Receiver<Result<Bytes, ReadError>> {
     let (sender, answer) = oneshot::channel();
     machine.ask(vec![(Bytes::from_static(query), sender)]);
     answer
 }
 
-/// Asks as much as one job takes.
+/// Submits as many queries as one job can hold.
 fn ask_many(machine: &Machine) -> Vec<oneshot::Receiver<Result<Bytes, ReadError>>> {
     let asked = (0..QUERIES_MAX).map(|_| oneshot::channel()).map(|(to, from)| ((Bytes::new(), to), from));
     let (queries, answers) = asked.unzip();
@@ -124,13 +124,13 @@ fn ask_many(machine: &Machine) -> Vec<oneshot::Receiver<Result<Bytes, ReadError>
     answers
 }
 
-/// A machine at work, and what it says.
+/// A running state machine, and the events that it reports.
 struct Bench {
     machine: Machine,
     inputs: Waiting,
     register: Register,
     ended: Ended,
-    // Its threads.
+    // Keeps the threads alive.
     _pool: Arc<Machines>,
 }
 
@@ -183,7 +183,7 @@ impl Bench {
         ask(&self.machine, b"").blocking_recv().expect("answered")
     }
 
-    /// The chunks of a snapshot of the state as it is.
+    /// Takes a snapshot of the current state, and returns its chunks.
     fn snapshot(&self) -> Vec<Bytes> {
         self.machine.submit(MachineJob::SnapshotTake { upload: 99, credit: 1000 });
         let mut chunks = Vec::new();
@@ -206,7 +206,7 @@ impl Drop for Bench {
 #[test]
 fn queries_of_one_job_are_each_answered_from_what_was_applied_before_it() {
     let bench = Bench::joined();
-    // So that all of it is in the queue before the machine gets on.
+    // Block the state machine until all jobs are queued.
     let gate = bench.register.gate.lock().expect("not poisoned");
     let mut answers = vec![ask(&bench.machine, GATE)];
     for (index, command) in [(1, b"one"), (2, b"two")] {
@@ -225,7 +225,7 @@ fn no_more_reads_wait_for_a_machine_that_is_stuck_than_there_are_places() {
     let gate = bench.register.gate.lock().expect("not poisoned");
     let stuck = ask(&bench.machine, GATE);
     let mut waiting: Vec<_> = (1..QUERIES_WAITING_MAX / QUERIES_MAX).flat_map(|_| ask_many(&bench.machine)).collect();
-    // One place is taken by the first.
+    // The first query holds one permit.
     for answer in ask_many(&bench.machine) {
         let refused = answer.blocking_recv().expect("answered at once");
         assert!(matches!(refused, Err(ReadError::Busy { .. })), "{refused:?}");
@@ -317,13 +317,13 @@ fn snapshot_chunks_come_no_faster_than_granted() {
     bench.machine.submit(MachineJob::SnapshotTake { upload: 7, credit: 2 });
     assert_eq!(bench.next(), "taken 7 at 1");
     assert_eq!((bench.next(), bench.next()), ("chunk of 7".into(), "chunk of 7".into()));
-    // The machine goes on meanwhile.
+    // The state machine keeps applying meanwhile.
     drop(bench.apply(2, b"b"));
     assert_eq!(bench.next(), "applied 2 ready=false");
     bench.machine.grant(6, 50);
     assert_eq!(bench.next_within(Duration::from_millis(50)), None, "credit of another upload");
     bench.machine.grant(7, 50);
-    // The header, and ten of the machine's.
+    // The header, and the state machine's ten chunks.
     for _ in 2..11 {
         assert_eq!(bench.next(), "chunk of 7");
     }
@@ -362,7 +362,7 @@ fn an_abandoned_snapshot_says_nothing_more() {
             bench.machine.submit(MachineJob::SnapshotAbandon { upload });
         }
     }
-    // A newer one abandons the one before it.
+    // A new snapshot abandons the previous one.
     bench.machine.submit(MachineJob::SnapshotTake { upload: 9, credit: 100 });
     assert_eq!(bench.next(), "taken 9 at 1");
     for _ in 0..11 {
@@ -386,7 +386,7 @@ fn a_machine_ends_after_the_snapshots_it_began() {
     let closed = gate.lock().expect("no panic");
     bench.machine.submit(MachineJob::Stop);
     assert_eq!(bench.ended.recv_timeout(Duration::from_millis(50)), Err(RecvTimeoutError::Timeout), "both still write");
-    // A writer that waits for its own group is not waited for in turn: nobody else is left to answer.
+    // The queue closes first. Otherwise, a snapshot thread that queries its own group would wait forever.
     let mut answered = ask(&bench.machine, b"");
     assert!(matches!(answered.try_recv(), Err(oneshot::error::TryRecvError::Closed)), "the queue is closed");
     drop(closed);
@@ -426,7 +426,7 @@ fn a_restore_that_fails_or_is_dropped_leaves_the_old_state() {
     bench.machine.submit(MachineJob::RestoreChunk { restore: 1, chunk: Bytes::from_static(b"damaged header") });
     let refused = bench.next();
     assert!(refused.contains("not restored 1:") && refused.contains("snapshot chunk damaged"), "{refused}");
-    // What was on its way to it is of no interest.
+    // The remaining jobs of the failed restore are ignored.
     bench.machine.submit(MachineJob::RestoreChunk { restore: 1, chunk: chunks[1].clone() });
     bench.machine.submit(MachineJob::RestoreFinish { restore: 1, applied: 1 });
     bench.machine.submit(MachineJob::RestoreBegin { restore: 2 });

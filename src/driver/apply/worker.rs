@@ -42,7 +42,7 @@ pub(super) const BATCH_TIME_MAX: Duration = Duration::from_millis(100);
 const COMMITS_PER_BATCH: u32 = 10;
 // Jobs after which another group has its turn; each query counts as one.
 pub(super) const JOBS_MAX: usize = 64;
-/// Queries in one job at most.
+/// The maximum number of queries in one job.
 pub(crate) const QUERIES_MAX: usize = JOBS_MAX;
 
 /// The digests that go to the core at once. Fewer wait for the next poll, so that a write costs no further input.
@@ -52,11 +52,11 @@ pub(super) static BARRIER: [u8; 1] = [0];
 
 /// What the scheduler should do after a worker's turn.
 pub(super) enum Next {
-    /// There may be more to do.
+    /// More jobs may be queued.
     More,
-    /// Nothing is left to do.
+    /// The queue is empty.
     Idle,
-    /// A snapshot is to be restored.
+    /// The restore with this number must run next.
     Restore(u64),
     End,
 }
@@ -65,7 +65,7 @@ pub(super) struct Worker {
     group: GroupNumber,
     inbox: Inbox,
     jobs: Receiver<MachineJob>,
-    // Taken from the queue already, to be done first.
+    // Jobs that were already taken from the queue. They run first.
     next: VecDeque<MachineJob>,
     joined: bool,
     // The last `ready_to_lead` reported to the core.
@@ -75,7 +75,7 @@ pub(super) struct Worker {
     // The last version that was reported to the core.
     version: u32,
     shared: Arc<Shared>,
-    // Whether the machine was told last that its node leads.
+    // Whether the state machine was last notified that its node leads.
     leads: bool,
     // A poll arrived during a restore.
     poll_deferred: bool,
@@ -249,7 +249,7 @@ impl Worker {
     }
 
     fn apply(&mut self, applier: &mut Applier, mut entries: Vec<Apply>, mut answers: Vec<Option<ProposeAnswer>>) {
-        // What has queued up is applied as one batch: one commit for all of it.
+        // Merge the queued entries into one batch, so that they share a commit.
         while entries.len() < BATCH_ENTRIES_MAX {
             match self.jobs.try_recv() {
                 Ok(MachineJob::Apply { entries: more, answers: more_answers }) => {
@@ -313,7 +313,7 @@ impl Worker {
                 true
             }
             Err(error) => {
-                // Unanswered, the callers learn that the outcome is unknown: another node may apply it.
+                // Dropping the answers reports an unknown outcome to the callers: another node may apply these entries.
                 answers.for_each(drop);
                 self.fail(error);
                 false
@@ -344,14 +344,14 @@ impl Worker {
         self.activity.watch_snapshot(stream.progress());
         let (sender, credits) = crossbeam_channel::unbounded();
         let _ = sender.send(credit);
-        // Set before the thread starts: more credit may come as soon as a chunk is out.
+        // Set this before the thread starts, because more credit may arrive as soon as the first chunk is sent.
         *lock(&self.shared.upload) = Some(Upload { number: upload, credit: sender });
         let (group, inbox) = (self.group, self.inbox.clone());
         let spawned = std::thread::Builder::new()
             .name("snapshot".into())
             .spawn(move || send_chunks(stream, upload, group, &inbox, &credits));
         match spawned {
-            // The thread ends by itself: with the last chunk, or as soon as it wants credit after being abandoned.
+            // The thread exits after the last chunk, or when it needs credit after being abandoned.
             Ok(writer) => {
                 self.writers.retain(|writer| !writer.is_finished());
                 self.writers.push(writer);
@@ -367,9 +367,9 @@ impl Worker {
         lock(&self.shared.upload).take_if(|current| current.number == upload);
     }
 
-    /// Takes a restore from its beginning to its end; the machine can do nothing else meanwhile.
+    /// Runs a whole restore. The state machine can do nothing else meanwhile.
     pub(super) fn restore(&mut self, applier: &mut Applier, restore: u64) {
-        // Told to the machine when the restore has let go of it.
+        // A change of leadership is delivered after the restore has released the state machine.
         let mut leading = None;
         let (before, mut has_chunk, mut is_disturbed) = (applier.applied(), false, false);
         let loaded = replay::load(applier, &mut || {

@@ -1,7 +1,7 @@
-//! The disk thread: writes the local logs of all groups, many effects in one write, and reads them.
+//! The disk thread, which reads and writes the local logs of all groups, and batches their writes.
 //!
-//! A write or sync that fails is never tried again: what is on the disk is not known any more, and a second sync may
-//! wrongly succeed. The node ends instead; what its disk may have lost is in ZooKeeper.
+//! A failed write or sync is never retried: the disk's contents are then unknown, and a second sync may wrongly
+//! succeed. The node stops instead. ZooKeeper has every committed entry that the disk may have lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -22,13 +22,13 @@ use crate::driver::queue::{queue, Receiver, Sender};
 use crate::error::NodeError;
 use crate::replica::event::{self, Entries, Event, GroupNumber, LocalGroup, Persist, Slot};
 
-// Effects and bytes written at once at most, so that the first of them is not answered late.
+// The limits of one batch, which bound the latency of its first write.
 const BATCH_EFFECTS_MAX: usize = 1024;
 const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
-// Bytes of entries read back at once; the core asks again for the rest.
+// The maximum size of one fetch. The core asks again for the rest.
 const FETCH_BYTES_MAX: u64 = 1024 * 1024;
 const SYNC_PAUSE: Duration = Duration::from_millis(100);
-// Between two looks whether the store still works, while nobody writes.
+// The interval between checks of the store's health while nothing is written.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// When the local log is synced to disk.
@@ -45,13 +45,13 @@ pub enum DiskSync {
 
 /// A job for the disk thread. Jobs run in order.
 pub(crate) enum DiskJob {
-    /// This group is in the store already, under this uuid.
+    /// Registers a group that the store already has, under this UUID.
     Attach(GroupNumber, Uuid),
-    /// This group writes no more. The answer follows its last write.
+    /// Unregisters a group. The answer follows its last write.
     Detach(GroupNumber, oneshot::Sender<()>),
-    /// The directory belongs to this cluster.
+    /// Records the cluster that owns the directory.
     Identity(Uuid),
-    /// What a rescue of this group must know of its notes.
+    /// Stores the part of a group's notes that a rescue needs.
     Marks(Uuid, Vec<u8>),
     EndReport(super::report_file::ReportFile),
     Persist(GroupNumber, Box<Persist>),
@@ -63,8 +63,8 @@ pub(crate) enum DiskJob {
     Stop,
 }
 
-/// The disk thread. What it is sent is bounded by what the core has in flight: it waits for [`Event::Persisted`]
-/// before it acknowledges, and its windows fill.
+/// The disk thread. The core bounds its queue: it acknowledges nothing before [`Event::Persisted`], so a slow disk
+/// fills its windows.
 pub(crate) struct Disk {
     pub(crate) jobs: Sender<DiskJob>,
     pub(crate) sync: DiskSync,
@@ -74,7 +74,7 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn start(store: Store, node: u64, sync: DiskSync, inbox: Inbox) -> std::io::Result<Self> {
         let (jobs, receiver) = queue();
-        // One place: a sync covers all writes before it, so at most one more is wanted while one is under way.
+        // One slot suffices: a sync covers all earlier writes, so at most one more is needed while one runs.
         let (dirty, dirt) = crossbeam_channel::bounded(1);
         let syncer = Syncer { store: store.clone(), dirt, inbox: inbox.clone() };
         let (told_by_writer, told_by_syncer) = (inbox.clone(), inbox.clone());
@@ -91,18 +91,18 @@ impl Disk {
     }
 }
 
-/// Returns when everything asked for before is written and synced, and the store let go of.
+/// Blocks until all queued jobs are written and synced, and the store is released.
 impl Drop for Disk {
     fn drop(&mut self) {
         let _ = self.jobs.send(DiskJob::Stop);
         for thread in self.threads.drain(..) {
-            // A panic there has been printed; this thread is ending too.
+            // The thread's panic has already been printed, and the node is stopping anyway.
             let _ = thread.join();
         }
     }
 }
 
-/// Runs `work`. An assertion that fails there ends the node, as a disk that fails does: it would not persist anything any more.
+/// Runs `work`. A panic stops the node, as a disk failure does, because nothing would be persisted any more.
 fn watched(inbox: &Inbox, work: impl FnOnce()) {
     log_relay::install();
     if catch_unwind(AssertUnwindSafe(work)).is_err() {
@@ -158,7 +158,7 @@ impl Writer {
         }
     }
 
-    /// Writes this effect and those queued directly behind it; returns the first job that is none.
+    /// Writes this effect and the writes queued directly behind it. Returns the next job, if it has already taken one.
     fn write(
         &mut self,
         group: GroupNumber,
@@ -171,10 +171,11 @@ impl Writer {
         let mut next = Some(DiskJob::Persist(group, persist));
         while let Some(DiskJob::Persist(group, persist)) = next {
             done.insert(group, persist.number);
-            // A whole log that was read from ZooKeeper is one effect, and as one write would be held in memory several times over.
+            // A whole log that was read from ZooKeeper is one effect. Writing it at once would hold several copies in
+            // memory.
             for part in persist.parts(BATCH_BYTES_MAX) {
                 if bytes >= BATCH_BYTES_MAX {
-                    // What follows says for all of it whether it is to be synced.
+                    // If a sync is needed, that of the final write covers this one too.
                     self.store.write(&std::mem::take(&mut batches), false)?;
                     bytes = 0;
                 }
@@ -186,7 +187,7 @@ impl Writer {
         }
         self.store.write(&batches, self.sync == DiskSync::BeforeAcknowledging)?;
         if self.sync == DiskSync::Background {
-            // Full means that a sync is wanted already.
+            // If the channel is full, a sync is already requested.
             let _ = self.dirty.try_send(());
         }
         for (group, number) in done {
@@ -241,7 +242,7 @@ fn core_entry(entry: LogEntry) -> Entry {
     Entry { index, term, kind: u32::from(kind), data, context }
 }
 
-/// A group's log as the core knows it.
+/// Converts a stored log to the core's type.
 pub(crate) fn local_group(log: LocalLog) -> LocalGroup {
     let LocalLog { meta, base, hard_state, known, slots, entries } = log;
     let base = Position { index: base.index, term: base.term, hash: EntryHash(base.hash) };
@@ -263,7 +264,7 @@ pub(crate) fn local_group(log: LocalLog) -> LocalGroup {
     }
 }
 
-/// Syncs in the background what was written without.
+/// Syncs the log in the background, and checks the store's health.
 struct Syncer {
     store: Store,
     dirt: crossbeam_channel::Receiver<()>,
@@ -275,18 +276,19 @@ impl Syncer {
         loop {
             let synced = match self.dirt.recv_timeout(CHECK_PAUSE) {
                 Ok(()) => self.store.sync(),
-                // Nobody may write for long.
+                // Check the store even if nothing is written for a long time.
                 Err(crossbeam_channel::RecvTimeoutError::Timeout) => Ok(()),
-                // The writer syncs itself when it stops, so there is nothing left to do when it is gone.
+                // The writer syncs before it stops, so nothing is left to do.
                 Err(crossbeam_channel::RecvTimeoutError::Disconnected) => return,
             };
-            // A state machine that met a failing disk told only whoever asked it, and RocksDB tells only who writes to it.
+            // A state machine reports a disk failure only to its caller, and RocksDB only to a writer, so ask the
+            // store.
             if let Err(error) = synced.and_then(|()| self.store.check()) {
                 tracing::error!(%error, "local disk failed");
                 self.inbox.put(Input::Fatal(NodeError::Disk { message: error.to_string() }));
                 return;
             }
-            // What is written meanwhile is synced together.
+            // The writes during this pause share the next sync.
             let _ = crossbeam_channel::after(SYNC_PAUSE).recv();
         }
     }

@@ -97,7 +97,7 @@ fn a_large_effect_is_written_in_parts_each_of_which_may_be_the_last_before_a_dea
         assert_eq!(log.known.is_some(), place == parts.len(), "after part {place}");
         assert_eq!(last == entries, place == parts.len(), "after part {place}");
     }
-    // All at once it comes to the same, and is answered once.
+    // Submitted whole, the write has the same result, and is acknowledged once.
     let whole = Persist { birth: birth(2), ..whole };
     disk.jobs.send(DiskJob::Persist(GroupNumber(2), Box::new(whole))).expect("runs");
     assert!(matches!(inputs.recv_timeout(LIMIT), Some(Input::Event(Event::Persisted { number: 3, .. }))));
@@ -130,7 +130,7 @@ fn a_write_that_fails_ends_the_node_and_is_not_tried_again() {
     assert!(matches!(inputs.recv_timeout(LIMIT), Some(Input::Event(Event::Persisted { number: 1, .. }))));
     store.condemn("the test says so");
     disk.jobs.send(DiskJob::Persist(GroupNumber(1), persist(2, 2, 1))).expect("queued");
-    // From the writer, or from the thread that syncs if it came first.
+    // The error comes from the writer, or from the sync thread if that noticed first.
     match inputs.recv_timeout(LIMIT).expect("an end") {
         Input::Fatal(NodeError::Disk { message }) => assert!(message.contains("the test says so"), "{message}"),
         Input::Event(Event::Persisted { number, .. }) => panic!("acknowledged {number} after the disk failed"),

@@ -1,7 +1,8 @@
-//! Polls what was woken while it was polled again, before its thread asks the system for news.
+//! Re-polls a future that was woken during its own poll, skipping the reactor's system calls.
 //!
-//! On the core's thread one thing leads to the next: an answer of ZooKeeper's to a turn of the core, and that to a request. Its
-//! executor would look at all sockets and timers in between, five system calls each time, of which most find nothing.
+//! On the core's thread, one event causes the next: a response from ZooKeeper causes a turn of the core, and that
+//! causes a request. Between them the executor would check all sockets and timers, with five system calls that mostly
+//! find nothing.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,28 +10,28 @@ use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// Polls in a row. Where there is always more to do, the second one ends a turn of the core (`raft.rs`).
+/// The maximum number of consecutive polls. Under constant load, the second one ends a turn of the core (`raft.rs`).
 const POLLS_MAX: usize = 2;
 
-/// The future, polled as often as that may help.
+/// A future that is polled again at once if it was woken during its poll.
 pub(crate) struct Eager<F> {
     future: Pin<Box<F>>,
     bell: Arc<Bell>,
     waker: Waker,
 }
 
-/// Who calls for the future's next poll.
+/// The waker of the inner future, which records wake-ups.
 #[derive(Default)]
 struct Bell {
     state: AtomicU8,
-    /// Whoever polls.
+    /// The executor's waker.
     outer: Mutex<Option<Waker>>,
 }
 
-/// Nobody polls: who rings wakes whoever does.
+/// No poll is running, so a wake-up must be passed on to the executor.
 const IDLE: u8 = 0;
 const POLLED: u8 = 1;
-/// Rung, and not polled since.
+/// Woken, and not polled since.
 const RUNG: u8 = 2;
 
 impl<F: Future> Eager<F> {
@@ -56,7 +57,7 @@ impl<F: Future> Future for Eager<F> {
                 return Poll::Pending;
             }
         }
-        // It stays rung: nobody needs to wake who polls again.
+        // The state stays at woken, so further wake-ups do not disturb the executor before its next poll.
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -100,7 +101,8 @@ mod tests {
         }
     }
 
-    /// Polls a future that rings for itself so many times; returns how often it was polled, and who polls was woken.
+    /// Polls a future that wakes itself this many times. Returns the numbers of its polls and of the executor's
+    /// wake-ups.
     fn polled(rings: usize) -> (usize, usize) {
         let mut polls = 0;
         let calls = Arc::<Calls>::default();

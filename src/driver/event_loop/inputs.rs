@@ -147,7 +147,7 @@ mod tests {
                 });
                 drop(inputs);
             });
-            // The inbox is still there, as it is with a caller who waits.
+            // The inbox still exists, as it does while a caller waits.
             assert_eq!(waiting.available_permits(), 1 << 20);
         }
     }

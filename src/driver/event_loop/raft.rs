@@ -120,7 +120,7 @@ pub(super) async fn run(driver: Driver) {
         NodeState::Failed(error) => tracing::error!(%error, "node stopped"),
         _ => close_session.await,
     }
-    // Closes the peer port and all links: the other nodes notice at once.
+    // This closes the peer port and all links, which the other nodes notice at once.
     drop(runtime);
     drop(lifeline);
     log_relay::flush();
@@ -357,7 +357,7 @@ impl EventLoop<'_> {
         }
         for effect in effects {
             if !matches!(effect, Effect::Query(..)) {
-                // Before any other effect: the machine's queue keeps the order of the effects.
+                // Flush before any other effect, so that the state machine's queue keeps the order of the effects.
                 self.groups.flush_queries();
             }
             match effect {

@@ -1,4 +1,4 @@
-//! What the event loop tells the rest of its node about itself.
+//! The state that the event loop publishes to the rest of the node.
 
 use crate::error::NodeError;
 use crate::wire::handshake::Identity;
@@ -10,9 +10,9 @@ pub(crate) enum NodeState {
     Starting,
     /// Registered under this identity.
     Registered(Identity),
-    /// Shut down as asked for.
+    /// Shut down on request.
     ShutDown,
-    /// Cannot go on.
+    /// Stopped by an error.
     Failed(NodeError),
 }
 

@@ -24,7 +24,7 @@ pub(crate) struct RaftThread {
     waiting: Option<(oneshot::Sender<Driver>, JoinHandle<()>)>,
 }
 
-/// What runs on the thread beside the core. A task that panics ends by itself.
+/// The tasks that run on the thread beside the core. A panic ends only its own task.
 struct Tasks(Arc<Executor<'static>>);
 
 impl Spawn for Tasks {
@@ -34,7 +34,7 @@ impl Spawn for Tasks {
 }
 
 impl RaftThread {
-    /// Starts the thread; clocks are those of the runtime `io`.
+    /// Starts the thread. Its timers come from the runtime `io`.
     pub(crate) fn start(io: Handle) -> std::io::Result<Self> {
         let own = Tasks(Arc::default());
         let tasks = Arc::downgrade(&own.0);
@@ -54,7 +54,7 @@ impl RaftThread {
         Ok(Self { tasks, waiting: Some((begin, thread)) })
     }
 
-    /// Has the thread run this, until it is done or the thread ends. It must never block.
+    /// Runs a task on the thread, until it completes or the thread exits. The task must never block.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(tasks) = self.tasks.upgrade() {
             tasks.spawn(task).detach();
@@ -75,7 +75,7 @@ impl Drop for RaftThread {
     fn drop(&mut self) {
         if let Some((begin, thread)) = self.waiting.take() {
             drop(begin);
-            // A panic there has been printed.
+            // The thread's panic has already been printed.
             drop(thread.join());
         }
     }

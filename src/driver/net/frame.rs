@@ -9,7 +9,8 @@ use tokio::time::timeout;
 
 use crate::wire::frame::{FrameError, Header, HEADER_BYTES};
 
-/// Reads one frame of at most `limit` bytes of payload. However long it takes, no part of it may take longer than `silence`.
+/// Reads a frame with a payload of at most `limit` bytes. Fails if no byte arrives for `silence`, but has no total
+/// timeout.
 pub(crate) async fn read_frame(
     reader: &mut (impl AsyncRead + Unpin),
     limit: usize,

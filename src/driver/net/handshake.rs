@@ -1,4 +1,4 @@
-//! Hello and welcome over a connection.
+//! Sends and receives the handshake's messages.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::frame::read_frame;
 use crate::wire::frame::{put_frame, FrameError, HEADER_BYTES};
 use crate::wire::handshake::{HandshakeError, Hello, Welcome, HANDSHAKE_BYTES_MAX};
 
-/// Whoever waits for a handshake has a limit for all of it, which is shorter.
+/// Only a backstop: callers put a shorter timeout on the whole handshake.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> Result<Hello, HandshakeError> {
@@ -38,7 +38,7 @@ pub(crate) async fn write(
 }
 
 async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Bytes, HandshakeError> {
-    // Nothing follows a handshake before it is answered, so reading exactly its bytes leaves none behind.
+    // Read no more than a handshake's bytes. Nothing else is sent before it is answered, so no later data is lost.
     let limit = (HANDSHAKE_BYTES_MAX + HEADER_BYTES) as u64;
     Ok(read_frame(&mut stream.take(limit), HANDSHAKE_BYTES_MAX, SILENCE_MAX).await?)
 }

@@ -1,7 +1,7 @@
-//! Watches a peer's lifeline: a connection that ends sooner than the link when the peer's process is killed.
+//! Watches a peer's lifeline: a connection that closes sooner than the link when the peer's process is killed.
 //!
-//! An end alone proves nothing; that the port then refuses does, for a port where the process has answered before.
-//! Whatever else happens, nothing is known, and the link's own end will tell.
+//! A closed connection alone proves nothing. The process counts as dead only if a port on which it has answered then
+//! refuses a connection. Any other result is inconclusive, and leaves the detection to the link.
 
 use std::future::{pending, Future};
 use std::io::{Error, ErrorKind, Result};
@@ -16,7 +16,7 @@ use super::reconnect::{was_reset, CONNECT_LIMIT, FAST_RETRIES_MAX, GOOD_LINK_MIN
 use super::stream::Stream;
 use crate::wire::handshake::Lifeline;
 
-/// Returns when the process at the other end of the link is dead, if its lifeline shows it; otherwise never.
+/// Completes when the peer's lifeline shows that its process is dead. Otherwise it never completes.
 pub(super) fn death(link: &Stream, lifeline: Option<Lifeline>) -> impl Future<Output = ()> + Send + 'static {
     let peer = link.peer_addr();
     async move {
@@ -31,17 +31,17 @@ pub(super) fn death(link: &Stream, lifeline: Option<Lifeline>) -> impl Future<Ou
     }
 }
 
-/// Returns when the process is dead, or why there is no telling.
+/// Returns `Ok` when the process is dead, or an error if the lifeline cannot show that.
 async fn watch(address: SocketAddr, nonce: u64) -> Result<()> {
     let mut answered = false;
     let mut fast_retries = FAST_RETRIES_MAX;
     loop {
         let began = Instant::now();
         match hold(address, nonce).await {
-            // Its end, or that of one connection among too many.
+            // The process may have died, or only have dropped one of too many connections. Reconnect to find out.
             Ok(()) => answered = true,
             Err(error) if answered && error.kind() == ErrorKind::ConnectionRefused => return Ok(()),
-            // It was accepted by a port that was about to close.
+            // The port accepted the connection just before it closed.
             Err(error) if answered && was_reset(&error) => {}
             Err(error) => return Err(error),
         }
@@ -55,7 +55,7 @@ async fn watch(address: SocketAddr, nonce: u64) -> Result<()> {
     }
 }
 
-/// Connects, and returns when the connection ends.
+/// Connects, checks the nonce, and returns when the connection closes.
 async fn hold(address: SocketAddr, nonce: u64) -> Result<()> {
     let greeted = async {
         let mut connection = TcpStream::connect(address).await?;

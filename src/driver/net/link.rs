@@ -1,4 +1,4 @@
-//! One established connection to a peer: what is queued goes out, what comes in is delivered, until it ends.
+//! An established connection to a peer. It sends queued messages and delivers received ones, until it closes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
@@ -12,32 +12,31 @@ use super::frame::read_frame;
 use super::stream::Stream;
 use crate::wire::frame::{put_frame, FrameError, FRAME_BYTES_MAX};
 
-// What waits for a peer that does not read. Raft sends again what it misses, so more would only be older.
+// The send queue's limits, for a peer that does not read. Raft resends what is dropped, so more would only add delay.
 const QUEUE_MESSAGES_MAX: usize = 4096;
 const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const _: () = assert!(QUEUE_BYTES_MAX > FRAME_BYTES_MAX);
 
-// What one peer may have delivered and the raft thread not yet taken; beyond it the peer's bytes stay in its socket.
+// The limit on one peer's messages that wait for the Raft thread. Further bytes stay in the socket.
 const DELIVERED_UNITS_MAX: usize = 16 * 1024;
 const DELIVERED_UNIT_BYTES: usize = 1024;
 const _: () = assert!(DELIVERED_UNITS_MAX * DELIVERED_UNIT_BYTES > FRAME_BYTES_MAX);
 
-// An empty frame when there is nothing to say, so that silence means that the connection is gone. Without it a
-// connection that lost its network would wait for the kernel's next retransmission, up to two minutes after the
-// network is back.
+// An idle link sends empty frames, so that silence means a broken connection. Otherwise, a connection that lost its
+// network would wait for the kernel's next retransmission, up to two minutes after the network is back.
 const KEEPALIVE: Duration = Duration::from_millis(500);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 const WRITE_BYTES_MAX: usize = 256 * 1024;
 
-/// The way to a peer's writer: bounded in messages and bytes, never waits.
+/// A link's send queue. It is bounded in messages and bytes, and never blocks.
 #[derive(Debug)]
 pub(crate) struct SendQueue {
     sender: mpsc::Sender<Bytes>,
     bytes: Arc<AtomicUsize>,
 }
 
-/// What [`run`] takes messages from.
+/// The receiving end of a [`SendQueue`], which [`run`] drains.
 #[derive(Debug)]
 pub(crate) struct Queued {
     receiver: mpsc::Receiver<Bytes>,
@@ -51,13 +50,13 @@ pub(crate) fn queue() -> (SendQueue, Queued) {
 }
 
 impl SendQueue {
-    /// Queues a message unless the queue is full; says whether it did.
+    /// Queues a message. Returns `false` if the queue is full or closed.
     pub(crate) fn push(&self, message: Bytes) -> bool {
         let length = message.len();
         if self.bytes.load(Ordering::Relaxed) + length > QUEUE_BYTES_MAX {
             return false;
         }
-        // Added first: the writer may take the message, and subtract, before this returns.
+        // Add first, because the writer may take the message and subtract before this function returns.
         self.bytes.fetch_add(length, Ordering::Relaxed);
         let queued = self.sender.try_send(message).is_ok();
         if !queued {
@@ -67,7 +66,7 @@ impl SendQueue {
     }
 }
 
-/// Runs the connection until it ends; returns why. `deliver` says whether it wants more.
+/// Runs the connection until it ends, and returns the cause. `deliver` returns `false` to end it.
 pub(crate) async fn run(
     stream: Stream,
     queued: Queued,
@@ -126,7 +125,7 @@ async fn write(mut writer: impl AsyncWrite + Unpin, mut queued: Queued) -> Frame
                 Err(_) => break,
             }
         }
-        // TLS keeps what the socket did not take until it is flushed.
+        // TLS buffers what the socket did not accept until it is flushed.
         if let Err(error) = async {
             writer.write_all(&buffer).await?;
             writer.flush().await

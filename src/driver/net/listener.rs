@@ -1,4 +1,4 @@
-//! Accepts connections on the peer port, and lets nobody hold on to it without saying who they are.
+//! Accepts connections on the peer port, and closes those that do not complete a handshake in time.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::wire::handshake::{HandshakeError, Hello, Welcome};
 
 // Connections that have not identified themselves yet. A node needs a handful at a time.
 const HANDSHAKES_MAX: usize = 64;
-// Wait when no connection can be accepted, for instance for want of file descriptors.
+// The pause after a failed accept, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Accepts for ever.
+/// Accepts connections forever.
 pub(crate) async fn listen(peers: Peers, listener: TcpListener) {
     let handshakes = Handshakes::new(HANDSHAKES_MAX, HANDSHAKE_LIMIT);
     let mut refused = false;
@@ -24,7 +24,7 @@ pub(crate) async fn listen(peers: Peers, listener: TcpListener) {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Once for each shortage: it may last, and the log may be on a disk.
+                // Warn once per shortage, because it may last and the warnings could fill a disk.
                 if !std::mem::replace(&mut refused, true) {
                     tracing::warn!(%error, "cannot accept peer connections, retrying");
                 }
@@ -54,7 +54,7 @@ async fn accept(peers: &Peers, stream: TcpStream, address: SocketAddr) {
         Ok(Some(hello)) => drop(peers.establish(hello.node(), hello.incarnation(), hello.lifeline(), stream)),
         Ok(None) => {}
         Err(error) => {
-            // Counted before the connection is closed, so that the other side finds it counted.
+            // Count it before closing, so that a client that sees the close also sees the count.
             if error.is_bad_frame() {
                 peers.shared.counters.count_bad_frame();
                 if let (Some(tls), Stream::Plain(_)) = (&peers.shared.tls, &stream) {

@@ -1,13 +1,15 @@
-//! The links to the other nodes: who dials, who listens, and what is told when one ends.
+//! The links to other nodes: dialing them, accepting them, and reporting their end.
 //!
-//! There is one link for each pair of nodes: the higher ID dials at once, and the lower one after a second without a
-//! link, because its own name may not resolve until it is linked and ready. When an established link ends,
-//! both sides find out at once whether the peer's address still accepts connections; if not, its process is dead, and
-//! the core is told ([`LinkEvent::Refused`]), once until the next completed handshake. A peer's lifeline may show that
-//! its process is dead while the link still seems alive; then the link is ended here, and the same is told.
+//! Each pair of nodes has one link. The higher ID dials at once. The lower ID dials after a second without a link,
+//! because its own name may not resolve until it is linked and ready.
 //!
-//! For each peer, events are delivered in order: up, messages, down. All of them are sent under the lock of the table,
-//! so no message of an ended link can follow its end.
+//! When a link ends, both sides check at once whether the peer's address still accepts connections. If not, its process
+//! is dead, and the core receives [`LinkEvent::Refused`], at most once per completed handshake. A peer's lifeline may
+//! show that the process is dead while the link still seems alive. The link is then closed, and the core receives the
+//! same event.
+//!
+//! Each peer's events are delivered in order: up, messages, down. All are sent under the table's lock, so no message
+//! can follow the end of its link.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -40,10 +42,10 @@ const DIAL_BACK_DELAY: Duration = Duration::from_secs(1);
 const LOOKUP_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const LOOK_UP_LIMIT: Duration = Duration::from_secs(15);
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
-// How long after a link's end a refusal is still waited for.
+// How long after a link's end the peer's port is probed for a refusal.
 const SUSPICION_LIMIT: Duration = Duration::from_secs(2);
 pub(crate) const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
-// Peers a node can have: far more than a cluster of groups of seven needs, and a bound for what is kept per peer.
+// A bound on the per-peer state. It is far more than a cluster with groups of seven needs.
 const PEERS_MAX: usize = 256;
 
 /// All links of this node. Clones share them.
@@ -55,7 +57,7 @@ pub(crate) struct Peers {
 pub(crate) struct Shared {
     pub(crate) me: NodeId,
     pub(crate) nonce: u64,
-    /// The port of this process' own, if it has one.
+    /// The port of this process's lifeline, if it has one.
     pub(crate) lifeline: Option<u16>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) tls: Option<PeerTls>,
@@ -73,12 +75,12 @@ struct Peer {
     // The peer's end of the newest link.
     linked_ip: Option<IpAddr>,
     dialer: bool,
-    // Whether a refusal means the end of a process that was there, and is news: after a completed handshake, once.
+    // Whether to report a refused connection. It indicates a crash only after a completed handshake, and only once.
     armed: bool,
     suspicion: Option<AbortHandle>,
 }
 
-// Whom to link to, as the core said last.
+// The incarnation and address to link to, from the core's latest `Dial`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Order {
     incarnation: Incarnation,
@@ -95,7 +97,7 @@ struct Link {
 }
 
 impl Peers {
-    /// Until [`identify`](Self::identify) only probes are answered.
+    /// Until [`identify`](Self::identify) is called, only probes are answered.
     pub(crate) fn new(
         me: NodeId,
         nonce: u64,
@@ -110,7 +112,7 @@ impl Peers {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Tells who this node is from now on.
+    /// Sets the identity that this node presents in handshakes.
     pub(crate) fn identify(&self, identity: Identity) {
         self.shared.identity.send_replace(Some(identity));
     }
@@ -145,10 +147,10 @@ impl Peers {
         }
     }
 
-    /// Queues a message on the peer's link; drops it where there is none or the queue is full.
+    /// Queues a message on the peer's link. Drops it if there is no link, or its queue is full.
     pub(crate) fn send(&self, peer: NodeId, message: Bytes) {
         if message.len() > FRAME_BYTES_MAX || message.is_empty() {
-            // The core's own bounds keep messages far below. Dropping one is what a network may do.
+            // The core's limits keep messages far smaller. Dropping one is safe, because the network may do so too.
             tracing::error!(bytes = message.len(), limit = FRAME_BYTES_MAX, "dropped a peer message of invalid size");
             return;
         }
@@ -185,7 +187,7 @@ impl Peers {
         let mut identities = self.shared.identity.subscribe();
         let mut back_off = BACK_OFF.min;
         let (mut failures, is_lower) = (FailureLog::default(), self.shared.me < peer);
-        // Attempts that may still be made without a pause.
+        // The remaining retries without back-off.
         let mut fast_retries = 0;
         while orders.has_changed().is_ok() {
             if is_lower {
@@ -202,7 +204,7 @@ impl Peers {
                 Ok(mut link) => {
                     failures.last = None;
                     let began = Instant::now();
-                    // Aborted by a newer link or order, or ended by itself: either way this one is over.
+                    // Wait until the link ends, whether it fails or a newer link or `Dial` replaces it.
                     let _ = link.changed().await;
                     if began.elapsed() >= GOOD_LINK_MIN {
                         back_off = BACK_OFF.min;
@@ -262,12 +264,12 @@ impl Peers {
         link.ok_or(HandshakeError::Stranger("an incarnation that has ended"))
     }
 
-    /// Whether a link to this incarnation would be taken. The answer may change until [`establish`](Self::establish).
+    /// Whether a link to this incarnation would be accepted now. [`establish`](Self::establish) checks again.
     pub(crate) fn would_establish(&self, peer: NodeId, incarnation: Incarnation) -> bool {
         entry(&mut self.table(), peer).is_some_and(|entry| entry.takes(incarnation))
     }
 
-    /// Takes a connection whose handshake is complete as the peer's link, in place of any other.
+    /// Makes a connection the peer's link after its handshake, replacing any other. Returns `None` if it is rejected.
     pub(crate) fn establish(
         &self,
         peer: NodeId,
@@ -287,12 +289,12 @@ impl Peers {
         let number = entry.links;
         let (queue, queued) = link::queue();
         let peers = self.clone();
-        // The task cannot deliver anything before this function is left: it needs the lock for it.
+        // The task needs the lock to deliver a message, so none can precede the `Up` event.
         let task = self.shared.runtime.spawn(async move {
             let deliver = |message, permit| peers.deliver(peer, number, message, permit);
             let death = lifeline::death(&stream, lifeline);
             tokio::select! {
-                // What a dead process said last has mostly arrived, and is delivered first.
+                // Deliver a dead process's last messages first. Most of them have already arrived.
                 biased;
                 error = link::run(stream, queued, deliver) => peers.ended(peer, number, &error),
                 () = death => peers.died(peer, number),
@@ -330,7 +332,7 @@ impl Peers {
         }
     }
 
-    /// The peer's process is dead, whatever its sockets still look like.
+    /// Handles a crash that the lifeline has shown, although the link may still seem alive.
     fn died(&self, peer: NodeId, number: u64) {
         let mut table = self.table();
         let current = |entry: &&mut Peer| entry.link.as_ref().is_some_and(|link| link.number == number);
@@ -340,7 +342,7 @@ impl Peers {
         self.report_refused(peer, entry);
     }
 
-    /// Finds out whether the peer that dialed this node is still there.
+    /// Probes a peer with a higher ID after its link has ended, to find out whether its process is dead.
     async fn suspect(self, peer: NodeId, number: u64, order: Order) {
         let began = Instant::now();
         let (mut pause, mut fast_retries) = (BACK_OFF.min, FAST_RETRIES_MAX);
@@ -372,7 +374,7 @@ impl Peers {
     }
 
     fn report_refused(&self, peer: NodeId, entry: &mut Peer) {
-        // A link that came up meanwhile has disproved it.
+        // A link that has come up meanwhile shows that the peer is alive.
         if entry.link.is_none() && std::mem::take(&mut entry.armed) {
             tracing::debug!(peer = peer.0, "connection refused");
             self.report(peer, LinkEvent::Refused);
@@ -391,7 +393,7 @@ impl Peers {
     }
 
     fn table(&self) -> MutexGuard<'_, HashMap<NodeId, Peer>> {
-        // No code panics while it holds the lock and has the table half changed.
+        // No code panics while the table is half updated, so a poisoned lock is safe to use.
         self.shared.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -445,12 +447,12 @@ fn is_refused(error: &HandshakeError) -> bool {
     matches!(error, HandshakeError::Frame(FrameError::Ended(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
-/// Whether the connection was there, and then was not.
+/// Whether the connection was accepted and then reset.
 fn is_reset(error: &HandshakeError) -> bool {
     matches!(error, HandshakeError::Frame(FrameError::Ended(error)) if was_reset(error))
 }
 
-/// The addresses of a peer. Where the first of two name servers is down, this takes longer than a connection may.
+/// Resolves a peer's address. If the first of two name servers is down, this takes longer than the connect timeout.
 async fn look_up(address: &str) -> Result<Vec<SocketAddr>, HandshakeError> {
     let found = timeout(LOOK_UP_LIMIT, lookup_host(address)).await.unwrap_or_else(|late| Err(late.into()));
     Ok(found.map_err(HandshakeError::Lookup)?.collect())

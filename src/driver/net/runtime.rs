@@ -1,16 +1,16 @@
-//! The runtime for the peers' sockets: the node's own, so that what its user's tasks do cannot hold up a beat.
+//! The runtime for the peers' sockets. The node has its own, so that the user's tasks cannot delay a heartbeat.
 
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use crate::driver::monitor::log_relay;
 
-// Links are little work, and nothing in there waits: names are looked up elsewhere. A second thread
-// would be woken for each small thing, to find that the first one has done it.
+// Links need little CPU and never block, since names are resolved elsewhere. A second thread would be woken for each
+// small job, only to find that the first has done it.
 const THREADS: usize = 1;
 
-/// A runtime that may be dropped anywhere, also within another one. What runs on it ends then.
+/// A runtime that may be dropped anywhere, even inside another runtime. Dropping it cancels its tasks.
 pub(crate) struct IoRuntime {
-    // Always there until dropped.
+    // `None` only during the drop.
     runtime: Option<Runtime>,
 }
 
@@ -32,7 +32,7 @@ impl IoRuntime {
 
 impl Drop for IoRuntime {
     fn drop(&mut self) {
-        // Dropping a runtime waits for it, which another runtime does not allow.
+        // A plain drop blocks, which is not allowed inside another runtime.
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

@@ -1,8 +1,8 @@
-//! Many machines on few threads, and what becomes of those whose threads are gone.
+//! Tests of many state machines on few threads, and of those that outlive their pool.
 
 use super::*;
 
-/// Says when it is to apply something, and does not while this is locked.
+/// A state machine that signals each `apply`, and then blocks while the mutex is locked.
 struct Stuck(Sender<()>, Arc<Mutex<()>>);
 
 impl StateMachine for Stuck {
@@ -39,7 +39,7 @@ fn a_machine_that_comes_back_when_its_threads_are_gone_ends_and_answers_nobody()
     let (apply, applied) = job(1, b"a");
     machine.submit(apply);
     said.recv_timeout(LIMIT).expect("it is at work");
-    // More than it does without letting others have their turn.
+    // More jobs than fit into one turn.
     let queries: Vec<_> = (0..4 * JOBS_MAX).map(|_| ask(&machine, b"")).collect();
     let dropper = std::thread::spawn(move || drop(pool));
     assert_eq!(started.ended.recv_timeout(Duration::from_millis(50)), Err(RecvTimeoutError::Timeout), "it is stuck");
@@ -60,7 +60,7 @@ fn a_restore_that_ends_when_its_threads_are_gone_ends_the_machine() {
     let started = Machine::start(&pool, GROUP, "bench", Box::new(Register::default()), None, inbox).expect("a thread");
     assert_eq!(started.recovered.blocking_recv().expect("recovered").map(|found| found.applied), Ok(0));
     started.machine.submit(MachineJob::RestoreBegin { restore: 1 });
-    // It is answered on the thread of the restore.
+    // The restore's thread answers this query.
     assert_eq!(ask(&started.machine, b"").blocking_recv().expect("answered"), Err(restoring_now()));
     drop(pool);
     assert_eq!(started.ended.recv_timeout(Duration::from_millis(50)), Err(RecvTimeoutError::Timeout));
@@ -124,7 +124,7 @@ fn jobs_are_done_in_their_order_whoever_gives_them_and_however_many_groups_there
         machines[group].0.submit(job);
         answer
     };
-    // Two threads give, one after the other for each group, while the machines work.
+    // Two threads take turns to submit each group's jobs, while the state machines run.
     let (pass, passed) = crossbeam_channel::unbounded();
     let (tell_given, given) = crossbeam_channel::unbounded();
     std::thread::scope(|scope| {

@@ -1,9 +1,9 @@
-//! The simulator's disk and the real store, given the same operations, deaths and losses of power: the same answers.
+//! Checks the simulator's disk against the real store, under the same operations, crashes and power losses.
 //!
-//! A death leaves a copy of the files as they were. Where power is lost, that copy has of each page of the groups' logs either what was
-//! written last or what was synced, and of RocksDB's own log anything behind its last sync is cut off, also in the middle of a
-//! write. What is found afterwards must be what the simulator's disk may show: all logs up to one of the writes that were not
-//! synced, and all machines up to one that may lie before it or behind.
+//! A crash is a copy of the files as they were. After a power loss, each page of the Raft logs in that copy is either
+//! the last one written or the last one synced. RocksDB's own log is cut anywhere after its last sync, even within a
+//! write. The recovered store must be in a state that the simulator's disk allows: all logs end at one of the unsynced
+//! writes, and all state machines at one write, which may be earlier or later.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -27,7 +27,7 @@ mod machine {
 
     use bytes::Bytes;
 
-    /// What a key-value machine holds.
+    /// The contents of a key-value state machine.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub(super) struct State {
         pub(super) applied: u64,
@@ -47,7 +47,7 @@ fn uuid(group: usize) -> [u8; 16] {
 }
 
 fn open(dir: &Path) -> Store {
-    // Buffers so small that some of what was not synced is in data files already.
+    // With buffers this small, some unsynced writes reach the data files.
     let small = Options {
         write_buffer_bytes: 96 << 10,
         log_file_bytes: 64 << 10,
@@ -69,7 +69,7 @@ fn all(machine: &KvMachine) -> BTreeMap<Bytes, Bytes> {
     }
 }
 
-/// The file RocksDB logs to, and its length.
+/// The name and length of RocksDB's current log file.
 fn newest_log(dir: &Path) -> (OsString, u64) {
     let logs = files(&dir.join("rocksdb")).into_iter().filter(|(path, _)| path.extension().is_some_and(|e| e == "log"));
     let (newest, bytes) = logs.max().expect("RocksDB has a log");
@@ -78,7 +78,7 @@ fn newest_log(dir: &Path) -> (OsString, u64) {
 
 const PAGE_BYTES: usize = 4096;
 
-/// The files of the groups' logs, by what the system knows them by: their names and what is in them.
+/// The names and contents of the Raft log's files, by inode.
 type LogFiles = BTreeMap<u64, (OsString, Vec<u8>)>;
 
 fn log_files(dir: &Path) -> LogFiles {
@@ -90,7 +90,7 @@ fn log_files(dir: &Path) -> LogFiles {
     paths.map(read).collect()
 }
 
-/// The name of the file that is written to.
+/// The name of the file that is being written.
 fn newest(files: &LogFiles) -> Option<OsString> {
     files.values().map(|(name, _)| name).filter(|name| !is_spare(name)).max().cloned()
 }
@@ -99,17 +99,17 @@ fn is_spare(name: &OsString) -> bool {
     name.to_string_lossy().starts_with("spare")
 }
 
-/// The real side: a store, a machine for each group, and what a loss of power leaves at least.
+/// The real store, a state machine per group, and the synced data that a power loss must leave.
 struct Real {
     dir: PathBuf,
     writer: Writer,
     machines: Vec<KvMachine>,
-    /// RocksDB's log, and its length.
+    /// RocksDB's log file, and its synced length.
     synced: (OsString, u64),
     synced_files: LogFiles,
 }
 
-/// Copies a folder in which RocksDB may be at work: again, until nothing in it changed meanwhile.
+/// Copies a directory in which RocksDB may be working. Repeats until nothing has changed during the copy.
 fn copy(from: &Path, to: &Path) {
     loop {
         let before = files(from);
@@ -126,7 +126,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// All files below a folder, and how long they are.
+/// The paths and lengths of all files below a directory.
 fn files(folder: &Path) -> BTreeMap<PathBuf, u64> {
     let mut found = BTreeMap::new();
     for entry in std::fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path()) {
@@ -150,7 +150,7 @@ impl Real {
         let writer = Writer { store, node: 1, sync: DiskSync::Background, dirty, inbox: Arc::new(inbox), groups };
         let mut real =
             Self { dir: dir.to_owned(), writer, machines, synced: Default::default(), synced_files: LogFiles::new() };
-        // Whatever was found is durable.
+        // Everything that was recovered is durable.
         real.note_synced();
         real.synced_files = log_files(&real.dir);
         real
@@ -170,7 +170,7 @@ impl Real {
         let mut written = log_files(&self.dir);
         self.writer.store.sync().expect("syncs");
         if newest(&written) == newest(&self.synced_files) {
-            // No file was begun: the folder was not synced, in which files have got other names.
+            // Without a new file the directory was not synced, so renames are not durable yet.
             for (number, (name, _)) in &mut written {
                 if let Some((synced, _)) = self.synced_files.get(number) {
                     name.clone_from(synced);
@@ -185,7 +185,7 @@ impl Real {
         self.writer.store.write(&[batch], false).expect("writes");
     }
 
-    /// Ends without a word. Where power is lost, `lost` is the share of what was not synced that is, of a hundred.
+    /// Crashes the store. For a power loss, `lost` is the percentage of unsynced data that is lost.
     fn crash(self, random: &mut StdRng, lost: Option<u64>) {
         let dir = self.dir.clone();
         let left = dir.with_extension("left");
@@ -197,13 +197,14 @@ impl Real {
             file.set_len(bytes - (bytes - synced) * share / 100).expect("cuts");
             self.lose_pages(&left.join("rocksdb/raft"), random, share);
         }
-        // Closing moves everything into data files; a death does not.
+        // Closing flushes everything into data files, which a crash does not, so replace them with the copy.
         drop(self);
         std::fs::remove_dir_all(&dir).expect("removes");
         std::fs::rename(&left, &dir).expect("moves");
     }
 
-    /// Puts into `folder` the files of the groups' logs as the disk may have them: each page as it was synced, or as it was written last.
+    /// Writes the Raft log's files to `folder` as a power loss may leave them: each page as last synced or last
+    /// written.
     fn lose_pages(&self, folder: &Path, random: &mut StdRng, share: u64) {
         std::fs::remove_dir_all(folder).expect("removes");
         std::fs::create_dir(folder).expect("creates");
@@ -219,7 +220,7 @@ impl Real {
                     page[..old.len()].copy_from_slice(old);
                 }
             }
-            // The folder is synced before the next file is begun.
+            // The directory is synced before the next file is started.
             let may_be_lost = is_spare(&name) || Some(&name) == newest.as_ref();
             let name =
                 if may_be_lost && random.random_bool(0.5) { synced.map(|(name, _)| name.clone()) } else { Some(name) };
@@ -235,7 +236,7 @@ impl Real {
         State { applied: recovered.applied, pairs: all(machine), rows: recovered.rows.into_iter().collect() }
     }
 
-    /// As the node reads it at its start.
+    /// Loads a group's log as a starting node does.
     fn local(&self, group: usize) -> Option<LocalGroup> {
         self.writer.store.load(uuid(group), 0).expect("loads").map(local_group)
     }
@@ -274,7 +275,7 @@ fn same_logs(real: &Real, disk: &disk::Disk) -> Result<(), String> {
     Ok(())
 }
 
-/// A change that the core might ask for, fitting what is on the disk.
+/// Returns a random write that the core could request for this log.
 fn change(random: &mut StdRng, group: usize, log: Option<&LocalGroup>) -> Persist {
     let mut persist = Persist::default();
     let (mut entries, term, commit) = match log {
@@ -334,7 +335,7 @@ fn command(random: &mut StdRng, pairs: &mut BTreeMap<Bytes, Bytes>) -> Bytes {
     }
 }
 
-/// How often what this is about happened.
+/// How often each case of interest has occurred.
 #[derive(Debug, Default)]
 struct Seen {
     lost: u32,
@@ -345,7 +346,7 @@ struct Seen {
     restores: u32,
 }
 
-/// What the model may show that is what was found: at least `least` of the writes that were not synced are in the logs.
+/// Finds the model's state that matches the recovered store. The logs must have kept at least `least` unsynced writes.
 fn found(real: &Real, disk: &disk::Disk, least: usize, seen: &mut Seen) -> Result<disk::Disk, String> {
     let (unsynced, all, flushed) = (disk.unsynced(), disk.logged(), disk.machines);
     let after = |logs, machines| {
@@ -389,7 +390,7 @@ fn run(seed: u64, seen: &mut Seen) {
                 disk.write(Write::Machine(group, State { applied, pairs, rows }));
             }
             85..88 => {
-                // One group's state takes the place of the other's, as a snapshot does: durable once the machine is closed.
+                // Restore one group's snapshot into the other. It is durable once the state machine is closed.
                 let mut chunks = Vec::new();
                 let view = real.machines[1 - group].snapshot().expect("a view");
                 let written: Result<(), StorageError> = view.write_to(&mut |chunk| {
@@ -413,7 +414,7 @@ fn run(seed: u64, seen: &mut Seen) {
                 disk.sync();
             }
             93..95 => {
-                // The process dies; what it wrote is the system's.
+                // The process crashes, but the operating system keeps what it wrote.
                 real.crash(&mut random, None);
                 real = Real::open(&dir);
                 disk = found(&real, &disk, disk.unsynced(), seen)
@@ -424,7 +425,7 @@ fn run(seed: u64, seen: &mut Seen) {
                 let share = random.random_range(0..=100);
                 real.crash(&mut random, Some(share));
                 real = Real::open(&dir);
-                // What is left is all writes up to some point: which one, the store decides.
+                // A prefix of the writes must remain. The store decides which.
                 disk = found(&real, &disk, 0, seen)
                     .unwrap_or_else(|what| panic!("seed {seed} turn {turn}: no prefix of the writes is left: {what}"));
             }

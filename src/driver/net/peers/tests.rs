@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 const CLUSTER: Uuid = Uuid([7; 16]);
 const NONCE: u64 = 77;
 
-/// A node that is nothing but its links.
+/// A node that consists only of its links.
 struct Linked {
     peers: Peers,
     inputs: Waiting,
@@ -26,12 +26,12 @@ struct Linked {
 }
 
 impl Linked {
-    /// Listens, on the same port as an earlier life if one is given.
+    /// Starts to listen, at an earlier incarnation's address if one is given.
     fn listen(id: u64, nonce: u64, address: Option<SocketAddr>) -> Self {
         Self::listen_and_tell(id, nonce, address, None)
     }
 
-    /// Listens, and tells peers that this port is its lifeline's.
+    /// Like `listen`, and announces this lifeline port to peers.
     fn listen_and_tell(id: u64, nonce: u64, address: Option<SocketAddr>, lifeline: Option<u16>) -> Self {
         let runtime = IoRuntime::start().expect("threads");
         let address = address.unwrap_or_else(|| "127.0.0.1:0".parse().expect("an address"));
@@ -61,7 +61,7 @@ impl Linked {
         self.peers.dial(NodeId(peer), Incarnation(incarnation), to.address.to_string());
     }
 
-    /// The next event, in short; `None` if there is none for `wait`.
+    /// A summary of the next event, or `None` if none arrives within `wait`.
     fn next_within(&self, wait: Duration) -> Option<String> {
         match self.inputs.recv_timeout(wait)? {
             Input::Event(Event::Link(peer, LinkEvent::Up { incarnation })) => {
@@ -79,7 +79,7 @@ impl Linked {
         self.next_within(LIMIT).expect("an event")
     }
 
-    /// As by kill -9: all sockets closed at once.
+    /// Closes all sockets at once, as `kill -9` does.
     fn die(self) -> SocketAddr {
         drop(self.runtime);
         self.address
@@ -90,7 +90,7 @@ fn pair() -> (Linked, Linked) {
     link(Linked::registered(1, 1, None), Linked::registered(2, 1, None))
 }
 
-/// A node with a lifeline that the test holds, another one that watches it, and the id of the first.
+/// For each of two IDs: a lifeline that the test controls, its node, the watching node, and the first node's ID.
 fn watched_pairs() -> impl Iterator<Item = (std::net::TcpListener, Linked, Linked, u64)> {
     [1, 2].into_iter().map(|id| {
         let lifeline = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -105,7 +105,7 @@ fn watched_pairs() -> impl Iterator<Item = (std::net::TcpListener, Linked, Linke
     })
 }
 
-/// Does what a lifeline does when somebody comes.
+/// Accepts a connection and sends the nonce, as a lifeline does.
 fn answer(lifeline: &std::net::TcpListener, nonce: u64) -> std::net::TcpStream {
     lifeline.set_nonblocking(true).expect("a socket");
     let began = Instant::now();
@@ -148,7 +148,7 @@ fn a_dead_process_is_known_by_both_kinds_of_peers_once() {
         let address = dead.die();
         assert_eq!(survivor.next(), format!("{id} down"));
         assert_eq!(survivor.next(), format!("{id} refused"));
-        // Attempts go on, and are refused, and are no news. What the next life causes is.
+        // Further refusals are not reported. The next event is the new incarnation's link.
         let reborn = Linked::registered(id, 2, Some(address));
         reborn.dial(3 - id, 1, &survivor);
         assert_eq!(survivor.next(), format!("{id} up 2"), "lower_dies={lower_dies}");
@@ -166,7 +166,8 @@ fn a_process_whose_lifeline_ended_is_dead_however_alive_its_link_seems() {
         drop(connection);
         assert_eq!(watching.next(), format!("{id} down"));
         assert_eq!(watching.next(), format!("{id} refused"));
-        // In truth it lives: a new link is the next that is heard of it, and a refusing port is none to watch.
+        // The process is in fact alive, so the next event is a new link. A port that refuses from the start proves
+        // nothing.
         assert_eq!(watching.next(), format!("{id} up 1"));
         assert_eq!([watched.next(), watched.next()], [format!("{} down", 3 - id), format!("{} up 1", 3 - id)]);
         watched.peers.send(NodeId(3 - id), vec![1; 9].into());
@@ -203,7 +204,7 @@ fn a_port_where_another_process_answers_is_no_lifeline() {
 #[test]
 fn a_link_that_ends_between_living_processes_comes_back_and_nobody_is_called_dead() {
     let (low, high) = pair();
-    // What a network does: the connection is gone, both processes live.
+    // A network fault: the connection breaks, but both processes are alive.
     low.peers.close(NodeId(2), low.peers.table().get_mut(&NodeId(2)).expect("linked"));
     assert_eq!(low.next(), "2 down");
     assert_eq!(high.next(), "1 down");
@@ -249,7 +250,7 @@ fn an_older_incarnation_is_not_linked_and_a_newer_one_ends_the_link_to_the_old()
     low.dial(2, 2, &high);
     assert_eq!(low.next(), "2 down");
     assert_eq!(high.next(), "1 down");
-    // The old process dials on and is refused by its incarnation, whatever address it has.
+    // The old process keeps dialing, and is refused because of its incarnation, whatever its address.
     let refused = || low.peers.shared.counters.read().handshakes_refused;
     let began = Instant::now();
     while refused() < 2 {
@@ -288,7 +289,7 @@ fn a_probe_finds_the_process_that_listens_registered_or_not() {
     let address = asked.die();
     asking.peers.probe(address.to_string());
     assert_eq!(asking.next(), "probed None");
-    // Somebody who accepts and says nothing.
+    // A listener that accepts and never answers.
     let mute = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     asking.peers.probe(mute.local_addr().expect("bound").to_string());
     assert_eq!(asking.next(), "probed None");
@@ -315,7 +316,7 @@ fn strangers_are_closed_counted_and_harm_no_link() {
         client.block_on(async {
             let mut stream = TcpStream::connect(low.address).await.expect("listens");
             stream.write_all(bytes).await.expect("takes some bytes");
-            // Closed, by an end or a reset, without a word.
+            // The node closes or resets the connection without a response.
             let read = timeout(LIMIT, stream.read(&mut [0; 16])).await.expect("closed before the deadline");
             assert!(matches!(read, Ok(0) | Err(_)), "{bytes:?}: {read:?}");
         });
@@ -365,9 +366,9 @@ fn a_peer_that_does_not_read_costs_bounded_memory_and_no_time() {
         low.peers.send(NodeId(2), message.clone());
     }
     let dropped = low.peers.shared.counters.read().messages_dropped;
-    // A gigabyte was offered; what was kept fits the queue, the socket's buffers and one write.
+    // Of the gigabyte, only what fits the queue, the socket's buffers and one write was kept.
     assert!(dropped > 4096 - 256, "dropped={dropped}");
-    // It sends no keepalive either, so the link is given up.
+    // The peer sends no keepalive either, so the link times out.
     assert_eq!(low.next(), "2 down");
     drop(deaf);
 }
