@@ -1,6 +1,6 @@
-//! What nodes send each other, as bytes: frames, and how two of them find out that they belong together.
+//! The byte formats of the peer protocol: frames and the handshake.
 //!
-//! No sockets: those are the driver's. What strangers send is judged here, so it can be tried without a network.
+//! The driver owns the sockets. Untrusted input is validated here, so that it can be tested without a network.
 
 pub(crate) mod frame;
 pub(crate) mod handshake;

@@ -1,36 +1,36 @@
-//! Frames: how bytes are cut and checked on a connection between nodes.
+//! The framing and checksums of messages between nodes.
 //!
-//! Length (4, little endian, of the payload alone), CRC32C of the payload (4, little endian), payload. The length is
-//! checked before a byte is allocated for it, so what a stranger sends costs nothing.
+//! A frame is the payload's length (4 bytes), its CRC32C (4 bytes) and the payload. Both numbers are little-endian. The
+//! length is checked before any memory is allocated for the payload, so a bogus length costs nothing.
 
 use bytes::{BufMut, BytesMut};
 
-/// Bytes of payload between nodes that know each other. The largest message carries Raft's 1 MiB of entries and one
-/// more entry, which is smaller than what ZooKeeper takes.
+/// The maximum payload on an established link. The largest message has Raft's 1 MiB of entries and one more entry,
+/// which is below ZooKeeper's request limit.
 pub(crate) const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bytes before the payload.
+/// The size of a frame's header.
 pub(crate) const HEADER_BYTES: usize = 8;
 const _: () = assert!(FRAME_BYTES_MAX < u32::MAX as usize);
 
-/// Why no frame could be read. The connection is of no further use.
+/// Why a frame could not be read. The connection must be closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     /// The connection ended, within a frame or between two.
     #[error("connection ended: {0}")]
     Ended(#[from] std::io::Error),
-    /// No node of this kind sends as much.
+    /// The length exceeds the limit.
     #[error("frame too large: bytes={bytes} limit={limit}")]
     TooLarge {
-        /// Length announced.
+        /// The length in the header.
         bytes: usize,
-        /// Length accepted.
+        /// The maximum length.
         limit: usize,
     },
-    /// The payload is not what its checksum says.
+    /// The payload does not match its checksum.
     #[error("frame damaged: crc found={found:08x} computed={computed:08x}")]
     Damaged {
-        /// The checksum sent.
+        /// The checksum in the header.
         found: u32,
         /// The checksum of the payload.
         computed: u32,
@@ -38,7 +38,7 @@ pub(crate) enum FrameError {
 }
 
 impl FrameError {
-    /// Whether the other side sent what no healthy node sends.
+    /// Whether the other side sent invalid data, as opposed to the connection having ended.
     pub(crate) fn is_bad_frame(&self) -> bool {
         match self {
             Self::Ended(_) => false,
@@ -59,7 +59,7 @@ pub(crate) fn put_frame(buffer: &mut BytesMut, payload: &[u8]) {
     buffer.put_slice(payload);
 }
 
-/// What stands before a payload, within its limit.
+/// A frame's header, whose length has been checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     bytes: usize,
@@ -67,7 +67,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// Reads a header of a payload of at most `limit` bytes.
+    /// Parses a header, and rejects a payload of more than `limit` bytes.
     pub(crate) fn parse(header: [u8; HEADER_BYTES], limit: usize) -> Result<Self, FrameError> {
         let [b0, b1, b2, b3, c0, c1, c2, c3] = header;
         let bytes = u32::from_le_bytes([b0, b1, b2, b3]) as usize;
@@ -77,12 +77,12 @@ impl Header {
         Ok(Self { bytes, crc: u32::from_le_bytes([c0, c1, c2, c3]) })
     }
 
-    /// How long the payload is.
+    /// The payload's length.
     pub(crate) fn payload_bytes(self) -> usize {
         self.bytes
     }
 
-    /// Whether this is the payload that was sent.
+    /// Verifies the payload's checksum.
     pub(crate) fn check(self, payload: &[u8]) -> Result<(), FrameError> {
         let (found, computed) = (self.crc, crc32c::crc32c(payload));
         if found != computed {

@@ -1,7 +1,7 @@
-//! How two nodes find out that they belong together, before anything else is said.
+//! The handshake, in which two nodes check each other's protocol version, cluster and ID before any other message.
 //!
-//! The dialer sends a [`Hello`], the listener answers with a [`Welcome`]. A probe ends there: whoever may come learns
-//! which process listens. A link goes on only if the welcome does not refuse.
+//! The dialer sends a [`Hello`], and the listener answers with a [`Welcome`]. A probe ends there: anyone may learn
+//! which process is listening. A link continues only if the welcome does not refuse it.
 
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use prost::Message;
 use super::frame::FrameError;
 use crate::replica::event::{Incarnation, NodeId};
 
-/// Version of everything that is said between nodes. Nodes of different versions do not talk.
+/// The version of the peer protocol. Nodes with different versions do not link.
 pub(crate) const PEER_PROTOCOL: u32 = 2;
 
-/// Bytes of a hello or welcome: what a stranger can make this node allocate.
+/// The maximum size of a hello or welcome, which bounds what an unidentified client can make this node allocate.
 pub(crate) const HANDSHAKE_BYTES_MAX: usize = 1024;
 
 /// How earlier releases refuse a link from a node with a lower ID.
@@ -21,7 +21,7 @@ pub(crate) const ONLY_HIGHER_DIALS: &str = "the lower node is dialed, it does no
 
 const MAGIC: u64 = u64::from_le_bytes(*b"bequest\0");
 
-/// What the dialer says.
+/// The dialer's message.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Hello {
     #[prost(fixed64, tag = "1")]
@@ -40,12 +40,12 @@ pub(crate) struct Hello {
     nonce: u64,
     #[prost(bool, tag = "8")]
     probe: bool,
-    // The port of the node's lifeline; 0 where it has none.
+    // The port of the node's lifeline, or 0 if it has none.
     #[prost(uint32, tag = "9")]
     lifeline: u32,
 }
 
-/// What the listener answers.
+/// The listener's response.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Welcome {
     #[prost(fixed64, tag = "1")]
@@ -60,7 +60,7 @@ pub(crate) struct Welcome {
     incarnation: u64,
     #[prost(fixed64, tag = "6")]
     nonce: u64,
-    // Why there will be no link; empty where there is one.
+    // Why the link is refused. Empty if it is accepted.
     #[prost(string, tag = "7")]
     refused: String,
     // As in the hello.
@@ -68,7 +68,7 @@ pub(crate) struct Welcome {
     lifeline: u32,
 }
 
-/// Where a process can be watched, and the nonce by which it is known there.
+/// The port of a process's lifeline, and the nonce that identifies the process there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lifeline {
     pub(crate) port: u16,
@@ -82,14 +82,14 @@ impl Lifeline {
     }
 }
 
-/// Who a node is: what it may say once it is registered.
+/// The identity that a node presents once it is registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) cluster: Uuid,
     pub(crate) incarnation: Incarnation,
 }
 
-/// Why two nodes do not talk.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     #[error(transparent)]
@@ -107,7 +107,7 @@ pub(crate) enum HandshakeError {
 }
 
 impl HandshakeError {
-    /// Whether the connection was actively ended or never was, rather than answered.
+    /// Whether the other side sent something that is not a valid handshake for this node.
     pub(crate) fn is_bad_frame(&self) -> bool {
         match self {
             Self::Frame(error) => error.is_bad_frame(),
@@ -118,7 +118,7 @@ impl HandshakeError {
 }
 
 impl Hello {
-    /// Reads what a frame carries.
+    /// Decodes a frame's payload, and checks the magic number.
     pub(crate) fn decode_checked(payload: Bytes) -> Result<Self, HandshakeError> {
         let hello = Self::decode(payload).map_err(|_| HandshakeError::Stranger("handshake malformed"))?;
         if hello.magic != MAGIC {
@@ -141,7 +141,7 @@ impl Hello {
         }
     }
 
-    /// Says where this process' lifeline is, if it has one.
+    /// Adds the port of this process's lifeline, if it has one.
     pub(crate) fn with_lifeline(self, port: Option<u16>) -> Self {
         Self { lifeline: port.map_or(0, u32::from), ..self }
     }
@@ -166,7 +166,8 @@ impl Hello {
         Incarnation(self.incarnation)
     }
 
-    /// Why a listener does not want this link, by what does not change between two hellos.
+    /// Why the listener refuses this link, if it does. The incarnation is checked separately, against the current
+    /// links.
     pub(crate) fn objection(&self, me: NodeId, identity: Option<Identity>) -> Option<&'static str> {
         let Some(identity) = identity else {
             return Some("not registered yet");
@@ -186,7 +187,7 @@ impl Hello {
 }
 
 impl Welcome {
-    /// Reads what a frame carries.
+    /// Decodes a frame's payload, and checks the magic number.
     pub(crate) fn decode_checked(payload: Bytes) -> Result<Self, HandshakeError> {
         let welcome = Self::decode(payload).map_err(|_| HandshakeError::Stranger("handshake malformed"))?;
         if welcome.magic != MAGIC {
@@ -208,7 +209,7 @@ impl Welcome {
         }
     }
 
-    /// Says where this process' lifeline is, if it has one.
+    /// Adds the port of this process's lifeline, if it has one.
     pub(crate) fn with_lifeline(self, port: Option<u16>) -> Self {
         Self { lifeline: port.map_or(0, u32::from), ..self }
     }
@@ -221,10 +222,10 @@ impl Welcome {
         self.nonce
     }
 
-    /// The incarnation that a link goes to, if there is one.
+    /// Checks that the expected peer has accepted the link, and returns its incarnation.
     pub(crate) fn accept(&self, peer: NodeId, identity: Identity) -> Result<Incarnation, HandshakeError> {
         if !self.refused.is_empty() {
-            // Whatever the other side wrote goes to the log: no more than a line of it.
+            // This untrusted text is logged, so limit its length.
             return Err(HandshakeError::Refused(self.refused.chars().take(100).collect()));
         }
         if self.version != PEER_PROTOCOL {
