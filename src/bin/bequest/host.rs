@@ -1,21 +1,21 @@
-//! What this program needs of its host, looked at before it begins: for want of descriptors or threads its runtime would
-//! panic, and RocksDB abort, without saying what to do.
+//! Checks the host's resource limits at startup. Without enough file descriptors or threads, the runtime would panic
+//! and RocksDB would abort, and neither would name a remedy.
 
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{ensure, Context, Result};
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 
-/// Fewer file descriptors let no node run: a third of them is in use before the first client comes.
+/// The minimum number of file descriptors. A third of them are in use before the first client connects.
 const FILES_MIN: u64 = 128;
-/// Threads a node starts beside the runtime's, one for each core: its own, RocksDB's, and sixteen while that opens.
+/// The threads that a node needs besides the runtime's one per core: its own, RocksDB's, and 16 while RocksDB opens.
 const THREADS_OWN: usize = 32;
 const STACK_BYTES: usize = 64 * 1024;
 
 /// Raises the limit on file descriptors as far as possible.
 ///
 /// # Errors
-/// If there are too few of them, or of threads.
+/// If too few file descriptors or threads are available.
 pub(crate) fn take() -> Result<()> {
     let files = take_files();
     ensure!(
@@ -35,16 +35,16 @@ fn threads_needed() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from) + THREADS_OWN
 }
 
-/// Raises the limit as far as that is permitted without privileges; returns what it is.
+/// Raises the soft limit on file descriptors to the hard limit, and returns the resulting limit.
 fn take_files() -> u64 {
     let limit = getrlimit(Resource::Nofile);
-    // No limit at all is far above all that is compared with it.
+    // `None` means unlimited, which is returned as `u64::MAX`.
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     let granted = if setrlimit(Resource::Nofile, raised).is_ok() { limit.maximum } else { limit.current };
     granted.unwrap_or(u64::MAX)
 }
 
-/// Starts so many threads at once, and ends them again.
+/// Checks that this many threads can run at once.
 fn try_threads(count: usize) -> std::io::Result<()> {
     let gate = Mutex::new(());
     std::thread::scope(|scope| {

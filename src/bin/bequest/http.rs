@@ -11,8 +11,8 @@
 //!
 //! On a group with etcd's API, gRPC and the JSON gateway take the place of `/kv`.
 //!
-//! A write is answered with 200 and `{"index":N}` when it is durable in ZooKeeper and applied. What else it may be
-//! answered with is told in `refusal`.
+//! A write returns 200 and `{"index":N}` once it is durable in ZooKeeper and applied. The module `refusal` lists the
+//! other responses.
 
 pub(crate) mod collectors;
 mod etcd;
@@ -40,16 +40,16 @@ use tokio::sync::{Semaphore, SetOnce};
 
 use refusal::Refusal;
 
-/// Requests answered at once. Each may hold a body; further ones are busy.
+/// The maximum number of concurrent requests, each of which may hold a body. Further ones are rejected as busy.
 const REQUESTS_MAX: usize = 1024;
 /// Beyond that, small requests use a reserve. It is divided by connection, so a few busy ones cannot exhaust it.
 const RESERVE_PARTS: usize = 251;
 const RESERVE_PART_REQUESTS: usize = 4;
 const SMALL_BYTES_MAX: u64 = 4 << 10;
-/// Bytes of a request's body: no larger proposal can be made of it.
+/// The maximum size of a request's body, which is that of a proposal.
 pub(crate) const BODY_BYTES_MAX: usize = PROPOSAL_BYTES_MAX;
 
-/// What handlers share.
+/// The state that all handlers share.
 #[derive(Debug)]
 pub(crate) struct Service {
     node: u64,
@@ -71,7 +71,7 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// A service of a group that is not joined yet.
+    /// Creates the service for a group that has not been joined yet.
     pub(crate) fn new(node: u64, name: String, log_lines_dropped: Arc<AtomicU64>) -> Self {
         Self {
             node,
@@ -100,9 +100,9 @@ impl Service {
         Self { join_timeout, ..self }
     }
 
-    /// From now on requests go to `group`.
+    /// Routes all further requests to `group`.
     pub(crate) fn joined(&self, group: Group) {
-        // A group is joined once; a second handle would be of the same replica.
+        // A group is joined only once, so a second handle would refer to the same replica.
         let _ = self.group.set(group);
     }
 

@@ -51,7 +51,7 @@ pub(crate) async fn serve(options: Serve, log_lines_dropped: Arc<AtomicU64>) -> 
 
     let (node, group) = tokio::select! {
         started = start(&options, &security, &http, &service, &operator) => started?,
-        // Whatever was begun ends with the future.
+        // Dropping the startup future cancels everything that it has begun.
         () = &mut shutdown => {
             tracing::info!("shutdown requested during startup");
             return Ok(());

@@ -1,13 +1,13 @@
-//! One clock for everything that is recorded.
+//! The single clock that timestamps everything in a run.
 
 use std::time::{Duration, Instant};
 
-/// A moment of the run: nanoseconds since it began.
+/// A point in time, in nanoseconds since the run began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 pub(crate) struct Moment(pub(crate) u64);
 
 impl Moment {
-    /// Time from `earlier` to this moment; zero if it is not earlier.
+    /// The time since `earlier`, or zero if `earlier` is later.
     pub(crate) fn since(self, earlier: Moment) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -26,7 +26,7 @@ impl std::ops::Sub for Moment {
     }
 }
 
-/// Gives moments. Monotonic.
+/// A monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     start: Instant,
@@ -38,7 +38,7 @@ impl Clock {
         Self { start: Instant::now() }
     }
 
-    /// The moment it is.
+    /// The current time.
     pub(crate) fn now(self) -> Moment {
         Moment(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }

@@ -1,4 +1,4 @@
-//! What happened, told as it happens and kept for the report.
+//! The events of a run, which are printed as they happen and kept for the report.
 
 use std::time::Duration;
 
@@ -8,32 +8,32 @@ use super::clock::{Clock, Moment};
 use super::options::Step;
 use super::stored::Objects;
 
-/// Something worth a line.
+/// One line of the journal.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(crate) struct Event {
-    /// When.
+    /// When it happened.
     pub(crate) at: Moment,
-    /// What.
+    /// Its description.
     pub(crate) what: String,
 }
 
-/// The time clients went without an acknowledged write because of one fault.
+/// The period without an acknowledged write that one fault caused.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(crate) struct Outage {
-    /// The kind of death, as in the table.
+    /// The kind of fault, as the summary's table names it.
     pub(crate) kind: &'static str,
-    /// The fault.
+    /// When the fault was injected.
     pub(crate) fault: Moment,
-    /// The last acknowledgement before.
+    /// The last acknowledgement before the outage.
     pub(crate) from: Moment,
-    /// The first one after.
+    /// The first acknowledgement after it.
     pub(crate) to: Moment,
-    /// What the succession took, where there was one.
+    /// The timing of the failover, if there was one.
     pub(crate) succession: Option<Succession>,
 }
 
 impl Outage {
-    /// How long it was.
+    /// The outage's length.
     pub(crate) fn downtime(&self) -> Duration {
         self.to.since(self.from)
     }
@@ -66,20 +66,20 @@ pub(crate) struct StepRecord {
     pub(crate) ended: Moment,
     /// Its outages.
     pub(crate) outages: Vec<Outage>,
-    /// Keys found where they must be, in sum of all verifications.
+    /// The number of keys found, summed over all verifications.
     pub(crate) verified: u64,
     /// Why it failed, if it did.
     pub(crate) failure: Option<String>,
 }
 
-/// Everything that happened.
+/// The record of a run's events and steps.
 #[derive(Debug)]
 pub(crate) struct Journal {
     clock: Clock,
     aloud: bool,
-    /// Lines, in their order.
+    /// The events, in order.
     pub(crate) events: Vec<Event>,
-    /// Steps, in their order.
+    /// The steps, in order.
     pub(crate) steps: Vec<StepRecord>,
     /// Index of the newest snapshot at the end; 0 if none was made.
     pub(crate) snapshot: u64,
@@ -90,18 +90,18 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// An empty journal; `aloud` ones print what they are told.
+    /// Creates an empty journal. With `aloud`, it also prints each event.
     pub(crate) fn new(clock: Clock, aloud: bool) -> Self {
         Self { clock, aloud, events: Vec::new(), steps: Vec::new(), snapshot: 0, rebirths: Vec::new(), store: None }
     }
 
-    /// Notes that the group has this object store.
+    /// Records that the group has this object store.
     pub(crate) fn use_store(&mut self, url: String) {
         self.tell(format!("snapshots and older WAL go to the object store {url}"));
         self.store = Some(url);
     }
 
-    /// Notes an event now.
+    /// Records an event at the current time.
     pub(crate) fn tell(&mut self, what: impl Into<String>) {
         let (at, what) = (self.clock.now(), what.into());
         if self.aloud {
@@ -123,15 +123,15 @@ impl Journal {
         self.steps.push(record);
     }
 
-    /// The step that was begun last.
+    /// The latest step.
     ///
     /// # Panics
-    /// If none was.
+    /// If no step has begun.
     pub(crate) fn step(&mut self) -> &mut StepRecord {
         self.steps.last_mut().expect("a step has begun")
     }
 
-    /// Ends the step that was begun last.
+    /// Ends the latest step.
     pub(crate) fn end(&mut self, failure: Option<String>) {
         let ended = self.clock.now();
         let step = self.step();

@@ -1,7 +1,7 @@
-//! What the clients did and saw, and what follows from it: the checker.
+//! The checker: records the clients' operations, and detects lost writes and stale reads.
 //!
-//! Everything is judged by the times of one monotonic clock, taken before an operation is sent and after it is
-//! answered. Nothing that a node says about itself enters.
+//! All verdicts rest on one monotonic clock, which is read before an operation is sent and after it is answered. They
+//! do not depend on what a node reports about itself.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,7 +16,7 @@ use super::value::{
     lasting_value, register_key, register_number, register_of, register_value, FILLERS, REGISTERS, UNIQUES,
 };
 
-/// How many violations are kept in words; all are counted.
+/// The number of violations whose descriptions are kept. All are counted.
 const VIOLATIONS_KEPT: usize = 100;
 
 /// A key that is written once, and perhaps deleted once.
@@ -28,12 +28,12 @@ struct Lasting {
     lost: bool,
 }
 
-/// Something that must never happen.
+/// A violation of a guarantee.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Violation {
     /// When it was found.
     pub(crate) at: Moment,
-    /// What was found, in words.
+    /// Its description.
     pub(crate) what: String,
 }
 
@@ -42,42 +42,42 @@ pub(crate) struct Violation {
 pub(crate) struct Totals {
     /// Writes that were acknowledged.
     pub(crate) acked: u64,
-    /// Attempts to write whose outcome the client does not know.
+    /// Write attempts with an unknown outcome.
     pub(crate) unknown: u64,
     /// Reads that were answered.
     pub(crate) reads: u64,
-    /// Attempts that were refused: no effect, tried again.
+    /// Attempts that were refused, and so had no effect and were retried.
     pub(crate) refused: u64,
     /// Acknowledged writes that were missing, and deletions that were undone.
     pub(crate) lost: u64,
-    /// Reads that returned something older than what was acknowledged or observed before, or never written at all.
+    /// Reads that returned a value older than one already acknowledged or observed, or one that was never written.
     pub(crate) stale: u64,
 }
 
-/// Whose state a page of keys was read from.
+/// The state from which a page of keys was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     /// A linearizable read.
     Leader,
-    /// A node's own state, read after it had applied everything acknowledged before `as_of`.
+    /// A node's local state, read after it had applied everything acknowledged before `as_of`.
     Own {
         /// The node.
         node: u64,
-        /// What was acknowledged before must be there.
+        /// Writes acknowledged before this time must be present.
         as_of: Moment,
     },
 }
 
-/// One answer to a listing of keys: all keys in (`after`, `to`] that have a prefix.
+/// One page of a listing: all keys in (`after`, `to`] that have a given prefix.
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
-    /// Keys up to this one are not in it.
+    /// The exclusive lower bound.
     pub(crate) after: String,
-    /// Keys behind this one are not in it; `None` if it reaches the end.
+    /// The inclusive upper bound, or `None` on the last page.
     pub(crate) to: Option<String>,
     /// Keys and values, ascending.
     pub(crate) entries: Vec<(String, String)>,
-    /// When it was asked for.
+    /// When it was requested.
     pub(crate) start: Moment,
 }
 
@@ -101,7 +101,7 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// An empty record for `clients` clients of `slots` registers each.
+    /// Creates an empty ledger for `clients` clients with `slots` registers each.
     pub(crate) fn new(clock: Clock, clients: u32, slots: u32) -> Self {
         let facts = Facts {
             registers: vec![Register::default(); (clients * slots) as usize],
@@ -114,12 +114,12 @@ impl Ledger {
         Self { clock, clients, slots, facts: Mutex::new(facts) }
     }
 
-    /// The clock everything is recorded by.
+    /// The clock that timestamps all operations.
     pub(crate) fn clock(&self) -> Clock {
         self.clock
     }
 
-    /// Number of registers in sum.
+    /// The total number of registers.
     pub(crate) fn registers(&self) -> u32 {
         self.clients * self.slots
     }
@@ -129,7 +129,7 @@ impl Ledger {
         register_key(position / self.slots, position % self.slots)
     }
 
-    /// Notes that a client begins to overwrite its register; returns the number and value to write.
+    /// Records that a client begins to overwrite its register. Returns the number and the value to write.
     pub(crate) fn register_write_began(&self, client: u32, slot: u32) -> (Number, String) {
         let mut facts = self.lock();
         let start = self.clock.now();
@@ -137,50 +137,50 @@ impl Ledger {
         (number, register_value(&register_key(client, slot), number))
     }
 
-    /// Notes that this write was acknowledged, as entry `index` of the log.
+    /// Records that this write was acknowledged, as entry `index` of the log.
     pub(crate) fn register_write_acknowledged(&self, client: u32, slot: u32, number: Number, index: u64) {
         let mut facts = self.lock();
         let end = facts.acknowledged(self.clock, index);
         facts.registers[(client * self.slots + slot) as usize].write_acknowledged(number, end);
     }
 
-    /// Notes that the write of a lasting key begins.
+    /// Records that the write of a write-once key begins.
     pub(crate) fn lasting_write_began(&self, key: &str) {
         self.lock().lasting.insert(key.to_owned(), Lasting::default());
     }
 
-    /// Notes that it was acknowledged.
+    /// Records that the write of a write-once key was acknowledged.
     pub(crate) fn lasting_write_acknowledged(&self, key: &str, index: u64) {
         let mut facts = self.lock();
         let end = facts.acknowledged(self.clock, index);
         facts.lasting.entry(key.to_owned()).or_default().written = Some(end);
     }
 
-    /// Notes that the deletion of a lasting key begins, whose write was acknowledged.
+    /// Records that the deletion of a write-once key begins. Its write must have been acknowledged.
     pub(crate) fn delete_began(&self, key: &str) {
         let mut facts = self.lock();
         let start = self.clock.now();
         facts.lasting.entry(key.to_owned()).or_default().delete_began = Some(start);
     }
 
-    /// Notes that it was acknowledged.
+    /// Records that the deletion of a write-once key was acknowledged.
     pub(crate) fn delete_acknowledged(&self, key: &str, index: u64) {
         let mut facts = self.lock();
         let end = facts.acknowledged(self.clock, index);
         facts.lasting.entry(key.to_owned()).or_default().deleted = Some(end);
     }
 
-    /// Notes an attempt to write whose outcome is not known.
+    /// Records a write attempt with an unknown outcome.
     pub(crate) fn write_unknown(&self) {
         self.lock().totals.unknown += 1;
     }
 
-    /// Notes an attempt that was refused.
+    /// Records a refused attempt.
     pub(crate) fn refused(&self) {
         self.lock().totals.refused += 1;
     }
 
-    /// Judges a linearizable read of the register at `position` that began at `start` and has just been answered.
+    /// Checks a linearizable read of the register at `position`, which began at `start` and has just been answered.
     pub(crate) fn register_read(&self, position: u32, start: Moment, value: Option<&str>) {
         let key = self.register_key(position);
         let mut facts = self.lock();
@@ -203,7 +203,7 @@ impl Ledger {
         }
     }
 
-    /// Judges a page of a listing; returns how many of the keys it must hold were found.
+    /// Checks a page of a listing. Returns how many of the keys that clients wrote it contains.
     pub(crate) fn page_read(&self, prefix: &str, page: &Page, source: Source) -> u64 {
         if prefix == REGISTERS {
             self.register_page_read(page, source)
@@ -238,7 +238,7 @@ impl Ledger {
             present += u64::from(number > 0);
             let contradiction = match source {
                 Source::Leader => register.read(number, page.start, end),
-                // A node's own state may be ahead of what has been observed, and nothing is concluded from that.
+                // A local read is not linearizable, and may be ahead of other reads. So it is checked but not recorded.
                 Source::Own { as_of, .. } => register.contradiction(number, as_of),
             };
             if let Some(contradiction) = contradiction {
@@ -305,12 +305,12 @@ impl Ledger {
         self.lock().totals
     }
 
-    /// What was found wrong so far, in words; at most the first hundred.
+    /// The violations found so far, up to [`VIOLATIONS_KEPT`].
     pub(crate) fn violations(&self) -> Vec<Violation> {
         self.lock().violations.clone()
     }
 
-    /// Moments of all acknowledgements of writes, ascending.
+    /// The times of all acknowledged writes, in ascending order.
     pub(crate) fn acks(&self) -> Vec<Moment> {
         self.lock().acks.clone()
     }
@@ -321,20 +321,20 @@ impl Ledger {
         facts.acks.len() - facts.acks.partition_point(|ack| *ack <= moment)
     }
 
-    /// The longest time without an acknowledged write that overlaps `from` to `to`, and when it began and ended.
+    /// The length, start and end of the longest gap between acknowledged writes that overlaps `from` to `to`.
     pub(crate) fn longest_gap(&self, from: Moment, to: Moment) -> (Duration, Moment, Moment) {
         let facts = self.lock();
         longest_gap(&facts.acks, from, to)
     }
 
     fn lock(&self) -> MutexGuard<'_, Facts> {
-        // Every change of the facts is complete before anything can panic, so a poisoned lock guards sound facts.
+        // Nothing panics in the middle of an update, so a poisoned lock is safe to use.
         self.facts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Facts {
-    /// Takes the moment under the lock, so that moments are recorded in their order.
+    /// Records an acknowledgement. The clock is read under the lock, so that the recorded times ascend.
     fn acknowledged(&mut self, clock: Clock, index: u64) -> Moment {
         let end = clock.now();
         self.totals.acked += 1;
@@ -378,10 +378,10 @@ impl std::fmt::Display for Source {
     }
 }
 
-/// All prefixes a verification lists.
+/// The key prefixes that a verification lists.
 pub(crate) const PREFIXES: [&str; 3] = [REGISTERS, UNIQUES, FILLERS];
 
-/// The number of a value read from a register, if exactly this was once written there.
+/// The number of a value that was read from a register, or `None` if that exact value was never written there.
 fn genuine(register: &Register, key: &str, value: Option<&str>) -> Option<Number> {
     let Some(value) = value else { return Some(0) };
     let number = register_number(value)?;

@@ -1,4 +1,4 @@
-//! The clients: they write and read without end, and note what they were told.
+//! The clients, which write and read continuously and record each result in the ledger.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,31 +14,31 @@ use bequest_harness::client::{Client, RequestError, Router};
 use super::ledger::Ledger;
 use super::value::{filler_key, lasting_value, unique_key, FILLER_BYTES};
 
-/// Registers each client overwrites.
+/// The number of registers that each client overwrites.
 pub(crate) const SLOTS: u32 = 4;
-/// Unique keys a client keeps; beyond, it deletes its oldest.
+/// The number of unique keys that a client keeps before it deletes its oldest.
 const UNIQUES_KEPT: u64 = 500;
-/// Before the next attempt after a refusal: short, because this is the resolution downtime is measured with.
+/// The longest pause before retrying a refused attempt. It is short because it limits the resolution of the downtime.
 const REFUSED_PAUSE_MS: u64 = 3;
-/// Fillers written at once.
+/// The number of fillers written concurrently.
 const FILL_WINDOW: u64 = 8;
 
-/// How clients behave.
+/// The clients' settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Manner {
     /// The nodes' HTTP addresses.
     pub(crate) nodes: Vec<SocketAddr>,
-    /// How many clients.
+    /// The number of clients.
     pub(crate) clients: u32,
     /// Pause after an answered operation.
     pub(crate) pause: Duration,
     /// How long to wait for an answer.
     pub(crate) attempt_timeout: Duration,
-    /// Seeds their choices.
+    /// The seed of their random choices.
     pub(crate) seed: u64,
 }
 
-/// Clients at work.
+/// The running clients.
 #[derive(Debug)]
 pub(crate) struct Load {
     stop: watch::Sender<bool>,
@@ -46,7 +46,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Sets the clients to work.
+    /// Starts the clients.
     pub(crate) fn start(manner: &Manner, ledger: &Arc<Ledger>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
@@ -67,13 +67,13 @@ impl Load {
         Self { stop, clients }
     }
 
-    /// Lets every client end what it is at, and waits for that.
+    /// Lets every client finish its current attempt, and waits for all of them.
     pub(crate) async fn stop(mut self) {
         self.stop.send_replace(true);
         while self.clients.join_next().await.is_some() {}
     }
 
-    /// Whether a client ended before it was told to, which is a defect of the demo itself.
+    /// Whether a client has exited before it was stopped, which is a bug in the demo itself.
     pub(crate) fn is_broken(&mut self) -> bool {
         self.clients.try_join_next().is_some()
     }
@@ -141,14 +141,16 @@ impl Worker {
         while !*self.stopped.borrow() {
             match self.kv.get(self.router.node(), &key).await {
                 Ok(value) => return self.ledger.register_read(position, start, value.as_deref()),
-                // A read may always be tried again; it began when its first attempt did.
+                // A read is always safe to retry. Its start time remains that of the first attempt.
                 Err(failure) => self.after(&failure).await,
             }
         }
     }
 
-    /// Writes (or, without a value, deletes) until that is acknowledged or its outcome unknown. Only a refused
-    /// attempt is made again: repeating one of unknown outcome could apply an old value over a newer one.
+    /// Writes a key, or deletes it if `value` is `None`, until the write is acknowledged or its outcome is unknown.
+    ///
+    /// Only refused attempts are retried. Repeating one with an unknown outcome could apply an old value over a newer
+    /// one.
     async fn write(&mut self, key: &str, value: Option<String>) -> Option<u64> {
         self.router.begin_request();
         while !*self.stopped.borrow() {
@@ -173,7 +175,7 @@ impl Worker {
         None
     }
 
-    /// Chooses where the next attempt goes, and when.
+    /// Chooses the node for the next attempt, and pauses if necessary.
     async fn after(&mut self, failure: &RequestError) {
         if self.router.reroute(failure) {
             let pause = self.random.random_range(1..=REFUSED_PAUSE_MS);
@@ -182,7 +184,7 @@ impl Worker {
     }
 }
 
-/// Writes fillers of `bytes` in sum, every one until it is acknowledged.
+/// Writes fillers with a total size of `bytes`, retrying each until it is acknowledged.
 pub(crate) async fn fill(manner: &Manner, ledger: &Arc<Ledger>, bytes: u64) {
     let count = bytes.div_ceil(FILLER_BYTES as u64);
     let mut writers = JoinSet::new();

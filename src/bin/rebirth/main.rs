@@ -79,7 +79,7 @@ async fn run(mut options: Options) -> Result<ExitCode> {
     }
     let (dir, temporary) = data_folder("rebirth", options.dir.as_deref())?;
     println!("rebirth: seed={seed}; data and logs are in {}", dir.display());
-    // Whatever ends this block, an interruption too, drops the processes, which kills and waits for them.
+    // However the demonstration ends, even by an interruption, it drops its processes, which kills and reaps them.
     let mut store = None;
     let demonstration = async {
         if let Some(choice) = choice {
@@ -96,10 +96,10 @@ async fn run(mut options: Options) -> Result<ExitCode> {
         store.close(options.keep || !succeeded);
     }
     if temporary && !options.keep && succeeded {
-        // Left behind it would be untidy and nothing else.
+        // A failure only leaves a temporary directory behind.
         let _ = std::fs::remove_dir_all(&dir);
     } else if !succeeded && std::fs::remove_dir(&dir).is_err() {
-        // Only an empty folder can be removed so: what failed left something to look at.
+        // `remove_dir` fails unless the directory is empty, so the failed run has left something to inspect.
         eprintln!("rebirth: data and logs are kept in {}", dir.display());
     }
     outcome

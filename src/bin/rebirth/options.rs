@@ -1,4 +1,4 @@
-//! What can be asked for on the command line.
+//! The command-line options.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -86,7 +86,7 @@ pub(crate) struct Options {
     pub(crate) man_pages: Option<PathBuf>,
 }
 
-/// A group may have a gigabyte, with keys and what clients write beside it.
+/// A group's state may have up to 1 GiB, which must also hold the keys and the clients' writes.
 const STATE_BYTES_MAX: u64 = 768 << 20;
 /// Small enough that a short run takes snapshots and trims the WAL.
 const DEFAULT_WAL_BYTES_MIN: u64 = 8 << 20;
@@ -109,7 +109,7 @@ impl Options {
         self.steps.contains(&Step::F) && self.wal_bytes() <= PADDED_WAL_BYTES_MAX
     }
 
-    /// What nodes ask for. A ZooKeeper with its usual ticks of two seconds grants no less than two of them.
+    /// The session timeout that nodes request. With its usual tick of 2 s, a ZooKeeper grants no less than 4 s.
     pub(crate) fn session_timeout(&self) -> Duration {
         self.session_timeout.unwrap_or(Duration::from_secs(if self.zk.is_some() { 4 } else { 2 }))
     }
@@ -128,7 +128,7 @@ Steps:
   i  graceful shutdown of the leader
   j  a whole site is lost: the leader and a ZooKeeper server go silent together";
 
-/// A way to die.
+/// A fault in the schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
 #[value(rename_all = "lower")]
 pub(crate) enum Step {
@@ -155,7 +155,7 @@ pub(crate) enum Step {
 }
 
 impl Step {
-    /// The letter it goes by.
+    /// The step's letter.
     pub(crate) fn letter(self) -> char {
         match self {
             Self::A => 'a',
@@ -171,7 +171,7 @@ impl Step {
         }
     }
 
-    /// What happens in it.
+    /// A description of the step.
     pub(crate) fn title(self) -> &'static str {
         match self {
             Self::A => "kill -9 the leader",

@@ -1,8 +1,8 @@
-//! The history of one key that one client overwrites again and again, and what contradicts a read of it.
+//! A linearizability checker for one key that one client overwrites repeatedly.
 
 use super::clock::Moment;
 
-/// Number of a value of a register. 0 is the absence of any value, before the first write.
+/// Identifies a value of a register. 0 means that there is none, as before the first write.
 pub(crate) type Number = u32;
 
 /// What is known of one value.
@@ -12,30 +12,30 @@ struct Value {
     last_start: Moment,
     /// The earliest end of an operation on it; `None` while nothing proves that it took effect.
     first_end: Option<Moment>,
-    /// Where it stands in `order`, once it is known to have taken effect.
+    /// Its position in `order`, once it is known to have taken effect.
     place: usize,
     /// Whether its write was acknowledged.
     acknowledged: bool,
-    /// Whether it was found lost already; one write is lost once.
+    /// Whether it has been counted as lost, so that it is counted only once.
     lost: bool,
 }
 
-/// The history of one register: every value was written once, with its own number, by one client.
+/// The history of one register. One client writes each value once, with a unique number.
 ///
-/// A read contradicts the history exactly if no order of the operations that respects their times explains it. As all
-/// values differ, that is decided by pairs: `v` and `u` contradict each other if each was operated on after the other
-/// was proved to be in effect (Gibbons and Korach, *Testing Shared Memories*). A write of unknown outcome may take
-/// effect at any later time, even after its successors; it proves nothing until a read has returned it.
+/// A read contradicts the history if no order of the operations that respects real time explains it. Since all values
+/// differ, pairs decide that: `v` and `u` conflict if an operation on each began after the other was proved to be in
+/// effect (Gibbons and Korach, *Testing Shared Memories*). A write with an unknown outcome may take effect at any later
+/// time, even after later writes. It proves nothing until a read has returned it.
 #[derive(Clone, Debug)]
 pub(crate) struct Register {
     values: Vec<Value>,
     /// Values in the order in which they were proved to be in effect.
     order: Vec<Number>,
-    /// For each place in `order` the greatest `last_start` up to it.
+    /// For each position in `order`, the greatest `last_start` up to it.
     start_max: Vec<Moment>,
 }
 
-/// What contradicts a read.
+/// The evidence that a read was stale.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Contradiction {
     /// Newer values that were acknowledged or observed before the read began; never empty.
@@ -51,39 +51,39 @@ impl Default for Register {
 }
 
 impl Register {
-    /// Notes that a write began; returns the number of its value.
+    /// Records that a write has begun, and returns the number of its value.
     pub(crate) fn write_began(&mut self, start: Moment) -> Number {
         self.values.push(Value { last_start: start, first_end: None, place: 0, acknowledged: false, lost: false });
         Number::try_from(self.values.len() - 1).expect("fewer than 2^32 writes to a register")
     }
 
-    /// Notes that the write of `number` was acknowledged at `end`.
+    /// Records that the write of `number` was acknowledged at `end`.
     ///
-    /// Ends must be noted in their order.
+    /// Operations must be recorded in the order of their ends.
     pub(crate) fn write_acknowledged(&mut self, number: Number, end: Moment) {
         self.values[number as usize].acknowledged = true;
         self.proved(number, end);
     }
 
-    /// Notes that a read from `start` to `end` returned `number`; says what contradicts it.
+    /// Records that a read from `start` to `end` returned `number`. Returns a contradiction if the read was stale.
     ///
-    /// Ends must be noted in their order. Returns `None` if nothing does.
+    /// Operations must be recorded in the order of their ends.
     pub(crate) fn read(&mut self, number: Number, start: Moment, end: Moment) -> Option<Contradiction> {
         self.proved(number, end);
         self.started(number, start);
         self.contradiction(number, start)
     }
 
-    /// Whether this value was ever written, or is the absence of one.
+    /// Whether this is the number of a value whose write has begun, or 0.
     pub(crate) fn knows(&self, number: Number) -> bool {
         (number as usize) < self.values.len()
     }
 
-    /// What contradicts a read of `number` that began at `start`: values proved to be in effect before, on which an
-    /// operation began after `number` was proved to be in effect.
+    /// Finds the values that contradict a read of `number` that began at `start`. Such a value was proved to be in
+    /// effect before `start`, and an operation on it began after `number` was proved to be in effect.
     pub(crate) fn contradiction(&self, number: Number, start: Moment) -> Option<Contradiction> {
         let value = self.values[number as usize];
-        // Nothing proves when a value took effect that nobody has seen: it may be the newest.
+        // A value that nobody has seen may have taken effect at any time, so it may be the newest.
         let in_effect = value.first_end?;
         let before = self.order.partition_point(|other| self.proof(*other) < start);
         let earlier = value.place.min(before);
@@ -98,7 +98,7 @@ impl Register {
         (!newer.is_empty()).then_some(Contradiction { newer })
     }
 
-    /// Marks what a verifying scan found missing; returns how many acknowledged writes are newly lost.
+    /// Marks the values that a verification found missing. Returns how many acknowledged writes are newly lost.
     pub(crate) fn mark_lost(&mut self, contradiction: &Contradiction) -> u64 {
         let mut newly = 0;
         for number in &contradiction.newer {
@@ -218,7 +218,7 @@ mod tests {
         assert!(register.contradiction(0, at(11)).is_some());
     }
 
-    /// The definition, by brute force: some order of all operations that respects their times explains every read.
+    /// Checks linearizability by brute force: whether an order that respects real time explains every read.
     fn explained(operations: &[(Number, bool, u64, Option<u64>)]) -> bool {
         fn place(rest: &mut Vec<(Number, bool, u64, Option<u64>)>, current: Number) -> bool {
             let first_end = rest.iter().filter_map(|op| op.3).min();
@@ -254,7 +254,7 @@ mod tests {
             let mut random = StdRng::seed_from_u64(seed);
             let mut register = Register::default();
             let mut operations = Vec::new();
-            // Operations as (number, is a write, start, end), at most three at once, one of them the writer's.
+            // The open operations as (number, is a write, start): at most three, of which at most one is a write.
             let mut open: Vec<(Number, bool, u64)> = Vec::new();
             let mut found = false;
             for tick in 1..24 {
@@ -278,7 +278,7 @@ mod tests {
                 }
             }
             operations.extend(open.iter().filter(|op| op.1).map(|op| (op.0, true, op.2, None)));
-            // A register remembers that a write began even where no end is known; both judge the same operations.
+            // The register knows of unfinished writes too, so they were added above. Both check the same operations.
             assert_eq!(found, !explained(&operations), "seed={seed} {operations:?}");
             if found {
                 contradicted += 1;

@@ -1,4 +1,4 @@
-//! The faults, one by one, and what is checked after each.
+//! The schedule of faults, and the checks after each.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,13 +22,13 @@ use super::verify::Verifier;
 use super::world::{Address, World};
 
 const POLL: Duration = Duration::from_millis(5);
-/// How long clients are watched after they are served again, so that a second outage of the same fault counts too.
+/// How long to keep watching after service resumes, so that a second outage from the same fault counts too.
 const SETTLE: Duration = Duration::from_millis(300);
-/// How long a node may take to answer about itself.
+/// The timeout of a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Of the session timeout, how long a leader stays stopped.
+/// How long a leader stays paused, as a percentage of the session timeout.
 const FREEZE_PERCENT: u32 = 160;
-/// Acknowledged writes that a node alone must bring about before it dies too.
+/// The number of writes that a lone node must acknowledge before it is killed too.
 const ALONE_ACKS: usize = 100;
 /// A snapshot that completes just before the crash leaves no WAL tail. Step f is then repeated.
 const REBIRTH_ATTEMPTS: u32 = 5;
@@ -86,7 +86,7 @@ impl<W: World> Run<W> {
         }
     }
 
-    /// Runs all cycles; returns what happened and how many cycles were completed. Ends early at a step that failed.
+    /// Runs all cycles, stopping at a failed step. Returns the journal and the number of completed cycles.
     ///
     /// # Errors
     /// If the clients are not served even before the first fault.
@@ -123,7 +123,7 @@ impl<W: World> Run<W> {
         if cycles == self.cycles {
             self.journal.tell("stopped the clients; running the final check");
             if let Err(error) = self.both_verified().await {
-                // It must not hide what was found before.
+                // Record this instead of returning it, so that earlier findings are still reported.
                 let failure = format!("final check: {error:#}");
                 self.journal.tell(format!("FAILED: {failure}"));
                 self.journal.end(Some(failure));
@@ -133,7 +133,7 @@ impl<W: World> Run<W> {
         Ok((self.journal, cycles))
     }
 
-    /// Writes the state that is wanted before the first fault.
+    /// Writes the initial state, before the first fault.
     async fn filled(&self) -> Result<()> {
         let mut filling = std::pin::pin!(fill(&self.manner, &self.ledger, self.state_bytes));
         let (mut acked, mut moved) = (0, Instant::now());
@@ -152,7 +152,7 @@ impl<W: World> Run<W> {
         }
     }
 
-    /// Tells what ZooKeeper holds for the group in the end, as far as the leader knows it.
+    /// Reports what ZooKeeper holds for the group at the end, according to the leader.
     async fn archive_told(&mut self) {
         let Ok(leader) = self.leader().await else { return };
         let Some(status) = self.status(leader).await else { return };
@@ -358,7 +358,7 @@ impl<W: World> Run<W> {
         self.undisturbed("g: former leader continued", fault).await
     }
 
-    /// Asks the node that was continued, and nobody else, for what it would have known as leader.
+    /// Reads every register from the resumed node alone, to catch stale answers from a deposed leader.
     async fn interrogated(&mut self, node: usize) {
         let http = self.address(node).http;
         for position in 0..self.ledger.registers() {
@@ -408,7 +408,7 @@ impl<W: World> Run<W> {
         Ok(())
     }
 
-    /// Kills a node; returns the moment before.
+    /// Kills a node, and returns the time just before the signal.
     async fn kill(&mut self, node: usize, who: &str) -> Result<Moment> {
         let fault = self.ledger.clock().now();
         self.world.kill(node)?;
@@ -423,19 +423,19 @@ impl<W: World> Run<W> {
         Ok(())
     }
 
-    /// Waits until clients are served again after a fault that ended a leadership, and records what it took.
+    /// Waits until clients are served after a fault that caused a failover, and records the downtime and its phases.
     async fn succeeded(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
         self.observed(kind, fault, Some(0)).await
     }
 
-    /// Waits until clients are served after a fault that need not have ended a leadership.
+    /// Waits until clients are served after a fault that need not cause a failover, and records the downtime.
     async fn undisturbed(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
         self.observed(kind, fault, None).await
     }
 
     /// Records the downtime, and the phases of the leader's failover if its term is above `term`.
     async fn observed(&mut self, kind: &'static str, fault: Moment, term: Option<u64>) -> Result<()> {
-        // Not from the fault on: what was acknowledged before it took effect says nothing.
+        // Count from now, because writes may have been acknowledged between `fault` and the fault taking effect.
         self.served_since(self.ledger.clock().now(), self.patience).await?;
         tokio::time::sleep(SETTLE).await;
         let (downtime, from, to) = self.ledger.longest_gap(fault, self.ledger.clock().now());
@@ -461,7 +461,7 @@ impl<W: World> Run<W> {
 
     /// Waits until a write that began after `moment` was acknowledged.
     async fn served_since(&self, moment: Moment, patience: Duration) -> Result<()> {
-        // Every client has at most one write under way, so of one more than there are clients one began later.
+        // Each client has at most one write in flight, so among `clients + 1` acknowledged writes, one began later.
         self.acknowledged_since(moment, self.manner.clients as usize + 1, patience).await
     }
 
@@ -484,7 +484,7 @@ impl<W: World> Run<W> {
         self.verified(verified, &format!("on the leader, node {}", self.id(leader)))
     }
 
-    /// Checks every acknowledged write on the leader, and on both nodes' own state once they have caught up.
+    /// Checks every acknowledged write on the leader, and in both nodes' local state once they have caught up.
     async fn both_verified(&mut self) -> Result<()> {
         let leader = self.leader().await?;
         let mut verified = self.verifier.leader(&self.ledger, self.address(leader)).await?;
@@ -507,14 +507,14 @@ impl<W: World> Run<W> {
         Ok(())
     }
 
-    /// The position of the node that leads; waits for one.
+    /// Waits for a leader, and returns its position.
     async fn leader(&self) -> Result<usize> {
         let started = Instant::now();
         loop {
             let statuses = [self.status(0).await, self.status(1).await];
             let leading = |node: &usize| statuses[*node].as_ref().is_some_and(|status| status.role == "leader");
             let term = |node: &usize| statuses[*node].as_ref().map_or(0, |status| status.term);
-            // A deposed leader may not know it yet; the higher term tells.
+            // A deposed leader may still report itself as the leader, so take the higher term.
             if let Some(leader) = [0, 1].into_iter().filter(leading).max_by_key(term) {
                 return Ok(leader);
             }

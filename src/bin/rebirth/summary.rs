@@ -1,4 +1,4 @@
-//! The run in numbers: the table, the last line, the JSON.
+//! The results of a run: the table, the last line and the JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,12 +10,12 @@ use super::journal::{Journal, Rebirth, StepRecord};
 use super::ledger::{Ledger, Totals, Violation};
 use super::stored::Objects;
 
-/// Downtimes of one kind of death.
+/// The downtimes of one kind of fault.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub(crate) struct Row {
     /// The kind.
     pub(crate) kind: String,
-    /// How often it was brought about.
+    /// How often it was injected.
     pub(crate) count: usize,
     /// Median, in milliseconds.
     pub(crate) median_ms: f64,
@@ -23,7 +23,7 @@ pub(crate) struct Row {
     pub(crate) worst_ms: f64,
 }
 
-/// What came of it all.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Summary {
     /// Completed cycles.
@@ -32,7 +32,7 @@ pub(crate) struct Summary {
     pub(crate) seed: u64,
     /// Counts.
     pub(crate) totals: Totals,
-    /// One row per kind of death.
+    /// One row per kind of fault.
     pub(crate) rows: Vec<Row>,
     /// Median of all downtimes, in milliseconds.
     pub(crate) downtime_p50_ms: f64,
@@ -42,14 +42,14 @@ pub(crate) struct Summary {
     pub(crate) rebirths: Vec<Rebirth>,
     /// The URL of the object store, if one was used.
     pub(crate) store: Option<String>,
-    /// Steps that were not served again, or could not be checked.
+    /// The steps after which service did not resume, or that could not be checked.
     pub(crate) failures: Vec<String>,
-    /// What must never happen and did.
+    /// The violations of guarantees.
     pub(crate) violations: Vec<Violation>,
 }
 
 impl Summary {
-    /// Sums up.
+    /// Summarizes a run.
     pub(crate) fn new(journal: &Journal, ledger: &Ledger, cycles: u64, seed: u64) -> Self {
         let mut kinds: BTreeMap<&str, Vec<Duration>> = BTreeMap::new();
         for outage in journal.outages() {
@@ -76,12 +76,12 @@ impl Summary {
         }
     }
 
-    /// Whether nothing was lost, nothing stale, and every step was served again.
+    /// Whether no write was lost, no read was stale, and no step failed.
     pub(crate) fn succeeded(&self) -> bool {
         self.totals.lost == 0 && self.totals.stale == 0 && self.failures.is_empty()
     }
 
-    /// The line that says it all.
+    /// The one-line summary.
     pub(crate) fn last_line(&self) -> String {
         let Totals { acked, unknown, lost, stale, .. } = self.totals;
         format!(
@@ -105,7 +105,7 @@ impl Summary {
         format!("rebirths from snapshot plus WAL tail: {}{}", self.rebirths.len(), last.unwrap_or_default())
     }
 
-    /// Downtimes per kind of death.
+    /// The table of downtimes by kind of fault.
     pub(crate) fn table(&self) -> String {
         let width = self.rows.iter().map(|row| row.kind.len()).max().unwrap_or(0).max("fault".len());
         let mut table = format!("{:width$}  count  median ms   worst ms\n", "fault");
@@ -116,7 +116,7 @@ impl Summary {
         table
     }
 
-    /// Everything, for machines.
+    /// All results, as JSON.
     pub(crate) fn json(&self, journal: &Journal) -> serde_json::Value {
         #[derive(serde::Serialize)]
         struct Step<'a> {
@@ -148,23 +148,23 @@ impl Summary {
     }
 }
 
-/// In milliseconds; zero if there are no downtimes.
+/// The distribution of the downtimes in milliseconds, or zeros if there are none.
 fn spread(downtimes: &[Duration]) -> Spread {
     Spread::of(downtimes.iter().copied().map(ms)).unwrap_or_default()
 }
 
-/// In milliseconds.
+/// Converts a duration to milliseconds.
 pub(crate) fn ms(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-/// What a rebirth reads from the object store, for people.
+/// Describes what a rebirth reads from the object store.
 pub(crate) fn objects_text(Objects { count, snapshot_bytes, log_bytes }: Objects) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("a snapshot of {} and a log of {} in {count} object{plural}", bytes(snapshot_bytes), bytes(log_bytes))
 }
 
-/// A number of bytes for people.
+/// Formats a size with a binary unit.
 pub(crate) fn bytes(bytes: u64) -> String {
     match bytes {
         0..=1023 => format!("{bytes} B"),

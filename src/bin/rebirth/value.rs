@@ -1,18 +1,18 @@
-//! Keys and values: every value is a function of its key and number, so that any byte that is wrong is noticed.
+//! Keys and values. Every value is a function of its key and number, so that any wrong byte is detected.
 
 use super::register::Number;
 
-/// Keys that one client overwrites.
+/// The prefix of registers: keys that one client overwrites.
 pub(crate) const REGISTERS: &str = "r/";
-/// Keys that are written once, and later deleted.
+/// The prefix of unique keys, which are written once and later deleted.
 pub(crate) const UNIQUES: &str = "u/";
-/// Keys that fill the state before the first fault and stay.
+/// The prefix of fillers: keys that are written before the first fault, and never change.
 pub(crate) const FILLERS: &str = "f/";
 /// A filler-sized key that is overwritten to grow the WAL without growing the state. It is not verified.
 pub(crate) const PADDING: &str = "padding";
 
 const VALUE_BYTES: usize = 64;
-/// Bytes of one filler's value.
+/// The size of a filler's value.
 pub(crate) const FILLER_BYTES: usize = 16 * 1024;
 
 /// The key of a client's register.
@@ -26,7 +26,7 @@ pub(crate) fn register_of(key: &str) -> Option<(u32, u32)> {
     Some((client.parse().ok()?, slot.parse().ok()?))
 }
 
-/// The key a client writes once, as its `count`th.
+/// A client's unique key with the number `count`.
 pub(crate) fn unique_key(client: u32, count: u64) -> String {
     format!("{UNIQUES}{client:04}/{count:010}")
 }
@@ -41,7 +41,7 @@ pub(crate) fn register_value(key: &str, number: Number) -> String {
     padded(format!("{number:010} {key} "), VALUE_BYTES)
 }
 
-/// The number a register's value claims. Whether the rest is right is for the caller to compare.
+/// The number at the start of a register's value. The caller must verify the rest.
 pub(crate) fn register_number(value: &str) -> Option<Number> {
     value.get(..10)?.parse().ok()
 }
@@ -52,10 +52,10 @@ pub(crate) fn lasting_value(key: &str) -> String {
     padded(format!("{key} "), bytes)
 }
 
-/// Lengthens `text` with letters that follow from it and do not compress well.
+/// Pads `text` to `bytes` with poorly compressible letters that are derived from it.
 fn padded(mut text: String, bytes: usize) -> String {
     const LETTERS: &[u8; 64] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_";
-    // FNV-1a for the start, xorshift from there on.
+    // FNV-1a seeds an xorshift generator.
     let mut state = text
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))

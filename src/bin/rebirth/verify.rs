@@ -1,4 +1,4 @@
-//! Compares what the nodes hold with what clients were told.
+//! Compares the nodes' contents with the writes that were acknowledged to clients.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,12 @@ use super::ledger::{Ledger, Page, Source, PREFIXES};
 use super::value::FILLERS;
 use super::world::Address;
 
-/// Keys asked for at once. Fillers are large.
+/// The number of keys per page. Pages of fillers have fewer, because fillers are large.
 const PAGE_KEYS: usize = 1000;
 const PAGE_FILLERS: usize = 64;
 const POLL: Duration = Duration::from_millis(10);
 
-/// Asks nodes for everything they hold.
+/// Lists all keys on a node, and has the ledger check them.
 #[derive(Debug)]
 pub(crate) struct Verifier {
     kv: Client,
@@ -23,18 +23,18 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
-    /// A verifier that gives up when something is refused for longer than `patience`.
+    /// Creates a verifier that gives up on a node after `patience`.
     pub(crate) fn new(patience: Duration) -> Self {
         Self { kv: Client::new(Duration::from_secs(10)), patience }
     }
 
-    /// Checks every acknowledged write by linearizable listings, asked of `node` first and then of whoever leads;
-    /// returns how many keys were found as they must be.
+    /// Checks every acknowledged write with linearizable listings, which start at `node` and follow redirects to the
+    /// leader. Returns the number of keys found.
     pub(crate) async fn leader(&self, ledger: &Ledger, node: Address) -> Result<u64> {
         self.all(ledger, node, Source::Leader).await
     }
 
-    /// Waits until `node` has applied everything that was acknowledged so far, then checks its own state.
+    /// Waits until `node` has applied every write acknowledged so far, then checks its local state.
     pub(crate) async fn own_state(&self, ledger: &Ledger, node: Address) -> Result<u64> {
         let as_of = ledger.clock().now();
         let index = ledger.index_max();

@@ -13,36 +13,36 @@ use super::options::Options;
 use super::store::Store;
 use super::stored::{self, Stored};
 
-/// Where a node is reached.
+/// A node's ID and address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
-    /// Its id.
+    /// Its ID.
     pub(crate) id: u64,
-    /// Its HTTP interface.
+    /// Its HTTP address.
     pub(crate) http: SocketAddr,
 }
 
-/// Two nodes and a ZooKeeper that can be harmed. Nodes are named by their position, 0 or 1.
+/// Two nodes and a ZooKeeper, with the faults that can be injected. A node is identified by its position, 0 or 1.
 pub(crate) trait World {
-    /// Where the nodes are reached, whether they live or not.
+    /// The nodes' addresses, whether or not they are running.
     fn addresses(&self) -> [Address; 2];
-    /// Starts a node that is dead.
+    /// Starts a node that is not running.
     fn start(&mut self, node: usize) -> Result<()>;
-    /// Kills a node as by kill -9, without waiting for its end.
+    /// Sends SIGKILL to a node, without waiting for it to exit.
     fn kill(&mut self, node: usize) -> Result<()>;
-    /// Waits until a killed node is gone.
+    /// Waits until a killed node has exited.
     async fn bury(&mut self, node: usize) -> Result<()>;
     /// Deletes a dead node's disk.
     fn wipe(&mut self, node: usize) -> Result<()>;
-    /// Stops a node as by kill -STOP.
+    /// Pauses a node with SIGSTOP.
     async fn freeze(&mut self, node: usize) -> Result<()>;
-    /// Continues it.
+    /// Resumes a paused node.
     fn thaw(&mut self, node: usize) -> Result<()>;
-    /// Asks a node to end, and waits for its end.
+    /// Shuts a node down gracefully, and waits for it to exit.
     async fn shut_down(&mut self, node: usize) -> Result<()>;
-    /// Kills ZooKeeper, or an ensemble's leader; says which.
+    /// Kills ZooKeeper, or an ensemble's leader. Returns a description of the killed server.
     async fn kill_zookeeper(&mut self) -> Result<String>;
-    /// Starts it again and waits until it serves.
+    /// Restarts the killed server, and waits until it serves.
     async fn restart_zookeeper(&mut self) -> Result<()>;
     /// Pauses a node together with a ZooKeeper server in this role.
     async fn freeze_site(&mut self, node: usize, role: Mode) -> Result<()>;
@@ -50,7 +50,7 @@ pub(crate) trait World {
     async fn thaw_zookeeper(&mut self) -> Result<()>;
     /// Reads the snapshot index and the start of the WAL from ZooKeeper.
     async fn stored(&self) -> Result<Stored>;
-    /// Fails if a process that should live has ended, with the end of its log.
+    /// Fails if a process has exited unexpectedly. The error includes the end of its log.
     fn check(&self) -> Result<()>;
 }
 
@@ -140,14 +140,14 @@ async fn start_zookeeper(options: &Options, dir: &Path, seed: u64) -> Result<(Ke
     Ok((Keeper::Server(Box::new(server)), url))
 }
 
-/// ZooKeeper holds the WAL and two snapshots, which share what did not change between them, and needs room to move.
-/// With a store it holds only the WAL.
+/// ZooKeeper holds the WAL and two snapshots, which share their unchanged chunks, and needs headroom. With a store, it
+/// holds only the WAL.
 fn heap_mb(options: &Options) -> u32 {
     let bytes = if options.snapshot_store.is_some() { options.wal_bytes() } else { options.state_bytes };
     u32::try_from(512 + 6 * (bytes >> 20)).unwrap_or(u32::MAX)
 }
 
-/// Of a group that has so much, and what clients write beside it.
+/// The state limit for a group with this much initial state, leaving room for the clients' writes.
 fn state_limit(state_bytes: u64) -> u64 {
     (state_bytes + state_bytes / 4).max(bequest::limits::default_limits().state_bytes)
 }

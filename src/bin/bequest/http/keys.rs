@@ -22,17 +22,17 @@ use super::refusal::{put_bytes, Refusal};
 use super::store::Store;
 use super::{unsupported, Service, BODY_BYTES_MAX};
 
-/// Keys listed at once unless told otherwise.
+/// The default `limit` of a listing.
 const LIST_DEFAULT: u32 = 1000;
-/// The index an answer reflects at least; of a stale read, exactly.
+/// The header with the log index that a response reflects: exactly for a stale read, and at least otherwise.
 const INDEX: HeaderName = HeaderName::from_static("bequest-index");
 
-/// How long the whole body of a request may take. Each holds a place that others wait for.
+/// The timeout for receiving a request's body. A slow request holds a permit that others need.
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
 
 type Shared = State<Arc<Service>>;
 
-/// The body of a request, whole.
+/// The complete body of a request.
 #[derive(Debug)]
 pub(super) struct Content(Bytes);
 
@@ -61,7 +61,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Key {
     }
 }
 
-/// Under which condition a write is done.
+/// The query parameters of a write.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Condition {
@@ -69,14 +69,14 @@ pub(super) struct Condition {
     expect_absent: bool,
 }
 
-/// How a key is read.
+/// The query parameters of a read.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Reading {
     stale: bool,
 }
 
-/// Which keys are listed.
+/// The query parameters of a listing.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Listing {
@@ -86,10 +86,10 @@ pub(super) struct Listing {
     stale: bool,
 }
 
-/// What a request's query says.
+/// Parses a request's query string.
 ///
 /// # Errors
-/// Bytes that are no text: to be taken for others, as [`Query`] would have them, they would have to be the ones that were meant.
+/// If it is malformed or not valid UTF-8. [`Query`] would silently replace invalid bytes, and so change the request.
 fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refusal> {
     if percent_decode_str(uri.query().unwrap_or_default()).decode_utf8().is_err() {
         return Err(Refusal::BadRequest { reason: "the query is not valid UTF-8".to_owned() });

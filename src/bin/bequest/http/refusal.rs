@@ -1,21 +1,21 @@
-//! Why a request was not done, and how that is said.
+//! The errors of the `/kv` routes, and their HTTP responses.
 //!
-//! Every refusal is JSON with the field `error`. Nothing was done, and the request may be made again, unless it says
-//! `unknown`.
+//! Every error is a JSON object with the field `error`. Unless that is `unknown`, the request had no effect and is safe
+//! to retry.
 //!
 //! | Status | `error` | |
 //! |---|---|---|
-//! | 307 | `not_leader` | with `Location` and `leader`: ask there |
+//! | 307 | `not_leader` | with `Location` and `leader`: retry there |
 //! | 400 | `bad_request` | with `reason` |
 //! | 400, 415, 417, 501 | `unsupported_header` | with `header` and `reason` |
 //! | 404 | `not_found` | the key is absent |
-//! | 404, 405 | `no_such_path`, `wrong_method` | the request is none of those in `http` |
-//! | 408 | `too_slow` | the body did not come within `limit_seconds` |
+//! | 404, 405 | `no_such_path`, `wrong_method` | the request matches no route in `http` |
+//! | 408 | `too_slow` | the body did not arrive within `limit_seconds` |
 //! | 412 | `conflict` | the value is not as expected; `current` has it |
 //! | 413 | `too_large` | with `size` (if known) and `limit` |
 //! | 503 | `no_leader`, `busy`, `starting`, `stopped`, `unreadable`, `shutting_down` | try again; `Retry-After` where waiting helps |
-//! | 504 | `unknown` | it may have been done, or may yet be |
-//! | 507 | `state_full` | the state may not grow; deletes pass |
+//! | 504 | `unknown` | the write may have been applied, or may be later |
+//! | 507 | `state_full` | the state is at its limit; deletes still work |
 
 use std::time::Duration;
 
@@ -29,34 +29,34 @@ use serde_json::{json, Value};
 
 use super::preconditions::etag;
 
-/// Why a request was not done.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// Another node leads, and takes HTTP at this address.
+    /// Another node leads, and serves HTTP at this address.
     NotLeader { node: u64, http: String, path: String },
-    /// Nobody is known to lead.
+    /// No leader is known.
     NoLeader,
     /// A limit was reached.
     Busy { reason: &'static str, cause: Option<BusyCause> },
     /// The group is not joined yet.
     Starting,
-    /// The group is refused on this node.
+    /// The group has stopped on this node.
     Stopped { reason: String },
     /// The node cannot read its own state.
     Unreadable { reason: String },
-    /// The node is ending.
+    /// The node is shutting down.
     ShuttingDown,
-    /// It may have been done.
+    /// The write may or may not take effect.
     Unknown,
-    /// The body did not come in time.
+    /// The body did not arrive in time.
     TooSlow { limit: Duration },
-    /// Too large for one request to ZooKeeper.
+    /// The request exceeds the size limit of a proposal.
     TooLarge { size: Option<usize>, limit: usize },
     /// The current and the new value of a conditional write do not fit in one proposal.
     TooLargeToCompare { size: Option<usize>, limit: usize },
     /// A header would change the meaning of the write, and is not implemented.
     UnsupportedHeader { status: StatusCode, name: HeaderName, remedy: &'static str },
-    /// The request makes no sense.
+    /// The request is invalid.
     BadRequest { reason: String },
     /// The key is absent.
     NotFound,
@@ -64,16 +64,16 @@ pub(crate) enum Refusal {
     NoSuchPath,
     /// The same, on a group with etcd's API.
     NoSuchEtcdPath,
-    /// This path is not for that.
+    /// This path does not support the method.
     WrongMethod,
     /// The value is not as expected.
     Conflict { current: Option<Bytes> },
-    /// The state may not grow.
+    /// The state has reached its size limit.
     StateFull { bytes: u64, limit: u64 },
 }
 
 impl Refusal {
-    /// Why a proposal, made by this `node` for the request to `path`, was not answered.
+    /// Converts the error of a proposal that this `node` made for the request to `path`.
     pub(crate) fn of_proposal(error: ProposeError, node: u64, path: &str) -> Self {
         match error {
             ProposeError::NotLeader { leader } => Self::not_leader(leader, node, path),
@@ -81,12 +81,12 @@ impl Refusal {
             ProposeError::ProposalTooLarge { size, limit } => Self::TooLarge { size: Some(size), limit },
             ProposeError::Stopped(error) => Self::Stopped { reason: error.to_string() },
             ProposeError::ShuttingDown => Self::ShuttingDown,
-            // What is not understood here may have been done.
+            // I7: an unrecognized error may have left the write applied, so its outcome is unknown.
             _ => Self::Unknown,
         }
     }
 
-    /// Why a read, made by this `node` for the request to `path`, was not answered.
+    /// Converts the error of a read that this `node` made for the request to `path`.
     pub(crate) fn of_read(error: ReadError, node: u64, path: &str) -> Self {
         match error {
             ReadError::NotLeader { leader } => Self::not_leader(leader, node, path),
@@ -95,14 +95,14 @@ impl Refusal {
             ReadError::Unreadable { message } => Self::Unreadable { reason: message },
             ReadError::Stopped(error) => Self::Stopped { reason: error.to_string() },
             ReadError::ShuttingDown => Self::ShuttingDown,
-            // A read has no effect whatever became of it.
+            // A read has no effect, so it is safe to retry after any other error.
             _ => Self::NoLeader,
         }
     }
 
     fn not_leader(leader: Option<Leader>, node: u64, path: &str) -> Self {
         match leader {
-            // A node that names itself is on its way in or out of leadership: to send a client round would not help.
+            // A node that names itself is gaining or losing the leadership. Redirecting to it would only make a loop.
             Some(leader) if leader.node.0 != node && !leader.addresses.client.is_empty() => {
                 Self::NotLeader { node: leader.node.0, http: leader.addresses.client, path: path.to_owned() }
             }
@@ -184,7 +184,7 @@ impl IntoResponse for Refusal {
         let headers = response.headers_mut();
         match &self {
             Self::NotLeader { http, path, .. } => {
-                // An address that cannot stand in a header is still in the body.
+                // An address that is not a valid header value still appears in the body.
                 let scheme = if http.starts_with("https://") { "" } else { "http://" };
                 if let Ok(location) = HeaderValue::try_from(format!("{scheme}{http}{path}")) {
                     headers.insert(header::LOCATION, location);
@@ -205,7 +205,7 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// Puts bytes into an object: as text under `name` if they are text, else in hexadecimal under `name_hex`.
+/// Adds bytes to a JSON object: as text under `name` if they are UTF-8, or else in hexadecimal under `name_hex`.
 pub(crate) fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => object[name] = text.into(),

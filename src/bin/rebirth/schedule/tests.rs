@@ -1,4 +1,4 @@
-//! The whole demo against a world of our own that can be told to lie.
+//! Runs the whole demo against a fake cluster with injected defects.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,17 +25,17 @@ use crate::stored::Stored;
 use crate::summary::Summary;
 use crate::world::{Address, World};
 
-/// What the world does wrong.
+/// The fake cluster's defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lie {
     None,
-    /// Acknowledges one client's register writes without doing them, once a disk was deleted.
+    /// After a disk has been deleted, acknowledges one client's register writes without applying them.
     AcknowledgesForNothing,
     /// Forgets the newest unique key when the leader dies.
     LosesUniqueOnDeath,
-    /// Answers every tenth read from the past.
+    /// Answers every tenth read from an old state.
     ReadsThePast,
-    /// The follower's own state lacks a key.
+    /// The follower's local state lacks a key.
     FollowerLacksKey,
     /// Never serves again after the leader died.
     StaysDown,
@@ -192,7 +192,7 @@ struct FakeNode {
 }
 
 impl FakeNode {
-    /// The shared state if this node leads, else what it answers instead.
+    /// The shared state if this node leads, or else its error response.
     fn leading(&self, path: &str) -> Result<MutexGuard<'_, Shared>, Box<Response>> {
         let shared = lock(&self.shared);
         let leader = shared.leader;
@@ -223,7 +223,7 @@ async fn write(State(node): State<FakeNode>, Path(key): Path<String>, body: Stri
     if !drops {
         shared.keys.insert(key, body);
     }
-    // Now and then the answer is lost though the write took effect.
+    // Occasionally, the response is lost although the write took effect.
     if register && index % 97 == 0 {
         return StatusCode::GATEWAY_TIMEOUT.into_response();
     }
@@ -282,7 +282,7 @@ async fn status(State(node): State<FakeNode>) -> Response {
     Json(json!({ "role": role, "term": shared.term, "applied": shared.index })).into_response()
 }
 
-/// A short run of every step in a world with one defect.
+/// Runs one short cycle of `steps` against a fake cluster with this defect.
 async fn run(lie: Lie, steps: &str) -> Summary {
     run_with_store(lie, steps, None).await
 }
