@@ -1,8 +1,8 @@
-//! What lies in the log's entries: the commands of this library, as bytes.
+//! The encoding of the library's commands in log entries.
 //!
-//! An entry without data is Raft's own (a new leader's first entry) and carries no command. All other normal entries
-//! hold one [`Payload`]. A variant this release does not know is an error, never skipped: a newer release wrote it, and
-//! leaving it out would let two replicas differ.
+//! An entry without data is a new leader's no-op, and has no command. Every other normal entry holds one [`Payload`].
+//! An unknown variant is an error, and is never skipped: a newer release wrote it, and skipping it would make replicas
+//! diverge.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use prost::Message;
 
 use crate::state_machine::stamp::Stamp;
 
-/// Bytes by which an encoded command may be longer than the data it carries.
+/// The maximum number of bytes that the encoding adds to a command's data.
 pub const COMMAND_OVERHEAD_BYTES_MAX: usize = 64;
 /// Encoded commands up to this size, such as lease renewals, may overtake larger ones.
 pub(crate) const SMALL_BYTES_MAX: usize = 4096 + COMMAND_OVERHEAD_BYTES_MAX;
@@ -22,16 +22,16 @@ pub const LARGE_PROPOSAL_BYTES_MAX: usize = 8 << 20;
 /// The maximum size of an encoded command that is logged in parts.
 pub(crate) const SPLIT_COMMAND_BYTES_MAX: usize = LARGE_PROPOSAL_BYTES_MAX + COMMAND_OVERHEAD_BYTES_MAX;
 
-/// What one entry asks of a replica.
+/// The command in a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Bytes for the state machine, applied as often as they are committed.
     Plain(Bytes),
-    /// Opens a client session. Its id is the index of this very entry.
+    /// Opens a client session. Its ID is the index of this entry.
     OpenSession,
     /// Bytes for the state machine, applied at most once per session and sequence number.
     InSession(SessionRequest, Bytes),
-    /// Moves the log on without effect on the state: the leader appends it for its own purposes.
+    /// A no-op that the leader appends for its own purposes. It does not change the state.
     Internal,
 }
 
@@ -79,15 +79,15 @@ pub enum Payload {
 
 /// The numbers that identify a request within a client session.
 ///
-/// Plain values: a client may carry them to another node and try the same request again there.
+/// They are plain values, so a client can use them to retry the request on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SessionRequest {
-    /// The session: index of the entry that opened it.
+    /// The session's ID, which is the index of the entry that opened it.
     pub session: u64,
-    /// Number of the request in the session, chosen by the client, counted from 1. A retry keeps the number.
+    /// The request's number in the session. The client counts from 1, and keeps the number for a retry.
     pub sequence: u64,
-    /// The lowest number whose answer the client still wants: all below are settled and their answers may be
-    /// forgotten. At most `sequence`.
+    /// The lowest number whose answer the client still needs, at most `sequence`. Lower numbers are settled, and their
+    /// answers may be dropped.
     pub lowest_open: u64,
 }
 
@@ -95,7 +95,7 @@ pub struct SessionRequest {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommandError {
-    /// Not a message of this kind at all.
+    /// The data cannot be decoded.
     #[error("command malformed: bytes={bytes}")]
     Malformed {
         /// Length of the data.
@@ -107,7 +107,7 @@ pub enum CommandError {
         /// Length of the data.
         bytes: usize,
     },
-    /// A field has a value no writer gives it.
+    /// A field has an invalid value.
     #[error("command malformed: field={field}")]
     Field {
         /// The field.
@@ -172,7 +172,7 @@ struct InSession {
 }
 
 impl Command {
-    /// Bytes of the data it carries for the machine.
+    /// The size of the data that it carries for the state machine.
     pub fn carried_bytes(&self) -> usize {
         match self {
             Self::Plain(data) | Self::InSession(_, data) => data.len(),
@@ -180,7 +180,7 @@ impl Command {
         }
     }
 
-    /// The bytes for an entry; never empty.
+    /// Returns the data of an entry, which is never empty.
     pub fn encode(self) -> Bytes {
         self.encode_stamped(None)
     }
@@ -201,7 +201,7 @@ impl Command {
         kind.into_data(stamp)
     }
 
-    /// Reads a command from an entry's data; the bytes it carries are shared with `data`, not copied.
+    /// Decodes a command from an entry's data, without copying the state machine's bytes.
     ///
     /// # Errors
     /// As for [`Payload::decode`], and if the data is a [`Control`] or a [`Part`].
@@ -285,7 +285,7 @@ impl Payload {
 }
 
 impl SessionRequest {
-    /// Names the field that cannot be, if there is one.
+    /// Validates the numbers. The error names the invalid field.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if self.session == 0 {
             return Err("session");

@@ -1,7 +1,7 @@
-//! What a fuzzer drives that is nobody's interface: frames, handshakes, envelopes, and peers' messages up to raft-rs.
+//! Fuzz targets for private code: frames, handshakes, envelopes, and peer messages down to raft-rs.
 //!
-//! Built for the fuzzers and for the tests that replay their corpora, and for nobody else: no feature switches it on.
-//! A target says whether the input was accepted, so that a corpus of nothing but refusals is noticed.
+//! This module is built only for the fuzzers and for the tests that replay their corpora. No feature enables it. Each
+//! target returns whether it accepted the input, so that a corpus of only invalid inputs is noticed.
 
 #[allow(dead_code, unreachable_pub, reason = "shared with the fuzzers' own crate, which uses more of it")]
 #[path = "../tools/fuzz/checks/src/source.rs"]
@@ -20,7 +20,7 @@ const CLUSTER: Uuid = Uuid([7; 16]);
 const ME: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
 
-/// What arrives on the peer port, frame by frame.
+/// Parses `data` as a stream of frames on the peer port.
 pub fn frames(mut data: &[u8]) -> bool {
     let mut accepted = false;
     while let Some((header, rest)) = data.split_first_chunk::<HEADER_BYTES>() {
@@ -39,7 +39,7 @@ pub fn frames(mut data: &[u8]) -> bool {
     accepted
 }
 
-/// A hello, then a welcome, each of a stranger; what is accepted must be of this cluster and for this node.
+/// Decodes `data` as a hello and as a welcome. Only one from this cluster and for this node may be accepted.
 pub fn handshakes(data: &[u8]) -> bool {
     let payload = Bytes::copy_from_slice(&data[..data.len().min(HANDSHAKE_BYTES_MAX)]);
     let identity = Identity { cluster: CLUSTER, incarnation: Incarnation(3) };

@@ -85,7 +85,7 @@
 //! on the command-line parser, and on the harness with which `bequest dev` and `rebirth` start ZooKeeper.
 #![forbid(unsafe_code)]
 
-// Files of the tests that unit tests share call this crate by its name.
+// Unit tests include some files of the integration tests, which refer to this crate by its name.
 #[cfg(test)]
 extern crate self as bequest;
 
@@ -116,8 +116,8 @@ mod node_id;
 mod ops;
 #[cfg(feature = "http")]
 mod port;
-// For fuzzers and the tests that replay their corpora: public, so that the fuzzers' own crate reaches it, and absent
-// from every other build.
+// Public so that the fuzzers' crate can reach it. It exists only in their build, and in the tests that replay their
+// corpora.
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;

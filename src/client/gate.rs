@@ -10,7 +10,7 @@ use crate::driver::event_loop::call::Permits;
 // Bytes per semaphore permit.
 const UNIT_BYTES: usize = 1024;
 
-/// Lets calls through to the raft thread.
+/// Admits calls to the Raft thread.
 #[derive(Debug)]
 pub(crate) struct Gate {
     calls: Arc<Semaphore>,

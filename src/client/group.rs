@@ -323,7 +323,7 @@ impl Group {
         answered.await.unwrap_or_else(|_| Err(self.unread()))
     }
 
-    // Why a read has no answer: the node has ended, or the group is stopped.
+    // The error for a read that got no answer: the node has shut down, or the group has stopped.
     pub(super) fn unread(&self) -> ReadError {
         self.stopped().map_or(ReadError::ShuttingDown, ReadError::Stopped)
     }

@@ -29,14 +29,14 @@ pub(super) async fn open_store(settings: &Settings) -> Result<(Store, HashMap<St
                 Ok(local) => return Ok((store, local)),
                 Err(error @ StorageError::Damaged { .. }) if attempts == 1 => {
                     tracing::error!(%error, "local data is corrupt");
-                    // Opening it again moves it aside.
+                    // The next open quarantines the data.
                     store.condemn(&error.to_string());
                 }
                 Err(error) => return Err(error),
             }
         }
     });
-    // The task is not cancelled, and storage does not panic on what it reads.
+    // This cannot fail: the task is never cancelled, and the storage code does not panic on bad data.
     let opened = opened.await.map_err(|error| OpenError::Thread(std::io::Error::other(error)))?;
     Ok(opened?)
 }
@@ -61,7 +61,7 @@ pub(super) async fn load_group(
     let loaded = runtime::spawn_blocking(move || {
         let loaded = store.load(group, applied.saturating_add(1));
         if let Err(error @ StorageError::Damaged { .. }) = &loaded {
-            // It was whole when the store was opened. The next open moves it aside.
+            // The log was intact when the store was opened. The next open quarantines it.
             store.condemn(&error.to_string());
         }
         loaded
@@ -71,7 +71,7 @@ pub(super) async fn load_group(
     Ok(loaded.map(|log| Box::new(local_group(log))))
 }
 
-/// The cluster the directory belongs to, if it was used before.
+/// Checks that the directory belongs to this node. Returns its cluster, if it has been used before.
 pub(super) fn check_identity(store: &Store, node: u64) -> Result<Option<Uuid>, OpenError> {
     let Some(found) = store.identity()? else { return Ok(None) };
     if found.node != node {

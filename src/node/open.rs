@@ -207,7 +207,7 @@ fn start_lifeline(listener: &TcpListener, nonce: u64) -> Option<Lifeline> {
 async fn listen(settings: &Settings, runtime: &IoRuntime) -> Result<TcpListener, OpenError> {
     let address = settings.listen_address().to_owned();
     let failed = |source| OpenError::Listen { address: settings.listen_address().to_owned(), source };
-    // On the runtime that will use it.
+    // Bind on the runtime that will use the listener.
     let bound = runtime.handle().spawn(async move {
         match address.parse() {
             Ok(address) => super::listen::bind(address).await,
@@ -225,7 +225,7 @@ fn machine_threads() -> usize {
 
 fn close_session(keeper: Arc<ZooKeeper>) -> CloseSession {
     Box::pin(async move {
-        // Another holder is about to drop it, which ends the session too, only not awaited.
+        // If another reference remains, its holder is about to drop it. That ends the session too, but is not awaited.
         if let Ok(keeper) = Arc::try_unwrap(keeper) {
             drop(tokio::time::timeout(Duration::from_secs(1), keeper.close()).await);
         }

@@ -23,7 +23,7 @@ use crate::replica::input::GroupInput;
 const LEAVE_LIMIT: Duration = Duration::from_secs(5);
 /// How long one blocking task waits for a state machine. One that hangs must not block the runtime's shutdown.
 const MACHINE_WAIT: Duration = Duration::from_millis(100);
-/// A node that has joined so many names takes any other for one that it has joined too.
+/// Once a node has joined this many names, it treats every other name as already joined.
 const NAMES_MAX: usize = 1024;
 
 #[derive(Default)]
@@ -175,7 +175,7 @@ impl Reserved {
     /// Replaces the name's [stopped](Self::stop) replica, if any. Returns the new one's number, and whether it gets
     /// a default change history.
     ///
-    /// Numbers are never reused, so nothing that is still on its way to the old replica can reach the new one.
+    /// Numbers are never reused, so nothing that is still in flight to the old replica can reach the new one.
     pub(super) fn begin(&self) -> (GroupNumber, bool) {
         let mut state = lock(&self.replicas.state);
         state.last_number += 1;

@@ -571,7 +571,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // Fails if the raft thread has ended, which is what is wanted.
+        // This fails only if the Raft thread has already exited.
         self.calls.send(Call::Abort);
         Threads { store: self.cleaner.store.clone(), ..self.take_threads() }.join(DROP_LIMIT);
     }

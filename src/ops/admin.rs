@@ -83,7 +83,7 @@ impl Admin {
         Ok(Self { connection, address: Some(address) })
     }
 
-    /// Uses the keeper that `start` returns. Its root must be an existing cluster.
+    /// Uses the ZooKeeper client that `start` returns. Its root must be an existing cluster.
     pub(crate) fn on_keeper(
         start: impl FnOnce(crate::driver::sandbox::Sink) -> Arc<dyn bequest_recovery::keeper::Keeper>,
     ) -> Self {

@@ -42,7 +42,7 @@ const ACL_CHECK_LIMIT: Duration = Duration::from_secs(10);
 pub enum Bootstrapped {
     /// The group was created.
     Created,
-    /// The very same group was there already. Nothing was changed.
+    /// An identical group already existed. Nothing was changed.
     AlreadyThere,
 }
 
@@ -339,7 +339,7 @@ impl NewCluster<'_> {
         for (end, _) in self.zk.root().match_indices('/').skip(1) {
             let path = &self.zk.root()[..end];
             match self.zk.multi(vec![create(path.to_owned(), Bytes::new())]).await {
-                // Who may not create or read here may still be allowed to use what lies below; what is missing is told then.
+                // A caller without access here may still use the znodes below. A missing one is reported later.
                 Ok(()) | Err(Refusal { reason: Reason::NodeExists | Reason::NoAuth, .. }) => {}
                 Err(refusal) => return Err(refused(path, refusal)),
             }
@@ -355,7 +355,7 @@ impl NewCluster<'_> {
             let found = get(self.zk, path).await?;
             let first = match found {
                 None => create(path.to_owned(), record.clone()),
-                // Made by an operator, for instance to set its ACL.
+                // An operator has created the empty znode, for example to set its ACL.
                 Some((data, version)) if data.is_empty() => {
                     Op::Set { path: path.to_owned(), data: record.clone(), version }
                 }
@@ -368,8 +368,8 @@ impl NewCluster<'_> {
             let ops: Vec<_> = std::iter::once(first).chain(self.zk.below_root(cluster_parents())).collect();
             match self.zk.multi(ops.clone()).await {
                 Ok(()) => return Ok(()),
-                // Somebody else did it at the same time, or an attempt of this one whose answer was lost: the next look tells. What is
-                // still in the way then is something else.
+                // A concurrent creator has won, or an earlier attempt whose response was lost. Reading again shows the
+                // result. A conflict that persists has another cause.
                 Err(refusal @ Refusal { reason: Reason::NodeExists | Reason::BadVersion | Reason::NoNode, .. })
                     if before.replace(refusal) != Some(refusal) => {}
                 Err(Refusal { op, reason: Reason::NodeExists }) => {

@@ -55,7 +55,7 @@ pub(super) struct Socket {
     stream: TcpStream,
     idle_max: Duration,
     timer: Pin<Box<Sleep>>,
-    /// Whether nothing was read since something was written.
+    /// Whether nothing has been read since the last write.
     rests: bool,
     /// Whether the last write had to wait for the client.
     is_blocked: bool,

@@ -38,34 +38,34 @@ pub enum Answer {
     Machine(Bytes),
     /// A client session was opened.
     Opened {
-        /// Its id.
+        /// Its ID.
         session: u64,
     },
-    /// Not applied: the client session is not, or no longer, known.
+    /// Not applied: the client session is unknown, closed or evicted.
     SessionGone {
-        /// The session asked for.
+        /// The requested session.
         session: u64,
     },
-    /// Not applied: the client session gave this sequence number to another command.
+    /// Not applied: the client session has used this sequence number for another command.
     SequenceReused {
         /// The session.
         session: u64,
-        /// The number.
+        /// The sequence number.
         sequence: u64,
     },
     /// Not applied: the client session has settled this sequence number.
     Superseded {
         /// The session.
         session: u64,
-        /// The number.
+        /// The sequence number.
         sequence: u64,
     },
-    /// The entry carried nothing for the machine.
+    /// The entry had no command for the state machine.
     Nothing,
 }
 
 impl Answer {
-    /// The answer as a caller of propose sees it.
+    /// Converts the answer to the result that a caller of `propose` receives.
     ///
     /// # Errors
     /// If the command was not applied.
@@ -226,8 +226,8 @@ impl Applier {
     /// Applies consecutive committed entries and commits them as one batch. Returns the results of those with a token.
     ///
     /// # Errors
-    /// If the machine fails or panics, or an entry is of a newer release. Nothing of the batch is committed then, nobody
-    /// is answered, and every later call fails the same way.
+    /// If the state machine fails or panics, or an entry is from a newer release. The batch is then not committed, no
+    /// caller is answered, and every later call fails with the same error.
     ///
     /// # Panics
     /// If an index is skipped or repeated.
@@ -281,7 +281,7 @@ impl Applier {
                 break;
             }
         }
-        // A batch of nothing but parts has changed nothing.
+        // A batch that holds only parts of an unfinished run has changed nothing.
         if self.run.entries() == 0 || self.resumable() > before {
             self.commit()?;
         }
@@ -317,7 +317,7 @@ impl Applier {
     fn apply_entry(&mut self, entry: &Entry, observe: &mut Observer<'_>) -> Result<Answer, GroupError> {
         let index = entry.index;
         let unknown = |what| GroupError::UnknownEntry { index, what };
-        // Membership changes are the core's own business, and entries without data are Raft's.
+        // The core handles membership changes itself, and entries without data are Raft's no-ops.
         let (payload, stamp) = match entry.kind == 0 && !entry.data.is_empty() {
             true => Payload::decode_stamped(&entry.data).map_err(|error| unknown(error.to_string()))?,
             false => (Payload::Command(Command::Internal), None),
@@ -452,12 +452,12 @@ impl Applier {
     /// Runs a query on the current state.
     ///
     /// # Errors
-    /// If the machine refuses the question or panics over it, or the applier has failed.
+    /// If the state machine rejects the query or panics, or the applier has failed.
     pub fn query(&self, query: &[u8]) -> Result<Bytes, ReadError> {
         if let Some(error) = &self.failed {
             return Err(ReadError::Stopped(error.clone()));
         }
-        // A query cannot change the state, so one that panics says nothing about the entries to come.
+        // A query cannot change the state, so its panic does not stop the applier.
         let answer = guard("query", || self.machine.query(query));
         answer.map_err(|error| ReadError::Query { message: error.to_string() })?.map_err(|error| {
             match (error.is_unreadable(), error.to_string()) {
@@ -480,15 +480,15 @@ impl Applier {
         guard("state_size_bytes", || self.machine.state_size_bytes()).ok().flatten()
     }
 
-    /// Whether the machine would lead now.
+    /// Whether the state machine allows this node to lead now.
     pub fn ready_to_lead(&self) -> bool {
         self.failed.is_none() && guard("ready_to_lead", || self.machine.ready_to_lead()).unwrap_or(false)
     }
 
-    /// Tells the machine that this node leads, or no longer does.
+    /// Notifies the state machine that this node leads, or no longer does.
     ///
     /// # Errors
-    /// If the machine panics over it, and had not failed before.
+    /// If the state machine panics, and had not already failed.
     pub fn leadership(&mut self, leading: bool) -> Result<(), GroupError> {
         // A failed state machine is still notified, because its service may advertise leadership.
         let told = guard("leadership", || self.machine.leadership(leading));
@@ -498,10 +498,10 @@ impl Applier {
         told.inspect_err(|error| self.failed = Some(error.clone()))
     }
 
-    /// Takes a view of the state as it is, sessions included, to be written out elsewhere.
+    /// Captures the current state, including the client sessions, so that another thread can write it out.
     ///
     /// # Errors
-    /// If no view can be taken; it may be tried again later.
+    /// If the state cannot be captured. The caller may retry later.
     pub fn snapshot(&mut self) -> Result<SnapshotStream, MachineError> {
         if let Some(error) = &self.failed {
             return Err(MachineError::new(error.to_string()));
@@ -518,10 +518,10 @@ impl Applier {
         Ok(SnapshotStream { header, rows: encode_rows(&rows), machine })
     }
 
-    /// Begins to replace the state. The old one stays in force until [`Restoring::finish`].
+    /// Begins to replace the state. The old state remains until [`Restoring::finish`].
     ///
     /// # Errors
-    /// If the machine cannot begin.
+    /// If the state machine cannot begin a restore.
     pub fn restore(&mut self) -> Result<Restoring<'_>, GroupError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -533,8 +533,8 @@ impl Applier {
     }
 }
 
-/// Runs the user's code; a panic in it becomes an error. Unwinding cannot leave *our* state half changed, and the
-/// machine's own is never used again.
+/// Runs the user's code, and turns a panic into an error. Unwinding cannot leave the applier's own state half changed,
+/// and a state machine that panics while it applies entries is not given any more.
 fn guard<T>(what: &str, run: impl FnOnce() -> T) -> Result<T, GroupError> {
     guard_with(|| what.to_owned(), run)
 }
@@ -565,7 +565,7 @@ pub struct SnapshotStream {
 }
 
 impl SnapshotStream {
-    /// Index of the last entry whose effect is in it.
+    /// Index of the last entry that the snapshot covers.
     pub fn applied(&self) -> u64 {
         self.header.applied
     }
@@ -574,10 +574,10 @@ impl SnapshotStream {
         self.machine.progress()
     }
 
-    /// Writes it as chunks of 1 to [`CHUNK_BYTES_MAX`] bytes.
+    /// Writes the snapshot as chunks of 1 to [`CHUNK_BYTES_MAX`] bytes.
     ///
     /// # Errors
-    /// Those of `chunk`; failures of the machine, panics and chunks of impossible size included.
+    /// If `chunk` fails, or the state machine fails, panics or produces a chunk of an invalid size.
     pub fn write_to(self, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
         write_preamble(self.header, &self.rows, chunk)?;
         let mut checked = |bytes: Bytes| {
@@ -592,7 +592,7 @@ impl SnapshotStream {
     }
 }
 
-/// A state being replaced. Dropping it leaves the old one in force.
+/// A restore in progress. Dropping it keeps the old state.
 pub struct Restoring<'a> {
     machine: Box<dyn Restore + 'a>,
     sessions: &'a mut SessionTable,
@@ -607,10 +607,10 @@ pub struct Restoring<'a> {
 }
 
 impl Restoring<'_> {
-    /// Takes the next chunk, exactly as [`SnapshotStream::write_to`] wrote it.
+    /// Consumes the next chunk, exactly as [`SnapshotStream::write_to`] wrote it.
     ///
     /// # Errors
-    /// If it does not fit. The old state stays in force.
+    /// If the chunk is invalid. The old state remains.
     pub fn write(&mut self, chunk: Bytes) -> Result<(), MachineError> {
         if !matches!(self.preamble, Preamble::Done { .. }) {
             self.preamble.read(&chunk)?;
@@ -623,10 +623,10 @@ impl Restoring<'_> {
         guard("restore", || self.machine.write(chunk)).map_err(|error| MachineError::new(error.to_string()))?
     }
 
-    /// Puts the new state in force, at index `applied`.
+    /// Installs the new state, at index `applied`.
     ///
     /// # Errors
-    /// If the state is incomplete, of another index, or cannot be stored. The old state stays in force.
+    /// If the snapshot is incomplete, has another index, or cannot be stored. The old state remains.
     pub fn finish(self, applied: u64) -> Result<(), MachineError> {
         let Preamble::Done { header: Header { applied: found, state_limit, time_nanos, version }, mut rows } =
             self.preamble

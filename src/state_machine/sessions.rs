@@ -1,15 +1,15 @@
-//! The replicated table of client sessions: what makes a retried request take effect once.
+//! The replicated table of client sessions, which makes a retried request take effect at most once.
 //!
-//! The table is part of the replicated state. It changes only by committed entries, in their order, so all replicas
-//! hold the same table at the same index, and every decision here, eviction included, depends on nothing but the log.
+//! The table is part of the replicated state. Only committed entries change it, in order, and every decision, including
+//! eviction, depends only on the log. All replicas therefore have the same table at the same index.
 //!
-//! Beside each answer lies a digest of the command that it was given to. Another command under the same number is refused: a client that
-//! lost count, or a second one that uses the session too, must not be told that what it asked for was done.
+//! Each answer is stored with a digest of its command. A different command with the same sequence number is refused.
+//! Otherwise, a client that lost count, or shares its session with another, would be told that its command was applied.
 //!
-//! It forgets in three ways, all of them safe: a forgotten request is refused, never applied a second time.
-//! - Answers below the lowest open number a client declared are dropped; such a request is *superseded*.
-//! - A session that keeps too much open loses its lowest answers, as if it had declared them settled.
-//! - A session is closed, or evicted as the least recently used of too many; its requests find it *gone*.
+//! The table forgets in three ways. All are safe, because a forgotten request is refused and never applied again:
+//! - Answers below the lowest open number that a client has declared are dropped. Such a request is *superseded*.
+//! - A session with too many open answers loses the lowest ones, as if it had declared them settled.
+//! - A session is closed, or evicted as the least recently used. Its requests then find it *gone*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,35 +19,35 @@ use twox_hash::XxHash3_128;
 use super::traits::RowChange;
 use crate::command::SessionRequest;
 
-/// Sessions kept; opening one more evicts the least recently used.
+/// The maximum number of sessions. Opening another evicts the least recently used.
 pub const SESSIONS_MAX: usize = 1024;
-/// Answers a session may have open; one more settles the lowest.
+/// The maximum number of open answers per session. Another one settles the lowest.
 pub const OPEN_ANSWERS_MAX: usize = 1024;
-/// Bytes of answers a session may have open, unless one alone is larger.
+/// The maximum total size of a session's open answers, unless a single one is larger.
 pub const SESSION_BYTES_MAX: usize = 256 * 1024;
-/// Bytes of answers kept of all sessions, unless one session's alone are more.
+/// The maximum total size of all sessions' answers, unless a single session's are larger.
 pub const TABLE_BYTES_MAX: usize = 32 * 1024 * 1024;
-// What an answer counts for beside its own bytes, so that empty ones are bounded too.
+// Added to each answer's size, so that the number of empty answers is bounded too.
 const ANSWER_OVERHEAD_BYTES: usize = 64;
-// What lies before an answer.
+// The size of the digest that precedes each stored answer.
 const DIGEST_BYTES: usize = 8;
 
-/// What is to be done with a request.
+/// The table's decision about a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// It is new: apply it, then tell [`SessionTable::record`] its answer.
+    /// It is new. Apply it, then pass its answer to [`SessionTable::record`].
     Apply,
     /// It was applied before, with this answer. It must not be applied again.
     Done(Bytes),
-    /// Its number was another command's. It must not be applied.
+    /// Its sequence number was used for another command. It must not be applied.
     Reused,
-    /// It is below what the session has settled. It must not be applied.
+    /// Its sequence number is below the session's lowest open one. It must not be applied.
     Superseded,
     /// There is no such session. It must not be applied.
     Gone,
 }
 
-/// Rows that are no session table.
+/// The rows are not a valid session table.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("client session row damaged: key={key} {what}")]
 pub struct RowError {
@@ -59,7 +59,7 @@ pub struct RowError {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionTable {
     sessions: BTreeMap<u64, ClientSession>,
-    // Session by the index that used it last: the first one is evicted first. An index uses at most one session.
+    // Session IDs by the index of their last use, in eviction order. An index uses at most one session.
     by_use: BTreeMap<u64, u64>,
     // The wrapping sum of the keys of `by_use`.
     use_sum: u64,
@@ -69,20 +69,20 @@ pub struct SessionTable {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ClientSession {
-    // The largest lowest open number ever declared.
+    // The highest value of `lowest_open` so far. It never decreases.
     lowest_open: u64,
     used: u64,
     bytes: usize,
-    // Each behind its command's digest.
+    // Answers by sequence number, each prefixed with its command's digest.
     answers: BTreeMap<u64, Bytes>,
 }
 
-/// Tells commands from each other. It is part of the state: XXH3, whose output is fixed.
+/// A command's digest. It is part of the replicated state, so the function must never change. XXH3's output is fixed.
 fn digest(command: &[u8]) -> [u8; DIGEST_BYTES] {
     (XxHash3_128::oneshot(command) as u64).to_be_bytes()
 }
 
-// A session's own row, or that of one of its answers.
+// The key of a session's own row, or of the row of one of its answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RowKey {
     session: u64,
@@ -90,7 +90,7 @@ struct RowKey {
 }
 
 impl SessionTable {
-    /// Opens the session whose id is `index`, the index of the entry that asks for it.
+    /// Opens a session. Its ID is `index`, the index of the entry that requests it.
     pub fn open(&mut self, index: u64) {
         let session = ClientSession { lowest_open: 1, used: index, bytes: 0, answers: BTreeMap::new() };
         let replaced = self.sessions.insert(index, session);
@@ -103,7 +103,7 @@ impl SessionTable {
         }
     }
 
-    /// Decides about the request for `command` in the entry at `index`.
+    /// Decides whether to apply `command`, the request in the entry at `index`.
     pub fn admit(&mut self, index: u64, request: SessionRequest, command: &[u8]) -> Admission {
         let Some(session) = self.sessions.get_mut(&request.session) else {
             return Admission::Gone;
@@ -127,7 +127,8 @@ impl SessionTable {
         }
     }
 
-    /// Keeps the answer of a request that was to be applied, in memory of its own: it stays for long, and may be a slice of many commands.
+    /// Stores the answer to an admitted request. It is copied, because it is kept for a long time and may be a slice of
+    /// a much larger buffer.
     pub fn record(&mut self, request: SessionRequest, command: &[u8], answer: &[u8]) {
         let mut kept = BytesMut::with_capacity(DIGEST_BYTES + answer.len());
         kept.extend_from_slice(&digest(command));
@@ -151,7 +152,7 @@ impl SessionTable {
         }
     }
 
-    /// The rows that changed since this was asked last: each with its value, or without where it is to be deleted.
+    /// Takes the rows that have changed since the last call. A row without a value is to be deleted.
     pub fn take_changes(&mut self) -> Vec<RowChange> {
         let changed = std::mem::take(&mut self.changed);
         changed.into_iter().map(|key| (key.encode(), self.value(key))).collect()
@@ -180,13 +181,13 @@ impl SessionTable {
             let error = |what| RowError { key: format!("{row:?}"), what };
             let key = RowKey::decode(row).ok_or_else(|| error("unknown key"))?;
             match key.sequence {
-                // No request has these numbers, and the lowest open one is counted on from an answer's.
+                // No request has these numbers, and eviction adds 1 to an answer's number.
                 Some(0 | u64::MAX) => return Err(error("no sequence number")),
                 Some(_) if value.len() < DIGEST_BYTES => return Err(error("answer without its command's digest")),
                 Some(sequence) => answers.push((key.session, sequence, value, row)),
                 None => {
                     let session = ClientSession::decode(value).ok_or_else(|| error("unknown value"))?;
-                    // A later entry would open it a second time, or use it at an index that is taken.
+                    // Otherwise a later entry could open it again, or use an index that is already taken.
                     if !(1..=session.used).contains(&key.session) || session.used > applied {
                         return Err(error("of an entry that was not applied"));
                     }
@@ -257,7 +258,7 @@ fn cost(answer: &Bytes) -> usize {
 }
 
 impl ClientSession {
-    /// Drops the answers below the lowest open number; returns their bytes.
+    /// Drops the answers below the lowest open number, and returns their total size.
     fn settle(&mut self, id: u64, changed: &mut BTreeSet<RowKey>) -> usize {
         let open = self.answers.split_off(&self.lowest_open);
         let settled = std::mem::replace(&mut self.answers, open);
@@ -355,7 +356,7 @@ mod tests {
         let mut table = SessionTable::default();
         table.open(1);
         assert_eq!(apply(&mut table, 2, request(1, 5, 4), b""), Admission::Apply);
-        // A late copy of an earlier request declares less; what was declared before still holds.
+        // A late copy of an earlier request declares a lower number, but the higher one still holds.
         assert_eq!(apply(&mut table, 3, request(1, 3, 1), b""), Admission::Superseded);
         assert_eq!(apply(&mut table, 4, request(1, 4, 1), b""), Admission::Apply);
     }
@@ -431,7 +432,7 @@ mod tests {
         for seed in 0..200 {
             let mut random = StdRng::seed_from_u64(seed);
             let mut table = SessionTable::default();
-            // What the changed rows add up to: the durable copy, reloaded at random like after a crash.
+            // The durable copy, built from the changed rows. It is reloaded at random, as after a crash.
             let mut durable = BTreeMap::new();
             let mut applied: BTreeMap<(u64, u64), u64> = BTreeMap::new();
             let mut first_answers: BTreeMap<(u64, u64), Bytes> = BTreeMap::new();
@@ -447,7 +448,7 @@ mod tests {
                         let client = random.random_range(0..clients.len());
                         let (session, next, open) = &mut clients[client];
                         open.insert(*next);
-                        // A client settles some of its open requests at will, answered or given up.
+                        // A client may settle any of its open requests, whether it has an answer or has given up.
                         while open.len() > random.random_range(1..12) {
                             open.pop_first();
                         }

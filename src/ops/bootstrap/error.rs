@@ -12,34 +12,34 @@ use crate::limits::VOTERS_MAX;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BootstrapError {
-    /// The address is not one.
+    /// The ZooKeeper address is malformed.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// The name cannot name a group.
+    /// The group name is invalid.
     #[error("bad group name: name={name}; 1 to 64 letters, digits, _ - . and no dot first")]
     Name {
         /// The name.
         name: String,
     },
-    /// These nodes cannot be a group.
+    /// The list of voters is invalid.
     #[error("bad voters: voters={voters:?}; 1 to {VOTERS_MAX} different node ids, each 1 or above with the highest bit clear")]
     Voters {
         /// The nodes.
         voters: Vec<u64>,
     },
-    /// A limit that no group could live with.
+    /// A limit is out of range.
     #[error("bad limit: {what}={given}; {min} to {max}{}", limit_remedy(what, *.given, *.max))]
     Limit {
-        /// Which one, as in [`Limits`].
+        /// The limit's name, as in [`Limits`].
         what: &'static str,
         /// The value.
         given: u64,
-        /// The least it may be.
+        /// The minimum.
         min: u64,
-        /// The most it may be.
+        /// The maximum.
         max: u64,
     },
-    /// The group is there, with other voters.
+    /// The group exists, with other voters.
     #[error(
         "group has other voters: name={name} given={given:?} found={found:?}; choose another name, or join it as it is"
     )]
@@ -51,7 +51,7 @@ pub enum BootstrapError {
         /// The voters it has.
         found: Vec<u64>,
     },
-    /// The group is there, with other limits.
+    /// The group exists, with other limits.
     #[error("group has other limits: name={name} given={given:?} found={found:?}; pass those, or change them with `bequest group limits`")]
     OtherLimits {
         /// The name.
@@ -115,7 +115,7 @@ pub enum BootstrapError {
         /// The store it has.
         found: Option<String>,
     },
-    /// The path holds something that is not a cluster of ours.
+    /// The path holds data that is not a bequest cluster's.
     #[error("path is in use: path={path} {error}; choose another path")]
     Foreign {
         /// The znode.
@@ -123,26 +123,26 @@ pub enum BootstrapError {
         /// What is wrong with its content.
         error: RecordError,
     },
-    /// A part of a cluster is there without the cluster, or belongs to something else.
+    /// A znode that the cluster needs already exists, as a remnant or for another application.
     #[error("cannot create cluster: znode already exists: path={path}; use another path, or delete it if unused")]
     InTheWay {
         /// The znode.
         path: String,
     },
-    /// ZooKeeper refuses.
+    /// ZooKeeper refused the request.
     #[error("refused by zookeeper: path={path} reason={reason:?}; check the ACL and the credentials in the address")]
     Refused {
         /// The znode.
         path: String,
-        /// Why.
+        /// ZooKeeper's reason.
         reason: Reason,
     },
-    /// ZooKeeper did not answer in time. The group may be there or not: call again.
+    /// ZooKeeper did not answer in time. The group may or may not have been created, so retry.
     #[error("no answer from zookeeper: address={address} last={last}; check that it runs, then try again")]
     NoAnswer {
-        /// Where it was looked for, without credentials.
+        /// ZooKeeper's address, without credentials.
         address: String,
-        /// What was heard last.
+        /// The last error.
         last: String,
     },
     /// An earlier release read the address as a different path, and a cluster exists there.

@@ -22,7 +22,7 @@ struct Durable {
     times: Vec<(u64, Duration)>,
 }
 
-/// A durable machine whose state is the list of commands it was given.
+/// A durable state machine whose state is the list of its commands.
 #[derive(Default)]
 struct Journal {
     durable: Arc<Mutex<Durable>>,
