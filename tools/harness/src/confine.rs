@@ -1,24 +1,25 @@
-//! A network and mounts of this program's own, so that whatever it makes vanishes with it, however it ends.
+//! Gives this program private network and mount namespaces, so that whatever it creates there vanishes when it exits.
 //!
-//! It starts itself again by `unshare`. Root may do that anywhere; others where the kernel gives them a user namespace.
+//! The program re-executes itself under `unshare`. Root can always do that. Other users need the kernel to allow user
+//! namespaces.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-/// Set for the program that is inside.
+/// The environment variable that marks the re-executed program.
 const INSIDE: &str = "BEQUEST_INSIDE";
-/// What must work inside, for all of it to be of use.
+/// A script that tests everything that must work inside the namespaces.
 const PROBE: &str =
     "mount -t tmpfs tmpfs /run && ip link set lo up && ip netns add probe && nsenter --net=/run/netns/probe true";
 
-/// Goes inside: returns only if it is there already (`Ok`), or cannot get there.
+/// Re-executes this program in new namespaces. Returns only if it is already inside them (`Ok`), or on failure.
 ///
 /// # Errors
-/// In words, if the system does not permit it.
+/// A message, if the system does not permit it.
 pub fn enter() -> Result<(), String> {
     if std::env::var_os(INSIDE).is_some() {
-        // Names of network namespaces are kept below /run, where they would outlive this program.
+        // The names of network namespaces are stored below /run, where they would outlive this program.
         return run("mount", &["-t", "tmpfs", "tmpfs", "/run"]).and_then(|()| run("ip", &["link", "set", "lo", "up"]));
     }
     let mut unshare: Vec<OsString> = ["--net", "--mount", "--propagation", "private"].map(OsString::from).to_vec();
@@ -35,16 +36,16 @@ pub fn enter() -> Result<(), String> {
         Ok(_) => {}
     }
     let own = std::env::current_exe().map_err(|error| format!("cannot find out where this program is: {error}"))?;
-    // This program is replaced: only a failure returns.
+    // `exec` replaces this process, and returns only on failure.
     let failed =
         Command::new("unshare").args(unshare).arg(own).args(std::env::args_os().skip(1)).env(INSIDE, "1").exec();
     Err(format!("cannot run unshare: {failed}"))
 }
 
-/// Runs a command that needs no answer.
+/// Runs a command, and discards its output.
 ///
 /// # Errors
-/// In words, if it fails or cannot be run.
+/// A message, if it fails or cannot be run.
 pub fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let words = || format!("{program} {}", arguments.join(" "));
     match Command::new(program).args(arguments).stdin(Stdio::null()).output() {

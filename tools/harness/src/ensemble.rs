@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const LEADER_LIMIT: Duration = Duration::from_secs(60);
-/// Where a member on a host of its own takes clients, its leader's followers, and votes.
+/// The client, quorum and election ports of a member that has its own host.
 const HOST_PORTS: [u16; 3] = [2181, 2888, 3888];
 const POLL: Duration = Duration::from_millis(25);
 
-/// How to start an ensemble. See [`Ensemble::builder`].
+/// The settings of an ensemble. See [`Ensemble::builder`].
 #[derive(Clone, Debug)]
 pub struct EnsembleBuilder {
     size: u32,
@@ -22,22 +22,22 @@ pub struct EnsembleBuilder {
 }
 
 impl EnsembleBuilder {
-    /// What every member is started with. Its port and folder are set here.
+    /// Sets the configuration of every member. The ensemble overrides its address, port and directory.
     #[must_use]
     pub fn server(mut self, server: ZooKeeperServerBuilder) -> Self {
         self.server = server;
         self
     }
 
-    /// Where the members' folders `1`, `2`, ... go; by default temporary ones.
+    /// Sets the parent of the members' directories `1`, `2`, ... By default they are temporary.
     #[must_use]
     pub fn dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.dir = Some(dir.into());
         self
     }
 
-    /// Puts every member on a host of its own: its address there, and what runs a program there, like
-    /// `ip netns exec NAME`. By default all are on the loopback address.
+    /// Puts every member on its own host, given as an address and a command prefix such as `ip netns exec NAME`. By
+    /// default all members use the loopback address.
     #[must_use]
     pub fn hosts(mut self, hosts: impl IntoIterator<Item = (IpAddr, Vec<String>)>) -> Self {
         self.hosts = hosts.into_iter().collect();
@@ -61,7 +61,7 @@ impl EnsembleBuilder {
         let mut members = Vec::new();
         for id in 1..=self.size {
             let (ip, prefix, [client, quorum, election]) = match self.hosts.get(id as usize - 1) {
-                // On a host of its own every port is free.
+                // On its own host, every port is free.
                 Some((ip, prefix)) => (*ip, prefix.clone(), HOST_PORTS),
                 None => {
                     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -130,21 +130,21 @@ impl Ensemble {
         addresses.join(",")
     }
 
-    /// What part each member says it has; `None` for one that does not serve.
+    /// The mode that each member reports, or `None` if it does not serve.
     pub async fn modes(&self) -> Vec<Option<Mode>> {
         let mut modes = Vec::new();
         for server in &self.servers {
-            // A paused member would take the whole time an answer may take, so it is not asked.
+            // Skip a paused member, whose request would only time out.
             let mode = if server.is_paused() { None } else { server.info().await.ok().map(|info| info.mode) };
             modes.push(mode);
         }
         modes
     }
 
-    /// The position in [`Ensemble::servers`] of the member that leads now.
+    /// The position in [`Ensemble::servers`] of the current leader.
     ///
     /// # Errors
-    /// [`Error::NoLeader`] if none or more than one says so.
+    /// [`Error::NoLeader`] unless exactly one member reports that it leads.
     pub async fn leader(&self) -> Result<usize, Error> {
         let modes = self.modes().await;
         let mut leaders = (0..modes.len()).filter(|index| modes[*index] == Some(Mode::Leader));
@@ -154,7 +154,7 @@ impl Ensemble {
         }
     }
 
-    /// Waits until exactly one member leads, as after the former leader's death.
+    /// Waits until exactly one member leads, for example after the former leader was killed.
     ///
     /// # Errors
     /// [`Error::NoLeader`] if that takes more than a minute.

@@ -1,11 +1,11 @@
-//! What can go wrong while starting or tormenting a process.
+//! Errors from starting processes and injecting faults.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-/// Why the harness could not do what it was asked to. The text says what to do about it.
+/// An error from the harness. Its message names the remedy, if there is one.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -46,29 +46,29 @@ pub enum Error {
     Spawn {
         /// The program.
         program: String,
-        /// Why.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// A process ended where it should have lived on.
+    /// A process has exited unexpectedly.
     #[error("process exited: name={name}, {status}; the end of its log:\n{log_tail}")]
     Ended {
         /// The process.
         name: String,
-        /// How it ended.
+        /// Its exit status.
         status: ExitStatus,
-        /// The last lines it wrote.
+        /// The last lines of its log.
         log_tail: String,
     },
-    /// A process did not get ready in time.
+    /// A process did not become ready in time.
     #[error("not ready after {waited:?}: name={name}, waiting for {wanted}; the end of its log:\n{log_tail}")]
     NotReady {
         /// The process.
         name: String,
-        /// What was waited for.
+        /// The awaited condition.
         wanted: String,
-        /// How long.
+        /// The time waited.
         waited: Duration,
-        /// The last lines it wrote.
+        /// The last lines of its log.
         log_tail: String,
     },
     /// A signal was meant for a process that is not running.
@@ -82,19 +82,19 @@ pub enum Error {
     Signal {
         /// The process.
         name: String,
-        /// Its process id.
+        /// Its process ID.
         pid: u32,
-        /// Why.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// A file or folder of the harness could not be used.
     #[error("cannot {action} {}", .path.display())]
     File {
-        /// What was tried.
+        /// The attempted action.
         action: &'static str,
-        /// With which file or folder.
+        /// The file or folder.
         path: PathBuf,
-        /// Why.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// The folder for a run's data is in use.
@@ -103,22 +103,22 @@ pub enum Error {
         /// The folder.
         dir: PathBuf,
     },
-    /// A server did not answer, or not in words that are understood.
+    /// A server did not answer, or its answer could not be parsed.
     #[error("no usable answer from server={address} to `{command}`: {answer}")]
     Answer {
         /// The server.
         address: SocketAddr,
-        /// The four-letter word sent to it.
+        /// The four-letter word or HTTP path that was requested.
         command: String,
-        /// What came back, or why nothing did.
+        /// The response, or why there was none.
         answer: String,
     },
-    /// No port could be bound.
+    /// An address could not be bound.
     #[error("cannot bind address={address}; if it is in use, stop the process that holds it")]
     Bind {
-        /// What was to be bound.
+        /// The address.
         address: SocketAddr,
-        /// Why.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// No free port was found.
@@ -127,10 +127,10 @@ pub enum Error {
         /// How many were tried.
         tried: u32,
     },
-    /// An ensemble has no leader, or more than one server says it is.
+    /// An ensemble has no leader, or several servers claim to lead.
     #[error("ensemble without exactly one leader: modes={modes}")]
     NoLeader {
-        /// What each server said.
+        /// The mode of each server.
         modes: String,
     },
     /// SeaweedFS is not installed.

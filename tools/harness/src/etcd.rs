@@ -1,4 +1,4 @@
-//! An etcd cluster on this machine: what others would be measured against.
+//! A local etcd cluster, as the baseline for benchmarks.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -10,14 +10,14 @@ use crate::process::{find_program, Process, ProcessBuilder};
 use crate::{free_port, Error, HttpClient};
 
 const PROGRAM: &str = "etcd";
-/// Where a member on a host of its own takes clients, and its peers.
+/// The client and peer ports of a member that has its own host.
 const HOST_PORTS: [u16; 2] = [2379, 2380];
-// A member is up in well under a second; a machine busy with compiling takes many times that.
+// A member starts in well under a second, but takes many times as long on a host that is compiling.
 const START_LIMIT: Duration = Duration::from_secs(90);
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(25);
 
-/// How to start an etcd cluster. See [`Etcd::builder`].
+/// The settings of an etcd cluster. See [`Etcd::builder`].
 #[derive(Clone, Debug)]
 pub struct EtcdBuilder {
     size: usize,
@@ -42,15 +42,15 @@ impl EtcdBuilder {
         self
     }
 
-    /// Puts every member on a host of its own: its address there, and what runs a program there, like
-    /// `ip netns exec NAME`. By default all are on free ports of the loopback address.
+    /// Puts every member on its own host, given as an address and a command prefix such as `ip netns exec NAME`. By
+    /// default all members use free ports on the loopback address.
     #[must_use]
     pub fn hosts(mut self, hosts: impl IntoIterator<Item = (IpAddr, Vec<String>)>) -> Self {
         self.hosts = hosts.into_iter().collect();
         self
     }
 
-    /// Starts all members and waits until all say that they are healthy.
+    /// Starts all members and waits until all report that they are healthy.
     ///
     /// # Errors
     /// [`Error::NoEtcd`] if it is not installed, or as [`Process`].
@@ -128,7 +128,7 @@ impl EtcdMember {
         self.address
     }
 
-    /// Its process, to be killed, stopped or continued.
+    /// Its process, which can be killed, paused and resumed.
     pub fn process(&self) -> &Process {
         &self.process
     }
@@ -152,8 +152,7 @@ impl Etcd {
 
     /// Its version, like `3.4.23`.
     ///
-    /// # Errors
-    /// [`Error::Answer`] if its first member does not say.
+    /// # Errors [`Error::Answer`] if its first member does not report it.
     pub async fn version(&self) -> Result<String, Error> {
         let address = self.members[0].address;
         let (_, text) = self.ask(address, "/version").await?;
@@ -162,7 +161,7 @@ impl Etcd {
         version.map(str::to_owned).ok_or_else(failed)
     }
 
-    /// Starts a member that was killed on the data it has, and waits until it is healthy.
+    /// Restarts a member with its existing data, and waits until it is healthy.
     ///
     /// # Errors
     /// As [`EtcdBuilder::start`].
@@ -173,7 +172,7 @@ impl Etcd {
         self.wait_until_healthy(&self.members[member]).await
     }
 
-    /// Waits until a member says that it is healthy: that it knows a leader and that writes pass.
+    /// Waits until a member reports that it is healthy, which means that it knows a leader and can serve.
     async fn wait_until_healthy(&self, member: &EtcdMember) -> Result<(), Error> {
         let started = Instant::now();
         loop {

@@ -1,10 +1,11 @@
-//! How long nobody was served.
+//! Measures downtime as the gaps between acknowledged writes.
 
 use std::ops::Sub;
 use std::time::Duration;
 
-/// The longest time without an acknowledged write that overlaps `from` to `to`, and when it began and ended. `acks`
-/// ascend. Where no answer came any more, the wait goes on until `to`.
+/// Returns the length, start and end of the longest gap between acknowledged writes that overlaps `from` to `to`.
+///
+/// `acks` must be in ascending order. If no later write was acknowledged, the last gap ends at `to`.
 pub fn longest_gap<T>(acks: &[T], from: T, to: T) -> (Duration, T, T)
 where
     T: Copy + Ord + Sub<Output = Duration>,

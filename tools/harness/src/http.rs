@@ -1,4 +1,4 @@
-//! A client of the nodes' public HTTP interface: what crosses the wire, and nothing of what it means.
+//! The transport for the nodes' public HTTP API. It does not interpret requests or responses.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,29 +14,29 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use crate::connector::Connector;
 
-/// Why there is no answer.
+/// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HttpFailure {
-    /// The request cannot be put into words; nothing was sent.
+    /// The request is invalid. Nothing was sent.
     Invalid(String),
-    /// There was no connection; nothing was sent.
+    /// No connection could be made. Nothing was sent.
     NotConnected,
-    /// It was sent, or part of it: it may have been done, or may yet be.
+    /// The request was sent, at least in part. It may have taken effect, or may do so later.
     Unknown(String),
 }
 
-/// What a node answered.
+/// A node's response.
 #[derive(Clone, Debug)]
 pub struct HttpAnswer {
     /// The status.
     pub status: StatusCode,
     /// The node that a redirect points to.
     pub leader: Option<SocketAddr>,
-    /// The body, whole.
+    /// The complete body.
     pub body: Bytes,
 }
 
-/// A client of the HTTP interface. Every attempt is made once: what is tried again is for the caller to decide.
+/// A client of the HTTP API. It never retries, so that the caller decides what is safe to repeat.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
     client: Client<Connector, Full<Bytes>>,
@@ -76,10 +76,10 @@ impl HttpClient {
         self
     }
 
-    /// Asks a node once. Dropping the future leaves open what becomes of the request.
+    /// Sends one request to a node. If the future is dropped, the request may still take effect.
     ///
     /// # Errors
-    /// [`HttpFailure`], which tells whether the request may take effect.
+    /// [`HttpFailure`], which shows whether the request may take effect.
     pub async fn exchange(
         &self,
         method: Method,

@@ -1,4 +1,4 @@
-//! Where Java and ZooKeeper's jars are.
+//! Locates Java and ZooKeeper's jars.
 
 use crate::process::{find_program, Process};
 use crate::Error;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const DEBIAN_JAR: &str = "/usr/share/java/zookeeper.jar";
-// Debian's class path has no logger in it; with this one the server's log reaches its error output.
+// Debian's class path has no logger. This one writes the server's log to standard error.
 const DEBIAN_LOGGER: &str = "/usr/share/java/slf4j-simple.jar";
 // Nor does it have all of Netty, which TLS needs.
 const DEBIAN_NETTY: [&str; 2] = ["/usr/share/java/netty-codec.jar", "/usr/share/java/netty-resolver.jar"];
@@ -22,7 +22,7 @@ pub struct Installation {
 }
 
 impl Installation {
-    /// The jars below `home`, or in `home/lib`.
+    /// Uses the jars in `home` or `home/lib`.
     ///
     /// # Errors
     /// [`Error::NoJava`], or [`Error::NoJars`] if there is no ZooKeeper in that folder.
@@ -58,7 +58,7 @@ impl Installation {
         Ok(Self { java: java()?, class_path })
     }
 
-    /// `home` if given, else what `ZOOKEEPER_HOME` names, else Debian's.
+    /// Uses `home` if it is given, or else `ZOOKEEPER_HOME`, or else Debian's package.
     ///
     /// # Errors
     /// As [`Installation::below`] and [`Installation::debian`].
@@ -69,7 +69,7 @@ impl Installation {
         }
     }
 
-    /// What tests run on: Debian's, if it is installed, and what `ZOOKEEPER_HOME` names, if it is set.
+    /// The installations to test against: Debian's, if it is installed, and that in `ZOOKEEPER_HOME`, if it is set.
     ///
     /// # Errors
     /// As [`Installation::find`]: the list is never empty.

@@ -20,8 +20,7 @@
 //! # }
 //! ```
 //!
-//! A missing Java or missing jars is an [`Error`] whose text says what to install; tests let it fail them rather
-//! than skip.
+//! If Java or the jars are missing, the [`Error`] says what to install. Tests then fail instead of being skipped.
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "certificates")]

@@ -1,4 +1,4 @@
-//! Ports that stay ours while nobody listens on them.
+//! Finds free ports that stay free while their server is down.
 
 use crate::Error;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -6,24 +6,24 @@ use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-// Below this live well-known services.
+// Lower ports belong to well-known services.
 const PORT_MIN: u32 = 10_000;
-// What Linux uses where the file below is unreadable.
+// Linux's default, for when the range cannot be read from `/proc`.
 const EPHEMERAL_MIN: u32 = 32_768;
 const ATTEMPTS_MAX: u32 = 1_000;
 
-/// A port on `ip` that nobody listens on, outside the kernel's ephemeral range.
+/// Returns a free port on `ip`, outside the kernel's ephemeral range.
 ///
-/// The kernel gives ephemeral ports to outgoing connections: while a killed server is down, its port could be taken
-/// by one, even by a client that tries to reconnect to that very port and ends up connected to itself. Then the
-/// server could not come back.
+/// The kernel assigns ephemeral ports to outgoing connections. While a killed server is down, one of those could take
+/// its port, even a client that reconnects to that very port and so connects to itself. The server could then not
+/// restart.
 ///
 /// # Errors
 /// [`Error::NoFreePort`] after a thousand ports that were all in use.
 pub fn free_port(ip: IpAddr) -> Result<u16, Error> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let span = ephemeral_min().saturating_sub(PORT_MIN).max(1);
-    // Processes that run side by side start far from each other; one process never offers the same port twice in a row.
+    // Concurrent processes start at scattered offsets, and one process never returns the same port twice in a row.
     let _ = NEXT.compare_exchange(0, scattered(), Ordering::Relaxed, Ordering::Relaxed);
     for _ in 0..ATTEMPTS_MAX {
         let offset = NEXT.fetch_add(1, Ordering::Relaxed) % span;

@@ -1,4 +1,4 @@
-//! A child process that can be killed, stopped and continued, and that never outlives its parent.
+//! A child process that can be killed, paused and resumed, and that never outlives its parent.
 
 use crate::Error;
 use rustix::process::{kill_process, waitid, Pid, Signal, WaitId, WaitIdOptions};
@@ -13,11 +13,11 @@ use tokio::sync::watch;
 
 const LOG_TAIL_LINES: usize = 20;
 const LOG_TAIL_BYTES: u64 = 64 * 1024;
-// A killed process is gone within milliseconds; longer than this it hangs in the kernel and waiting does not help.
+// A killed process exits within milliseconds. After this long, it hangs in the kernel and waiting does not help.
 const DEATH_WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(2);
 
-/// How to start a program. See [`Process::builder`].
+/// The settings of a process. See [`Process::builder`].
 #[derive(Clone)]
 pub struct ProcessBuilder {
     name: String,
@@ -41,7 +41,7 @@ impl std::fmt::Debug for ProcessBuilder {
 }
 
 impl ProcessBuilder {
-    /// What errors call the process; the program's file name by default.
+    /// Sets the process's name in error messages. Defaults to the program's file name.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
@@ -62,7 +62,7 @@ impl ProcessBuilder {
         self
     }
 
-    /// Sets a variable of the process's environment, beside what it inherits.
+    /// Sets an environment variable, in addition to the inherited ones.
     #[must_use]
     pub fn env(mut self, key: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Self {
         self.environment.push((key.as_ref().to_owned(), value.as_ref().to_owned()));
@@ -77,21 +77,21 @@ impl ProcessBuilder {
         self
     }
 
-    /// Starts the program through another one that ends in executing it, like `ip netns exec NAME`.
+    /// Starts the program through a wrapper that executes it, such as `ip netns exec NAME`.
     #[must_use]
     pub fn prefix<A: AsRef<OsStr>>(mut self, prefix: impl IntoIterator<Item = A>) -> Self {
         self.prefix = prefix.into_iter().map(|arg| arg.as_ref().to_owned()).collect();
         self
     }
 
-    /// The folder the process works in; the caller's by default.
+    /// Sets the working directory. Defaults to the caller's.
     #[must_use]
     pub fn dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.dir = Some(dir.into());
         self
     }
 
-    /// Where its output and error output are appended; thrown away by default.
+    /// Appends standard output and standard error to this file. By default they are discarded.
     #[must_use]
     pub fn log(mut self, log: impl Into<PathBuf>) -> Self {
         self.log = Some(log.into());
@@ -118,7 +118,7 @@ impl ProcessBuilder {
         let (out, err) = self.output()?;
         command.stdout(out).stderr(err);
         let failed = |source| Error::Spawn { program: self.program.to_string_lossy().into_owned(), source };
-        // Through a wrapper, a missing program would look like one that started and ended.
+        // Behind a wrapper, a missing program would look like one that started and exited.
         if find_program(&self.program).is_none() {
             return Err(failed(std::io::ErrorKind::NotFound.into()));
         }
@@ -126,10 +126,11 @@ impl ProcessBuilder {
         Process::watch(child, self.name.clone(), self.log.clone()).map_err(failed)
     }
 
-    /// Runs the program to its end; how it ended, and everything it wrote.
+    /// Runs the program to completion, and returns its exit status and output.
     ///
     /// # Errors
-    /// As [`spawn`](Self::spawn); [`Error::NotReady`], with all it wrote, if it has not ended after `limit`, and is killed.
+    /// As [`spawn`](Self::spawn). If the program is still running after `limit`, it is killed, and the error is
+    /// [`Error::NotReady`] with its output.
     pub async fn run(self, limit: Duration) -> Result<(ExitStatus, String), Error> {
         let dir = tempfile::tempdir().map_err(|source| Error::File {
             action: "make a folder in",
@@ -163,7 +164,7 @@ impl ProcessBuilder {
     }
 }
 
-/// A running (or ended) child process. Dropping it kills it.
+/// A child process, which may have exited. Dropping it kills it.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -173,7 +174,7 @@ pub struct Process {
     exit: watch::Receiver<Option<ExitStatus>>,
 }
 
-/// Holds how the process ended. Signals are sent under its lock, so that none ever hits a reused process id.
+/// Holds the exit status. Signals are sent under its lock, so that none can hit a reused process ID.
 #[derive(Debug, Default)]
 struct Ending {
     status: Mutex<Option<ExitStatus>>,
@@ -218,26 +219,26 @@ impl Process {
         self.pid.as_raw_pid().unsigned_abs()
     }
 
-    /// Whether it has not ended yet. A stopped process runs.
+    /// Whether it has not exited yet. A paused process counts as running.
     pub fn is_running(&self) -> bool {
         self.ending.lock().is_none()
     }
 
-    /// Waits until it ends, and says how.
+    /// Waits until it exits, and returns its status.
     pub async fn wait(&self) -> ExitStatus {
         let mut exit = self.exit.clone();
         loop {
             if let Some(status) = *exit.borrow_and_update() {
                 return status;
             }
-            // The reaper sends before it ends, so a closed channel has the status in it.
+            // The reaper sends before it exits, so a closed channel already holds the status.
             if exit.changed().await.is_err() {
                 tokio::time::sleep(POLL).await;
             }
         }
     }
 
-    /// Kills it as by `kill -9` and waits until it is gone. Does nothing if it has ended.
+    /// Sends SIGKILL, and waits until it has exited. Does nothing if it already has.
     ///
     /// # Errors
     /// [`Error::Signal`] if the signal cannot be sent.
@@ -246,7 +247,7 @@ impl Process {
         Ok(self.wait().await)
     }
 
-    /// Kills it as by `kill -9` without waiting for its end. Does nothing if it has ended.
+    /// Sends SIGKILL without waiting. Does nothing if it has already exited.
     ///
     /// # Errors
     /// [`Error::Signal`] if the signal cannot be sent.
@@ -257,7 +258,7 @@ impl Process {
         }
     }
 
-    /// Asks it to end, as by `kill`. Does not wait: see [`Process::wait`].
+    /// Sends SIGTERM. Does not wait: see [`Process::wait`].
     ///
     /// # Errors
     /// [`Error::NotRunning`] or [`Error::Signal`].
@@ -265,7 +266,7 @@ impl Process {
         self.signal(Signal::TERM)
     }
 
-    /// Stops it as by `kill -STOP`; returns when none of its threads runs any more.
+    /// Sends SIGSTOP, and waits until all its threads have stopped.
     ///
     /// # Errors
     /// [`Error::NotRunning`], [`Error::Signal`], or [`Error::NotReady`] if a thread does not stop.
@@ -284,7 +285,7 @@ impl Process {
         Ok(())
     }
 
-    /// Lets it go on after [`Process::pause`].
+    /// Resumes it after [`Process::pause`].
     ///
     /// # Errors
     /// [`Error::NotRunning`] or [`Error::Signal`].
@@ -294,7 +295,7 @@ impl Process {
 
     /// Whether all its threads are stopped, as after [`Process::pause`].
     pub fn is_paused(&self) -> bool {
-        // The lock keeps the process id from being given to another process meanwhile.
+        // The lock keeps the process ID from being reused meanwhile.
         let status = self.ending.lock();
         if status.is_some() {
             return false;
@@ -304,15 +305,15 @@ impl Process {
             return is_stopped(self.pid);
         };
         threads.flatten().all(|thread| {
-            // The name in parentheses may hold anything; the state follows the last one. A thread that just ended is
-            // unreadable, and does not run.
+            // The name in parentheses may contain anything, so the state follows the last `)`. A thread that has just
+            // exited is unreadable, and counts as stopped.
             fs::read_to_string(thread.path().join("stat")).map_or(true, |stat| {
                 stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['T', 't', 'X', 'Z']))
             })
         })
     }
 
-    /// Where its output goes, if it is kept.
+    /// The path of its log, if it has one.
     pub fn log(&self) -> Option<&Path> {
         self.log.as_deref()
     }
@@ -344,10 +345,10 @@ impl Process {
         }
     }
 
-    /// An [`Error::Ended`] if it has ended.
+    /// Checks that the process has not exited.
     ///
     /// # Errors
-    /// That one.
+    /// [`Error::Ended`] if it has.
     pub fn check_running(&self) -> Result<(), Error> {
         match *self.ending.lock() {
             Some(status) => Err(self.ended(status)),
@@ -379,7 +380,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Failing to kill leaves nothing else to do here; the kernel kills it with this process.
+        // Nothing more can be done if this fails. The kernel kills the child when this process exits.
         let _ = self.kill_now();
         // Its ports and files should be free when this returns.
         let status = self.ending.lock();
@@ -393,7 +394,7 @@ fn is_stopped(pid: Pid) -> bool {
     matches!(waitid(WaitId::Pid(pid), options), Ok(Some(status)) if status.stopped())
 }
 
-/// Waits for the end without collecting it, and collects it under the lock: only then is the process id free.
+/// Waits for the child to exit, and then reaps it under the lock, because reaping frees its process ID.
 fn reap(mut child: Child, pid: Pid, ending: &Ending, exit: &watch::Sender<Option<ExitStatus>>) {
     loop {
         match waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT) {
@@ -404,7 +405,7 @@ fn reap(mut child: Child, pid: Pid, ending: &Ending, exit: &watch::Sender<Option
         }
     }
     let mut status = ending.lock();
-    // Waiting for one's own child fails only if somebody else collected it; that it ended is known all the same.
+    // This fails only if something else has reaped the child, which has then exited too.
     *status = Some(child.wait().unwrap_or_default());
     exit.send_replace(*status);
     ending.changed.notify_all();
@@ -429,7 +430,7 @@ pub(crate) fn log_tail(path: &Path) -> String {
     }
 }
 
-/// Where `program` is: as given if it is a path, else in `PATH`.
+/// Resolves `program`: as given if it is a path, or else by searching `PATH`.
 pub(crate) fn find_program(program: impl AsRef<OsStr>) -> Option<PathBuf> {
     let program = Path::new(program.as_ref());
     if program.components().count() > 1 {
@@ -439,10 +440,10 @@ pub(crate) fn find_program(program: impl AsRef<OsStr>) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|dir| dir.join(program)).find(|candidate| candidate.is_file())
 }
 
-/// The words before a command that let the kernel kill it when this process ends, however it ends. A process that had
-/// ended already when that was asked of the kernel is nobody's parent any more, and its child does not begin.
+/// The command prefix that makes the kernel kill a child when this process exits, for whatever reason. If this process
+/// has exited before that takes effect, the child sees another parent and does not start the program.
 ///
-/// `setpriv` is part of Debian's base system; where it is missing, children outlive a killed parent.
+/// `setpriv` is part of Debian's base system. Where it is missing, children outlive a killed parent.
 fn death_with_parent() -> Vec<OsString> {
     const UNLESS_ORPHANED: &str = r#"[ "$PPID" = "$0" ] && exec "$@""#;
     find_program("setpriv").map_or_else(Vec::new, |setpriv| {
@@ -454,7 +455,7 @@ fn death_with_parent() -> Vec<OsString> {
 
 /// Starts `command` on a thread that lives as long as this process.
 ///
-/// The kernel takes the end of the *thread* that started a child for its parent's death, and threads of a runtime
+/// The kernel sends the parent-death signal when the *thread* that started the child exits, and a runtime's threads
 /// come and go.
 fn spawn_on_lasting_thread(command: Command) -> std::io::Result<Child> {
     type Job = (Command, mpsc::Sender<std::io::Result<Child>>);
@@ -467,7 +468,7 @@ fn spawn_on_lasting_thread(command: Command) -> std::io::Result<Child> {
             let (jobs, inbox) = mpsc::channel::<Job>();
             std::thread::Builder::new().name("spawner".to_owned()).spawn(move || {
                 for (mut command, answer) in inbox {
-                    // Whoever asked waits for the answer.
+                    // This cannot fail, because the caller waits for the answer.
                     let _ = answer.send(command.spawn());
                 }
             })?;

@@ -1,5 +1,4 @@
-//! What the programs that torment and measure nodes have in common: a folder for a run's data, an end when asked to,
-//! and text in their reports.
+//! Helpers for the programs that test and benchmark nodes: a data folder, signal handling and HTML escaping.
 
 use std::path::{Path, PathBuf};
 
@@ -7,11 +6,12 @@ use tokio::signal::unix::{signal, SignalKind};
 
 use crate::error::Error;
 
-/// The folder for a run's data, and whether it was made for this run alone, below the system's folder for temporary
-/// files: `given` must not exist yet or be empty, since a run begins with empty disks.
+/// Creates the folder for a run's data. Returns its path, and whether it is a temporary folder for this run alone.
+///
+/// `given` must be empty or not exist yet, because a run begins with empty disks.
 ///
 /// # Errors
-/// If it cannot be made, or holds something.
+/// If the folder cannot be created, or is not empty.
 pub fn data_folder(program: &str, given: Option<&Path>) -> Result<(PathBuf, bool), Error> {
     let failed = |action, path: &Path| {
         let path = path.to_owned();
@@ -22,7 +22,7 @@ pub fn data_folder(program: &str, given: Option<&Path>) -> Result<(PathBuf, bool
             return Err(Error::NotEmpty { dir: dir.to_owned() });
         }
         std::fs::create_dir_all(dir).map_err(failed("make (check --dir)", dir))?;
-        // Children work in folders of their own.
+        // The path must be absolute, because children have other working directories.
         return Ok((dir.canonicalize().map_err(failed("find (check --dir)", dir))?, false));
     }
     let dir = std::env::temp_dir().join(format!("{program}-{}", std::process::id()));
@@ -30,7 +30,7 @@ pub fn data_folder(program: &str, given: Option<&Path>) -> Result<(PathBuf, bool
     Ok((dir, true))
 }
 
-/// Returns when the program is asked to end, by SIGINT or SIGTERM.
+/// Completes when the program receives SIGINT or SIGTERM.
 pub async fn interruption() {
     match signal(SignalKind::terminate()) {
         Ok(mut terminate) => tokio::select! {
@@ -38,13 +38,13 @@ pub async fn interruption() {
             _ = terminate.recv() => {}
         },
         Err(_) => {
-            // Without that handler the signal's own effect ends this process.
+            // Without that handler, SIGTERM's default action ends this process.
             let _ = tokio::signal::ctrl_c().await;
         }
     }
 }
 
-/// Text as it may stand in HTML, between tags or in an attribute's quotes.
+/// Escapes text for HTML, between tags or in a double-quoted attribute.
 #[must_use]
 pub fn html_escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")

@@ -1,4 +1,4 @@
-//! A TCP proxy that breaks connections in chosen ways.
+//! A TCP proxy that injects network faults.
 
 use crate::port::stop_listening;
 use crate::{free_port, Error};
@@ -12,16 +12,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-// A longer "frame" is no ZooKeeper frame but a four-letter word, or noise.
+// A larger length is not a ZooKeeper frame's: it is a four-letter word, or garbage.
 const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// What the proxy knows about the bytes it carries.
+/// How the proxy parses the bytes from clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// Nothing.
+    /// Not at all.
     Raw,
-    /// What clients send is ZooKeeper's: frames with a length of four bytes, the first of a connection its handshake.
+    /// As ZooKeeper's frames, each with a four-byte length. The first frame of a connection is its handshake.
     ZooKeeper,
 }
 
@@ -50,9 +50,9 @@ struct Cut {
     server_too: bool,
 }
 
-/// A TCP proxy in front of one server. It forwards until told otherwise; dropping it closes everything.
+/// A TCP proxy in front of one server. It forwards until a fault is injected. Dropping it closes all connections.
 ///
-/// Faults apply to connections that exist and to those that come.
+/// Faults apply to existing and to new connections.
 #[derive(Debug)]
 pub struct Proxy {
     address: SocketAddr,
@@ -116,19 +116,19 @@ impl Proxy {
         self.send_cut(close, true);
     }
 
-    /// Closes every connection on the client's side alone; the server sees nothing of it until the proxy is dropped.
+    /// Closes only the client's side of every connection. The server notices nothing until the proxy is dropped.
     pub fn cut_client(&self, close: Close) {
         self.send_cut(close, false);
     }
 
-    /// Carries nothing in either direction, but keeps connections open and accepts new ones. What is sent meanwhile
-    /// arrives after [`Proxy::resume`], as after a partition.
+    /// Forwards nothing in either direction, but keeps connections open and accepts new ones. Data that is sent
+    /// meanwhile arrives after [`Proxy::resume`], as after a partition.
     pub fn silence(&self) {
         self.shared.flow.send_replace(Flow::Silent);
     }
 
-    /// Carries requests, and throws away what the server answers. Those answers are lost for good: cut the
-    /// connections before [`Proxy::resume`], or the client sees a stream with a hole.
+    /// Forwards requests, but discards the server's replies. Cut the connections before [`Proxy::resume`], or the
+    /// client will see a stream with a gap.
     pub fn swallow_replies(&self) {
         self.shared.flow.send_replace(Flow::SwallowReplies);
     }
@@ -138,18 +138,19 @@ impl Proxy {
         self.shared.delay.send_replace(delay);
     }
 
-    /// Lets exactly `count` more requests through and throws away the rest, as a connection that breaks does. Replies
-    /// pass. A connection's handshake, heartbeats and other frames with negative ids do not count; once `count` is
-    /// reached they are thrown away as well, except a new connection's handshake.
+    /// Forwards exactly `count` more requests and discards the rest, like a connection that breaks. Replies still pass.
+    ///
+    /// Handshakes, heartbeats and other frames with negative IDs do not count. Once `count` is reached they are
+    /// discarded too, except for a new connection's handshake.
     ///
     /// # Panics
-    /// If the proxy knows nothing of requests ([`Framing::Raw`]).
+    /// With [`Framing::Raw`], which cannot recognize requests.
     pub fn let_requests_through(&self, count: u64) {
         assert_eq!(self.shared.framing, Framing::ZooKeeper, "requests are known only in ZooKeeper's framing");
         self.shared.flow.send_replace(Flow::Requests(count));
     }
 
-    /// Refuses new connections as a port nobody listens on does. Existing ones live on.
+    /// Refuses new connections, like a closed port. Existing connections stay open.
     pub async fn refuse(&self) {
         self.set_accepting(false).await;
     }
@@ -170,7 +171,7 @@ impl Proxy {
         self.shared.forwarded.load(Ordering::SeqCst)
     }
 
-    /// How many requests were thrown away since the start, without heartbeats.
+    /// How many requests were discarded since the start, not counting heartbeats.
     pub fn requests_swallowed(&self) -> u64 {
         self.shared.swallowed.load(Ordering::SeqCst)
     }
@@ -182,7 +183,7 @@ impl Proxy {
     async fn set_accepting(&self, accepting: bool) {
         self.shared.accept.send_replace(accepting);
         let mut listening = self.listening.clone();
-        // Fails only when the acceptor has ended, and then nobody listens.
+        // This fails only if the acceptor has exited, and then the port is closed.
         let _ = listening.wait_for(|now| *now == accepting).await;
     }
 }
@@ -217,7 +218,7 @@ async fn accept(listener: TcpListener, address: SocketAddr, shared: Arc<Shared>,
             changed = accepting.changed() => if changed.is_err() { return },
             client = accepted => if let Some((client, _)) = client {
                 shared.connections.fetch_add(1, Ordering::SeqCst);
-                // From here on a cut is about this connection, too.
+                // Subscribe before spawning, so that any later cut applies to this connection.
                 tokio::spawn(connect(client, Arc::clone(&shared), shared.cut.subscribe()));
             },
         }
@@ -226,7 +227,7 @@ async fn accept(listener: TcpListener, address: SocketAddr, shared: Arc<Shared>,
 
 async fn connect(client: TcpStream, shared: Arc<Shared>, mut cut: watch::Receiver<Cut>) {
     let server = tokio::select! {
-        // A server that has accepted is to be cut as such, below.
+        // If the server has accepted, prefer that branch, so that the cut below closes its side too.
         biased;
         server = TcpStream::connect(shared.target) => server,
         _ = cut.changed() => {
@@ -237,11 +238,11 @@ async fn connect(client: TcpStream, shared: Arc<Shared>, mut cut: watch::Receive
         }
     };
     let Ok(server) = server else {
-        // The client learns that nobody is there, as it would without the proxy.
+        // The client sees a failed connection, as it would without the proxy.
         reset(&client);
         return;
     };
-    // Small requests must not wait for each other. Failing to say so only costs time.
+    // Do not delay small requests. A failure here costs only latency.
     let _ = client.set_nodelay(true);
     let _ = server.set_nodelay(true);
     let (client_read, client_write) = client.into_split();
@@ -249,7 +250,7 @@ async fn connect(client: TcpStream, shared: Arc<Shared>, mut cut: watch::Receive
     let mut requests = Pump { read: client_read, write: server_write, flow: shared.flow.subscribe() };
     let mut replies = Pump { read: server_read, write: client_write, flow: shared.flow.subscribe() };
     let carry = async {
-        // One side's end is passed on, and the other direction carried to its own end.
+        // When one side closes, pass that on, and let the other direction finish.
         tokio::join!(requests.carry_requests(&shared), replies.carry_replies(&shared));
     };
     tokio::select! {
@@ -272,12 +273,12 @@ async fn connect(client: TcpStream, shared: Arc<Shared>, mut cut: watch::Receive
 fn close(read: OwnedReadHalf, write: OwnedWriteHalf, close: Close) {
     if close == Close::Reset {
         reset(read.as_ref());
-        // Dropped as it is, this half would send a FIN before the RST.
+        // Dropping this half would send a FIN before the RST.
         write.forget();
     }
 }
 
-/// Lets the socket answer its own end with RST instead of FIN.
+/// Makes the socket send RST instead of FIN when it is closed.
 fn reset(socket: &TcpStream) {
     // Fails only on a socket that is gone already.
     let _ = socket.set_zero_linger();
@@ -332,7 +333,7 @@ impl Pump {
     async fn admit_request(&mut self, shared: &Shared, counts: bool) -> bool {
         self.wait_while_silent().await;
         let mut admitted = true;
-        // Other connections count down too, so looking and counting is one step.
+        // Other connections count down too, so check and decrement atomically.
         shared.flow.send_if_modified(|flow| match flow {
             Flow::Requests(0) => {
                 admitted = false;
@@ -350,7 +351,7 @@ impl Pump {
     async fn wait_while_silent(&mut self) -> Flow {
         match self.flow.wait_for(|flow| *flow != Flow::Silent).await {
             Ok(flow) => *flow,
-            // The proxy is gone, and this task about to be told.
+            // The proxy has been dropped, and this connection is about to be cut.
             Err(_) => Flow::Silent,
         }
     }
@@ -363,7 +364,7 @@ async fn read_chunk(read: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     Some(chunk)
 }
 
-/// The next frame with its length; what is no frame is returned as it comes.
+/// Reads the next frame, including its length. If the length is implausible, returns only those four bytes.
 async fn read_frame(read: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     let mut header = [0; 4];
     read.read_exact(&mut header).await.ok()?;
@@ -377,7 +378,7 @@ async fn read_frame(read: &mut (impl AsyncRead + Unpin)) -> Option<Vec<u8>> {
     Some(frame)
 }
 
-/// Requests carry ids from 0 on; heartbeats, authentication and the renewal of watches have negative ones.
+/// Requests have IDs from 0 up. Heartbeats, authentication and the renewal of watches have negative ones.
 fn is_request(frame: &[u8]) -> bool {
     frame.get(4..8).and_then(|xid| xid.try_into().ok()).is_some_and(|xid| i32::from_be_bytes(xid) >= 0)
 }

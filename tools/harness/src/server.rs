@@ -13,12 +13,12 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-// A server is up in about a second; a machine busy with compiling takes many times that.
+// A server starts in about a second, but takes many times as long on a host that is compiling.
 const START_LIMIT: Duration = Duration::from_secs(90);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(25);
-// Small heap, one collector thread, quick compiler only: a server for tests must start fast and leave the cores alone.
+// A small heap, a serial collector and only the quick compiler: a test server must start fast and use little CPU.
 const JVM_OPTIONS: [&str; 4] =
     ["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.showDateTime=true"];
 /// A symbolic link to `deploy/zoo.cfg`. Cargo packages the file's contents.
@@ -26,7 +26,7 @@ const SHIPPED: &str = include_str!("../zoo.cfg");
 /// Prefixes of its lines that describe a host or its first start.
 const HOST_SETTINGS: [&str; 5] = ["server.", "clientPort", "data", "db.autocreate", "4lw."];
 
-/// How to start a ZooKeeper server. See [`ZooKeeperServer::builder`].
+/// The settings of a ZooKeeper server. See [`ZooKeeperServer::builder`].
 #[derive(Clone, Debug)]
 pub struct ZooKeeperServerBuilder {
     home: Option<PathBuf>,
@@ -65,7 +65,7 @@ impl Default for ZooKeeperServerBuilder {
 }
 
 impl ZooKeeperServerBuilder {
-    /// The folder with ZooKeeper's jars; by default what `ZOOKEEPER_HOME` names, else Debian's package.
+    /// Sets the folder with ZooKeeper's jars. Defaults to `ZOOKEEPER_HOME`, or else Debian's package.
     #[must_use]
     pub fn home(mut self, home: Option<PathBuf>) -> Self {
         self.home = home;
@@ -79,7 +79,7 @@ impl ZooKeeperServerBuilder {
         self
     }
 
-    /// Where data, configuration and log go; by default a temporary folder that vanishes with the server.
+    /// Sets the folder for data, configuration and log. Defaults to a temporary one, which is deleted with the server.
     #[must_use]
     pub fn dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.dir = Some(dir.into());
@@ -169,7 +169,7 @@ impl ZooKeeperServerBuilder {
         self
     }
 
-    /// The largest request the server takes (`jute.maxbuffer`); its own default is 1,048,575 bytes.
+    /// Sets the maximum request size (`jute.maxbuffer`). ZooKeeper's default is 1,048,575 bytes.
     #[must_use]
     pub fn jute_max_buffer(self, bytes: u32) -> Self {
         self.jvm_opts([format!("-Djute.maxbuffer={bytes}")])
@@ -182,7 +182,7 @@ impl ZooKeeperServerBuilder {
         self
     }
 
-    /// Starts it through another program that ends in executing it, like `ip netns exec NAME`.
+    /// Starts it through a wrapper that executes it, such as `ip netns exec NAME`.
     #[must_use]
     pub fn prefix<A: AsRef<OsStr>>(mut self, prefix: impl IntoIterator<Item = A>) -> Self {
         self.prefix = prefix.into_iter().map(|arg| arg.as_ref().to_owned()).collect();
@@ -282,7 +282,7 @@ pub struct ZooKeeperServer {
 }
 
 impl ZooKeeperServer {
-    /// Describes a server to start: a single one on a free loopback port, with temporary data, unless told otherwise.
+    /// Returns a builder. The default is a standalone server on a free loopback port, with temporary data.
     pub fn builder() -> ZooKeeperServerBuilder {
         ZooKeeperServerBuilder::default()
     }
@@ -362,7 +362,7 @@ impl ZooKeeperServer {
         Ok(())
     }
 
-    /// Waits until it answers as a server that serves.
+    /// Waits until it reports that it is serving.
     ///
     /// # Errors
     /// [`Error::Ended`] or [`Error::NotReady`], both with the end of its log.
@@ -384,15 +384,14 @@ impl ZooKeeperServer {
 
     /// Kills it if it runs, starts it on the same data and port, and waits until it serves.
     ///
-    /// # Errors
-    /// If it cannot be started, ends at once, or does not serve in time.
+    /// # Errors If it cannot be started, exits at once, or does not serve in time.
     pub async fn restart(&mut self) -> Result<(), Error> {
         self.kill().await?;
         self.launch()?;
         self.wait_until_serving().await.map(|_| ())
     }
 
-    /// Kills it as by `kill -9` and waits until it is gone. Does nothing if it does not run.
+    /// Sends SIGKILL, and waits until it has exited. Does nothing if it is not running.
     ///
     /// # Errors
     /// [`Error::Signal`].
@@ -403,7 +402,7 @@ impl ZooKeeperServer {
         Ok(())
     }
 
-    /// Asks it to end, waits until it has, and kills it if it takes too long. Does nothing if it does not run.
+    /// Sends SIGTERM, waits until it has exited, and kills it after a timeout. Does nothing if it is not running.
     ///
     /// # Errors
     /// [`Error::Signal`].
@@ -412,7 +411,7 @@ impl ZooKeeperServer {
             return Ok(());
         };
         if process.is_running() {
-            // A paused one would not hear.
+            // A paused process would not handle the signal.
             process.resume()?;
             process.terminate()?;
             if tokio::time::timeout(STOP_LIMIT, process.wait()).await.is_ok() {
@@ -430,7 +429,7 @@ impl ZooKeeperServer {
         self.running()?.pause().await
     }
 
-    /// Lets it go on after [`ZooKeeperServer::pause`].
+    /// Resumes it after [`ZooKeeperServer::pause`].
     ///
     /// # Errors
     /// [`Error::NotRunning`] or [`Error::Signal`].
@@ -495,7 +494,7 @@ impl ZooKeeperServer {
     }
 }
 
-/// What part a server has.
+/// A server's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// A single server.
@@ -508,12 +507,12 @@ pub enum Mode {
     Observer,
 }
 
-/// What a server says about itself.
+/// A server's response to `srvr`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
     /// Its version, like `3.8.0`.
     pub version: String,
-    /// What part it has.
+    /// Its role.
     pub mode: Mode,
     /// Number of znodes it holds.
     pub znodes: u64,
