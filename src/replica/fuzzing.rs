@@ -41,7 +41,7 @@ pub fn messages(data: &[u8]) -> bool {
         match source.pick(8) {
             0 => {
                 write += 1;
-                let _ = engine.round(write);
+                let _ = engine.process_ready(write);
             }
             1 => {
                 written = write.min(written + source.number().min(3));
@@ -89,7 +89,7 @@ fn step(engine: &mut Engine, holder: Holder, message: Message, peer: NodeId) -> 
 fn settle(engine: &mut Engine, write: &mut u64, written: &mut u64) {
     loop {
         *write += 1;
-        let more = engine.round(*write).is_some();
+        let more = engine.process_ready(*write).is_some();
         *written = *write;
         let _ = engine.persisted_to(*written);
         if !more {
@@ -125,7 +125,7 @@ fn engine(source: &mut Source<'_>) -> (Engine, Holder) {
     let (mut write, mut written) = (0, 0);
     engine.follow(ballot - 1);
     settle(&mut engine, &mut write, &mut written);
-    assert!(engine.stand(ballot), "the holder of a ballot wins with the witnesses alone");
+    assert!(engine.campaign(ballot), "the holder of a ballot wins with the witnesses alone");
     settle(&mut engine, &mut write, &mut written);
     if source.pick(2) == 1 {
         engine.acknowledge(engine.last());
@@ -317,12 +317,12 @@ mod tests {
     #[test]
     fn the_corpus_of_messages_never_makes_raft_panic() {
         // A follower and a leader each receive every type of message once.
-        let told: Vec<u8> =
+        let each_type: Vec<u8> =
             (0..8).flat_map(|kind| [7, 0, kind, 9, 9, 2, 1, 0, 1, 0, 1, 0, 0, 2, 1, 9, 9, 1, 0, 1]).collect();
         let state = |leads: u8| vec![0, 5, 1, 0, 1, 0, 0, 3, 3, 1, leads, 1];
         let impossible = [7, 0, 2, 9, 9, 2, 1, 0, 0, 255, 1, 0, 0, 0, 0];
         let seeds = [0, 1].into_iter().flat_map(|leads| {
-            [[state(leads), told.clone()].concat(), [state(leads), impossible.to_vec()].concat(), state(leads)]
+            [[state(leads), each_type.clone()].concat(), [state(leads), impossible.to_vec()].concat(), state(leads)]
         });
         replay("messages", messages, &seeds.collect::<Vec<_>>());
     }

@@ -11,24 +11,24 @@ use crate::replica::event::{GroupNumber, Now};
 
 /// The groups that wait to append, first in, first out.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
+pub(crate) struct AppendQueue {
     /// The number of appends in flight, across all groups.
     appends: usize,
-    line: VecDeque<GroupNumber>,
-    /// The groups in `line`, for quick lookup.
+    queue: VecDeque<GroupNumber>,
+    /// The groups in `queue`, for quick lookup.
     waiting: BTreeSet<GroupNumber>,
     /// The group whose turn it is.
     called: Option<GroupNumber>,
 }
 
-impl Turns {
+impl AppendQueue {
     /// Records that an append has been sent to ZooKeeper.
-    pub(crate) fn asked(&mut self) {
+    pub(crate) fn append_sent(&mut self) {
         self.appends += 1;
     }
 
     /// Records that an append has completed, even if its outcome is unknown.
-    pub(crate) fn answered(&mut self) {
+    pub(crate) fn append_completed(&mut self) {
         self.appends -= 1;
     }
 
@@ -39,7 +39,7 @@ impl Turns {
 
     /// Whether any group could append now.
     pub(crate) fn has_room(&self, max: usize) -> bool {
-        self.appends < max && self.line.is_empty()
+        self.appends < max && self.queue.is_empty()
     }
 
     /// Whether it is this group's turn.
@@ -48,8 +48,8 @@ impl Turns {
     }
 
     /// Whether any group waits for its turn.
-    pub(crate) fn somebody_waits(&self) -> bool {
-        !self.line.is_empty()
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.queue.is_empty()
     }
 
     /// Whether the group waits for its turn.
@@ -58,10 +58,10 @@ impl Turns {
     }
 
     /// Adds a group to the end of the queue. Returns `false` if it is already queued.
-    pub(crate) fn line_up(&mut self, group: GroupNumber) -> bool {
+    pub(crate) fn enqueue(&mut self, group: GroupNumber) -> bool {
         let is_new = self.waiting.insert(group);
         if is_new {
-            self.line.push_back(group);
+            self.queue.push_back(group);
         }
         is_new
     }
@@ -69,7 +69,7 @@ impl Turns {
     /// Gives the turn to the next group, if there is room. The turn lasts until the next call, whether it is used or
     /// not.
     pub(crate) fn call(&mut self, max: usize) -> Option<GroupNumber> {
-        self.called = if self.appends < max { self.line.pop_front() } else { None };
+        self.called = if self.appends < max { self.queue.pop_front() } else { None };
         if let Some(group) = &self.called {
             self.waiting.remove(group);
         }
@@ -188,23 +188,23 @@ mod tests {
     #[test]
     fn whoever_waits_is_called_in_order_and_nobody_passes_them() {
         const MAX: usize = 2;
-        let (mut turns, groups) = (Turns::default(), [1, 2, 3, 4].map(GroupNumber));
+        let (mut turns, groups) = (AppendQueue::default(), [1, 2, 3, 4].map(GroupNumber));
         assert!(turns.allow(groups[0], MAX));
-        (0..MAX).for_each(|_| turns.asked());
+        (0..MAX).for_each(|_| turns.append_sent());
         assert!(!turns.allow(groups[1], MAX));
-        assert!(turns.line_up(groups[2]) && turns.line_up(groups[1]) && !turns.line_up(groups[2]));
+        assert!(turns.enqueue(groups[2]) && turns.enqueue(groups[1]) && !turns.enqueue(groups[2]));
         assert_eq!(turns.call(MAX), None);
-        turns.answered();
+        turns.append_completed();
         // A newcomer must not pass the queue, even though there is room.
         assert!(!turns.allow(groups[3], MAX));
         assert_eq!(turns.call(MAX), Some(groups[2]));
         assert!(turns.allow(groups[2], MAX) && !turns.allow(groups[1], MAX) && turns.is_waiting(groups[1]));
         // That group had nothing to append, so the next one gets its turn at once.
         assert_eq!(turns.call(MAX), Some(groups[1]));
-        turns.asked();
+        turns.append_sent();
         assert_eq!(turns.call(MAX), None);
         assert!(!turns.allow(groups[1], MAX) && !turns.is_waiting(groups[1]));
-        turns.answered();
+        turns.append_completed();
         assert!(turns.allow(groups[3], MAX));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bequest_recovery::keeper::RequestId;
 
-use super::admission::{Turns, Uploads};
+use super::admission::{AppendQueue, Uploads};
 use super::anchor::{Guard, Install};
 use super::cap::{Cap, Lane};
 use super::early_turns::EarlyTurns;
@@ -157,7 +157,7 @@ pub(crate) struct Calls {
     waiting: BTreeMap<RequestId, (Owner, Now)>,
     /// When the last append or read check was sent.
     called_at: Now,
-    pub(crate) turns: Turns,
+    pub(crate) turns: AppendQueue,
     pub(crate) cap: Cap,
     pub(crate) uploads: Uploads,
     pub(crate) store: StoreCalls,
@@ -190,7 +190,7 @@ impl Calls {
         self.last_id += 1;
         let id = RequestId(self.last_id);
         if owner.is_append() {
-            self.turns.asked();
+            self.turns.append_sent();
         }
         if owner.is_append() || owner.lane() == Lane::Checks {
             self.called_at = now;
@@ -203,7 +203,7 @@ impl Calls {
     pub(crate) fn take(&mut self, id: RequestId) -> Option<(Owner, Now)> {
         let (owner, sent) = self.waiting.remove(&id)?;
         if owner.is_append() {
-            self.turns.answered();
+            self.turns.append_completed();
         }
         Some((owner, sent))
     }

@@ -142,7 +142,7 @@ impl Facts {
     }
 
     /// The base timeout for suspecting a leader: the election timeout, or more if ZooKeeper has recently been slow.
-    pub(crate) fn patience(&self, config: &Config) -> Duration {
+    pub(crate) fn base_timeout(&self, config: &Config) -> Duration {
         config.election_timeout.max(self.latency_floor())
     }
 
@@ -164,7 +164,7 @@ impl Facts {
         }
         let timeout = self.fast.timeout(config, self.groups)?.max(peer.fast_timeout?).min(config.election_timeout);
         // ZooKeeper's latency delays no heartbeat, and a challenge measures it anew.
-        Some(peer.pace.patience(timeout))
+        Some(peer.pace.timeout(timeout))
     }
 
     /// Whether this node has just reconnected to ZooKeeper, and the peer's link has been silent since before the outage.
@@ -179,7 +179,7 @@ impl Facts {
 
     /// The timeout of a leader's own wait for ZooKeeper. Old samples count too, because each of its rare writes may be
     /// slow.
-    pub(crate) fn own_patience(&self) -> Duration {
+    pub(crate) fn append_timeout(&self) -> Duration {
         self.write_latency * 4
     }
 
@@ -272,15 +272,15 @@ mod tests {
         let mut write = |issued, answered| {
             facts.wrote(at(answered), at(issued));
             facts.time(at(answered));
-            (facts.patience(&config), facts.own_patience())
+            (facts.base_timeout(&config), facts.append_timeout())
         };
         for round in 0..20 {
             write(round * 500, round * 500 + 500);
         }
         assert_eq!(write(10_000, 10_500), (Duration::from_secs(2), Duration::from_secs(2)));
         // A follower writes nothing until its liveness probe, and that write's latency is the one that counts.
-        let (patience, own) = write(40_000, 40_005);
-        assert_eq!(patience, config.election_timeout);
+        let (base_timeout, own) = write(40_000, 40_005);
+        assert_eq!(base_timeout, config.election_timeout);
         assert!(own > Duration::from_secs(1), "{own:?}: it may be slow again for who writes now and then");
     }
 }

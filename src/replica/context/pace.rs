@@ -40,10 +40,10 @@ impl Pace {
     }
 
     /// The timeout that covers this jitter, rounded up to a step: from one to four election timeouts.
-    pub(crate) fn patience(&self, election_timeout: Duration) -> Duration {
+    pub(crate) fn timeout(&self, election_timeout: Duration) -> Duration {
         let late = self.mean + self.deviation * 4;
         let (step, most) = (election_timeout / STEPS, election_timeout * SAMPLE_MAX * 2);
-        (STEPS..=STEPS * SAMPLE_MAX * 2).map(|steps| step * steps).find(|patience| *patience >= late).unwrap_or(most)
+        (STEPS..=STEPS * SAMPLE_MAX * 2).map(|steps| step * steps).find(|timeout| *timeout >= late).unwrap_or(most)
     }
 }
 
@@ -53,31 +53,31 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_millis(150);
 
-    fn patience(gaps: impl IntoIterator<Item = u64>) -> u128 {
+    fn timeout(gaps: impl IntoIterator<Item = u64>) -> u128 {
         let (mut pace, mut now) = (Pace::default(), Now(Duration::from_secs(9)));
         pace.begin(now);
         for gap in gaps {
             now = now + Duration::from_millis(gap);
             pace.beat(now, Duration::from_millis(30), TIMEOUT);
         }
-        pace.patience(TIMEOUT).as_millis()
+        pace.timeout(TIMEOUT).as_millis()
     }
 
     #[test]
     fn who_beats_late_all_the_time_is_waited_for_longer() {
-        assert!(patience([30, 40, 30, 60, 30, 35].repeat(9)) <= 150);
-        assert!(patience([140, 106, 96, 92, 84, 166, 109, 192]) >= 225);
+        assert!(timeout([30, 40, 30, 60, 30, 35].repeat(9)) <= 150);
+        assert!(timeout([140, 106, 96, 92, 84, 166, 109, 192]) >= 225);
     }
 
     #[test]
     fn one_pause_is_forgotten_within_a_second() {
         let paused = [vec![30; 50], vec![60_000]].concat();
-        assert!(patience(paused.clone()) <= 600);
-        assert!(patience([paused, vec![30; 30]].concat()) <= 150);
+        assert!(timeout(paused.clone()) <= 600);
+        assert!(timeout([paused, vec![30; 30]].concat()) <= 150);
     }
 
     #[test]
     fn beats_that_come_together_are_one() {
-        assert!(patience([150, 0, 0, 0, 0].repeat(9)) >= 300);
+        assert!(timeout([150, 0, 0, 0, 0].repeat(9)) >= 300);
     }
 }

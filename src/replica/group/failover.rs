@@ -137,7 +137,7 @@ impl Failover {
     ///
     /// W2: the witnesses vote only here, for the holder of the ballot, whose log contains every sealed WAL.
     pub(super) fn campaign(&self, shared: &mut Shared, cx: &Context<'_>) -> bool {
-        shared.may_lead(cx) && shared.log.engine_mut().stand(self.ballot.term)
+        shared.may_lead(cx) && shared.log.engine_mut().campaign(self.ballot.term)
     }
 
     /// Step 6, **first commit**: completes the failover if an entry of the new term is committed. Returns whether it is.

@@ -1,6 +1,5 @@
 //! The node: everything that its groups have in common, and the routing of events to them.
 
-mod agenda;
 mod challenge;
 mod compat;
 mod latency;
@@ -10,6 +9,7 @@ mod registry;
 mod replicas;
 mod roster;
 mod shutdown;
+mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

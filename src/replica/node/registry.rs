@@ -85,7 +85,7 @@ impl Registry {
     pub(super) fn connected(&mut self, cx: &mut Context<'_>) {
         match self.phase {
             Phase::Idle | Phase::Retry(_) => self.begin(cx),
-            Phase::Registered => self.look(cx),
+            Phase::Registered => self.refresh(cx),
             Phase::Asking | Phase::Probing { .. } => {}
         }
     }
@@ -101,13 +101,13 @@ impl Registry {
     }
 
     /// Rereads all watched registrations, and recreates the `live` znode if the session has changed.
-    fn look(&mut self, cx: &mut Context<'_>) {
+    fn refresh(&mut self, cx: &mut Context<'_>) {
         self.polled = cx.now;
         let own = path::node(cx.config.node.0);
         Self::call(cx, Call::Watch, Request::Get { path: own, watch: true });
         let peers: Vec<_> = self.peers.keys().copied().collect();
         for peer in peers {
-            self.look_at(cx, peer);
+            self.request_peer(cx, peer);
         }
         if self.live_on != cx.facts.session {
             self.create_live(cx, Call::Live);
@@ -136,7 +136,7 @@ impl Registry {
     /// Starts to watch a peer's registration.
     pub(super) fn watch_peer(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         if self.peers.insert(peer, false).is_none() && cx.facts.connected {
-            self.look_at(cx, peer);
+            self.request_peer(cx, peer);
         }
     }
 
@@ -148,7 +148,7 @@ impl Registry {
         self.peers.remove(&peer);
     }
 
-    fn look_at(&mut self, cx: &mut Context<'_>, peer: NodeId) {
+    fn request_peer(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         Self::call(cx, Call::Peer(peer), Request::Get { path: path::node(peer.0), watch: true });
     }
 
@@ -160,7 +160,7 @@ impl Registry {
             Self::call(cx, Call::Watch, Request::Get { path: changed.to_owned(), watch: true });
         }
         if let Some(peer) = self.peers.keys().copied().find(|peer| path::node(peer.0) == changed) {
-            self.look_at(cx, peer);
+            self.request_peer(cx, peer);
         }
     }
 
@@ -170,7 +170,7 @@ impl Registry {
         }
         match self.phase {
             Phase::Retry(at) if cx.now >= at => self.begin(cx),
-            Phase::Registered if cx.now.since(self.polled) >= cx.config.poll => self.look(cx),
+            Phase::Registered if cx.now.since(self.polled) >= cx.config.poll => self.refresh(cx),
             _ => {}
         }
     }
@@ -227,7 +227,7 @@ impl Registry {
         let incarnation = Incarnation(record.incarnation);
         self.phase = Phase::Registered;
         let cluster = self.cluster?;
-        self.look(cx);
+        self.refresh(cx);
         Some(News::Registered { cluster, incarnation, version })
     }
 

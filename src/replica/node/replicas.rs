@@ -10,8 +10,8 @@ use std::time::Duration;
 use bequest_recovery::path::GroupPaths;
 use bytes::Bytes;
 
-use super::agenda::Agenda;
 use super::roster::Roster;
+use super::timers::TimerQueue;
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
 use crate::replica::context::plan::Plan;
 use crate::replica::context::{Context, Environment};
@@ -28,8 +28,8 @@ const LAST_REPORTS_MAX: usize = 256;
 pub(super) struct Replicas {
     all: BTreeMap<GroupNumber, Replica>,
     roster: Roster,
-    agenda: Agenda,
-    /// The sum of the adaptive timeouts that the agenda is based on.
+    timers: TimerQueue,
+    /// The sum of the adaptive timeouts that the timer queue is based on.
     timeouts: Duration,
     /// Replicas that have work to finish at the end of this step.
     touched: BTreeSet<GroupNumber>,
@@ -51,7 +51,7 @@ impl Replicas {
         env.facts.groups += 1;
         self.last_reports.retain(|(name, _)| name != replica.name());
         self.roster.insert(&replica);
-        self.agenda.set(group, Plan::Tick { at: Now::default(), idle: None });
+        self.timers.set(group, Plan::Tick { at: Now::default(), idle: None });
         let before = self.all.insert(group, replica);
         assert!(before.is_none(), "group number used twice: {group:?}");
         self.touched.insert(group);
@@ -61,7 +61,7 @@ impl Replicas {
     fn remove(&mut self, env: &mut Environment, group: GroupNumber) {
         self.all.remove(&group);
         self.roster.remove(group);
-        self.agenda.remove(group);
+        self.timers.remove(group);
         self.touched.remove(&group);
         self.notified.remove(&group);
         self.released.remove(&group);
@@ -211,11 +211,11 @@ impl Replicas {
     }
 
     pub(super) fn touch_blocked(&mut self, now: Now) {
-        self.touched.extend(self.agenda.resting(now));
+        self.touched.extend(self.timers.resting(now));
     }
 
     pub(super) fn tick(&mut self, env: &mut Environment) {
-        for group in self.agenda.due(env.now, &self.touched) {
+        for group in self.timers.due(env.now, &self.touched) {
             self.with(env, group, Replica::tick);
         }
     }
@@ -272,22 +272,22 @@ impl Replicas {
     /// Schedules the next tick of every replica that this step affected.
     pub(super) fn plan(&mut self, cx: &Context<'_>) {
         // If two changes cancel out in the sum, one leader is suspected slightly late.
-        let paces = cx.facts.peers.values().map(|peer| peer.pace.patience(cx.config.election_timeout));
-        let timeouts = cx.facts.patience(cx.config) + paces.sum::<Duration>();
+        let paces = cx.facts.peers.values().map(|peer| peer.pace.timeout(cx.config.election_timeout));
+        let timeouts = cx.facts.base_timeout(cx.config) + paces.sum::<Duration>();
         if timeouts != std::mem::replace(&mut self.timeouts, timeouts) {
             self.touch_all();
         }
         self.touched.append(&mut self.notified);
         for group in std::mem::take(&mut self.touched) {
             if let Some(replica) = self.all.get(&group) {
-                self.agenda.set(group, replica.plan(cx, self.agenda.from(group)));
+                self.timers.set(group, replica.plan(cx, self.timers.from(group)));
             }
         }
-        self.agenda.set_stepped(cx.now);
+        self.timers.set_stepped(cx.now);
     }
 
     pub(super) fn wake_at(&self) -> Option<Now> {
-        self.agenda.wake_at()
+        self.timers.wake_at()
     }
 }
 

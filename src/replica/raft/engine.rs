@@ -218,7 +218,7 @@ impl Engine {
     ///
     /// W2: these votes represent ZooKeeper. The caller must hold the ballot of exactly this term, and the log must
     /// contain every sealed WAL. Only one node can hold that ballot, so the term has at most one leader.
-    pub(crate) fn stand(&mut self, term: u64) -> bool {
+    pub(crate) fn campaign(&mut self, term: u64) -> bool {
         assert!(self.term() + 1 == term, "stands at another term: raft={} ballot={term}", self.term());
         assert!(!self.raft.0.has_ready(), "stands with work outstanding");
         if self.raft.0.campaign().is_err() || self.term() != term {
@@ -310,11 +310,11 @@ impl Engine {
         raft.send_append(peer.0);
     }
 
-    /// Whether the peer has acknowledged all entries up to `told`, and the commit index, so that nothing needs
+    /// Whether the peer has acknowledged all entries up to `released`, and the commit index, so that nothing needs
     /// resending.
-    pub(crate) fn is_up_to_date(&self, peer: NodeId, told: u64) -> bool {
+    pub(crate) fn is_up_to_date(&self, peer: NodeId, released: u64) -> bool {
         let progress = self.raft.0.raft.prs().get(peer.0);
-        progress.is_some_and(|progress| progress.matched >= told && progress.committed_index >= self.commit())
+        progress.is_some_and(|progress| progress.matched >= released && progress.committed_index >= self.commit())
     }
 
     /// The last index that the peer has acknowledged to this leader, or 0 if there is none yet.
@@ -328,21 +328,21 @@ impl Engine {
     /// will have them in a moment.
     pub(crate) fn most_caught_up(&self, peers: impl Iterator<Item = NodeId>) -> Option<(NodeId, u64)> {
         let progress = self.raft.0.raft.prs();
-        let told = peers.filter_map(|peer| {
+        let reached = peers.filter_map(|peer| {
             let progress = progress.get(peer.0)?;
-            let (has, told) = (progress.matched, progress.next_idx - 1);
+            let (matched, sent) = (progress.matched, progress.next_idx - 1);
             let keeps_up = progress.state == ProgressState::Replicate
-                && has >= self.log().base().index
-                && self.log().bytes_between(has + 1, told) <= MESSAGE_BYTES;
-            Some((peer, if keeps_up { told.max(has) } else { has }))
+                && matched >= self.log().base().index
+                && self.log().bytes_between(matched + 1, sent) <= MESSAGE_BYTES;
+            Some((peer, if keeps_up { sent.max(matched) } else { matched }))
         });
-        told.max_by_key(|(_, told)| *told)
+        reached.max_by_key(|(_, index)| *index)
     }
 
     /// Processes the pending `Ready` of raft-rs, if there is one.
     ///
     /// `write` is the number of the disk write that will hold its entries. It is unused if there is nothing to write.
-    pub(crate) fn round(&mut self, write: u64) -> Option<Outputs> {
+    pub(crate) fn process_ready(&mut self, write: u64) -> Option<Outputs> {
         let raw = &mut self.raft.0;
         if !raw.has_ready() {
             return None;
@@ -394,7 +394,7 @@ impl Engine {
     pub(crate) fn is_quiet(&self) -> bool {
         let requests = self.log().requests.borrow();
         let fetches = requests.fetch.as_ref().is_some_and(|wanted| !wanted.asked);
-        !fetches && requests.archive.is_empty() && !self.raft.0.has_ready()
+        !fetches && requests.snapshot_peers.is_empty() && !self.raft.0.has_ready()
     }
 
     /// The number of the oldest pending write to the local log.

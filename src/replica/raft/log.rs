@@ -30,7 +30,7 @@ pub(crate) struct Wanted {
 pub(crate) struct Requests {
     pub(crate) fetch: Option<Wanted>,
     /// Peers that need entries from before the log's start, and must restore the stored snapshot.
-    pub(crate) archive: Vec<u64>,
+    pub(crate) snapshot_peers: Vec<u64>,
 }
 
 /// The in-memory implementation of raft-rs's `Storage`.
@@ -218,8 +218,8 @@ impl Storage for Log {
     fn snapshot(&self, _request_index: u64, to: u64) -> Result<Snapshot> {
         // Snapshots never travel between nodes. The peer restores the stored one, which is verified and fenced.
         let mut requests = self.requests.borrow_mut();
-        if !requests.archive.contains(&to) {
-            requests.archive.push(to);
+        if !requests.snapshot_peers.contains(&to) {
+            requests.snapshot_peers.push(to);
         }
         Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }

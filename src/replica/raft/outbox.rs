@@ -18,15 +18,16 @@ pub(crate) struct Outbox {
     /// The messages of the current step.
     list: Vec<Message>,
     /// A leader's appends from earlier steps that may not be sent yet, and the appends queued behind them.
-    kept: Vec<Message>,
+    held: Vec<Message>,
 }
 
 impl Outbox {
     pub(crate) fn put(&mut self, messages: Vec<Message>) {
         // Votes come from ZooKeeper, and the witnesses' acknowledgements are generated locally. Neither needs a
         // message.
-        let told = |message: &Message| !is_witness(message.to) && message.get_msg_type() != MessageType::MsgRequestVote;
-        self.list.extend(messages.into_iter().filter(told));
+        let is_for_peer =
+            |message: &Message| !is_witness(message.to) && message.get_msg_type() != MessageType::MsgRequestVote;
+        self.list.extend(messages.into_iter().filter(is_for_peer));
     }
 
     /// Whether no message has been added since the last [`Self::take`].
@@ -37,51 +38,53 @@ impl Outbox {
     /// Drops all messages to this peer.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         self.list.retain(|message| message.to != peer.0);
-        self.kept.retain(|message| message.to != peer.0);
+        self.held.retain(|message| message.to != peer.0);
     }
 
     /// Takes the messages that may be sent now.
     ///
     /// A leader holds back each append with an entry beyond `acknowledged`, and later appends to the same peer. The
     /// appends that it sends carry its current commit index.
-    pub(crate) fn take(&mut self, leads: Option<Leads>) -> Vec<Message> {
-        let (list, kept) = (std::mem::take(&mut self.list), std::mem::take(&mut self.kept));
-        let mut told = Vec::with_capacity(kept.len() + list.len());
-        for mut message in kept.into_iter().chain(list) {
+    pub(crate) fn take(&mut self, leads: Option<LeaderProgress>) -> Vec<Message> {
+        let (list, held) = (std::mem::take(&mut self.list), std::mem::take(&mut self.held));
+        let mut sendable = Vec::with_capacity(held.len() + list.len());
+        for mut message in held.into_iter().chain(list) {
             if message.get_msg_type() == MessageType::MsgAppend {
                 // Appends end with the tenure that built them, even if a disk write has delayed them into a later one.
-                let Some(Leads { acknowledged, commit, .. }) = leads.filter(|leads| leads.term == message.term) else {
+                let Some(LeaderProgress { acknowledged, commit, .. }) =
+                    leads.filter(|leads| leads.term == message.term)
+                else {
                     continue;
                 };
                 let last = message.entries.last().map_or(message.index, |entry| entry.index);
                 let early = last > acknowledged && !planted!(ToldBeforeZooKeeper);
-                if early || self.kept.iter().any(|before| before.to == message.to) {
+                if early || self.held.iter().any(|before| before.to == message.to) {
                     // raft-rs repeats an append to a peer that does not answer, and the peer cannot answer one that is
                     // held back. Keep the first copy: if longer ones kept replacing it, it might never be sent.
                     let is_first = |before: &Message| before.to == message.to && before.index == message.index;
-                    let first = self.kept.iter().position(|before| is_first(before) && !before.entries.is_empty());
-                    if first.is_some_and(|first| self.kept[first].entries.len() >= message.entries.len()) {
+                    let first = self.held.iter().position(|before| is_first(before) && !before.entries.is_empty());
+                    if first.is_some_and(|first| self.held[first].entries.len() >= message.entries.len()) {
                         continue;
                     }
                     let mut place = 0..;
-                    self.kept.retain(|before| {
+                    self.held.retain(|before| {
                         place.next() == first || before.to != message.to || before.index < message.index
                     });
-                    self.kept.push(message);
+                    self.held.push(message);
                     continue;
                 }
                 // As if the message were built now. The receiver commits no further than the message's last entry.
                 message.commit = message.commit.max(commit);
             }
-            told.push(message);
+            sendable.push(message);
         }
-        merged(told)
+        merged(sendable)
     }
 }
 
 /// A leader's term and progress.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Leads {
+pub(crate) struct LeaderProgress {
     pub(crate) term: u64,
     /// The last index that followers may receive, because ZooKeeper has it.
     pub(crate) acknowledged: u64,
@@ -104,21 +107,21 @@ mod tests {
     }
 
     /// The receiver, previous index, entry count and commit index of each message that may be sent.
-    fn told(outbox: &mut Outbox, acknowledged: u64) -> Vec<(u64, u64, usize, u64)> {
-        let told = outbox.take(Some(Leads { term: 3, acknowledged, commit: acknowledged }));
-        told.into_iter().map(|message| (message.to, message.index, message.entries.len(), message.commit)).collect()
+    fn sendable(outbox: &mut Outbox, acknowledged: u64) -> Vec<(u64, u64, usize, u64)> {
+        let sendable = outbox.take(Some(LeaderProgress { term: 3, acknowledged, commit: acknowledged }));
+        sendable.into_iter().map(|message| (message.to, message.index, message.entries.len(), message.commit)).collect()
     }
 
     #[test]
     fn followers_are_told_of_entries_when_zookeeper_has_them_and_that_they_are_committed() {
         let mut outbox = Outbox::default();
         outbox.put(vec![append(2, 5, 2), append(3, 5, 2), append(2, 7, 1)]);
-        assert_eq!(told(&mut outbox, 6), []);
-        assert_eq!(told(&mut outbox, 7), [(2, 5, 2, 7), (3, 5, 2, 7)]);
+        assert_eq!(sendable(&mut outbox, 6), []);
+        assert_eq!(sendable(&mut outbox, 7), [(2, 5, 2, 7), (3, 5, 2, 7)]);
         // An empty append announces the commit. It waits behind the held appends to the same peer.
         outbox.put(vec![append(2, 8, 0), append(3, 7, 0)]);
-        assert_eq!(told(&mut outbox, 7), [(3, 7, 0, 7)]);
-        assert_eq!(told(&mut outbox, 8), [(2, 7, 1, 8)]);
+        assert_eq!(sendable(&mut outbox, 7), [(3, 7, 0, 7)]);
+        assert_eq!(sendable(&mut outbox, 8), [(2, 7, 1, 8)]);
     }
 
     #[test]
@@ -127,16 +130,16 @@ mod tests {
         let mut beat = append(2, 0, 0);
         beat.set_msg_type(MessageType::MsgHeartbeat);
         outbox.put(vec![append(2, 5, 1), append(3, 5, 1), beat]);
-        assert_eq!(told(&mut outbox, 5), [(2, 0, 0, 0)]);
+        assert_eq!(sendable(&mut outbox, 5), [(2, 0, 0, 0)]);
         outbox.forget(NodeId(2));
-        assert_eq!(told(&mut outbox, 6), [(3, 5, 1, 6)]);
+        assert_eq!(sendable(&mut outbox, 6), [(3, 5, 1, 6)]);
     }
 
     #[test]
     fn what_a_leader_had_to_say_ends_with_its_leadership() {
         let mut outbox = Outbox::default();
         outbox.put(vec![append(2, 5, 1)]);
-        assert_eq!(told(&mut outbox, 5), []);
+        assert_eq!(sendable(&mut outbox, 5), []);
         let mut answer = append(3, 9, 0);
         answer.set_msg_type(MessageType::MsgAppendResponse);
         outbox.put(vec![append(3, 9, 1), answer]);
@@ -146,7 +149,7 @@ mod tests {
         let mut late = append(2, 5, 1);
         late.term = 2;
         outbox.put(vec![late]);
-        assert_eq!(told(&mut outbox, 9), []);
+        assert_eq!(sendable(&mut outbox, 9), []);
     }
 
     #[test]
@@ -154,10 +157,10 @@ mod tests {
         let mut outbox = Outbox::default();
         for _ in 0..100 {
             outbox.put(vec![append(2, 5, 3), append(3, 5, 3)]);
-            assert_eq!(told(&mut outbox, 5), []);
+            assert_eq!(sendable(&mut outbox, 5), []);
         }
-        assert_eq!(outbox.kept.len(), 2);
-        assert_eq!(told(&mut outbox, 8), [(2, 5, 3, 8), (3, 5, 3, 8)]);
+        assert_eq!(outbox.held.len(), 2);
+        assert_eq!(sendable(&mut outbox, 8), [(2, 5, 3, 8), (3, 5, 3, 8)]);
     }
 
     #[test]
@@ -165,10 +168,10 @@ mod tests {
         let mut outbox = Outbox::default();
         for more in 1..100 {
             outbox.put(vec![append(2, 5, more)]);
-            assert_eq!(told(&mut outbox, 5), []);
+            assert_eq!(sendable(&mut outbox, 5), []);
         }
-        assert_eq!(told(&mut outbox, 6), [(2, 5, 1, 6)]);
-        assert_eq!(told(&mut outbox, 104), [(2, 5, 99, 104)]);
+        assert_eq!(sendable(&mut outbox, 6), [(2, 5, 1, 6)]);
+        assert_eq!(sendable(&mut outbox, 104), [(2, 5, 99, 104)]);
     }
 
     #[test]

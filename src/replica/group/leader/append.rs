@@ -81,7 +81,7 @@ impl Appender {
 
         let has_more = !shared.batch.is_empty() || self.writer.end().index < shared.log.last_index();
         let is_ready = has_more && self.writer.in_flight() == 0 && self.retry_at.is_none();
-        if is_ready && !self.has_turn(cx) && cx.calls.turns.line_up(self.group) {
+        if is_ready && !self.has_turn(cx) && cx.calls.turns.enqueue(self.group) {
             self.progressed_at = cx.now;
         }
     }
@@ -181,7 +181,7 @@ impl Appender {
         }
         let (in_flight, turns) = (self.writer.in_flight(), &cx.calls.turns);
         // A group that is never idle must let the others through too.
-        if (in_flight == 0 || turns.somebody_waits()) && !self.has_turn(cx) {
+        if (in_flight == 0 || turns.has_waiting()) && !self.has_turn(cx) {
             return false;
         }
         // On its turn a group also sends the remainder behind its full segments.
@@ -200,7 +200,7 @@ impl Appender {
 
     /// Whether appends have been waiting for so long that another node should lead (I8).
     pub(super) fn is_stalled(&self, shared: &Shared, cx: &Context<'_>) -> bool {
-        let timeout = shared.detector.timeout(cx).max(cx.facts.own_patience());
+        let timeout = shared.detector.timeout(cx).max(cx.facts.append_timeout());
         let (own, any) = (cx.now.since(self.progressed_at), cx.now.since(cx.facts.appended));
         let is_queued = cx.calls.turns.is_waiting(self.group);
         (self.writer.in_flight() > 0 || is_queued) && is_stall(own, any, timeout, is_queued)

@@ -130,12 +130,12 @@ impl FailureDetector {
 
     /// The election timeout, adjusted for ZooKeeper's latency and for flaps.
     pub(crate) fn timeout(&self, cx: &Context<'_>) -> Duration {
-        Backoff::new(cx.facts.patience(cx.config), TIMEOUT_MAX).delay(self.flaps)
+        Backoff::new(cx.facts.base_timeout(cx.config), TIMEOUT_MAX).delay(self.flaps)
     }
 
     /// How long `holder` may be silent, and how long it may take to answer. This includes its heartbeats' jitter.
     fn silence_timeout(&self, cx: &Context<'_>, holder: NodeId) -> Duration {
-        let jitter = cx.facts.peers.get(&holder).map(|peer| peer.pace.patience(cx.config.election_timeout));
+        let jitter = cx.facts.peers.get(&holder).map(|peer| peer.pace.timeout(cx.config.election_timeout));
         let normal = self.timeout(cx).max(jitter.unwrap_or_default()).min(TIMEOUT_MAX);
         // A holder that has answered a challenge is only unreachable, and flaps show that even this is too short.
         let may_be_fast =

@@ -19,7 +19,7 @@ use crate::replica::event::{Apply, Birth, Effect, Entries, GroupNumber, Known, L
 use crate::replica::message::{Body, RaftBytes, WalEnd};
 use crate::replica::raft::engine::{conf_state, Engine, Outputs};
 use crate::replica::raft::log::Log;
-use crate::replica::raft::outbox::{Leads, Outbox};
+use crate::replica::raft::outbox::{LeaderProgress, Outbox};
 use crate::replica::raft::validate::encode_raft;
 
 /// How far, beyond the cache, a follower's disk or state machine may lag before it takes no more entries.
@@ -244,7 +244,7 @@ impl LocalLog {
         forwarder: &mut Forwarder,
     ) -> Result<Vec<NodeId>, GroupError> {
         while let State::Running(engine) = &mut self.state {
-            if let Some(outputs) = engine.round(self.last_write + 1) {
+            if let Some(outputs) = engine.process_ready(self.last_write + 1) {
                 self.dispatch(cx, outputs, waiters, forwarder)?;
                 continue;
             }
@@ -263,7 +263,7 @@ impl LocalLog {
                 self.fetchers.push_back(Fetcher::Raft);
                 cx.push(Effect::FetchLog { group: self.group, low: wanted.low, high: wanted.high });
             }
-            return Ok(requests.archive.drain(..).map(NodeId).collect());
+            return Ok(requests.snapshot_peers.drain(..).map(NodeId).collect());
         }
         Ok(Vec::new())
     }
@@ -399,7 +399,7 @@ impl LocalLog {
     /// Sends the Raft messages that are due.
     pub(crate) fn send_messages(&mut self, cx: &mut Context<'_>, info: &GroupInfo, leading: Option<Leading<'_>>) {
         let State::Running(engine) = &self.state else { return };
-        let leads = leading.map(|leading| Leads {
+        let leads = leading.map(|leading| LeaderProgress {
             term: engine.term(),
             acknowledged: leading.released,
             commit: engine.commit(),

@@ -11,7 +11,7 @@ const LAST: GroupNumber = GroupNumber(u32::MAX);
 
 /// The plans of all replicas, indexed by time.
 #[derive(Debug, Default)]
-pub(super) struct Agenda {
+pub(super) struct TimerQueue {
     plans: BTreeMap<GroupNumber, Plan>,
     timed: BTreeSet<(Now, GroupNumber)>,
     idle: BTreeSet<(Duration, GroupNumber)>,
@@ -23,7 +23,7 @@ pub(super) struct Agenda {
     stepped: Now,
 }
 
-impl Agenda {
+impl TimerQueue {
     /// Records the time of the step that has just ended.
     pub(super) fn set_stepped(&mut self, now: Now) {
         self.stepped = now;
@@ -144,27 +144,27 @@ mod tests {
     fn an_agenda_names_whom_a_look_at_every_plan_would() {
         let mut random = Random::new(7);
         for _ in 0..200 {
-            let (mut agenda, mut plans) = (Agenda::default(), BTreeMap::new());
+            let (mut timers, mut plans) = (TimerQueue::default(), BTreeMap::new());
             let mut now = 0;
             for _ in 0..60 {
                 let stepped = at(now);
                 now += random.next() % 25;
                 let touched: BTreeSet<_> =
                     (0..12).map(GroupNumber).filter(|_| random.next().is_multiple_of(4)).collect();
-                let due = agenda.due(at(now), &touched);
+                let due = timers.due(at(now), &touched);
                 let all = plans.iter().filter(|(group, plan)| asked(**plan, at(now), stepped, touched.contains(group)));
                 assert_eq!(due, all.map(|(group, _)| *group).collect::<Vec<_>>());
                 for group in touched.into_iter().chain(due) {
                     let plan = some_plan(&mut random, now);
-                    agenda.set(group, plan);
+                    timers.set(group, plan);
                     plans.insert(group, plan);
                 }
-                agenda.set_stepped(at(now));
+                timers.set_stepped(at(now));
                 let wakes = plans.values().filter_map(|plan| match *plan {
                     Plan::Tick { at: time, idle } => Some(idle.map_or(time, |idle| time.min(at(now) + idle))),
                     Plan::Rest { wakes, .. } => wakes.then_some(at(now)),
                 });
-                assert_eq!(agenda.wake_at(), wakes.min());
+                assert_eq!(timers.wake_at(), wakes.min());
             }
         }
     }
