@@ -40,15 +40,15 @@ struct Sleepers {
     count: Mutex<usize>,
     /// An upper bound on those that have not been notified since they last checked the queue. Written only under the
     /// lock.
-    uncalled: AtomicUsize,
-    call: Condvar,
+    unnotified: AtomicUsize,
+    wakeup: Condvar,
 }
 
 impl<T> Sender<T> {
     /// Sends an item, or returns it if no receiver is left.
     pub(crate) fn send(&self, item: T) -> Result<(), SendError<T>> {
         self.queue.send(item)?;
-        self.end.0.call_one();
+        self.end.0.wake_one();
         Ok(())
     }
 }
@@ -68,7 +68,7 @@ impl<T> Receiver<T> {
         let mut count = sleepers.lock();
         *count += 1;
         let result = loop {
-            sleepers.uncalled.store((sleepers.uncalled.load(Relaxed) + 1).min(*count), Relaxed);
+            sleepers.unnotified.store((sleepers.unnotified.load(Relaxed) + 1).min(*count), Relaxed);
             // Either the sender sees this store, or the `try_recv` below sees its item.
             fence(SeqCst);
             match self.queue.try_recv() {
@@ -76,10 +76,10 @@ impl<T> Receiver<T> {
                 Err(TryRecvError::Disconnected) => break Err(RecvError),
                 Err(TryRecvError::Empty) => {}
             }
-            count = sleepers.call.wait(count).unwrap_or_else(PoisonError::into_inner);
+            count = sleepers.wakeup.wait(count).unwrap_or_else(PoisonError::into_inner);
         };
         *count -= 1;
-        sleepers.uncalled.store(sleepers.uncalled.load(Relaxed).min(*count), Relaxed);
+        sleepers.unnotified.store(sleepers.unnotified.load(Relaxed).min(*count), Relaxed);
         result
     }
 }
@@ -90,19 +90,19 @@ impl Sleepers {
     }
 
     /// Wakes one receiver, unless all have already been notified.
-    fn call_one(&self) {
+    fn wake_one(&self) {
         fence(SeqCst);
-        if self.uncalled.load(Relaxed) == 0 {
+        if self.unnotified.load(Relaxed) == 0 {
             return;
         }
         // A receiver holds the lock until it sleeps, so it cannot miss this notification.
         let count = self.lock();
-        let uncalled = self.uncalled.load(Relaxed);
-        if uncalled > 0 {
-            self.uncalled.store(uncalled - 1, Relaxed);
+        let unnotified = self.unnotified.load(Relaxed);
+        if unnotified > 0 {
+            self.unnotified.store(unnotified - 1, Relaxed);
             // Unlock first, or the receiver would wake only to wait for the lock.
             drop(count);
-            self.call.notify_one();
+            self.wakeup.notify_one();
         }
     }
 }
@@ -111,7 +111,7 @@ impl Drop for End {
     fn drop(&mut self) {
         // If this was the last sender, the receivers must notice the disconnection.
         let _count = self.0.lock();
-        self.0.call.notify_all();
+        self.0.wakeup.notify_all();
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct Requester {
 
 impl Waiting {
     /// Delivers the outcome of a [`Requester`]'s request to its caller. Returns any other event unchanged.
-    pub(crate) fn sift(&self, event: KeeperEvent) -> Option<KeeperEvent> {
+    pub(crate) fn intercept(&self, event: KeeperEvent) -> Option<KeeperEvent> {
         match event {
             KeeperEvent::Outcome { id, outcome, .. } if id.0 & OWN != 0 => {
                 if let Some(caller) = self.callers().remove(&id) {

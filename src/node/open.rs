@@ -151,7 +151,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Components, OpenError> {
 /// Events for the core wait in the inbox, in order, until it starts.
 fn event_sink(inbox: Inbox, waiting: Arc<Waiting>) -> Sink {
     Box::new(move |event| {
-        if let Some(event) = waiting.sift(event) {
+        if let Some(event) = waiting.intercept(event) {
             inbox.event(Event::Keeper(event));
         }
     })

@@ -104,7 +104,7 @@ impl Connection {
         let sink = {
             let (waiting, state, changed) = (waiting.clone(), state.clone(), changed.clone());
             move |event| {
-                if waiting.sift(event).is_some_and(|event| lock(&state).observe(event)) {
+                if waiting.intercept(event).is_some_and(|event| lock(&state).observe(event)) {
                     changed.notify_one();
                 }
             }

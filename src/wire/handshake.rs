@@ -76,7 +76,7 @@ pub(crate) struct Lifeline {
 }
 
 impl Lifeline {
-    fn told(port: u32, nonce: u64) -> Option<Self> {
+    fn announced(port: u32, nonce: u64) -> Option<Self> {
         let port = u16::try_from(port).ok().filter(|port| *port != 0)?;
         Some(Self { port, nonce })
     }
@@ -147,7 +147,7 @@ impl Hello {
     }
 
     pub(crate) fn lifeline(&self) -> Option<Lifeline> {
-        Lifeline::told(self.lifeline, self.nonce)
+        Lifeline::announced(self.lifeline, self.nonce)
     }
 
     pub(crate) fn probe(me: NodeId, nonce: u64) -> Self {
@@ -215,7 +215,7 @@ impl Welcome {
     }
 
     pub(crate) fn lifeline(&self) -> Option<Lifeline> {
-        Lifeline::told(self.lifeline, self.nonce)
+        Lifeline::announced(self.lifeline, self.nonce)
     }
 
     pub(crate) fn nonce(&self) -> u64 {
@@ -247,9 +247,9 @@ mod tests {
 
     #[test]
     fn a_lifeline_is_told_with_its_nonce_and_an_impossible_port_is_none() {
-        let told = |port| Hello { lifeline: port, ..Hello::probe(NodeId(2), 5) }.lifeline();
-        assert_eq!(told(7003), Some(Lifeline { port: 7003, nonce: 5 }));
-        assert_eq!([told(0), told(1 << 16), told(u32::MAX)], [None; 3]);
+        let announced = |port| Hello { lifeline: port, ..Hello::probe(NodeId(2), 5) }.lifeline();
+        assert_eq!(announced(7003), Some(Lifeline { port: 7003, nonce: 5 }));
+        assert_eq!([announced(0), announced(1 << 16), announced(u32::MAX)], [None; 3]);
         let welcome = Welcome::new(NodeId(1), 6, None, None).with_lifeline(Some(7004));
         let welcome = Welcome::decode_checked(welcome.encode_to_vec().into()).expect("a welcome");
         assert_eq!(welcome.lifeline(), Some(Lifeline { port: 7004, nonce: 6 }));

@@ -224,7 +224,7 @@ impl Hosted {
     }
 
     /// Restores a snapshot on a separate thread, and then returns the state machine to the pool.
-    fn restore_aside(self: &Arc<Self>, restore: u64) {
+    fn spawn_restore(self: &Arc<Self>, restore: u64) {
         // A strong reference would keep the queue open after all handles are dropped.
         let back = Arc::downgrade(self);
         let here = back.clone();
@@ -280,7 +280,7 @@ impl Work for Hosted {
             }
             Ok(Next::Restore(restore)) => {
                 self.put(body);
-                self.restore_aside(restore);
+                self.spawn_restore(restore);
             }
             Ok(Next::End) => body.end(),
             Err(_) => body.fail(),

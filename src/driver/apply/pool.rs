@@ -20,7 +20,7 @@ use crate::driver::queue::{queue, Receiver, Sender};
 use crate::driver::sync::lock;
 
 /// The interval at which the supervisor thread polls all tasks and checks for blocked threads.
-const LOOK: Duration = Duration::from_millis(100);
+const SUPERVISE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A task that runs on the pool.
 pub(crate) trait Work: Send + Sync + 'static {
@@ -38,7 +38,7 @@ pub(crate) trait Work: Send + Sync + 'static {
 pub(crate) struct Pool<W: Work> {
     shared: Arc<Shared<W>>,
     // The supervisor thread, which exits when the sender is dropped.
-    looker: Option<(crossbeam_channel::Sender<()>, JoinHandle<()>)>,
+    supervisor: Option<(crossbeam_channel::Sender<()>, JoinHandle<()>)>,
 }
 
 struct Shared<W> {
@@ -48,7 +48,7 @@ struct Shared<W> {
     // The minimum number of threads that are not blocked.
     threads_min: usize,
     threads: Mutex<Vec<Thread>>,
-    everybody: Mutex<Vec<Weak<W>>>,
+    tasks: Mutex<Vec<Weak<W>>>,
 }
 
 enum Turn<W> {
@@ -74,27 +74,27 @@ impl<W: Work> Pool<W> {
             closed: AtomicBool::new(false),
             threads_min: threads,
             threads: Mutex::default(),
-            everybody: Mutex::default(),
+            tasks: Mutex::default(),
         });
         // If a later thread cannot be started, dropping the pool ends the earlier ones.
-        let mut pool = Self { shared: shared.clone(), looker: None };
+        let mut pool = Self { shared: shared.clone(), supervisor: None };
         (0..threads).try_for_each(|_| shared.add_thread())?;
-        let (looking, ends) = crossbeam_channel::bounded(0);
-        let looker = std::thread::Builder::new().name("bequest-look".into());
-        let looker = looker.spawn(move || {
+        let (stop, ends) = crossbeam_channel::bounded(0);
+        let supervisor = std::thread::Builder::new().name("bequest-look".into());
+        let supervisor = supervisor.spawn(move || {
             log_relay::install();
             let mut short = false;
-            while ends.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
-                shared.look_after(&mut short);
+            while ends.recv_timeout(SUPERVISE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                shared.supervise(&mut short);
             }
         })?;
-        pool.looker = Some((looking, looker));
+        pool.supervisor = Some((stop, supervisor));
         Ok(Arc::new(pool))
     }
 
     /// Registers a task for periodic polls.
     pub(crate) fn add(&self, work: &Arc<W>) {
-        lock(&self.shared.everybody).push(Arc::downgrade(work));
+        lock(&self.shared.tasks).push(Arc::downgrade(work));
     }
 
     /// Queues a task for the next free thread. The task must be neither queued nor running.
@@ -113,9 +113,9 @@ impl<W: Work> Drop for Pool<W> {
         };
         fence(Ordering::SeqCst);
         threads.iter().for_each(|_| drop(self.shared.turns.send(Turn::End)));
-        let looker = self.looker.take().map(|(_, looker)| looker);
+        let supervisor = self.supervisor.take().map(|(_, supervisor)| supervisor);
         let own = std::thread::current().id();
-        for thread in threads.into_iter().map(|thread| thread.handle).chain(looker) {
+        for thread in threads.into_iter().map(|thread| thread.handle).chain(supervisor) {
             if thread.thread().id() != own {
                 // The thread's panic has already been printed.
                 drop(thread.join());
@@ -178,15 +178,15 @@ impl<W: Work> Shared<W> {
 
     /// Adds threads in place of blocked ones, and polls all tasks. `short` records that a failure to add one was
     /// logged.
-    fn look_after(self: &Arc<Self>, short: &mut bool) {
+    fn supervise(self: &Arc<Self>, short: &mut bool) {
         let missing = {
             let mut threads = lock(&self.threads);
-            let mut kept = 0;
+            let mut blocked = 0;
             for thread in threads.iter_mut() {
                 let before = std::mem::replace(&mut thread.seen, thread.turns.load(Ordering::Relaxed));
-                kept += usize::from(thread.seen == before && before % 2 == 1);
+                blocked += usize::from(thread.seen == before && before % 2 == 1);
             }
-            (self.threads_min + kept).saturating_sub(threads.len())
+            (self.threads_min + blocked).saturating_sub(threads.len())
         };
         for _ in 0..missing {
             let added = self.add_thread();
@@ -198,14 +198,14 @@ impl<W: Work> Shared<W> {
                 break;
             }
         }
-        let mut there = Vec::new();
-        lock(&self.everybody).retain(|work| {
+        let mut alive = Vec::new();
+        lock(&self.tasks).retain(|work| {
             let work = work.upgrade();
-            let is_there = work.is_some();
-            there.extend(work);
-            is_there
+            let is_alive = work.is_some();
+            alive.extend(work);
+            is_alive
         });
-        for work in there {
+        for work in alive {
             // This may be the last reference, and dropping the task may panic too.
             drop(catch_unwind(AssertUnwindSafe(|| work.poll())));
             drop(catch_unwind(AssertUnwindSafe(|| drop(work))));

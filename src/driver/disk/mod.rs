@@ -75,17 +75,17 @@ impl Disk {
     pub(crate) fn start(store: Store, node: u64, sync: DiskSync, inbox: Inbox) -> std::io::Result<Self> {
         let (jobs, receiver) = queue();
         // One slot suffices: a sync covers all earlier writes, so at most one more is needed while one runs.
-        let (dirty, dirt) = crossbeam_channel::bounded(1);
-        let syncer = Syncer { store: store.clone(), dirt, inbox: inbox.clone() };
-        let (told_by_writer, told_by_syncer) = (inbox.clone(), inbox.clone());
+        let (dirty, sync_requests) = crossbeam_channel::bounded(1);
+        let syncer = Syncer { store: store.clone(), sync_requests, inbox: inbox.clone() };
+        let (writer_inbox, syncer_inbox) = (inbox.clone(), inbox.clone());
         let writer = Writer { store, node, sync, dirty, inbox: Arc::new(inbox), groups: HashMap::new() };
         let threads = vec![
             std::thread::Builder::new()
                 .name("bequest-disk".into())
-                .spawn(move || watched(&told_by_writer, || writer.run(&receiver)))?,
+                .spawn(move || fail_node_on_panic(&writer_inbox, || writer.run(&receiver)))?,
             std::thread::Builder::new()
                 .name("bequest-sync".into())
-                .spawn(move || watched(&told_by_syncer, || syncer.run()))?,
+                .spawn(move || fail_node_on_panic(&syncer_inbox, || syncer.run()))?,
         ];
         Ok(Self { jobs, sync, threads })
     }
@@ -103,7 +103,7 @@ impl Drop for Disk {
 }
 
 /// Runs `work`. A panic stops the node, as a disk failure does, because nothing would be persisted any more.
-fn watched(inbox: &Inbox, work: impl FnOnce()) {
+fn fail_node_on_panic(inbox: &Inbox, work: impl FnOnce()) {
     log_relay::install();
     if catch_unwind(AssertUnwindSafe(work)).is_err() {
         let message = "an assertion failed at the local disk, see standard error".to_owned();
@@ -267,14 +267,14 @@ pub(crate) fn local_group(log: LocalLog) -> LocalGroup {
 /// Syncs the log in the background, and checks the store's health.
 struct Syncer {
     store: Store,
-    dirt: crossbeam_channel::Receiver<()>,
+    sync_requests: crossbeam_channel::Receiver<()>,
     inbox: Inbox,
 }
 
 impl Syncer {
     fn run(self) {
         loop {
-            let synced = match self.dirt.recv_timeout(CHECK_PAUSE) {
+            let synced = match self.sync_requests.recv_timeout(CHECK_PAUSE) {
                 Ok(()) => self.store.sync(),
                 // Check the store even if nothing is written for a long time.
                 Err(crossbeam_channel::RecvTimeoutError::Timeout) => Ok(()),

@@ -16,13 +16,13 @@ const POLLS_MAX: usize = 2;
 /// A future that is polled again at once if it was woken during its poll.
 pub(crate) struct Eager<F> {
     future: Pin<Box<F>>,
-    bell: Arc<Bell>,
+    inner: Arc<InnerWaker>,
     waker: Waker,
 }
 
 /// The waker of the inner future, which records wake-ups.
 #[derive(Default)]
-struct Bell {
+struct InnerWaker {
     state: AtomicU8,
     /// The executor's waker.
     outer: Mutex<Option<Waker>>,
@@ -30,15 +30,15 @@ struct Bell {
 
 /// No poll is running, so a wake-up must be passed on to the executor.
 const IDLE: u8 = 0;
-const POLLED: u8 = 1;
+const POLLING: u8 = 1;
 /// Woken, and not polled since.
-const RUNG: u8 = 2;
+const WOKEN: u8 = 2;
 
 impl<F: Future> Eager<F> {
     pub(crate) fn new(future: F) -> Self {
-        let bell = Arc::<Bell>::default();
-        let waker = bell.clone().into();
-        Self { future: Box::pin(future), bell, waker }
+        let inner = Arc::<InnerWaker>::default();
+        let waker = inner.clone().into();
+        Self { future: Box::pin(future), inner, waker }
     }
 }
 
@@ -46,14 +46,14 @@ impl<F: Future> Future for Eager<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { future, bell, waker } = &mut *self;
-        bell.answer_to(cx.waker());
+        let Self { future, inner, waker } = &mut *self;
+        inner.set_outer(cx.waker());
         for _ in 0..POLLS_MAX {
-            bell.state.swap(POLLED, SeqCst);
+            inner.state.swap(POLLING, SeqCst);
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(waker)) {
                 return Poll::Ready(output);
             }
-            if bell.state.compare_exchange(POLLED, IDLE, SeqCst, SeqCst).is_ok() {
+            if inner.state.compare_exchange(POLLING, IDLE, SeqCst, SeqCst).is_ok() {
                 return Poll::Pending;
             }
         }
@@ -63,8 +63,8 @@ impl<F: Future> Future for Eager<F> {
     }
 }
 
-impl Bell {
-    fn answer_to(&self, waker: &Waker) {
+impl InnerWaker {
+    fn set_outer(&self, waker: &Waker) {
         let mut outer = self.outer.lock().unwrap_or_else(PoisonError::into_inner);
         if !outer.as_ref().is_some_and(|outer| outer.will_wake(waker)) {
             *outer = Some(waker.clone());
@@ -72,13 +72,13 @@ impl Bell {
     }
 }
 
-impl Wake for Bell {
+impl Wake for InnerWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.state.swap(RUNG, SeqCst) == IDLE {
+        if self.state.swap(WOKEN, SeqCst) == IDLE {
             if let Some(outer) = &*self.outer.lock().unwrap_or_else(PoisonError::into_inner) {
                 outer.wake_by_ref();
             }
@@ -103,12 +103,12 @@ mod tests {
 
     /// Polls a future that wakes itself this many times. Returns the numbers of its polls and of the executor's
     /// wake-ups.
-    fn polled(rings: usize) -> (usize, usize) {
+    fn polled(self_wakes: usize) -> (usize, usize) {
         let mut polls = 0;
         let calls = Arc::<Calls>::default();
         let future = std::future::poll_fn(|cx| {
             polls += 1;
-            if polls <= rings {
+            if polls <= self_wakes {
                 cx.waker().wake_by_ref();
             }
             Poll::<()>::Pending

@@ -17,7 +17,7 @@ use super::stream::Stream;
 use crate::wire::handshake::Lifeline;
 
 /// Completes when the peer's lifeline shows that its process is dead. Otherwise it never completes.
-pub(super) fn death(link: &Stream, lifeline: Option<Lifeline>) -> impl Future<Output = ()> + Send + 'static {
+pub(super) fn crash(link: &Stream, lifeline: Option<Lifeline>) -> impl Future<Output = ()> + Send + 'static {
     let peer = link.peer_addr();
     async move {
         if let (Some(Lifeline { port, nonce }), Ok(mut address)) = (lifeline, peer) {

@@ -68,7 +68,7 @@ pub(crate) struct Shared {
 }
 
 struct Peer {
-    order: watch::Sender<Option<Order>>,
+    target: watch::Sender<Option<DialTarget>>,
     link: Option<Link>,
     // Number of the newest link, counted from 1.
     links: u64,
@@ -82,7 +82,7 @@ struct Peer {
 
 // The incarnation and address to link to, from the core's latest `Dial`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Order {
+struct DialTarget {
     incarnation: Incarnation,
     address: String,
 }
@@ -128,14 +128,14 @@ impl Peers {
             tracing::warn!(peer = peer.0, limit = PEERS_MAX, "too many peers, not connecting");
             return;
         };
-        entry.order.send_replace(Some(Order { incarnation, address }));
+        entry.target.send_replace(Some(DialTarget { incarnation, address }));
         if entry.link.as_ref().is_some_and(|link| link.incarnation < incarnation) {
             self.close(peer, entry);
         }
         if self.shared.me != peer && !entry.dialer {
             entry.dialer = true;
-            let orders = entry.order.subscribe();
-            self.shared.runtime.spawn(self.clone().keep_dialling(peer, orders));
+            let targets = entry.target.subscribe();
+            self.shared.runtime.spawn(self.clone().keep_dialling(peer, targets));
         }
     }
 
@@ -183,13 +183,13 @@ impl Peers {
         Ok(welcome.nonce())
     }
 
-    async fn keep_dialling(self, peer: NodeId, mut orders: watch::Receiver<Option<Order>>) {
+    async fn keep_dialling(self, peer: NodeId, mut targets: watch::Receiver<Option<DialTarget>>) {
         let mut identities = self.shared.identity.subscribe();
         let mut back_off = BACK_OFF.min;
         let (mut failures, is_lower) = (FailureLog::default(), self.shared.me < peer);
         // The remaining retries without back-off.
         let mut fast_retries = 0;
-        while orders.has_changed().is_ok() {
+        while targets.has_changed().is_ok() {
             if is_lower {
                 tokio::time::sleep(DIAL_BACK_DELAY).await;
             }
@@ -197,10 +197,10 @@ impl Peers {
                 Ok(identity) => *identity,
                 Err(_) => return,
             };
-            let order = orders.borrow_and_update().clone();
-            let (Some(identity), Some(order)) = (identity, order) else { return };
+            let target = targets.borrow_and_update().clone();
+            let (Some(identity), Some(target)) = (identity, target) else { return };
             let began = Instant::now();
-            match self.link_to(peer, identity, &order).await {
+            match self.link_to(peer, identity, &target).await {
                 Ok(mut link) => {
                     failures.last = None;
                     let began = Instant::now();
@@ -220,8 +220,8 @@ impl Peers {
                         fast_retries -= 1;
                         continue;
                     }
-                    tracing::debug!(peer = peer.0, address = order.address, %error, after = ?began.elapsed(), "peer connection attempt failed");
-                    let is_new = failures.record(peer, &order.address, &error);
+                    tracing::debug!(peer = peer.0, address = target.address, %error, after = ?began.elapsed(), "peer connection attempt failed");
+                    let is_new = failures.record(peer, &target.address, &error);
                     if is_new && matches!(&error, HandshakeError::Refused(why) if why == ONLY_HIGHER_DIALS) {
                         self.shared.counters.refused_by_older_peer();
                     }
@@ -229,7 +229,7 @@ impl Peers {
             }
             tokio::select! {
                 () = tokio::time::sleep(back_off) => back_off = BACK_OFF.after(back_off),
-                changed = orders.changed() => match changed {
+                changed = targets.changed() => match changed {
                     Ok(()) => back_off = BACK_OFF.min,
                     Err(_) => return,
                 },
@@ -242,13 +242,13 @@ impl Peers {
         &self,
         peer: NodeId,
         identity: Identity,
-        order: &Order,
+        target: &DialTarget,
     ) -> Result<watch::Receiver<()>, HandshakeError> {
         let existing = || Some(self.table().get(&peer)?.link.as_ref()?.lifetime.subscribe());
         if let Some(link) = existing() {
             return Ok(link);
         }
-        let found = look_up(&order.address).await?;
+        let found = look_up(&target.address).await?;
         // The peer may have dialed during a slow lookup.
         if let Some(link) = existing() {
             return Ok(link);
@@ -266,7 +266,7 @@ impl Peers {
 
     /// Whether a link to this incarnation would be accepted now. [`establish`](Self::establish) checks again.
     pub(crate) fn would_establish(&self, peer: NodeId, incarnation: Incarnation) -> bool {
-        entry(&mut self.table(), peer).is_some_and(|entry| entry.takes(incarnation))
+        entry(&mut self.table(), peer).is_some_and(|entry| entry.accepts(incarnation))
     }
 
     /// Makes a connection the peer's link after its handshake, replacing any other. Returns `None` if it is rejected.
@@ -278,7 +278,7 @@ impl Peers {
         stream: Stream,
     ) -> Option<watch::Receiver<()>> {
         let mut table = self.table();
-        let entry = entry(&mut table, peer).filter(|entry| entry.takes(incarnation))?;
+        let entry = entry(&mut table, peer).filter(|entry| entry.accepts(incarnation))?;
         self.close(peer, entry);
         if let Some(suspicion) = entry.suspicion.take() {
             suspicion.abort();
@@ -292,12 +292,12 @@ impl Peers {
         // The task needs the lock to deliver a message, so none can precede the `Up` event.
         let task = self.shared.runtime.spawn(async move {
             let deliver = |message, permit| peers.deliver(peer, number, message, permit);
-            let death = lifeline::death(&stream, lifeline);
+            let crash = lifeline::crash(&stream, lifeline);
             tokio::select! {
                 // Deliver a dead process's last messages first. Most of them have already arrived.
                 biased;
                 error = link::run(stream, queued, deliver) => peers.ended(peer, number, &error),
-                () = death => peers.died(peer, number),
+                () = crash => peers.crashed(peer, number),
             }
         });
         let (lifetime, watcher) = watch::channel(());
@@ -324,16 +324,16 @@ impl Peers {
         }
         tracing::debug!(peer = peer.0, %error, "peer disconnected");
         self.report(peer, LinkEvent::Down);
-        let order = entry.order.borrow().clone();
+        let target = entry.target.borrow().clone();
         // The higher ID finds out by dialing again.
-        if let Some(order) = order.filter(|_| self.shared.me < peer) {
-            let suspicion = self.shared.runtime.spawn(self.clone().suspect(peer, number, order));
+        if let Some(target) = target.filter(|_| self.shared.me < peer) {
+            let suspicion = self.shared.runtime.spawn(self.clone().suspect(peer, number, target));
             entry.suspicion = Some(suspicion.abort_handle());
         }
     }
 
     /// Handles a crash that the lifeline has shown, although the link may still seem alive.
-    fn died(&self, peer: NodeId, number: u64) {
+    fn crashed(&self, peer: NodeId, number: u64) {
         let mut table = self.table();
         let current = |entry: &&mut Peer| entry.link.as_ref().is_some_and(|link| link.number == number);
         let Some(entry) = table.get_mut(&peer).filter(current) else { return };
@@ -343,16 +343,16 @@ impl Peers {
     }
 
     /// Probes a peer with a higher ID after its link has ended, to find out whether its process is dead.
-    async fn suspect(self, peer: NodeId, number: u64, order: Order) {
+    async fn suspect(self, peer: NodeId, number: u64, target: DialTarget) {
         let began = Instant::now();
         let (mut pause, mut fast_retries) = (BACK_OFF.min, FAST_RETRIES_MAX);
         while began.elapsed() < SUSPICION_LIMIT {
-            match self.ask(&order.address, self.linked_ip(peer)).await {
+            match self.ask(&target.address, self.linked_ip(peer)).await {
                 Err(error) if is_refused(&error) => {
                     let mut table = self.table();
                     let Some(entry) = table.get_mut(&peer) else { return };
-                    let incarnation = entry.order.borrow().as_ref().map(|now| now.incarnation);
-                    if entry.links == number && incarnation == Some(order.incarnation) {
+                    let incarnation = entry.target.borrow().as_ref().map(|now| now.incarnation);
+                    if entry.links == number && incarnation == Some(target.incarnation) {
                         self.report_refused(peer, entry);
                     }
                     return;
@@ -399,10 +399,10 @@ impl Peers {
 }
 
 impl Peer {
-    fn takes(&self, incarnation: Incarnation) -> bool {
-        let ordered = self.order.borrow().as_ref().map_or(Incarnation(0), |order| order.incarnation);
+    fn accepts(&self, incarnation: Incarnation) -> bool {
+        let dialed = self.target.borrow().as_ref().map_or(Incarnation(0), |target| target.incarnation);
         let linked = self.link.as_ref().map_or(Incarnation(0), |link| link.incarnation);
-        incarnation >= ordered.max(linked)
+        incarnation >= dialed.max(linked)
     }
 }
 
@@ -410,9 +410,16 @@ fn entry(table: &mut HashMap<NodeId, Peer>, peer: NodeId) -> Option<&mut Peer> {
     if table.len() >= PEERS_MAX && !table.contains_key(&peer) {
         return None;
     }
-    let order = || watch::Sender::new(None);
-    let new =
-        || Peer { order: order(), link: None, links: 0, linked_ip: None, dialer: false, armed: false, suspicion: None };
+    let target = || watch::Sender::new(None);
+    let new = || Peer {
+        target: target(),
+        link: None,
+        links: 0,
+        linked_ip: None,
+        dialer: false,
+        armed: false,
+        suspicion: None,
+    };
     Some(table.entry(peer).or_insert_with(new))
 }
 

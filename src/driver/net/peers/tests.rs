@@ -28,11 +28,11 @@ struct Linked {
 impl Linked {
     /// Starts to listen, at an earlier incarnation's address if one is given.
     fn listen(id: u64, nonce: u64, address: Option<SocketAddr>) -> Self {
-        Self::listen_and_tell(id, nonce, address, None)
+        Self::listen_with_lifeline(id, nonce, address, None)
     }
 
     /// Like `listen`, and announces this lifeline port to peers.
-    fn listen_and_tell(id: u64, nonce: u64, address: Option<SocketAddr>, lifeline: Option<u16>) -> Self {
+    fn listen_with_lifeline(id: u64, nonce: u64, address: Option<SocketAddr>, lifeline: Option<u16>) -> Self {
         let runtime = IoRuntime::start().expect("threads");
         let address = address.unwrap_or_else(|| "127.0.0.1:0".parse().expect("an address"));
         let listener = runtime.handle().block_on(TcpListener::bind(address)).expect("a free port");
@@ -52,7 +52,7 @@ impl Linked {
 
     fn with_lifeline(id: u64, lifeline: &std::net::TcpListener) -> Self {
         let port = lifeline.local_addr().expect("bound").port();
-        let linked = Self::listen_and_tell(id, NONCE, None, Some(port));
+        let linked = Self::listen_with_lifeline(id, NONCE, None, Some(port));
         linked.peers.identify(Identity { cluster: CLUSTER, incarnation: Incarnation(1) });
         linked
     }
