@@ -76,7 +76,7 @@ pub(crate) struct StepRecord {
 #[derive(Debug)]
 pub(crate) struct Journal {
     clock: Clock,
-    aloud: bool,
+    prints: bool,
     /// The events, in order.
     pub(crate) events: Vec<Event>,
     /// The steps, in order.
@@ -90,21 +90,21 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Creates an empty journal. With `aloud`, it also prints each event.
-    pub(crate) fn new(clock: Clock, aloud: bool) -> Self {
-        Self { clock, aloud, events: Vec::new(), steps: Vec::new(), snapshot: 0, rebirths: Vec::new(), store: None }
+    /// Creates an empty journal. With `prints`, it also prints each event.
+    pub(crate) fn new(clock: Clock, prints: bool) -> Self {
+        Self { clock, prints, events: Vec::new(), steps: Vec::new(), snapshot: 0, rebirths: Vec::new(), store: None }
     }
 
     /// Records that the group has this object store.
     pub(crate) fn use_store(&mut self, url: String) {
-        self.tell(format!("snapshots and older WAL go to the object store {url}"));
+        self.log(format!("snapshots and older WAL go to the object store {url}"));
         self.store = Some(url);
     }
 
     /// Records an event at the current time.
-    pub(crate) fn tell(&mut self, what: impl Into<String>) {
+    pub(crate) fn log(&mut self, what: impl Into<String>) {
         let (at, what) = (self.clock.now(), what.into());
-        if self.aloud {
+        if self.prints {
             println!("{:>7.2} s  {what}", at.seconds());
         }
         self.events.push(Event { at, what });
@@ -113,10 +113,10 @@ impl Journal {
     /// Begins a step.
     pub(crate) fn begin(&mut self, cycle: u64, step: Step) {
         let began = self.clock.now();
-        if self.aloud {
+        if self.prints {
             println!();
         }
-        self.tell(format!("cycle {cycle}, step {}: {}", step.letter(), step.title()));
+        self.log(format!("cycle {cycle}, step {}: {}", step.letter(), step.title()));
         let letter = step.letter();
         let record =
             StepRecord { cycle, step: letter, began, ended: began, outages: Vec::new(), verified: 0, failure: None };

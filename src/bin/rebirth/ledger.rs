@@ -187,7 +187,7 @@ impl Ledger {
         let end = self.clock.now();
         facts.totals.reads += 1;
         let register = &mut facts.registers[position as usize];
-        let Some(number) = genuine(register, &key, value) else {
+        let Some(number) = written_number(register, &key, value) else {
             facts.stale(end, format!("read of {key} returned a value that was never written: {value:?}"));
             return;
         };
@@ -231,7 +231,7 @@ impl Ledger {
             }
             let value = found.get(key.as_str()).copied();
             let register = &mut facts.registers[position as usize];
-            let Some(number) = genuine(register, &key, value) else {
+            let Some(number) = written_number(register, &key, value) else {
                 facts.stale(end, format!("{source} holds a value that was never written to {key}: {value:?}"));
                 continue;
             };
@@ -382,7 +382,7 @@ impl std::fmt::Display for Source {
 pub(crate) const PREFIXES: [&str; 3] = [REGISTERS, UNIQUES, FILLERS];
 
 /// The number of a value that was read from a register, or `None` if that exact value was never written there.
-fn genuine(register: &Register, key: &str, value: Option<&str>) -> Option<Number> {
+fn written_number(register: &Register, key: &str, value: Option<&str>) -> Option<Number> {
     let Some(value) = value else { return Some(0) };
     let number = register_number(value)?;
     (number > 0 && register.knows(number) && register_value(key, number) == value).then_some(number)

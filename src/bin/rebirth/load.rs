@@ -25,7 +25,7 @@ const FILL_WINDOW: u64 = 8;
 
 /// The clients' settings.
 #[derive(Clone, Debug)]
-pub(crate) struct Manner {
+pub(crate) struct LoadSettings {
     /// The nodes' HTTP addresses.
     pub(crate) nodes: Vec<SocketAddr>,
     /// The number of clients.
@@ -47,16 +47,16 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts the clients.
-    pub(crate) fn start(manner: &Manner, ledger: &Arc<Ledger>) -> Self {
+    pub(crate) fn start(settings: &LoadSettings, ledger: &Arc<Ledger>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
-        for id in 0..manner.clients {
+        for id in 0..settings.clients {
             let client = Worker {
                 id,
-                kv: Client::new(manner.attempt_timeout),
-                router: Router::new(&manner.nodes, id as usize),
-                random: StdRng::seed_from_u64(manner.seed ^ (u64::from(id) << 32)),
-                pause: manner.pause,
+                kv: Client::new(settings.attempt_timeout),
+                router: Router::new(&settings.nodes, id as usize),
+                random: StdRng::seed_from_u64(settings.seed ^ (u64::from(id) << 32)),
+                pause: settings.pause,
                 ledger: Arc::clone(ledger),
                 stopped: stopped.clone(),
                 uniques: 0,
@@ -185,11 +185,11 @@ impl Worker {
 }
 
 /// Writes fillers with a total size of `bytes`, retrying each until it is acknowledged.
-pub(crate) async fn fill(manner: &Manner, ledger: &Arc<Ledger>, bytes: u64) {
+pub(crate) async fn fill(settings: &LoadSettings, ledger: &Arc<Ledger>, bytes: u64) {
     let count = bytes.div_ceil(FILLER_BYTES as u64);
     let mut writers = JoinSet::new();
     for writer in 0..FILL_WINDOW.min(count) {
-        let (mut loader, ledger) = (Loader::new(manner), Arc::clone(ledger));
+        let (mut loader, ledger) = (Loader::new(settings), Arc::clone(ledger));
         writers.spawn(async move {
             for filler in (writer..count).step_by(FILL_WINDOW as usize) {
                 let key = filler_key(filler);
@@ -209,8 +209,8 @@ pub(crate) struct Loader {
 }
 
 impl Loader {
-    pub(crate) fn new(manner: &Manner) -> Self {
-        Self { kv: Client::new(Duration::from_secs(5)), router: Router::new(&manner.nodes, 0) }
+    pub(crate) fn new(settings: &LoadSettings) -> Self {
+        Self { kv: Client::new(Duration::from_secs(5)), router: Router::new(&settings.nodes, 0) }
     }
 
     /// Writes a key and returns the log index. Retries are safe, because the value depends only on the key.

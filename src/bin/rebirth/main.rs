@@ -32,7 +32,7 @@ use clap::{CommandFactory, Parser};
 use clock::Clock;
 use journal::Journal;
 use ledger::Ledger;
-use load::Manner;
+use load::LoadSettings;
 use options::{Options, Step};
 use schedule::Run;
 use store::{Choice, Store};
@@ -113,7 +113,7 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64, store: Option<&St
     };
     let clock = Clock::start();
     let ledger = Arc::new(Ledger::new(clock, options.clients, load::SLOTS));
-    let manner = Manner {
+    let settings = LoadSettings {
         nodes: world.addresses().map(|address| address.http).to_vec(),
         clients: options.clients,
         pause: options.pause,
@@ -127,7 +127,7 @@ async fn demonstrate(options: &Options, dir: &Path, seed: u64, store: Option<&St
     if let Some(store) = store {
         journal.use_store(store.url());
     }
-    let run = Run::new(world, Arc::clone(&ledger), journal, manner, options, seed);
+    let run = Run::new(world, Arc::clone(&ledger), journal, settings, options, seed);
     let (journal, cycles) = run.all().await?;
     let summary = Summary::new(&journal, &ledger, cycles, seed);
     let report = report::html(&summary, &journal, &ledger.acks());

@@ -13,7 +13,7 @@ use bequest_harness::Mode;
 use super::clock::Moment;
 use super::journal::{Journal, Outage, Rebirth};
 use super::ledger::Ledger;
-use super::load::{fill, Load, Loader, Manner};
+use super::load::{fill, Load, LoadSettings, Loader};
 use super::options::{Options, Step};
 use super::stored::Stored;
 use super::summary::{bytes, objects_text};
@@ -44,7 +44,7 @@ pub(crate) struct Run<W> {
     verifier: Verifier,
     ledger: Arc<Ledger>,
     journal: Journal,
-    manner: Manner,
+    settings: LoadSettings,
     cycles: u64,
     steps: Vec<Step>,
     session_timeout: Duration,
@@ -63,7 +63,7 @@ impl<W: World> Run<W> {
         world: W,
         ledger: Arc<Ledger>,
         journal: Journal,
-        manner: Manner,
+        settings: LoadSettings,
         options: &Options,
         seed: u64,
     ) -> Self {
@@ -73,7 +73,7 @@ impl<W: World> Run<W> {
             verifier: Verifier::new(options.patience),
             ledger,
             journal,
-            manner,
+            settings,
             cycles: options.cycles,
             steps: options.steps.clone(),
             session_timeout: options.session_timeout(),
@@ -93,14 +93,14 @@ impl<W: World> Run<W> {
     pub(crate) async fn all(mut self) -> Result<(Journal, u64)> {
         let began = self.ledger.clock().now();
         if self.state_bytes > 0 {
-            self.journal.tell(format!("writing {} of state first", bytes(self.state_bytes)));
-            self.filled().await?;
+            self.journal.log(format!("writing {} of state first", bytes(self.state_bytes)));
+            self.write_initial_state().await?;
         }
-        let mut load = Load::start(&self.manner, &self.ledger);
+        let mut load = Load::start(&self.settings, &self.ledger);
         self.served_since(began, self.patience).await?;
         let leader = self.leader().await?;
-        self.journal.tell(format!("serving {} clients; leader is node {}", self.manner.clients, self.id(leader)));
-        self.both_verified().await?;
+        self.journal.log(format!("serving {} clients; leader is node {}", self.settings.clients, self.id(leader)));
+        self.verify_both().await?;
         self.initial_index = self.ledger.index_max();
         let mut cycles = 0;
         'cycles: for cycle in 1..=self.cycles {
@@ -113,7 +113,7 @@ impl<W: World> Run<W> {
                 let failure = result.err().map(|error| format!("cycle {cycle}, step {}: {error:#}", step.letter()));
                 self.journal.end(failure.clone());
                 if let Some(failure) = failure {
-                    self.journal.tell(format!("FAILED: {failure}"));
+                    self.journal.log(format!("FAILED: {failure}"));
                     break 'cycles;
                 }
             }
@@ -121,21 +121,21 @@ impl<W: World> Run<W> {
         }
         load.stop().await;
         if cycles == self.cycles {
-            self.journal.tell("stopped the clients; running the final check");
-            if let Err(error) = self.both_verified().await {
+            self.journal.log("stopped the clients; running the final check");
+            if let Err(error) = self.verify_both().await {
                 // Record this instead of returning it, so that earlier findings are still reported.
                 let failure = format!("final check: {error:#}");
-                self.journal.tell(format!("FAILED: {failure}"));
+                self.journal.log(format!("FAILED: {failure}"));
                 self.journal.end(Some(failure));
             }
-            self.archive_told().await;
+            self.report_stored().await;
         }
         Ok((self.journal, cycles))
     }
 
     /// Writes the initial state, before the first fault.
-    async fn filled(&self) -> Result<()> {
-        let mut filling = std::pin::pin!(fill(&self.manner, &self.ledger, self.state_bytes));
+    async fn write_initial_state(&self) -> Result<()> {
+        let mut filling = std::pin::pin!(fill(&self.settings, &self.ledger, self.state_bytes));
         let (mut acked, mut moved) = (0, Instant::now());
         loop {
             tokio::select! {
@@ -153,7 +153,7 @@ impl<W: World> Run<W> {
     }
 
     /// Reports what ZooKeeper holds for the group at the end, according to the leader.
-    async fn archive_told(&mut self) {
+    async fn report_stored(&mut self) {
         let Ok(leader) = self.leader().await else { return };
         let Some(status) = self.status(leader).await else { return };
         self.journal.snapshot = status.snapshot;
@@ -161,7 +161,7 @@ impl<W: World> Run<W> {
             Some(_) if status.snapshot > 0 => format!("a catalog of objects up to index {}", status.snapshot),
             _ => snapshot_text(status.snapshot),
         };
-        self.journal.tell(format!(
+        self.journal.log(format!(
             "ZooKeeper holds {held} and a WAL of {} in {} segments; the leader rejected {} proposals as busy",
             bytes(status.wal.bytes),
             status.wal.segments,
@@ -170,7 +170,7 @@ impl<W: World> Run<W> {
     }
 
     async fn step(&mut self, step: Step) -> Result<()> {
-        self.linger(200, 800).await;
+        self.pause_randomly(200, 800).await;
         match step {
             Step::A => self.leader_killed().await?,
             Step::B => self.follower_killed().await?,
@@ -184,47 +184,47 @@ impl<W: World> Run<W> {
             Step::J => {
                 self.site_lost(Mode::Follower, "a ZooKeeper follower", "j: site lost with a ZooKeeper follower")
                     .await?;
-                self.both_verified().await?;
-                self.linger(200, 800).await;
+                self.verify_both().await?;
+                self.pause_randomly(200, 800).await;
                 self.site_lost(Mode::Leader, "ZooKeeper's leader", "j: site lost with ZooKeeper's leader").await?;
             }
         }
-        self.both_verified().await
+        self.verify_both().await
     }
 
     async fn leader_killed(&mut self) -> Result<()> {
         let leader = self.leader().await?;
         let fault = self.kill(leader, "the leader").await?;
-        self.succeeded("a: leader killed", fault).await?;
-        self.leader_verified().await?;
-        self.give_back(leader)
+        self.wait_for_failover("a: leader killed", fault).await?;
+        self.verify_leader().await?;
+        self.restart(leader)
     }
 
     async fn follower_killed(&mut self) -> Result<()> {
         let follower = 1 - self.leader().await?;
         let fault = self.kill(follower, "the follower").await?;
-        self.undisturbed("b: follower killed", fault).await?;
-        self.leader_verified().await?;
-        self.give_back(follower)
+        self.wait_for_service("b: follower killed", fault).await?;
+        self.verify_leader().await?;
+        self.restart(follower)
     }
 
     async fn one_after_the_other(&mut self) -> Result<()> {
         let first = self.leader().await?;
         let second = 1 - first;
         let fault = self.kill(first, "the leader, A").await?;
-        self.succeeded("c: A killed, B takes over", fault).await?;
+        self.wait_for_failover("c: A killed, B takes over", fault).await?;
         let alone = self.ledger.clock().now();
         self.acknowledged_since(alone, ALONE_ACKS, self.patience).await?;
         let fault = self.kill(second, "B, which committed alone").await?;
-        self.give_back(first)?;
-        self.succeeded("c: B killed, A returns alone", fault).await?;
-        self.leader_verified().await?;
-        self.give_back(second)
+        self.restart(first)?;
+        self.wait_for_failover("c: B killed, A returns alone", fault).await?;
+        self.verify_leader().await?;
+        self.restart(second)
     }
 
     async fn both_killed(&mut self) -> Result<()> {
         let fault = self.kill_both().await?;
-        self.journal.tell("killed both nodes");
+        self.journal.log("killed both nodes");
         self.restart_both("d: both killed", fault).await
     }
 
@@ -246,7 +246,7 @@ impl<W: World> Run<W> {
 
     /// Forces snapshots by volume, so that the outcome does not depend on the speed of the host.
     async fn pad_until_trimmed(&mut self) -> Result<()> {
-        let (mut loader, timeout) = (Loader::new(&self.manner), self.patience);
+        let (mut loader, timeout) = (Loader::new(&self.settings), self.patience);
         let (mut padded, mut last_write) = (0, Instant::now());
         while self.stored().await?.wal_first <= self.initial_index {
             self.world.check()?;
@@ -269,7 +269,7 @@ impl<W: World> Run<W> {
         }
         if padded > 0 {
             self.journal
-                .tell(format!("wrote {} of padding until a snapshot replaced the start of the WAL", bytes(padded)));
+                .log(format!("wrote {} of padding until a snapshot replaced the start of the WAL", bytes(padded)));
         }
         Ok(())
     }
@@ -278,7 +278,7 @@ impl<W: World> Run<W> {
         let fault = self.kill_both().await?;
         self.world.wipe(0)?;
         self.world.wipe(1)?;
-        self.journal.tell("killed both nodes and deleted both disks");
+        self.journal.log("killed both nodes and deleted both disks");
         // With both nodes down, this is all that they can recover from.
         let Stored { snapshot, wal_first, objects } = self.stored().await?;
         let acknowledged = self.ledger.index_max();
@@ -288,7 +288,7 @@ impl<W: World> Run<W> {
             }
             None => snapshot_text(snapshot),
         };
-        self.journal.tell(format!("ZooKeeper holds {held}; the WAL starts at index {wal_first}"));
+        self.journal.log(format!("ZooKeeper holds {held}; the WAL starts at index {wal_first}"));
         let is_elsewhere = self.journal.store.is_some() && snapshot > 0 && objects.is_none();
         ensure!(!is_elsewhere, "no rebirth from the object store: ZooKeeper holds snapshot data");
         self.restart_both("f: both killed, both disks deleted", fault).await?;
@@ -298,7 +298,7 @@ impl<W: World> Run<W> {
                 Some(_) => format!("the object store up to index {snapshot}"),
                 None => snapshot_text(snapshot),
             };
-            self.journal.tell(format!("rebirth from {source} plus a WAL tail of {tail_entries} entries"));
+            self.journal.log(format!("rebirth from {source} plus a WAL tail of {tail_entries} entries"));
             self.journal.rebirths.push(Rebirth { snapshot, wal_first, tail_entries, objects });
         }
         Ok(())
@@ -320,46 +320,46 @@ impl<W: World> Run<W> {
         let fault = self.ledger.clock().now();
         self.world.kill(0)?;
         self.world.kill(1)?;
-        self.world.bury(0).await?;
-        self.world.bury(1).await?;
+        self.world.wait_for_exit(0).await?;
+        self.world.wait_for_exit(1).await?;
         Ok(fault)
     }
 
     async fn restart_both(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
-        self.give_back(0)?;
-        self.give_back(1)?;
-        self.succeeded(kind, fault).await?;
-        self.leader_verified().await
+        self.restart(0)?;
+        self.restart(1)?;
+        self.wait_for_failover(kind, fault).await?;
+        self.verify_leader().await
     }
 
     async fn follower_wiped(&mut self) -> Result<()> {
         let follower = 1 - self.leader().await?;
         let fault = self.kill(follower, "the follower").await?;
         self.world.wipe(follower)?;
-        self.journal.tell(format!("deleted the disk of node {}", self.id(follower)));
-        self.undisturbed("e: follower killed, disk deleted", fault).await?;
-        self.leader_verified().await?;
-        self.give_back(follower)
+        self.journal.log(format!("deleted the disk of node {}", self.id(follower)));
+        self.wait_for_service("e: follower killed, disk deleted", fault).await?;
+        self.verify_leader().await?;
+        self.restart(follower)
     }
 
     async fn leader_frozen(&mut self) -> Result<()> {
         let leader = self.leader().await?;
         let fault = self.ledger.clock().now();
         self.world.freeze(leader).await?;
-        self.journal.tell(format!("paused node {}, the leader (SIGSTOP)", self.id(leader)));
-        self.succeeded("g: leader stopped", fault).await?;
-        self.leader_verified().await?;
+        self.journal.log(format!("paused node {}, the leader (SIGSTOP)", self.id(leader)));
+        self.wait_for_failover("g: leader stopped", fault).await?;
+        self.verify_leader().await?;
         let frozen = self.session_timeout * FREEZE_PERCENT / 100;
         tokio::time::sleep(frozen.saturating_sub(self.ledger.clock().now().since(fault))).await;
         let fault = self.ledger.clock().now();
         self.world.thaw(leader)?;
-        self.journal.tell(format!("resumed node {} (SIGCONT)", self.id(leader)));
-        self.interrogated(leader).await;
-        self.undisturbed("g: former leader continued", fault).await
+        self.journal.log(format!("resumed node {} (SIGCONT)", self.id(leader)));
+        self.read_all_from(leader).await;
+        self.wait_for_service("g: former leader continued", fault).await
     }
 
     /// Reads every register from the resumed node alone, to catch stale answers from a deposed leader.
-    async fn interrogated(&mut self, node: usize) {
+    async fn read_all_from(&mut self, node: usize) {
         let http = self.address(node).http;
         for position in 0..self.ledger.registers() {
             let start = self.ledger.clock().now();
@@ -373,12 +373,12 @@ impl<W: World> Run<W> {
         let term = self.status(self.leader().await?).await.map(|status| status.term);
         let fault = self.ledger.clock().now();
         let which = self.world.kill_zookeeper().await?;
-        self.journal.tell(format!("killed {which}"));
-        self.linger(100, 700).await;
+        self.journal.log(format!("killed {which}"));
+        self.pause_randomly(100, 700).await;
         self.world.restart_zookeeper().await?;
-        self.journal.tell("restarted ZooKeeper");
-        self.observed("h: ZooKeeper killed and restarted", fault, term).await?;
-        self.leader_verified().await
+        self.journal.log("restarted ZooKeeper");
+        self.record_outage("h: ZooKeeper killed and restarted", fault, term).await?;
+        self.verify_leader().await
     }
 
     async fn leader_shut_down(&mut self) -> Result<()> {
@@ -386,10 +386,10 @@ impl<W: World> Run<W> {
         let fault = self.ledger.clock().now();
         self.world.shut_down(leader).await?;
         let took = self.ledger.clock().now().since(fault);
-        self.journal.tell(format!("node {}, the leader, shut down in {} ms", self.id(leader), took.as_millis()));
-        self.succeeded("i: leader shut down", fault).await?;
-        self.leader_verified().await?;
-        self.give_back(leader)
+        self.journal.log(format!("node {}, the leader, shut down in {} ms", self.id(leader), took.as_millis()));
+        self.wait_for_failover("i: leader shut down", fault).await?;
+        self.verify_leader().await?;
+        self.restart(leader)
     }
 
     /// Paused processes close no connection, so nobody is notified, as after a power failure.
@@ -397,14 +397,14 @@ impl<W: World> Run<W> {
         let leader = self.leader().await?;
         let fault = self.ledger.clock().now();
         self.world.freeze_site(leader, role).await?;
-        self.journal.tell(format!("paused node {}, the leader, together with {server} (SIGSTOP)", self.id(leader)));
-        self.succeeded(kind, fault).await?;
-        self.leader_verified().await?;
+        self.journal.log(format!("paused node {}, the leader, together with {server} (SIGSTOP)", self.id(leader)));
+        self.wait_for_failover(kind, fault).await?;
+        self.verify_leader().await?;
         self.world.thaw(leader)?;
         // The former leader is asked while its ZooKeeper server is still silent.
-        self.interrogated(leader).await;
+        self.read_all_from(leader).await;
         self.world.thaw_zookeeper().await?;
-        self.journal.tell("resumed the site (SIGCONT)");
+        self.journal.log("resumed the site (SIGCONT)");
         Ok(())
     }
 
@@ -412,49 +412,49 @@ impl<W: World> Run<W> {
     async fn kill(&mut self, node: usize, who: &str) -> Result<Moment> {
         let fault = self.ledger.clock().now();
         self.world.kill(node)?;
-        self.journal.tell(format!("killed node {}, {who}", self.id(node)));
-        self.world.bury(node).await?;
+        self.journal.log(format!("killed node {}, {who}", self.id(node)));
+        self.world.wait_for_exit(node).await?;
         Ok(fault)
     }
 
-    fn give_back(&mut self, node: usize) -> Result<()> {
+    fn restart(&mut self, node: usize) -> Result<()> {
         self.world.start(node)?;
-        self.journal.tell(format!("started node {}", self.id(node)));
+        self.journal.log(format!("started node {}", self.id(node)));
         Ok(())
     }
 
     /// Waits until clients are served after a fault that caused a failover, and records the downtime and its phases.
-    async fn succeeded(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
-        self.observed(kind, fault, Some(0)).await
+    async fn wait_for_failover(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
+        self.record_outage(kind, fault, Some(0)).await
     }
 
     /// Waits until clients are served after a fault that need not cause a failover, and records the downtime.
-    async fn undisturbed(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
-        self.observed(kind, fault, None).await
+    async fn wait_for_service(&mut self, kind: &'static str, fault: Moment) -> Result<()> {
+        self.record_outage(kind, fault, None).await
     }
 
     /// Records the downtime, and the phases of the leader's failover if its term is above `term`.
-    async fn observed(&mut self, kind: &'static str, fault: Moment, term: Option<u64>) -> Result<()> {
+    async fn record_outage(&mut self, kind: &'static str, fault: Moment, term: Option<u64>) -> Result<()> {
         // Count from now, because writes may have been acknowledged between `fault` and the fault taking effect.
         self.served_since(self.ledger.clock().now(), self.patience).await?;
         tokio::time::sleep(SETTLE).await;
         let (downtime, from, to) = self.ledger.longest_gap(fault, self.ledger.clock().now());
         let leader = self.leader().await?;
         let id = self.id(leader);
-        let mut told = format!("serving after {:.1} ms of downtime; leader is node {id}", downtime.as_secs_f64() * 1e3);
+        let mut line = format!("serving after {:.1} ms of downtime; leader is node {id}", downtime.as_secs_f64() * 1e3);
         let is_new = |status: &Status| term.is_some_and(|term| status.term > term);
         let succession = self.status(leader).await.filter(is_new).map(|status| status.succession);
         if let Some(Succession { entries, bytes: replayed, detect_us, seal_us, read_us, replay_us, stand_us }) =
             succession
         {
-            told += &format!(", replayed {entries} entries, {}", bytes(replayed));
+            line += &format!(", replayed {entries} entries, {}", bytes(replayed));
             let [detect, seal, read, replay, stand] =
                 [detect_us, seal_us, read_us, replay_us, stand_us].map(|us| us as f64 / 1e3);
-            told += &format!(
+            line += &format!(
                 " (detect {detect:.1}, seal {seal:.1}, read {read:.1}, replay {replay:.1}, first commit {stand:.1} ms)"
             );
         }
-        self.journal.tell(told);
+        self.journal.log(line);
         self.journal.step().outages.push(Outage { kind, fault, from, to, succession });
         Ok(())
     }
@@ -462,7 +462,7 @@ impl<W: World> Run<W> {
     /// Waits until a write that began after `moment` was acknowledged.
     async fn served_since(&self, moment: Moment, patience: Duration) -> Result<()> {
         // Each client has at most one write in flight, so among `clients + 1` acknowledged writes, one began later.
-        self.acknowledged_since(moment, self.manner.clients as usize + 1, patience).await
+        self.acknowledged_since(moment, self.settings.clients as usize + 1, patience).await
     }
 
     async fn acknowledged_since(&self, moment: Moment, count: usize, patience: Duration) -> Result<()> {
@@ -478,14 +478,14 @@ impl<W: World> Run<W> {
     }
 
     /// Checks every acknowledged write on the leader.
-    async fn leader_verified(&mut self) -> Result<()> {
+    async fn verify_leader(&mut self) -> Result<()> {
         let leader = self.leader().await?;
         let verified = self.verifier.leader(&self.ledger, self.address(leader)).await?;
         self.verified(verified, &format!("on the leader, node {}", self.id(leader)))
     }
 
     /// Checks every acknowledged write on the leader, and in both nodes' local state once they have caught up.
-    async fn both_verified(&mut self) -> Result<()> {
+    async fn verify_both(&mut self) -> Result<()> {
         let leader = self.leader().await?;
         let mut verified = self.verifier.leader(&self.ledger, self.address(leader)).await?;
         for node in 0..2 {
@@ -500,7 +500,7 @@ impl<W: World> Run<W> {
         if let Some(step) = self.journal.steps.last_mut() {
             step.verified += verified;
         }
-        self.journal.tell(format!(
+        self.journal.log(format!(
             "checked {verified} keys {place}: acked={} lost={} stale={}",
             totals.acked, totals.lost, totals.stale
         ));
@@ -533,18 +533,18 @@ impl<W: World> Run<W> {
     }
 
     async fn all_statuses(&self) -> String {
-        let mut told = Vec::new();
+        let mut statuses = Vec::new();
         for node in 0..2 {
             let id = self.id(node);
-            told.push(match self.kv.status(self.address(node).http).await {
+            statuses.push(match self.kv.status(self.address(node).http).await {
                 Ok(status) => format!("node {id}: {status}"),
                 Err(failure) => format!("node {id}: {failure}"),
             });
         }
-        told.join("; ")
+        statuses.join("; ")
     }
 
-    async fn linger(&mut self, min_ms: u64, max_ms: u64) {
+    async fn pause_randomly(&mut self, min_ms: u64, max_ms: u64) {
         let pause = self.random.random_range(min_ms..=max_ms);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }

@@ -31,7 +31,7 @@ pub(crate) trait World {
     /// Sends SIGKILL to a node, without waiting for it to exit.
     fn kill(&mut self, node: usize) -> Result<()>;
     /// Waits until a killed node has exited.
-    async fn bury(&mut self, node: usize) -> Result<()>;
+    async fn wait_for_exit(&mut self, node: usize) -> Result<()>;
     /// Deletes a dead node's disk.
     fn wipe(&mut self, node: usize) -> Result<()>;
     /// Pauses a node with SIGSTOP.
@@ -165,7 +165,7 @@ impl World for Processes {
         Ok(self.cluster.nodes[node].process()?.kill_now()?)
     }
 
-    async fn bury(&mut self, node: usize) -> Result<()> {
+    async fn wait_for_exit(&mut self, node: usize) -> Result<()> {
         Ok(self.cluster.nodes[node].kill().await?)
     }
 

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 const LOG_TAIL_LINES: usize = 20;
 const LOG_TAIL_BYTES: u64 = 64 * 1024;
 // A killed process exits within milliseconds. After this long, it hangs in the kernel and waiting does not help.
-const DEATH_WAIT_MAX: Duration = Duration::from_secs(5);
+const EXIT_WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(2);
 
 /// The settings of a process. See [`Process::builder`].
@@ -103,7 +103,7 @@ impl ProcessBuilder {
     /// # Errors
     /// [`Error::Spawn`] if the program cannot be executed, [`Error::File`] if its log cannot be opened.
     pub fn spawn(&self) -> Result<Process, Error> {
-        let mut words = death_with_parent();
+        let mut words = kill_with_parent();
         words.extend(self.prefix.iter().cloned());
         words.push(self.program.clone());
         words.extend(self.args.iter().cloned());
@@ -277,7 +277,7 @@ impl Process {
             if !self.is_running() {
                 return Err(Error::NotRunning { name: self.name.clone() });
             }
-            if started.elapsed() > DEATH_WAIT_MAX {
+            if started.elapsed() > EXIT_WAIT_MAX {
                 return Err(self.not_ready("all threads to stop", started.elapsed()));
             }
             tokio::time::sleep(POLL).await;
@@ -384,7 +384,7 @@ impl Drop for Process {
         let _ = self.kill_now();
         // Its ports and files should be free when this returns.
         let status = self.ending.lock();
-        let _ = self.ending.changed.wait_timeout_while(status, DEATH_WAIT_MAX, |status| status.is_none());
+        let _ = self.ending.changed.wait_timeout_while(status, EXIT_WAIT_MAX, |status| status.is_none());
     }
 }
 
@@ -444,7 +444,7 @@ pub(crate) fn find_program(program: impl AsRef<OsStr>) -> Option<PathBuf> {
 /// has exited before that takes effect, the child sees another parent and does not start the program.
 ///
 /// `setpriv` is part of Debian's base system. Where it is missing, children outlive a killed parent.
-fn death_with_parent() -> Vec<OsString> {
+fn kill_with_parent() -> Vec<OsString> {
     const UNLESS_ORPHANED: &str = r#"[ "$PPID" = "$0" ] && exec "$@""#;
     find_program("setpriv").map_or_else(Vec::new, |setpriv| {
         let words = ["--pdeathsig", "KILL", "--", "sh", "-c", UNLESS_ORPHANED];

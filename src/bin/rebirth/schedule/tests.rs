@@ -19,7 +19,7 @@ use super::Run;
 use crate::clock::Clock;
 use crate::journal::Journal;
 use crate::ledger::Ledger;
-use crate::load::{Manner, SLOTS};
+use crate::load::{LoadSettings, SLOTS};
 use crate::options::Options;
 use crate::stored::Stored;
 use crate::summary::Summary;
@@ -27,7 +27,7 @@ use crate::world::{Address, World};
 
 /// The fake cluster's defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lie {
+enum Defect {
     None,
     /// After a disk has been deleted, acknowledges one client's register writes without applying them.
     AcknowledgesForNothing,
@@ -47,7 +47,7 @@ enum Lie {
 
 #[derive(Debug)]
 struct Shared {
-    lie: Lie,
+    defect: Defect,
     alive: [bool; 2],
     leader: usize,
     term: u64,
@@ -70,9 +70,9 @@ struct FakeWorld {
 }
 
 impl FakeWorld {
-    async fn start(lie: Lie) -> Self {
+    async fn start(defect: Defect) -> Self {
         let shared = Arc::new(Mutex::new(Shared {
-            lie,
+            defect,
             alive: [true; 2],
             leader: 0,
             term: 1,
@@ -102,8 +102,8 @@ impl FakeWorld {
 
     fn take_over(&self) {
         let mut shared = lock(&self.shared);
-        if let Some(heir) = (0..2).find(|node| shared.alive[*node]) {
-            shared.leader = heir;
+        if let Some(next) = (0..2).find(|node| shared.alive[*node]) {
+            shared.leader = next;
             shared.term += 1;
         }
     }
@@ -123,11 +123,11 @@ impl World for FakeWorld {
     fn kill(&mut self, node: usize) -> Result<()> {
         let mut shared = lock(&self.shared);
         shared.alive[node] = false;
-        if shared.lie == Lie::LosesUniqueOnDeath {
+        if shared.defect == Defect::LosesUniqueOnDeath {
             let newest = shared.keys.keys().rfind(|key| key.starts_with("u/")).cloned();
             shared.keys.remove(&newest.unwrap_or_default());
         }
-        if shared.lie == Lie::StaysDown {
+        if shared.defect == Defect::StaysDown {
             return Ok(());
         }
         drop(shared);
@@ -135,7 +135,7 @@ impl World for FakeWorld {
         Ok(())
     }
 
-    async fn bury(&mut self, _: usize) -> Result<()> {
+    async fn wait_for_exit(&mut self, _: usize) -> Result<()> {
         Ok(())
     }
 
@@ -174,9 +174,9 @@ impl World for FakeWorld {
     }
 
     async fn stored(&self) -> Result<Stored> {
-        let Shared { lie, index, .. } = *lock(&self.shared);
-        let snapshot = if lie == Lie::NoTail { index } else { index.saturating_sub(20) };
-        Ok(Stored { snapshot, wal_first: if lie == Lie::NeverTrims { 1 } else { snapshot + 1 }, objects: None })
+        let Shared { defect, index, .. } = *lock(&self.shared);
+        let snapshot = if defect == Defect::NoTail { index } else { index.saturating_sub(20) };
+        Ok(Stored { snapshot, wal_first: if defect == Defect::NeverTrims { 1 } else { snapshot + 1 }, objects: None })
     }
 
     fn check(&self) -> Result<()> {
@@ -219,7 +219,7 @@ async fn write(State(node): State<FakeNode>, Path(key): Path<String>, body: Stri
         shared.past = shared.keys.clone();
     }
     let register = key.starts_with("r/");
-    let drops = shared.lie == Lie::AcknowledgesForNothing && shared.wiped && key.starts_with("r/0000/");
+    let drops = shared.defect == Defect::AcknowledgesForNothing && shared.wiped && key.starts_with("r/0000/");
     if !drops {
         shared.keys.insert(key, body);
     }
@@ -246,8 +246,8 @@ async fn read(State(node): State<FakeNode>, Path(key): Path<String>) -> Response
         Err(response) => return *response,
     };
     shared.reads += 1;
-    let lies = shared.lie == Lie::ReadsThePast && shared.reads % 10 == 0;
-    let keys = if lies { &shared.past } else { &shared.keys };
+    let is_stale = shared.defect == Defect::ReadsThePast && shared.reads % 10 == 0;
+    let keys = if is_stale { &shared.past } else { &shared.keys };
     keys.get(&key).cloned().map_or(StatusCode::NOT_FOUND.into_response(), IntoResponse::into_response)
 }
 
@@ -259,7 +259,7 @@ async fn list(State(node): State<FakeNode>, Query(query): Query<BTreeMap<String,
         Err(response) => return *response,
     };
     let limit: usize = query["limit"].parse().expect("a number");
-    let hides = stale && shared.lie == Lie::FollowerLacksKey && shared.leader != node.node;
+    let hides = stale && shared.defect == Defect::FollowerLacksKey && shared.leader != node.node;
     let mut found: Vec<_> = shared
         .keys
         .iter()
@@ -283,12 +283,12 @@ async fn status(State(node): State<FakeNode>) -> Response {
 }
 
 /// Runs one short cycle of `steps` against a fake cluster with this defect.
-async fn run(lie: Lie, steps: &str) -> Summary {
-    run_with_store(lie, steps, None).await
+async fn run(defect: Defect, steps: &str) -> Summary {
+    run_with_store(defect, steps, None).await
 }
 
 /// The fake world ignores `store`.
-async fn run_with_store(lie: Lie, steps: &str, store: Option<&str>) -> Summary {
+async fn run_with_store(defect: Defect, steps: &str, store: Option<&str>) -> Summary {
     let arguments = [
         "rebirth",
         "--cycles",
@@ -303,10 +303,10 @@ async fn run_with_store(lie: Lie, steps: &str, store: Option<&str>) -> Summary {
         "3",
     ];
     let options = Options::try_parse_from(arguments).expect("known options");
-    let world = FakeWorld::start(lie).await;
+    let world = FakeWorld::start(defect).await;
     let clock = Clock::start();
     let ledger = Arc::new(Ledger::new(clock, options.clients, SLOTS));
-    let manner = Manner {
+    let settings = LoadSettings {
         nodes: world.addresses.map(|address| address.http).to_vec(),
         clients: options.clients,
         pause: Duration::from_millis(1),
@@ -315,14 +315,14 @@ async fn run_with_store(lie: Lie, steps: &str, store: Option<&str>) -> Summary {
     };
     let mut journal = Journal::new(clock, false);
     journal.store = store.map(str::to_owned);
-    let run = Run::new(world, Arc::clone(&ledger), journal, manner, &options, 3);
+    let run = Run::new(world, Arc::clone(&ledger), journal, settings, &options, 3);
     let (journal, cycles) = run.all().await.expect("the fake world serves at first");
     Summary::new(&journal, &ledger, cycles, 3)
 }
 
 #[tokio::test]
 async fn an_honest_world_passes_every_step() {
-    let summary = run(Lie::None, "a,b,c,d,e,f,g,h,i,j").await;
+    let summary = run(Defect::None, "a,b,c,d,e,f,g,h,i,j").await;
     assert!(summary.succeeded(), "{:?} {:?}", summary.violations, summary.failures);
     assert_eq!(summary.cycles, 1);
     assert!(
@@ -337,35 +337,35 @@ async fn an_honest_world_passes_every_step() {
 
 #[tokio::test]
 async fn register_writes_lost_after_both_disks_were_are_found() {
-    let summary = run(Lie::AcknowledgesForNothing, "f").await;
+    let summary = run(Defect::AcknowledgesForNothing, "f").await;
     assert!(summary.totals.lost > 0, "{}", summary.last_line());
     assert!(!summary.succeeded());
 }
 
 #[tokio::test]
 async fn a_unique_key_lost_with_the_leader_is_found() {
-    let summary = run(Lie::LosesUniqueOnDeath, "a").await;
+    let summary = run(Defect::LosesUniqueOnDeath, "a").await;
     assert_eq!(summary.totals.lost, 1, "{:?}", summary.violations);
     assert!(!summary.succeeded());
 }
 
 #[tokio::test]
 async fn a_read_of_the_past_is_found() {
-    let summary = run(Lie::ReadsThePast, "b").await;
+    let summary = run(Defect::ReadsThePast, "b").await;
     assert!(summary.totals.stale > 0, "{}", summary.last_line());
     assert!(!summary.succeeded());
 }
 
 #[tokio::test]
 async fn a_follower_that_lacks_a_key_is_found() {
-    let summary = run(Lie::FollowerLacksKey, "b").await;
+    let summary = run(Defect::FollowerLacksKey, "b").await;
     assert!(summary.totals.lost > 0, "{:?}", summary.violations);
     assert!(summary.violations.iter().all(|found| found.what.contains("local state")), "{:?}", summary.violations);
 }
 
 #[tokio::test]
 async fn a_world_that_stays_down_fails_the_step() {
-    let summary = run(Lie::StaysDown, "a").await;
+    let summary = run(Defect::StaysDown, "a").await;
     assert!(!summary.succeeded());
     assert!(summary.failures[0].contains("no recovery within 3s"), "{:?}", summary.failures);
     assert_eq!(summary.cycles, 0);
@@ -373,8 +373,8 @@ async fn a_world_that_stays_down_fails_the_step() {
 
 #[tokio::test]
 async fn run_fails_without_a_rebirth_from_both_snapshot_and_tail() {
-    for (lie, cause) in [(Lie::NeverTrims, "the WAL was not trimmed"), (Lie::NoTail, "the WAL had no tail")] {
-        let summary = run(lie, "f").await;
+    for (defect, cause) in [(Defect::NeverTrims, "the WAL was not trimmed"), (Defect::NoTail, "the WAL had no tail")] {
+        let summary = run(defect, "f").await;
         assert!(!summary.succeeded() && summary.rebirths.is_empty(), "{summary:?}");
         assert!(summary.failures[0].contains(cause), "{:?}", summary.failures);
     }
@@ -382,13 +382,13 @@ async fn run_fails_without_a_rebirth_from_both_snapshot_and_tail() {
 
 #[tokio::test]
 async fn run_without_step_f_needs_no_rebirth() {
-    let summary = run(Lie::NeverTrims, "d").await;
+    let summary = run(Defect::NeverTrims, "d").await;
     assert!(summary.succeeded(), "{summary:?}");
 }
 
 #[tokio::test]
 async fn run_with_a_store_fails_if_the_snapshot_is_in_zookeeper() {
-    let summary = run_with_store(Lie::None, "f", Some("file:///unused")).await;
+    let summary = run_with_store(Defect::None, "f", Some("file:///unused")).await;
     assert!(!summary.succeeded() && summary.rebirths.is_empty(), "{summary:?}");
     assert!(summary.failures[0].contains("no rebirth from the object store"), "{:?}", summary.failures);
 }
