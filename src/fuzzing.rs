@@ -32,7 +32,7 @@ pub fn frames(mut data: &[u8]) -> bool {
         }
         let mut again = BytesMut::new();
         put_frame(&mut again, payload);
-        assert_eq!(again, &data[..HEADER_BYTES + payload.len()], "one payload in two frames");
+        assert_eq!(again, &data[..HEADER_BYTES + payload.len()], "a payload has two valid encodings");
         accepted = true;
         data = rest;
     }
@@ -45,7 +45,7 @@ pub fn handshakes(data: &[u8]) -> bool {
     let identity = Identity { cluster: CLUSTER, incarnation: Incarnation(3) };
     let mut accepted = false;
     if let Ok(hello) = Hello::decode_checked(payload.clone()) {
-        assert!(hello.objection(ME, None).is_some(), "an unregistered node takes no link");
+        assert!(hello.objection(ME, None).is_some(), "an unregistered node accepted a link");
         let taken = hello.objection(ME, Some(identity)).is_none();
         assert!(!taken || hello.node() != ME, "a node dialed itself");
         accepted |= taken || hello.is_probe();

@@ -22,7 +22,11 @@ pub fn envelopes(data: &[u8]) -> bool {
         assert!(report.objects().count() <= data.len(), "a report names more objects than it has bytes");
     }
     let Ok(envelope) = Envelope::decode(data) else { return false };
-    assert_eq!(Envelope::decode(envelope.encoded()).as_ref(), Ok(&envelope), "an envelope changes on its way");
+    assert_eq!(
+        Envelope::decode(envelope.encoded()).as_ref(),
+        Ok(&envelope),
+        "an envelope does not survive re-encoding"
+    );
     let Some(Body::Raft(raft)) = envelope.body else { return true };
     let Some(message) = decode_raft(&raft.message) else { return false };
     let (mut engine, holder) = engine(&mut Source::new(&[]));

@@ -143,7 +143,7 @@ impl SessionTable {
         assert!(replaced.is_none(), "a request is applied once: {request:?}");
         self.changed.insert(RowKey { session: request.session, sequence: Some(request.sequence) });
         while session.overflows() {
-            let (lowest, _) = session.answers.iter().next().expect("more than one answer is there");
+            let (lowest, _) = session.answers.iter().next().expect("an overflowing session has answers");
             session.lowest_open = lowest + 1;
             self.bytes -= session.settle(request.session, &mut self.changed);
         }

@@ -124,7 +124,10 @@ impl Register {
         value.place = self.order.len();
         let start = value.last_start;
         let last = self.start_max.last().copied().unwrap_or_default();
-        assert!(self.order.last().is_none_or(|last| self.proof(*last) <= end), "ends must be noted in their order");
+        assert!(
+            self.order.last().is_none_or(|last| self.proof(*last) <= end),
+            "operations must be recorded in the order of their ends"
+        );
         self.order.push(number);
         self.start_max.push(last.max(start));
     }

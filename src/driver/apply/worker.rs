@@ -243,7 +243,7 @@ impl Worker {
                 self.inbox.put(Input::CaughtUp { group: self.group, term, first_index });
             }
             MachineJob::RestoreBegin { .. } | MachineJob::Save(_) | MachineJob::Poll | MachineJob::Stop => {
-                unreachable!("ends or passes the loop before it comes here")
+                unreachable!("`run` handles these jobs itself")
             }
         }
     }

@@ -26,7 +26,7 @@ impl IoRuntime {
     }
 
     pub(crate) fn handle(&self) -> &Handle {
-        self.runtime.as_ref().expect("there until dropped").handle()
+        self.runtime.as_ref().expect("the runtime is taken only by the drop").handle()
     }
 }
 

@@ -65,7 +65,12 @@ impl Entries {
         }
         assert!(whole.len() <= slots.len(), "{} entries in {} slots", whole.len(), slots.len());
         for (slot, entry) in slots[slots.len() - whole.len()..].iter().zip(&whole) {
-            assert!(entry.index == slot.position.index, "entry={} slot={:?}", entry.index, slot.position);
+            assert!(
+                entry.index == slot.position.index,
+                "entry does not match its slot: entry={} slot={:?}",
+                entry.index,
+                slot.position
+            );
         }
         let total_bytes = slots.iter().map(|slot| slot.bytes).sum();
         let whole_bytes = whole.iter().map(size).sum();
@@ -125,7 +130,10 @@ impl Entries {
     /// If the range is empty or outside the log.
     pub(crate) fn reach(&self, low: u64, high: u64, limit: u64) -> u64 {
         let (base, last) = (self.base.index, self.last().index);
-        assert!(base < low && low <= high && high <= last, "reach from {low} to {high}: base={base} last={last}");
+        assert!(
+            base < low && low <= high && high <= last,
+            "range outside the log: low={low} high={high} base={base} last={last}"
+        );
         let mut bytes = 0;
         let slots = self.slots.iter().skip((low - base - 1) as usize).take((high - low + 1) as usize);
         let fitting = slots.take_while(|slot| {
@@ -218,7 +226,7 @@ impl Entries {
     /// those.
     pub fn range(&self, low: u64, high: u64) -> impl Iterator<Item = (&Entry, Position)> {
         let (from, last) = (self.whole_from(), self.last().index);
-        assert!(low >= from && high <= last, "entries {low}..={high} of {from}..={last}");
+        assert!(low >= from && high <= last, "entries not resident: wanted={low}..={high} resident={from}..={last}");
         let count = (high + 1 - low) as usize;
         let entries = self.whole.iter().skip((low - from) as usize).take(count);
         entries.zip(self.slots.iter().skip((low - self.base.index - 1) as usize)).map(|(e, slot)| (e, slot.position))

@@ -99,7 +99,10 @@ impl Engine {
     /// Unless `base <= handed <= commit <= last`, which the caller must have checked.
     pub(crate) fn new(node: NodeId, mut log: Log, term: u64, commit: u64, handed: u64) -> Self {
         let (base, last) = (log.base().index, log.last().index);
-        assert!(base <= handed && handed <= commit && commit <= last, "engine: {base} {handed} {commit} {last}");
+        assert!(
+            base <= handed && handed <= commit && commit <= last,
+            "indexes out of order: base={base} handed={handed} commit={commit} last={last}"
+        );
         log.set_hard_state(term, commit);
         let config = RaftConfig {
             id: node.0,
@@ -219,8 +222,12 @@ impl Engine {
     /// W2: these votes represent ZooKeeper. The caller must hold the ballot of exactly this term, and the log must
     /// contain every sealed WAL. Only one node can hold that ballot, so the term has at most one leader.
     pub(crate) fn campaign(&mut self, term: u64) -> bool {
-        assert!(self.term() + 1 == term, "stands at another term: raft={} ballot={term}", self.term());
-        assert!(!self.raft.0.has_ready(), "stands with work outstanding");
+        assert!(
+            self.term() + 1 == term,
+            "campaign must be for the term after raft-rs's: raft={} ballot={term}",
+            self.term()
+        );
+        assert!(!self.raft.0.has_ready(), "campaign with an unprocessed Ready");
         if self.raft.0.campaign().is_err() || self.term() != term {
             return false;
         }
@@ -240,7 +247,10 @@ impl Engine {
     /// W1: ZooKeeper must have acknowledged all those entries in this tenure. The witnesses and one node are a
     /// majority, so this call can commit them.
     pub(crate) fn acknowledge(&mut self, index: u64) {
-        assert!(self.is_leader() && index <= self.last(), "acknowledged by nobody: index={index}");
+        assert!(
+            self.is_leader() && index <= self.last(),
+            "witness acknowledgement needs a leader and an index within the log: index={index}"
+        );
         for witness in witnesses() {
             let progress = self.raft.0.raft.mut_prs().get_mut(witness);
             let known =
@@ -368,7 +378,7 @@ impl Engine {
         let committed = ready.take_committed_entries();
         outputs.committed.reserve_exact(committed.len());
         for entry in committed {
-            assert!(entry.index == self.handed + 1, "applied out of order: {} {}", self.handed, entry.index);
+            assert!(entry.index == self.handed + 1, "applied out of order: last={} next={}", self.handed, entry.index);
             self.handed = entry.index;
             outputs.committed.push(from_raft(entry));
         }

@@ -118,7 +118,11 @@ impl Log {
     pub(crate) fn append_verified(&mut self, entries: &[(Entry, EntryHash)]) {
         if let Some((first, hash)) = entries.first() {
             self.truncate(first.index);
-            assert!(self.last().hash.next(first) == *hash, "another log's: index={}", first.index);
+            assert!(
+                self.last().hash.next(first) == *hash,
+                "verified entries do not continue this log: index={}",
+                first.index
+            );
         }
         for (entry, hash) in entries {
             self.push(entry.clone(), *hash);
