@@ -46,7 +46,7 @@ mod tests {
     use crate::replica::status::ReasonCode;
 
     #[test]
-    fn who_waits_for_a_status_may_look_at_it_while_the_node_tells_the_next_one() {
+    fn a_waiter_can_read_the_status_while_the_node_publishes_the_next_one() {
         let node = Publisher::new("orders", 1);
         let mut waiting = StatusWatch { status: node.subscribe() };
         let (done, is_done) = std::sync::mpsc::channel();

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_put_in_is_taken_out_once_however_many_sleep() {
+    fn each_item_is_received_once_with_several_receivers() {
         const EACH: u64 = 20_000;
         let (sender, receiver) = queue();
         let takers: Vec<_> = (0..3)
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn one_thing_at_a_time_never_leaves_its_receiver_asleep() {
+    fn a_single_item_always_wakes_its_receiver() {
         let (ask, asked) = queue();
         let (answer, answered) = queue();
         let other = std::thread::spawn(move || {

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_disk_cannot_read_is_not_told_as_the_question_s_fault() {
+    fn a_disk_error_is_not_reported_as_an_invalid_query() {
         let (_dir, store, applier) = applier();
         let question = KvQuery::get(Bytes::from_static(b"key")).encode_to_vec();
         assert!(applier.query(&question).is_ok());

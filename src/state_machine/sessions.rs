@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_rows_are_refused() {
+    fn corrupt_rows_are_refused() {
         let row = |key: &[u8], value: &[u8]| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         let value = |lowest: u64, used: u64| [lowest.to_be_bytes(), used.to_be_bytes()].concat();
         for (rows, what) in [

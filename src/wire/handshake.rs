@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lifeline_is_told_with_its_nonce_and_an_impossible_port_is_none() {
+    fn a_lifeline_is_announced_with_its_nonce_unless_its_port_is_invalid() {
         let announced = |port| Hello { lifeline: port, ..Hello::probe(NodeId(2), 5) }.lifeline();
         assert_eq!(announced(7003), Some(Lifeline { port: 7003, nonce: 5 }));
         assert_eq!([announced(0), announced(1 << 16), announced(u32::MAX)], [None; 3]);

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_tell_their_key_and_number() {
+    fn values_encode_their_key_and_number() {
         let key = register_key(3, 7);
         assert_eq!(register_of(&key), Some((3, 7)));
         let value = register_value(&key, 42);

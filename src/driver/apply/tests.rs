@@ -220,7 +220,7 @@ fn queries_of_one_job_are_each_answered_from_what_was_applied_before_it() {
 }
 
 #[test]
-fn no_more_reads_wait_for_a_machine_that_is_stuck_than_there_are_places() {
+fn the_reads_that_wait_for_a_stuck_machine_are_bounded() {
     let bench = Bench::joined();
     let gate = bench.register.gate.lock().expect("not poisoned");
     let stuck = ask(&bench.machine, GATE);
@@ -237,7 +237,7 @@ fn no_more_reads_wait_for_a_machine_that_is_stuck_than_there_are_places() {
 }
 
 #[test]
-fn a_machine_that_panics_over_its_leadership_is_told_of_as_one_that_failed() {
+fn a_panic_in_leadership_is_reported_as_a_failure() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"proud"));
     assert_eq!(bench.next(), "applied 1 ready=false");
@@ -248,7 +248,7 @@ fn a_machine_that_panics_over_its_leadership_is_told_of_as_one_that_failed() {
 }
 
 #[test]
-fn a_machine_that_failed_hears_all_the_same_that_it_leads_no_more() {
+fn a_failed_machine_is_still_notified_of_a_step_down() {
     let bench = Bench::joined();
     bench.machine.submit(MachineJob::Leadership(true));
     drop(bench.apply(1, b"poison"));
@@ -259,7 +259,7 @@ fn a_machine_that_failed_hears_all_the_same_that_it_leads_no_more() {
 }
 
 #[test]
-fn a_machine_whose_node_ends_hears_that_it_leads_no_more() {
+fn a_stopping_machine_is_notified_of_a_step_down() {
     let bench = Bench::joined();
     bench.machine.submit(MachineJob::Leadership(true));
     assert!(bench.query().is_ok());
@@ -270,7 +270,7 @@ fn a_machine_whose_node_ends_hears_that_it_leads_no_more() {
 }
 
 #[test]
-fn a_machine_that_does_not_come_back_from_a_query_is_told_of() {
+fn a_machine_that_hangs_in_a_query_is_reported() {
     let bench = Bench::joined();
     let gate = bench.register.gate.lock().expect("not poisoned");
     let stuck = ask(&bench.machine, GATE);
@@ -280,7 +280,7 @@ fn a_machine_that_does_not_come_back_from_a_query_is_told_of() {
 }
 
 #[test]
-fn a_slow_machine_tells_that_it_gets_on_before_it_has_applied_all() {
+fn a_slow_machine_reports_progress_before_it_has_applied_everything() {
     let bench = Bench::joined();
     let entries: Vec<Apply> = (1..=12).map(|index| entry(index, b"slow")).collect();
     let answers = entries.iter().map(|_| None).collect();
@@ -331,7 +331,7 @@ fn snapshot_chunks_come_no_faster_than_granted() {
 }
 
 #[test]
-fn a_snapshot_gets_on_while_its_machine_is_busy() {
+fn a_snapshot_makes_progress_while_its_machine_is_busy() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
@@ -350,7 +350,7 @@ fn a_snapshot_gets_on_while_its_machine_is_busy() {
 }
 
 #[test]
-fn an_abandoned_snapshot_says_nothing_more() {
+fn an_abandoned_snapshot_sends_no_more_events() {
     let bench = Bench::joined();
     drop(bench.apply(1, b"a"));
     assert_eq!(bench.next(), "applied 1 ready=false");
@@ -482,7 +482,7 @@ fn entries_to_apply_in_the_middle_of_a_restore_end_it_with_an_error() {
 }
 
 #[test]
-fn a_panic_in_apply_stops_the_group_and_leaves_its_callers_without_a_claim() {
+fn a_panic_in_apply_stops_the_group_and_leaves_the_outcome_unknown() {
     let bench = Bench::joined();
     let answer = bench.apply(1, b"poison");
     let stop = bench.next();

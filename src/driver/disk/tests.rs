@@ -64,7 +64,7 @@ fn many_effects_of_many_groups_are_written_and_answered() {
 }
 
 #[test]
-fn a_disk_that_fails_under_a_state_machine_ends_the_node_though_nobody_writes() {
+fn a_disk_failure_stops_the_node_even_without_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let (_disk, store, inputs) = start(dir.path());
     store.condemn("a block cannot be read");
@@ -75,7 +75,7 @@ fn a_disk_that_fails_under_a_state_machine_ends_the_node_though_nobody_writes() 
 }
 
 #[test]
-fn a_large_effect_is_written_in_parts_each_of_which_may_be_the_last_before_a_death() {
+fn a_large_write_is_split_into_parts_that_are_each_crash_consistent() {
     let dir = tempfile::tempdir().expect("a directory");
     let entries = 40;
     let position = Position { index: entries, term: 1, hash: EntryHash([1; 16]) };
@@ -108,7 +108,7 @@ fn a_large_effect_is_written_in_parts_each_of_which_may_be_the_last_before_a_dea
 }
 
 #[test]
-fn what_is_known_of_zookeeper_comes_back_as_it_was() {
+fn the_known_zookeeper_position_survives_a_reload() {
     let dir = tempfile::tempdir().expect("a directory");
     let (disk, store, _inputs) = start(dir.path());
     let position = Position { index: 1, term: 1, hash: EntryHash([1; 16]) };

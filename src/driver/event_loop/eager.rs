@@ -120,14 +120,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_woken_while_polled_is_polled_again_but_not_for_ever() {
+    fn a_future_that_wakes_itself_is_polled_again_up_to_a_limit() {
         assert_eq!(polled(0), (1, 0));
         assert_eq!(polled(1), (2, 0));
         assert_eq!(polled(9), (POLLS_MAX, 1));
     }
 
     #[test]
-    fn whoever_rings_from_another_thread_is_heard_whenever_it_is() {
+    fn no_wake_up_from_another_thread_is_lost() {
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let other =
             std::thread::spawn(move || (0..100_000).for_each(|number| sender.send(number).expect("it is read")));

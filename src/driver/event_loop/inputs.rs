@@ -101,7 +101,7 @@ mod tests {
     use crate::replica::event::{Event, GroupNumber, NodeId};
 
     #[test]
-    fn what_happened_is_heard_of_before_all_that_callers_asked_for() {
+    fn events_are_received_before_calls() {
         let (inbox, calls, mut inputs) = channels();
         let is_call = |input, expected| matches!(input, Some(Received::Call(Call::HandOver { group })) if group == GroupNumber(expected));
         let is_event = |input| matches!(input, Some(Received::Input(Input::Event(Event::Tick))));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_puts_something_in_at_the_very_end_gets_it_dropped() {
+    fn an_input_sent_during_the_shutdown_is_dropped() {
         const ROUNDS: usize = 3_000;
         let waiting = Arc::new(Semaphore::new(1 << 20));
         for _ in 0..ROUNDS {

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_groups_upload_at_once_and_one_that_is_not_heard_of_holds_up_nobody() {
+    fn uploads_are_limited_and_a_stalled_one_loses_its_slot() {
         let (mut uploads, at) = (Uploads::default(), |seconds| Now(Duration::from_secs(seconds)));
         for group in 0..4 {
             assert!(uploads.allow(GroupNumber(group), at(0)));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_is_called_in_order_and_nobody_passes_them() {
+    fn waiting_groups_get_their_turns_in_order() {
         const MAX: usize = 2;
         let (mut turns, groups) = (AppendQueue::default(), [1, 2, 3, 4].map(GroupNumber));
         assert!(turns.allow(groups[0], MAX));

@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_groups_look_more_rarely_for_what_watches_should_have_told() {
+    fn a_node_with_many_groups_polls_less_often() {
         let poll = |groups, number| {
             let facts = Facts { groups, ..Facts::default() };
             facts.poll(Duration::from_secs(1), GroupNumber(number)).as_millis()
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!([poll(500, 0), poll(500, 8), poll(1_000_000, 0)], [10_000, 15_000, 20_000]);
     }
     #[test]
-    fn how_slow_zookeeper_was_long_ago_says_nothing_of_a_leader_that_is_silent_now() {
+    fn old_zookeeper_latency_does_not_extend_a_followers_timeout() {
         let at = |millis| Now(Duration::from_millis(millis));
         let config = crate::replica::event::test_config();
         let mut facts = Facts::default();

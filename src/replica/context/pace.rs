@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn who_beats_late_all_the_time_is_waited_for_longer() {
+    fn persistently_late_heartbeats_extend_the_timeout() {
         assert!(timeout([30, 40, 30, 60, 30, 35].repeat(9)) <= 150);
         assert!(timeout([140, 106, 96, 92, 84, 166, 109, 192]) >= 225);
     }
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn beats_that_come_together_are_one() {
+    fn a_burst_of_heartbeats_counts_as_one() {
         assert!(timeout([150, 0, 0, 0, 0].repeat(9)) >= 300);
     }
 }

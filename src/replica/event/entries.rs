@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_to_the_disk_is_the_oldest_and_settled_and_only_beyond_the_budget() {
+    fn only_the_oldest_settled_payloads_beyond_the_budget_are_evicted() {
         let mut entries = Entries::new(Position::START);
         (1..=100).for_each(|index| entries.push(entry(index, 100), EntryHash::default()));
         let each = 100 + ENTRY_MEMORY;

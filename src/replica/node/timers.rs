@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agenda_names_whom_a_look_at_every_plan_would() {
+    fn the_timer_queue_agrees_with_a_scan_of_all_plans() {
         let mut random = Random::new(7);
         for _ in 0..200 {
             let (mut timers, mut plans) = (TimerQueue::default(), BTreeMap::new());

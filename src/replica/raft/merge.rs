@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn of_answers_the_farthest_stands_for_those_before_but_a_rejection_is_kept() {
+    fn acknowledgements_merge_into_the_highest_but_a_rejection_is_kept() {
         let answer = |index, commit| message(MessageType::MsgAppendResponse, 2, index, commit);
         let mut rejection = answer(9, 0);
         rejection.reject = true;

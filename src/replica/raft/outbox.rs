@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn followers_are_told_of_entries_when_zookeeper_has_them_and_that_they_are_committed() {
+    fn entries_are_sent_with_their_commit_once_zookeeper_has_them() {
         let mut outbox = Outbox::default();
         outbox.put(vec![append(2, 5, 2), append(3, 5, 2), append(2, 7, 1)]);
         assert_eq!(sendable(&mut outbox, 6), []);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_pass_what_is_kept_and_a_peer_s_new_life_is_told_none_of_it() {
+    fn heartbeats_pass_held_appends_and_a_new_incarnation_gets_none_of_those() {
         let mut outbox = Outbox::default();
         let mut beat = append(2, 0, 0);
         beat.set_msg_type(MessageType::MsgHeartbeat);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_leader_had_to_say_ends_with_its_leadership() {
+    fn appends_are_dropped_when_the_tenure_ends() {
         let mut outbox = Outbox::default();
         outbox.put(vec![append(2, 5, 1)]);
         assert_eq!(sendable(&mut outbox, 5), []);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_again_is_kept_once() {
+    fn a_repeated_append_is_held_once() {
         let mut outbox = Outbox::default();
         for _ in 0..100 {
             outbox.put(vec![append(2, 5, 3), append(3, 5, 3)]);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_again_with_more_entries_is_not_put_off_by_them() {
+    fn a_longer_repeat_does_not_delay_a_held_append() {
         let mut outbox = Outbox::default();
         for more in 1..100 {
             outbox.put(vec![append(2, 5, more)]);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_for_witnesses() {
+    fn nothing_is_sent_to_witnesses() {
         let mut outbox = Outbox::default();
         outbox.put(vec![append(1 << 63 | 1, 5, 1)]);
         assert!(outbox.is_empty());

@@ -142,7 +142,7 @@ fn in_session(index: u64, session: u64, sequence: u64, data: &'static [u8]) -> A
 }
 
 #[test]
-fn a_batch_ends_where_it_is_enough_and_the_next_one_goes_on_behind_it() {
+fn a_batch_can_end_early_and_the_next_one_continues_it() {
     let (mut applier, durable) = fresh();
     let mut entries = (1..=5).map(|index| plain(index, b"x"));
     for applied in [2, 4, 5] {
@@ -276,7 +276,7 @@ fn a_restored_snapshot_carries_the_sessions_and_their_answers() {
 }
 
 #[test]
-fn a_damaged_cut_or_mislabelled_snapshot_leaves_the_old_state_in_force() {
+fn a_corrupt_truncated_or_mislabelled_snapshot_leaves_the_old_state() {
     let (mut applier, last) = with_sessions();
     let chunks = chunks_of(applier.snapshot().expect("snapshot"));
     let (mut heir, _) = fresh();

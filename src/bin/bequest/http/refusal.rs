@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_sent_to_an_unknown_leader_or_round_in_a_circle() {
+    fn no_redirect_goes_to_an_unknown_leader_or_to_this_node() {
         for leader in [None, leader(1, "10.0.0.1:80"), leader(2, "")] {
             let refusal = Refusal::of_read(ReadError::NotLeader { leader }, 1, "/kv/a");
             assert_eq!(refusal, Refusal::NoLeader);
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unknown_outcome_is_told_as_unknown() {
+    fn only_an_unknown_outcome_is_reported_as_unknown() {
         let status = |error| Refusal::of_proposal(error, 1, "/").into_response().status();
         assert_eq!(status(ProposeError::Unknown), StatusCode::GATEWAY_TIMEOUT);
         assert_eq!(status(ProposeError::Busy { reason: "wal" }), StatusCode::SERVICE_UNAVAILABLE);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_told_in_hexadecimal() {
+    fn binary_values_are_reported_in_hexadecimal() {
         let body = Refusal::Conflict { current: Some(vec![0xff, 0x0a].into()) }.body();
         assert_eq!(body["current_hex"], "ff0a");
         assert_eq!(Refusal::Conflict { current: None }.body()["current"], Value::Null);

@@ -44,7 +44,7 @@ fn a_superseded_register_is_not_lost_and_an_older_one_is() {
 }
 
 #[test]
-fn a_stale_read_is_counted_and_told() {
+fn a_stale_read_is_counted_and_reported() {
     let ledger = ledger();
     let old = write(&ledger, 0, 1);
     let new = write(&ledger, 0, 1);

@@ -336,7 +336,7 @@ async fn an_honest_world_passes_every_step() {
 }
 
 #[tokio::test]
-async fn register_writes_lost_after_both_disks_were_are_found() {
+async fn register_writes_lost_with_both_disks_are_found() {
     let summary = run(Defect::AcknowledgesForNothing, "f").await;
     assert!(summary.totals.lost > 0, "{}", summary.last_line());
     assert!(!summary.succeeded());

@@ -26,7 +26,7 @@ impl StateMachine for Stuck {
 }
 
 #[test]
-fn a_machine_that_comes_back_when_its_threads_are_gone_ends_and_answers_nobody() {
+fn a_machine_that_returns_after_its_pool_is_dropped_stops_and_closes_its_queue() {
     let gate = Arc::<Mutex<()>>::default();
     let closed = gate.lock().expect("no panic");
     let (inbox, _inputs) = inbox();
@@ -54,7 +54,7 @@ fn a_machine_that_comes_back_when_its_threads_are_gone_ends_and_answers_nobody()
 }
 
 #[test]
-fn a_restore_that_ends_when_its_threads_are_gone_ends_the_machine() {
+fn a_restore_that_outlives_the_pool_stops_the_machine() {
     let (inbox, _inputs) = inbox();
     let pool = Machines::start(2).expect("threads");
     let started = Machine::start(&pool, GROUP, "bench", Box::new(Register::default()), None, inbox).expect("a thread");
@@ -69,7 +69,7 @@ fn a_restore_that_ends_when_its_threads_are_gone_ends_the_machine() {
 }
 
 #[test]
-fn a_machine_that_does_not_come_back_holds_up_no_other() {
+fn a_blocked_machine_does_not_block_others() {
     let gate = Arc::<Mutex<()>>::default();
     let closed = gate.lock().expect("no panic");
     let pool = Machines::start(2).expect("threads");
@@ -105,7 +105,7 @@ fn a_machine_that_does_not_come_back_holds_up_no_other() {
 }
 
 #[test]
-fn jobs_are_done_in_their_order_whoever_gives_them_and_however_many_groups_there_are() {
+fn jobs_run_in_order_with_several_submitters_and_many_groups() {
     const GROUPS: u32 = 50;
     const ENTRIES: u64 = 300;
     let pool = Machines::start(4).expect("threads");

@@ -435,7 +435,7 @@ fn run(seed: u64, seen: &mut Seen) {
 }
 
 #[test]
-fn the_simulated_disk_and_the_real_store_give_the_same_answers_after_deaths_and_losses_of_power() {
+fn the_simulated_disk_matches_the_real_store_after_crashes_and_power_losses() {
     let mut seen = Seen::default();
     for seed in 0..4 {
         run(seed, &mut seen);

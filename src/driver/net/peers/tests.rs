@@ -141,7 +141,7 @@ fn a_pair_of_nodes_has_one_link_that_carries_messages_both_ways_in_order() {
 }
 
 #[test]
-fn a_dead_process_is_known_by_both_kinds_of_peers_once() {
+fn a_crash_is_reported_once_whichever_peer_dialed() {
     for lower_dies in [true, false] {
         let (low, high) = pair();
         let (dead, survivor, id) = if lower_dies { (low, high, 1) } else { (high, low, 2) };
@@ -176,7 +176,7 @@ fn a_process_whose_lifeline_ended_is_dead_however_alive_its_link_seems() {
 }
 
 #[test]
-fn a_lifeline_that_ends_and_answers_again_is_no_death_and_is_watched_on() {
+fn a_lifeline_that_closes_and_answers_again_is_no_crash_and_stays_watched() {
     for (lifeline, watched, watching, id) in watched_pairs() {
         drop(answer(&lifeline, NONCE));
         let connection = answer(&lifeline, NONCE);
@@ -202,7 +202,7 @@ fn a_port_where_another_process_answers_is_no_lifeline() {
 }
 
 #[test]
-fn a_link_that_ends_between_living_processes_comes_back_and_nobody_is_called_dead() {
+fn a_broken_link_between_live_processes_reconnects_without_a_crash_report() {
     let (low, high) = pair();
     // A network fault: the connection breaks, but both processes are alive.
     low.peers.close(NodeId(2), low.peers.table().get_mut(&NodeId(2)).expect("linked"));
@@ -296,7 +296,7 @@ fn a_probe_finds_the_process_that_listens_registered_or_not() {
 }
 
 #[test]
-fn strangers_are_closed_counted_and_harm_no_link() {
+fn invalid_connections_are_closed_and_counted_and_harm_no_link() {
     let (low, high) = pair();
     let damaged = {
         let mut frame = BytesMut::new();

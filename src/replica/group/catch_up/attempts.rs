@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_that_begins_anew_gets_on_only_where_it_comes_further_than_before() {
+    fn a_restarted_read_makes_progress_only_beyond_its_earlier_attempts() {
         let moves = |passes: &Passes, index| {
             passes.progress(Reach { index, requests: 5 }) != passes.progress(Reach { index, requests: 6 })
         };

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zookeeper_that_stands_still_for_a_moment_silences_no_leader() {
+    fn a_brief_zookeeper_stall_silences_no_leader() {
         let [timeout, pause] = [150, 500].map(Duration::from_millis);
         assert!(!is_stall(pause, pause, timeout, false));
         assert!(!is_stall(pause, pause, timeout, true));

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_does_not_get_on_is_told() {
+    fn a_snapshot_without_progress_is_reported() {
         let mut schedule = Schedule::default();
         schedule.started(at(10));
         assert_eq!(schedule.problem(at(69)), None);

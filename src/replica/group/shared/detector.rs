@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_whose_beats_are_uneven_is_doubted_later_and_its_vacant_ballot_taken_as_early_as_any() {
+    fn jitter_delays_suspicion_but_not_the_seal_of_a_vacant_ballot() {
         let (mut env, detector) = (env(0), FailureDetector::default());
         let peer = env.facts.peers.entry(NodeId(1)).or_default();
         (0..9).for_each(|beat| peer.pace.beat(at(beat * 140), env.config.beat, env.config.election_timeout));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn patience_ends_with_time_also_for_who_leads_all_the_while() {
+    fn an_extended_timeout_decays_even_on_a_leader() {
         let mut detector = FailureDetector { flaps: 4, decay_at: at(24_000), ..FailureDetector::default() };
         for (millis, factor) in [(23_000, 16), (300_000, 1)] {
             detector.decay(&env(millis).context());
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_out_of_sight_may_be_late_with_an_answer_but_not_with_three() {
+    fn an_unreachable_leader_may_miss_one_probe_but_not_three() {
         use Verdict::{Leading, Silent};
         let mut detector = FailureDetector::default();
         for verdict in [Leading, Silent, Silent, Leading, Silent, Silent] {
