@@ -1,7 +1,7 @@
-//! Queues between the node's threads, whose receivers sleep as soon as there is nothing.
+//! Queues between the node's threads, whose receivers sleep as soon as the queue is empty.
 //!
-//! crossbeam's own blocking calls yield the processor a dozen times before they sleep. With several threads that wait for each
-//! other's small jobs, on the few cores that they share with ZooKeeper's, that took more time than the jobs themselves.
+//! crossbeam's blocking calls yield the processor a dozen times before they sleep. With several threads that exchange
+//! small jobs, on a few cores that they share with ZooKeeper, that costs more than the jobs themselves.
 
 use std::sync::atomic::{
     fence, AtomicUsize,
@@ -11,21 +11,21 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use crossbeam_channel::{RecvError, SendError, TryRecvError};
 
-/// A new queue without a bound: what is put in is bounded by who does it.
+/// Creates an unbounded queue. Its senders must limit what they have in flight.
 pub(crate) fn queue<T>() -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = crossbeam_channel::unbounded();
     let sleepers = Arc::<Sleepers>::default();
     (Sender { queue: sender, end: End(sleepers.clone()) }, Receiver { queue: receiver, sleepers })
 }
 
-/// Puts things into a queue. Clones share it.
+/// The sending end of a queue. Clones share the queue.
 pub(crate) struct Sender<T> {
-    // Dropped in this order: who is woken by the end must find that there is nobody left.
+    // The drop order matters: a receiver that `end` wakes must find the channel disconnected.
     queue: crossbeam_channel::Sender<T>,
     end: End,
 }
 
-/// Takes things out of a queue, each once. Clones share it.
+/// The receiving end of a queue. Clones share the queue, and each item goes to one of them.
 pub(crate) struct Receiver<T> {
     queue: crossbeam_channel::Receiver<T>,
     sleepers: Arc<Sleepers>,
@@ -33,32 +33,33 @@ pub(crate) struct Receiver<T> {
 
 struct End(Arc<Sleepers>);
 
-/// Receivers that found nothing.
+/// The receivers that wait on an empty queue.
 #[derive(Default)]
 struct Sleepers {
-    /// How many there are.
+    /// Their number.
     count: Mutex<usize>,
-    /// How many of them nobody has called since they last poll_pending, or more. Changed by who holds the count.
-    uncalled: AtomicUsize,
-    call: Condvar,
+    /// An upper bound on those that have not been notified since they last checked the queue. Written only under the
+    /// lock.
+    unnotified: AtomicUsize,
+    wakeup: Condvar,
 }
 
 impl<T> Sender<T> {
-    /// Puts something in; gives it back if no receiver is left.
+    /// Sends an item, or returns it if no receiver is left.
     pub(crate) fn send(&self, item: T) -> Result<(), SendError<T>> {
         self.queue.send(item)?;
-        self.end.0.call_one();
+        self.end.0.wake_one();
         Ok(())
     }
 }
 
 impl<T> Receiver<T> {
-    /// Takes what is there.
+    /// Takes an item without blocking.
     pub(crate) fn try_recv(&self) -> Result<T, TryRecvError> {
         self.queue.try_recv()
     }
 
-    /// Waits for something, or until no sender is left.
+    /// Blocks until an item arrives, or no sender is left.
     pub(crate) fn recv(&self) -> Result<T, RecvError> {
         if let Ok(item) = self.try_recv() {
             return Ok(item);
@@ -67,18 +68,18 @@ impl<T> Receiver<T> {
         let mut count = sleepers.lock();
         *count += 1;
         let result = loop {
-            sleepers.uncalled.store((sleepers.uncalled.load(Relaxed) + 1).min(*count), Relaxed);
-            // Either whoever puts something in sees this, or it is seen by the look that follows.
+            sleepers.unnotified.store((sleepers.unnotified.load(Relaxed) + 1).min(*count), Relaxed);
+            // Either the sender sees this store, or the `try_recv` below sees its item.
             fence(SeqCst);
             match self.queue.try_recv() {
                 Ok(item) => break Ok(item),
                 Err(TryRecvError::Disconnected) => break Err(RecvError),
                 Err(TryRecvError::Empty) => {}
             }
-            count = sleepers.call.wait(count).unwrap_or_else(PoisonError::into_inner);
+            count = sleepers.wakeup.wait(count).unwrap_or_else(PoisonError::into_inner);
         };
         *count -= 1;
-        sleepers.uncalled.store(sleepers.uncalled.load(Relaxed).min(*count), Relaxed);
+        sleepers.unnotified.store(sleepers.unnotified.load(Relaxed).min(*count), Relaxed);
         result
     }
 }
@@ -88,29 +89,29 @@ impl Sleepers {
         self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Calls one of them, if not each has been called already.
-    fn call_one(&self) {
+    /// Wakes one receiver, unless all have already been notified.
+    fn wake_one(&self) {
         fence(SeqCst);
-        if self.uncalled.load(Relaxed) == 0 {
+        if self.unnotified.load(Relaxed) == 0 {
             return;
         }
-        // Who is about to sleep holds the count until it does.
+        // A receiver holds the lock until it sleeps, so it cannot miss this notification.
         let count = self.lock();
-        let uncalled = self.uncalled.load(Relaxed);
-        if uncalled > 0 {
-            self.uncalled.store(uncalled - 1, Relaxed);
-            // Or who is called would only wake to wait for it.
+        let unnotified = self.unnotified.load(Relaxed);
+        if unnotified > 0 {
+            self.unnotified.store(unnotified - 1, Relaxed);
+            // Unlock first, or the receiver would wake only to wait for the lock.
             drop(count);
-            self.call.notify_one();
+            self.wakeup.notify_one();
         }
     }
 }
 
 impl Drop for End {
     fn drop(&mut self) {
-        // If this was the last sender, they are to find that out.
+        // If this was the last sender, the receivers must notice the disconnection.
         let _count = self.0.lock();
-        self.0.call.notify_all();
+        self.0.wakeup.notify_all();
     }
 }
 
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_put_in_is_taken_out_once_however_many_sleep() {
+    fn each_item_is_received_once_with_several_receivers() {
         const EACH: u64 = 20_000;
         let (sender, receiver) = queue();
         let takers: Vec<_> = (0..3)
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn one_thing_at_a_time_never_leaves_its_receiver_asleep() {
+    fn a_single_item_always_wakes_its_receiver() {
         let (ask, asked) = queue();
         let (answer, answered) = queue();
         let other = std::thread::spawn(move || {

@@ -1,7 +1,7 @@
-//! How two nodes find out that they belong together, before anything else is said.
+//! The handshake, in which two nodes check each other's protocol version, cluster and ID before any other message.
 //!
-//! The dialer sends a [`Hello`], the listener answers with a [`Welcome`]. A probe ends there: whoever may come learns
-//! which process listens. A link goes on only if the welcome does not refuse.
+//! The dialer sends a [`Hello`], and the listener answers with a [`Welcome`]. A probe ends there: anyone may learn
+//! which process is listening. A link continues only if the welcome does not refuse it.
 
 use bequest_recovery::record::Uuid;
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use prost::Message;
 use super::frame::FrameError;
 use crate::replica::event::{Incarnation, NodeId};
 
-/// Version of everything that is said between nodes. Nodes of different versions do not talk.
+/// The version of the peer protocol. Nodes with different versions do not link.
 pub(crate) const PEER_PROTOCOL: u32 = 2;
 
-/// Bytes of a hello or welcome: what a stranger can make this node allocate.
+/// The maximum size of a hello or welcome, which bounds what an unidentified client can make this node allocate.
 pub(crate) const HANDSHAKE_BYTES_MAX: usize = 1024;
 
 /// How earlier releases refuse a link from a node with a lower ID.
@@ -21,7 +21,7 @@ pub(crate) const ONLY_HIGHER_DIALS: &str = "the lower node is dialed, it does no
 
 const MAGIC: u64 = u64::from_le_bytes(*b"bequest\0");
 
-/// What the dialer says.
+/// The dialer's message.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Hello {
     #[prost(fixed64, tag = "1")]
@@ -40,12 +40,12 @@ pub(crate) struct Hello {
     nonce: u64,
     #[prost(bool, tag = "8")]
     probe: bool,
-    // The port of the node's lifeline; 0 where it has none.
+    // The port of the node's lifeline, or 0 if it has none.
     #[prost(uint32, tag = "9")]
     lifeline: u32,
 }
 
-/// What the listener answers.
+/// The listener's response.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Welcome {
     #[prost(fixed64, tag = "1")]
@@ -60,7 +60,7 @@ pub(crate) struct Welcome {
     incarnation: u64,
     #[prost(fixed64, tag = "6")]
     nonce: u64,
-    // Why there will be no link; empty where there is one.
+    // Why the link is refused. Empty if it is accepted.
     #[prost(string, tag = "7")]
     refused: String,
     // As in the hello.
@@ -68,7 +68,7 @@ pub(crate) struct Welcome {
     lifeline: u32,
 }
 
-/// Where a process can be watched, and the nonce by which it is known there.
+/// The port of a process's lifeline, and the nonce that identifies the process there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lifeline {
     pub(crate) port: u16,
@@ -76,20 +76,20 @@ pub(crate) struct Lifeline {
 }
 
 impl Lifeline {
-    fn told(port: u32, nonce: u64) -> Option<Self> {
+    fn announced(port: u32, nonce: u64) -> Option<Self> {
         let port = u16::try_from(port).ok().filter(|port| *port != 0)?;
         Some(Self { port, nonce })
     }
 }
 
-/// Who a node is: what it may say once it is registered.
+/// The identity that a node presents once it is registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) cluster: Uuid,
     pub(crate) incarnation: Incarnation,
 }
 
-/// Why two nodes do not talk.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
     #[error(transparent)]
@@ -107,7 +107,7 @@ pub(crate) enum HandshakeError {
 }
 
 impl HandshakeError {
-    /// Whether the connection was actively ended or never was, rather than answered.
+    /// Whether the other side sent something that is not a valid handshake for this node.
     pub(crate) fn is_bad_frame(&self) -> bool {
         match self {
             Self::Frame(error) => error.is_bad_frame(),
@@ -118,7 +118,7 @@ impl HandshakeError {
 }
 
 impl Hello {
-    /// Reads what a frame carries.
+    /// Decodes a frame's payload, and checks the magic number.
     pub(crate) fn decode_checked(payload: Bytes) -> Result<Self, HandshakeError> {
         let hello = Self::decode(payload).map_err(|_| HandshakeError::Stranger("handshake malformed"))?;
         if hello.magic != MAGIC {
@@ -141,13 +141,13 @@ impl Hello {
         }
     }
 
-    /// Says where this process' lifeline is, if it has one.
+    /// Adds the port of this process's lifeline, if it has one.
     pub(crate) fn with_lifeline(self, port: Option<u16>) -> Self {
         Self { lifeline: port.map_or(0, u32::from), ..self }
     }
 
     pub(crate) fn lifeline(&self) -> Option<Lifeline> {
-        Lifeline::told(self.lifeline, self.nonce)
+        Lifeline::announced(self.lifeline, self.nonce)
     }
 
     pub(crate) fn probe(me: NodeId, nonce: u64) -> Self {
@@ -166,7 +166,8 @@ impl Hello {
         Incarnation(self.incarnation)
     }
 
-    /// Why a listener does not want this link, by what does not change between two hellos.
+    /// Why the listener refuses this link, if it does. The incarnation is checked separately, against the current
+    /// links.
     pub(crate) fn objection(&self, me: NodeId, identity: Option<Identity>) -> Option<&'static str> {
         let Some(identity) = identity else {
             return Some("not registered yet");
@@ -186,7 +187,7 @@ impl Hello {
 }
 
 impl Welcome {
-    /// Reads what a frame carries.
+    /// Decodes a frame's payload, and checks the magic number.
     pub(crate) fn decode_checked(payload: Bytes) -> Result<Self, HandshakeError> {
         let welcome = Self::decode(payload).map_err(|_| HandshakeError::Stranger("handshake malformed"))?;
         if welcome.magic != MAGIC {
@@ -208,23 +209,23 @@ impl Welcome {
         }
     }
 
-    /// Says where this process' lifeline is, if it has one.
+    /// Adds the port of this process's lifeline, if it has one.
     pub(crate) fn with_lifeline(self, port: Option<u16>) -> Self {
         Self { lifeline: port.map_or(0, u32::from), ..self }
     }
 
     pub(crate) fn lifeline(&self) -> Option<Lifeline> {
-        Lifeline::told(self.lifeline, self.nonce)
+        Lifeline::announced(self.lifeline, self.nonce)
     }
 
     pub(crate) fn nonce(&self) -> u64 {
         self.nonce
     }
 
-    /// The incarnation that a link goes to, if there is one.
+    /// Checks that the expected peer has accepted the link, and returns its incarnation.
     pub(crate) fn accept(&self, peer: NodeId, identity: Identity) -> Result<Incarnation, HandshakeError> {
         if !self.refused.is_empty() {
-            // Whatever the other side wrote goes to the log: no more than a line of it.
+            // This untrusted text is logged, so limit its length.
             return Err(HandshakeError::Refused(self.refused.chars().take(100).collect()));
         }
         if self.version != PEER_PROTOCOL {
@@ -245,10 +246,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lifeline_is_told_with_its_nonce_and_an_impossible_port_is_none() {
-        let told = |port| Hello { lifeline: port, ..Hello::probe(NodeId(2), 5) }.lifeline();
-        assert_eq!(told(7003), Some(Lifeline { port: 7003, nonce: 5 }));
-        assert_eq!([told(0), told(1 << 16), told(u32::MAX)], [None; 3]);
+    fn a_lifeline_is_announced_with_its_nonce_unless_its_port_is_invalid() {
+        let announced = |port| Hello { lifeline: port, ..Hello::probe(NodeId(2), 5) }.lifeline();
+        assert_eq!(announced(7003), Some(Lifeline { port: 7003, nonce: 5 }));
+        assert_eq!([announced(0), announced(1 << 16), announced(u32::MAX)], [None; 3]);
         let welcome = Welcome::new(NodeId(1), 6, None, None).with_lifeline(Some(7004));
         let welcome = Welcome::decode_checked(welcome.encode_to_vec().into()).expect("a welcome");
         assert_eq!(welcome.lifeline(), Some(Lifeline { port: 7004, nonce: 6 }));

@@ -1,7 +1,8 @@
-//! Polls what was woken while it was polled again, before its thread asks the system for news.
+//! Re-polls a future that was woken during its own poll, skipping the reactor's system calls.
 //!
-//! On the core's thread one thing leads to the next: an answer of ZooKeeper's to a turn of the core, and that to a request. Its
-//! executor would look at all sockets and timers in between, five system calls each time, of which most find nothing.
+//! On the core's thread, one event causes the next: a response from ZooKeeper causes a turn of the core, and that
+//! causes a request. Between them the executor would check all sockets and timers, with five system calls that mostly
+//! find nothing.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,35 +10,35 @@ use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// Polls in a row. Where there is always more to do, the second one ends a turn of the core (`raft.rs`).
+/// The maximum number of consecutive polls. Under constant load, the second one ends a turn of the core (`raft.rs`).
 const POLLS_MAX: usize = 2;
 
-/// The future, polled as often as that may help.
+/// A future that is polled again at once if it was woken during its poll.
 pub(crate) struct Eager<F> {
     future: Pin<Box<F>>,
-    bell: Arc<Bell>,
+    inner: Arc<InnerWaker>,
     waker: Waker,
 }
 
-/// Who calls for the future's next poll.
+/// The waker of the inner future, which records wake-ups.
 #[derive(Default)]
-struct Bell {
+struct InnerWaker {
     state: AtomicU8,
-    /// Whoever polls.
+    /// The executor's waker.
     outer: Mutex<Option<Waker>>,
 }
 
-/// Nobody polls: who rings wakes whoever does.
+/// No poll is running, so a wake-up must be passed on to the executor.
 const IDLE: u8 = 0;
-const POLLED: u8 = 1;
-/// Rung, and not polled since.
-const RUNG: u8 = 2;
+const POLLING: u8 = 1;
+/// Woken, and not polled since.
+const WOKEN: u8 = 2;
 
 impl<F: Future> Eager<F> {
     pub(crate) fn new(future: F) -> Self {
-        let bell = Arc::<Bell>::default();
-        let waker = bell.clone().into();
-        Self { future: Box::pin(future), bell, waker }
+        let inner = Arc::<InnerWaker>::default();
+        let waker = inner.clone().into();
+        Self { future: Box::pin(future), inner, waker }
     }
 }
 
@@ -45,25 +46,25 @@ impl<F: Future> Future for Eager<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { future, bell, waker } = &mut *self;
-        bell.answer_to(cx.waker());
+        let Self { future, inner, waker } = &mut *self;
+        inner.set_outer(cx.waker());
         for _ in 0..POLLS_MAX {
-            bell.state.swap(POLLED, SeqCst);
+            inner.state.swap(POLLING, SeqCst);
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(waker)) {
                 return Poll::Ready(output);
             }
-            if bell.state.compare_exchange(POLLED, IDLE, SeqCst, SeqCst).is_ok() {
+            if inner.state.compare_exchange(POLLING, IDLE, SeqCst, SeqCst).is_ok() {
                 return Poll::Pending;
             }
         }
-        // It stays rung: nobody needs to wake who polls again.
+        // The state stays at woken, so further wake-ups do not disturb the executor before its next poll.
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 }
 
-impl Bell {
-    fn answer_to(&self, waker: &Waker) {
+impl InnerWaker {
+    fn set_outer(&self, waker: &Waker) {
         let mut outer = self.outer.lock().unwrap_or_else(PoisonError::into_inner);
         if !outer.as_ref().is_some_and(|outer| outer.will_wake(waker)) {
             *outer = Some(waker.clone());
@@ -71,13 +72,13 @@ impl Bell {
     }
 }
 
-impl Wake for Bell {
+impl Wake for InnerWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.state.swap(RUNG, SeqCst) == IDLE {
+        if self.state.swap(WOKEN, SeqCst) == IDLE {
             if let Some(outer) = &*self.outer.lock().unwrap_or_else(PoisonError::into_inner) {
                 outer.wake_by_ref();
             }
@@ -100,13 +101,14 @@ mod tests {
         }
     }
 
-    /// Polls a future that rings for itself so many times; returns how often it was polled, and who polls was woken.
-    fn polled(rings: usize) -> (usize, usize) {
+    /// Polls a future that wakes itself this many times. Returns the numbers of its polls and of the executor's
+    /// wake-ups.
+    fn polled(self_wakes: usize) -> (usize, usize) {
         let mut polls = 0;
         let calls = Arc::<Calls>::default();
         let future = std::future::poll_fn(|cx| {
             polls += 1;
-            if polls <= rings {
+            if polls <= self_wakes {
                 cx.waker().wake_by_ref();
             }
             Poll::<()>::Pending
@@ -118,14 +120,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_woken_while_polled_is_polled_again_but_not_for_ever() {
+    fn a_future_that_wakes_itself_is_polled_again_up_to_a_limit() {
         assert_eq!(polled(0), (1, 0));
         assert_eq!(polled(1), (2, 0));
         assert_eq!(polled(9), (POLLS_MAX, 1));
     }
 
     #[test]
-    fn whoever_rings_from_another_thread_is_heard_whenever_it_is() {
+    fn no_wake_up_from_another_thread_is_lost() {
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let other =
             std::thread::spawn(move || (0..100_000).for_each(|number| sender.send(number).expect("it is read")));

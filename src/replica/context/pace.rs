@@ -1,19 +1,19 @@
-//! How evenly a peer's beats arrive, and so what silence means nothing yet.
+//! Estimates the jitter of a peer's heartbeats, and extends the timeout to cover it.
 //!
-//! A node whose processors have much else to do sends and takes its beats late. A fixed timeout would take it for dead while it works
-//! hardest, and its successor would do no better.
+//! A node with busy processors sends and receives heartbeats late. A fixed timeout would declare it dead just when it
+//! works hardest, and the next leader would do no better.
 
 use std::time::Duration;
 
 use crate::replica::event::Now;
 
-/// How many steps patience has for each election timeout: all groups plan anew when it changes.
+/// The timeout's steps per election timeout. They are coarse, because each change makes all groups reschedule.
 const STEPS: u32 = 2;
-/// A longer silence counts as so many election timeouts: one pause of the whole process must not be remembered for long.
+/// The cap on a sample, in election timeouts, so that one pause of the whole process is soon forgotten.
 const SAMPLE_MAX: u32 = 2;
 
-/// Smoothed time between two beats and its deviation: what RFC 6298 does for round trips, and Bertier, Marin and Sens (2002) for failure
-/// detectors.
+/// The smoothed interval between heartbeats, and its deviation. RFC 6298 uses this estimator for round trips, and
+/// Bertier, Marin and Sens (2002) for failure detectors.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pace {
     last: Now,
@@ -22,15 +22,15 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Beats are to be expected from now on; what was before the first is no silence.
+    /// Starts to expect heartbeats. The time before this does not count as a gap.
     pub(crate) fn begin(&mut self, now: Now) {
         self.last = now;
     }
 
-    /// A beat arrived.
+    /// Records a heartbeat.
     pub(crate) fn beat(&mut self, now: Now, beat: Duration, election_timeout: Duration) {
         let gap = now.since(self.last).min(election_timeout * SAMPLE_MAX);
-        // Late beats come together with those behind them.
+        // A late heartbeat arrives in a burst with those behind it, which are no samples.
         if gap < beat / 2 {
             return;
         }
@@ -39,11 +39,11 @@ impl Pace {
         self.mean = (self.mean * 7 + gap) / 8;
     }
 
-    /// How long such beats are to be waited for at least, in steps.
-    pub(crate) fn patience(&self, election_timeout: Duration) -> Duration {
+    /// The timeout that covers this jitter, rounded up to a step: from one to four election timeouts.
+    pub(crate) fn timeout(&self, election_timeout: Duration) -> Duration {
         let late = self.mean + self.deviation * 4;
         let (step, most) = (election_timeout / STEPS, election_timeout * SAMPLE_MAX * 2);
-        (STEPS..=STEPS * SAMPLE_MAX * 2).map(|steps| step * steps).find(|patience| *patience >= late).unwrap_or(most)
+        (STEPS..=STEPS * SAMPLE_MAX * 2).map(|steps| step * steps).find(|timeout| *timeout >= late).unwrap_or(most)
     }
 }
 
@@ -53,31 +53,31 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_millis(150);
 
-    fn patience(gaps: impl IntoIterator<Item = u64>) -> u128 {
+    fn timeout(gaps: impl IntoIterator<Item = u64>) -> u128 {
         let (mut pace, mut now) = (Pace::default(), Now(Duration::from_secs(9)));
         pace.begin(now);
         for gap in gaps {
             now = now + Duration::from_millis(gap);
             pace.beat(now, Duration::from_millis(30), TIMEOUT);
         }
-        pace.patience(TIMEOUT).as_millis()
+        pace.timeout(TIMEOUT).as_millis()
     }
 
     #[test]
-    fn who_beats_late_all_the_time_is_waited_for_longer() {
-        assert!(patience([30, 40, 30, 60, 30, 35].repeat(9)) <= 150);
-        assert!(patience([140, 106, 96, 92, 84, 166, 109, 192]) >= 225);
+    fn persistently_late_heartbeats_extend_the_timeout() {
+        assert!(timeout([30, 40, 30, 60, 30, 35].repeat(9)) <= 150);
+        assert!(timeout([140, 106, 96, 92, 84, 166, 109, 192]) >= 225);
     }
 
     #[test]
     fn one_pause_is_forgotten_within_a_second() {
         let paused = [vec![30; 50], vec![60_000]].concat();
-        assert!(patience(paused.clone()) <= 600);
-        assert!(patience([paused, vec![30; 30]].concat()) <= 150);
+        assert!(timeout(paused.clone()) <= 600);
+        assert!(timeout([paused, vec![30; 30]].concat()) <= 150);
     }
 
     #[test]
-    fn beats_that_come_together_are_one() {
-        assert!(patience([150, 0, 0, 0, 0].repeat(9)) >= 300);
+    fn a_burst_of_heartbeats_counts_as_one() {
+        assert!(timeout([150, 0, 0, 0, 0].repeat(9)) >= 300);
     }
 }

@@ -130,12 +130,12 @@ impl FailureDetector {
 
     /// The election timeout, adjusted for ZooKeeper's latency and for flaps.
     pub(crate) fn timeout(&self, cx: &Context<'_>) -> Duration {
-        Backoff::new(cx.facts.patience(cx.config), TIMEOUT_MAX).delay(self.flaps)
+        Backoff::new(cx.facts.base_timeout(cx.config), TIMEOUT_MAX).delay(self.flaps)
     }
 
     /// How long `holder` may be silent, and how long it may take to answer. This includes its heartbeats' jitter.
     fn silence_timeout(&self, cx: &Context<'_>, holder: NodeId) -> Duration {
-        let jitter = cx.facts.peers.get(&holder).map(|peer| peer.pace.patience(cx.config.election_timeout));
+        let jitter = cx.facts.peers.get(&holder).map(|peer| peer.pace.timeout(cx.config.election_timeout));
         let normal = self.timeout(cx).max(jitter.unwrap_or_default()).min(TIMEOUT_MAX);
         // A holder that has answered a challenge is only unreachable, and flaps show that even this is too short.
         let may_be_fast =
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_whose_beats_are_uneven_is_doubted_later_and_its_vacant_ballot_taken_as_early_as_any() {
+    fn jitter_delays_suspicion_but_not_the_seal_of_a_vacant_ballot() {
         let (mut env, detector) = (env(0), FailureDetector::default());
         let peer = env.facts.peers.entry(NodeId(1)).or_default();
         (0..9).for_each(|beat| peer.pace.beat(at(beat * 140), env.config.beat, env.config.election_timeout));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn patience_ends_with_time_also_for_who_leads_all_the_while() {
+    fn an_extended_timeout_decays_even_on_a_leader() {
         let mut detector = FailureDetector { flaps: 4, decay_at: at(24_000), ..FailureDetector::default() };
         for (millis, factor) in [(23_000, 16), (300_000, 1)] {
             detector.decay(&env(millis).context());
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_out_of_sight_may_be_late_with_an_answer_but_not_with_three() {
+    fn an_unreachable_leader_may_miss_one_probe_but_not_three() {
         use Verdict::{Leading, Silent};
         let mut detector = FailureDetector::default();
         for verdict in [Leading, Silent, Silent, Leading, Silent, Silent] {

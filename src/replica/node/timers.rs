@@ -1,4 +1,4 @@
-//! When each replica is to be ticked, so that a step asks those whose time has come and not all there are.
+//! The timer queue of all replicas, so that a step visits only those that are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,30 +6,30 @@ use std::time::Duration;
 use crate::replica::context::plan::Plan;
 use crate::replica::event::{GroupNumber, Now};
 
-/// Greater than every group's number, to end a range with.
+/// The highest group number, as the upper bound of a range.
 const LAST: GroupNumber = GroupNumber(u32::MAX);
 
-/// The plans of all replicas, by time.
+/// The plans of all replicas, indexed by time.
 #[derive(Debug, Default)]
-pub(super) struct Agenda {
+pub(super) struct TimerQueue {
     plans: BTreeMap<GroupNumber, Plan>,
     timed: BTreeSet<(Now, GroupNumber)>,
     idle: BTreeSet<(Duration, GroupNumber)>,
     resting: BTreeSet<GroupNumber>,
     alone: BTreeSet<(Now, GroupNumber)>,
-    /// How many rest and wake the core all the same.
+    /// The number of blocked replicas that still keep the core waking up.
     waking: usize,
-    /// The step that made the plans.
+    /// The time of the last step.
     stepped: Now,
 }
 
-impl Agenda {
-    /// The step that was made before this one.
+impl TimerQueue {
+    /// Records the time of the step that has just ended.
     pub(super) fn set_stepped(&mut self, now: Now) {
         self.stepped = now;
     }
 
-    /// Puts a plan in the place of the replica's former one.
+    /// Replaces the replica's plan.
     pub(super) fn set(&mut self, group: GroupNumber, plan: Plan) {
         let before = self.plans.insert(group, plan);
         if before == Some(plan) {
@@ -73,7 +73,7 @@ impl Agenda {
         }
     }
 
-    /// From when on the replica is ticked, as planned in the last step.
+    /// The time from which the replica is due, as planned in the last step.
     pub(super) fn from(&self, group: GroupNumber) -> Now {
         match self.plans.get(&group) {
             Some(Plan::Tick { at, idle }) => idle.map_or(*at, |idle| (self.stepped + idle).min(*at)),
@@ -82,7 +82,7 @@ impl Agenda {
         }
     }
 
-    /// Who is to be ticked now, ascending. `touched`: whom something happened to in this step.
+    /// The groups to tick now, in ascending order. `touched` holds those that received an event in this step.
     pub(super) fn due(&self, now: Now, touched: &BTreeSet<GroupNumber>) -> Vec<GroupNumber> {
         let gap = now.since(self.stepped);
         let timed = self.timed.range(..=(now, LAST)).map(|(_, group)| *group);
@@ -95,12 +95,12 @@ impl Agenda {
         due
     }
 
-    /// Everybody who rests though its time has come.
+    /// The blocked replicas that would otherwise be due.
     pub(super) fn resting(&self, now: Now) -> impl Iterator<Item = GroupNumber> + '_ {
         self.resting.iter().copied().filter(move |group| self.from(*group) <= now)
     }
 
-    /// When to be woken; that may be over already.
+    /// When the core must wake up next. That time may have passed.
     pub(super) fn wake_at(&self) -> Option<Now> {
         let timed = self.timed.first().map(|(at, _)| *at);
         let idle = self.idle.first().map(|(idle, _)| self.stepped + *idle);
@@ -132,7 +132,7 @@ mod tests {
         }
     }
 
-    /// As if each replica were asked.
+    /// The naive model: whether one plan is due.
     fn asked(plan: Plan, now: Now, stepped: Now, touched: bool) -> bool {
         match plan {
             Plan::Tick { at, idle } => at <= now || idle.is_some_and(|idle| now.since(stepped) >= idle),
@@ -141,30 +141,30 @@ mod tests {
     }
 
     #[test]
-    fn an_agenda_names_whom_a_look_at_every_plan_would() {
+    fn the_timer_queue_agrees_with_a_scan_of_all_plans() {
         let mut random = Random::new(7);
         for _ in 0..200 {
-            let (mut agenda, mut plans) = (Agenda::default(), BTreeMap::new());
+            let (mut timers, mut plans) = (TimerQueue::default(), BTreeMap::new());
             let mut now = 0;
             for _ in 0..60 {
                 let stepped = at(now);
                 now += random.next() % 25;
                 let touched: BTreeSet<_> =
                     (0..12).map(GroupNumber).filter(|_| random.next().is_multiple_of(4)).collect();
-                let due = agenda.due(at(now), &touched);
+                let due = timers.due(at(now), &touched);
                 let all = plans.iter().filter(|(group, plan)| asked(**plan, at(now), stepped, touched.contains(group)));
                 assert_eq!(due, all.map(|(group, _)| *group).collect::<Vec<_>>());
                 for group in touched.into_iter().chain(due) {
                     let plan = some_plan(&mut random, now);
-                    agenda.set(group, plan);
+                    timers.set(group, plan);
                     plans.insert(group, plan);
                 }
-                agenda.set_stepped(at(now));
+                timers.set_stepped(at(now));
                 let wakes = plans.values().filter_map(|plan| match *plan {
                     Plan::Tick { at: time, idle } => Some(idle.map_or(time, |idle| time.min(at(now) + idle))),
                     Plan::Rest { wakes, .. } => wakes.then_some(at(now)),
                 });
-                assert_eq!(agenda.wake_at(), wakes.min());
+                assert_eq!(timers.wake_at(), wakes.min());
             }
         }
     }
