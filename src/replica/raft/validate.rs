@@ -9,7 +9,7 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{EntryType, Message, MessageType};
 
-use super::engine::Engine;
+use super::engine::{is_witness, Engine};
 use super::log::from_raft;
 use crate::replica::event::NodeId;
 
@@ -53,6 +53,10 @@ pub(crate) fn judge(message: &Message, peer: NodeId, own: NodeId, engine: &Engin
     // Terms come from the ballot alone. A term it does not show yet is never believed from a peer.
     if message.term > holder.term && !planted!(TermsFromPeers) {
         return Judgement::Ahead;
+    }
+    // W1: a peer states its own ID in the handshake, and must not be able to acknowledge entries as a witness.
+    if is_witness(message.from) {
+        return Judgement::Drop;
     }
     let last = engine.last();
     let fits = match message.get_msg_type() {
@@ -119,4 +123,27 @@ fn entries_fit(message: &Message) -> bool {
             && entry.get_entry_type() == EntryType::EntryNormal
             && entry.data.len() + entry.context.len() <= ENTRY_BYTES_MAX
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use bequest_recovery::entry::Position;
+
+    use super::*;
+    use crate::replica::event::Entries;
+    use crate::replica::raft::engine::conf_state;
+    use crate::replica::raft::log::Log;
+
+    #[test]
+    fn a_peer_with_the_id_of_a_witness_acknowledges_nothing() {
+        let (own, peer) = (NodeId(1), NodeId(2));
+        let voters = conf_state(&[own, peer]);
+        let engine = Engine::new(own, Log::new(Entries::new(Position::START), voters.clone()), 1, 0, 0);
+        for from in voters.voters.into_iter().filter(|id| *id != own.0) {
+            let mut response = Message { from, to: own.0, term: 1, ..Message::default() };
+            response.set_msg_type(MessageType::MsgAppendResponse);
+            let judgement = judge(&response, NodeId(from), own, &engine, Holder { term: 1, node: own.0 });
+            assert_eq!(judgement, if from == peer.0 { Judgement::Step } else { Judgement::Drop }, "from={from}");
+        }
+    }
 }
