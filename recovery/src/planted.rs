@@ -20,7 +20,7 @@ macro_rules! planted {
 }
 
 #[cfg(planted)]
-pub use chosen::{choose, is_chosen, Bug};
+pub use chosen::{choose, is_any_chosen, is_chosen, Bug};
 
 #[cfg(planted)]
 mod chosen {
@@ -183,11 +183,18 @@ mod chosen {
 
     thread_local! {
         static CHOSEN: [Cell<bool>; Bug::ALL.len()] = const { [const { Cell::new(false) }; Bug::ALL.len()] };
+        static ANY_CHOSEN: Cell<bool> = const { Cell::new(false) };
     }
 
     /// Plants these bugs in everything this thread does from now on, and no other.
     pub fn choose(bugs: &[Bug]) {
         CHOSEN.with(|chosen| Bug::ALL.iter().for_each(|bug| chosen[*bug as usize].set(bugs.contains(bug))));
+        ANY_CHOSEN.set(!bugs.is_empty());
+    }
+
+    /// Whether any bug is injected on this thread.
+    pub fn is_any_chosen() -> bool {
+        ANY_CHOSEN.get()
     }
 
     /// Whether it is planted on this thread.

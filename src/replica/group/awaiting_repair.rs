@@ -8,6 +8,7 @@ use std::ops::ControlFlow::Break;
 use bequest_recovery::keeper::{Outcome, Reply, Request, SessionNumber, Urgency};
 use bequest_recovery::{path, planted};
 
+use super::invariants::{self, CHECKS_ALL};
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, ReaderState, RepairWait, Report, Shared};
 use crate::error::GroupError;
@@ -135,5 +136,13 @@ impl RoleState for AwaitingRepair {
             _ => {}
         }
         STAY
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            // Otherwise data that has been put back would never be read again (I8).
+            assert!(shared.repair_wait.is_some(), "awaits a repair without a planned retry");
+        }
     }
 }

@@ -10,6 +10,7 @@ use bequest_recovery::store;
 
 use super::catch_up::{self, CatchUp, Progress};
 use super::failover::Failover;
+use super::invariants::{self, CHECKS_ALL};
 use super::role::{or_await_repair, or_fail, RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Cause, Condition, Shared, VersionedBallot};
 use crate::error::{GroupError, NodeError};
@@ -290,5 +291,20 @@ impl RoleState for Candidate {
             return STAY;
         }
         or_fail(shared.process_ready(cx))
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_not_leading(shared);
+        if CHECKS_ALL {
+            // I2: the candidate gives up when it sees a newer ballot, and reads only once its seal has won.
+            let (own, seen) = (self.failover.ballot().version, shared.ballot.current().version);
+            match self.catch_up() {
+                Some(catch_up) => {
+                    assert_eq!(seen, own, "reads under a ballot that is not the newest");
+                    assert!(!catch_up.is_observer(), "holds the ballot, but reads as an observer");
+                }
+                None => assert!(seen < own, "still seals, although the ballot has changed: own={own} seen={seen}"),
+            }
+        }
     }
 }

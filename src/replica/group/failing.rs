@@ -3,6 +3,7 @@
 use std::ops::ControlFlow::Break;
 use std::time::Duration;
 
+use super::invariants::{self, CHECKS_ALL};
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Shared};
 use crate::error::GroupError;
@@ -50,5 +51,13 @@ impl RoleState for Failing {
             return Break(Transition::Stop(self.error.clone()));
         }
         STAY
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            // Otherwise its stop would be noted once more, and lead back to this role.
+            assert!(shared.has_failed, "stores a failure that has not been noted");
+        }
     }
 }

@@ -12,6 +12,7 @@ mod divergence;
 mod failing;
 mod failover;
 mod follower;
+mod invariants;
 mod leader;
 mod leader_watch;
 mod operations;
@@ -475,6 +476,9 @@ impl Replica {
             self.shared.probe_store(cx);
         }
         self.shared.publish_status(cx, self.role.status(cx));
+        if invariants::are_enabled() {
+            self.role.check_invariants(&self.shared);
+        }
     }
 
     /// Plans the next tick. `from` is the time at which the previous plan was due.

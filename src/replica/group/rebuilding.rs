@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bequest_recovery::planted;
 
+use super::invariants::{self, CHECKS_ALL};
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Shared};
 use super::{leader_watch, trust};
@@ -144,5 +145,13 @@ impl RoleState for Rebuilding {
         let Some(index) = reply.index else { return STAY };
         shared.rebuild.published(index);
         Break(Transition::CatchUp)
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            // Otherwise no timeout would end the wait (I8).
+            assert!(shared.rebuild.is_running(), "waits for the snapshot of a rebuild that has ended");
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::ops::ControlFlow::Break;
 use bequest_recovery::ballot::vacate_stored;
 use bequest_recovery::keeper::{Outcome, Reason, Refusal, Request, SessionNumber, Urgency};
 
+use super::invariants::{self, CHECKS_ALL};
 use super::role::{RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Shared, VersionedBallot};
 use crate::error::GroupError;
@@ -100,5 +101,14 @@ impl RoleState for Resigning {
             return self.finish(shared, cx);
         }
         STAY
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            // Any newer ballot ends the role.
+            assert_eq!(shared.ballot.version(), Some(self.version), "vacates a ballot that is not the newest");
+            assert!(!self.in_flight || self.retry_at.is_none(), "a retry is planned for a request in flight");
+        }
     }
 }

@@ -334,4 +334,7 @@ pub(super) trait RoleState: std::fmt::Debug + Send + std::panic::UnwindSafe {
         shared.log.send_messages(cx, &shared.info, None);
         STAY
     }
+
+    /// Panics unless the role's [invariants](super::invariants) hold. The driver has not yet seen the step's effects.
+    fn check_invariants(&self, shared: &Shared);
 }

@@ -14,6 +14,7 @@ use bequest_recovery::store;
 
 use super::catch_up::{self, Authority, CatchUp, Progress};
 use super::failover::Failover;
+use super::invariants::{self, CHECKS_ALL};
 use super::role::{or_await_repair, or_fail, HolderNews, RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, Decision, Shared};
 use super::{peers, self_repair};
@@ -300,6 +301,20 @@ impl RoleState for Starting {
         match self {
             Self::CatchingUp(catch_up) if catch_up.blocks_apply() => STAY,
             _ => or_fail(shared.process_ready(cx)),
+        }
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            match self {
+                Self::Identifying { .. } => assert!(!shared.log.is_running(), "raft-rs runs before any read pass"),
+                Self::CatchingUp(catch_up) => {
+                    assert!(shared.ballot.get().is_some(), "reads the WAL without having read the ballot");
+                    // I5: only the holder of the ballot may take the end of the WAL for committed.
+                    assert!(catch_up.is_observer(), "reads as the holder of a ballot that it does not hold");
+                }
+            }
         }
     }
 }

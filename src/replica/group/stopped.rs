@@ -1,5 +1,6 @@
 //! A stopped replica rejects every call (I6), until the next join replaces it.
 
+use super::invariants::{self, CHECKS_ALL};
 use super::role::{RoleState, Step, STAY};
 use super::shared::{RoleStatus, Shared};
 use crate::error::{GroupError, ProposeError, ReadError, RebuildError};
@@ -53,5 +54,14 @@ impl RoleState for Stopped {
 
     fn process_ready(&mut self, _: &mut Shared, _: &mut Context<'_>) -> Step {
         STAY
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            // Nothing would ever answer these callers.
+            assert!(shared.forwarder.is_idle(), "a stopped replica holds forwarded calls");
+            assert!(!shared.rebuild.is_running(), "a stopped replica is being rebuilt");
+        }
     }
 }

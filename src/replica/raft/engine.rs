@@ -166,6 +166,12 @@ impl Engine {
         self.handed
     }
 
+    /// The highest index that a witness has acknowledged to this leader, or 0 if there is none yet.
+    pub(crate) fn witnessed(&self) -> u64 {
+        let witnesses = self.raft.0.raft.prs().iter().filter(|(id, _)| is_witness(**id));
+        witnesses.map(|(_, progress)| progress.matched).max().unwrap_or(0)
+    }
+
     pub(crate) fn last(&self) -> u64 {
         self.raft.0.raft.raft_log.last_index()
     }

@@ -307,6 +307,10 @@ impl CatchUp {
         std::mem::replace(self, Self::new(Authority::Observer))
     }
 
+    pub(super) fn is_observer(&self) -> bool {
+        self.read.is_observer()
+    }
+
     pub(super) fn is_restoring(&self) -> bool {
         self.restore.is_some()
     }

@@ -11,6 +11,7 @@ use bequest_recovery::reader::Place;
 use bequest_recovery::record::{self, Pointer};
 use raft::eraftpb::{Entry, Message, MessageType};
 
+use super::invariants::{self, CHECKS_ALL};
 use super::leader_watch;
 use super::peers;
 use super::role::{RoleState, Step, Timers, Transition, STAY};
@@ -159,6 +160,15 @@ impl RoleState for Follower {
             shared.append_failures.clear();
         }
         STAY
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        invariants::check_passive(shared);
+        if CHECKS_ALL {
+            assert!(shared.ballot.get().is_some(), "follows without having read the ballot");
+            assert!(shared.log.is_running(), "follows without having replayed the WAL");
+            invariants::check_log_order(shared);
+        }
     }
 }
 

@@ -34,6 +34,7 @@ use bequest_recovery::{planted, store};
 
 use super::divergence;
 use super::failover::Failover;
+use super::invariants::{self, CHECKS_ALL};
 use super::peers::{self, Rejected};
 use super::role::{or_fail, RoleState, Step, Timers, Transition, STAY};
 use super::shared::{Condition, InFlight, Proposal, Report, RoleStatus, Shared, Tag, VersionedBallot};
@@ -686,5 +687,41 @@ impl RoleState for Leader {
         shared.compact_if_caught_up(cx);
         let result = self.send(shared, cx);
         self.exit_on(result, shared, cx)
+    }
+
+    fn check_invariants(&self, shared: &Shared) {
+        let (engine, ballot, writer) = (shared.log.engine(), self.failover.ballot(), self.appender.writer());
+        // W2. No peer can raise the term, because validation drops the terms that the ballot does not show.
+        assert!(
+            engine.is_leader() && engine.term() == ballot.term,
+            "raft-rs does not lead the ballot's term: raft={} ballot={}",
+            engine.term(),
+            ballot.term
+        );
+        // W1. No peer can speak for a witness. A peer itself may be ahead, if it reads a segment from the WAL before the
+        // append has returned.
+        let (witnessed, acknowledged) = (engine.witnessed(), writer.acknowledged().index);
+        assert!(witnessed <= acknowledged, "a witness is ahead of the WAL: witness={witnessed} wal={acknowledged}");
+        if !CHECKS_ALL {
+            return;
+        }
+        invariants::check_log_order(shared);
+        // I2: a leader steps down as soon as it sees a newer ballot.
+        assert_eq!(shared.ballot.version(), Some(ballot.version), "the leader's ballot is not the newest");
+        // I1: everything that is committed, or that followers may receive, is in ZooKeeper.
+        let (commit, released) = (engine.commit(), self.replication.released());
+        assert!(commit <= acknowledged, "committed beyond the WAL: commit={commit} wal={acknowledged}");
+        assert!(released <= acknowledged, "replicated beyond the WAL: released={released} wal={acknowledged}");
+        // I3: the WAL is a prefix of the log. The hashes are chained, so one position stands for all earlier ones.
+        let (sent, last) = (writer.end().index, engine.last());
+        assert!(acknowledged <= sent && sent <= last, "WAL beyond the log: wal={acknowledged} sent={sent} last={last}");
+        if let Some(position) = engine.log().position(acknowledged) {
+            assert_eq!(position, writer.acknowledged(), "the log differs from the WAL");
+        }
+        // I5: reads rely on the commit of this term's first entry.
+        assert!(!self.serving || commit >= self.first_index, "serves before its first commit: commit={commit}");
+        // A drift in this count would shrink the limit on proposals in flight for the rest of the term.
+        let InFlight { count, bytes } = self.proposals.in_flight();
+        assert!(count > 0 || bytes == 0, "bytes in flight without a proposal: bytes={bytes}");
     }
 }

@@ -36,6 +36,10 @@ impl Replication {
         Self { version, ..Self::default() }
     }
 
+    pub(super) fn released(&self) -> u64 {
+        self.released
+    }
+
     pub(super) fn expedite(&mut self, index: u64) {
         self.awaited = self.awaited.max(index);
     }
