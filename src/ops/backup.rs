@@ -67,3 +67,6 @@ pub use log_entry::{EntryKind, LogEntry};
 pub use rescue::RescueJob;
 pub use restore::{verify, RestoreJob};
 pub use save::BackupJob;
+
+// A restore chooses the first index of an epoch, and the state machines read the epoch from that index.
+const _: () = assert!(bequest_recovery::epoch::first_index(1) == 1 << bequest_storage::unstable::EPOCH_SHIFT);

@@ -64,3 +64,12 @@ pub use options::Options;
 #[doc(hidden)]
 pub use store::copy::copy_store;
 pub use store::{Opened, Store};
+
+/// What the other crates of bequest need from this one. It may change in any release.
+#[doc(hidden)]
+pub mod unstable {
+    /// A restored backup continues at the index `epoch << EPOCH_SHIFT`. Stored data depends on this value.
+    ///
+    /// `bequest-recovery` does not depend on this crate, and has a copy. `bequest` compiles only if the two agree.
+    pub const EPOCH_SHIFT: u32 = 52;
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bequest_storage::unstable::EPOCH_SHIFT;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
@@ -18,8 +19,6 @@ use crate::proto::alarm_request::AlarmAction;
 use crate::proto::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionResponse};
 use crate::proto::{LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse};
 
-/// A restored backup continues at the log index `epoch << INDEX_EPOCH_SHIFT`.
-const INDEX_EPOCH_SHIFT: u32 = 52;
 /// Keeps revisions below 2^53, so that JavaScript's numbers hold them.
 const REVISION_EPOCH_SHIFT: u32 = 40;
 
@@ -178,7 +177,7 @@ impl Machine {
     /// Clients may have seen later revisions, so the revision jumps above them and older ones count as compacted.
     /// Renewals may be lost, so all TTLs restart. Whole leases may be lost too, so grants pause until those have ended.
     fn enter_epoch(&mut self, index: u64) {
-        let (epoch, meta) = (index >> INDEX_EPOCH_SHIFT, &mut self.keys.meta);
+        let (epoch, meta) = (index >> EPOCH_SHIFT, &mut self.keys.meta);
         if epoch <= meta.epoch {
             return;
         }

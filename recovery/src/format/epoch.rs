@@ -14,6 +14,6 @@ pub fn epoch_of(index: u64) -> u64 {
 }
 
 /// Returns the index and term at which `epoch` begins. It must not exceed [`EPOCH_MAX`].
-pub fn first_index(epoch: u64) -> u64 {
+pub const fn first_index(epoch: u64) -> u64 {
     epoch << SHIFT
 }

@@ -13,9 +13,7 @@ use crate::kv::command::{KvAnswer, KvCommand, KvPair, KvQuery, KvResponse};
 use crate::kv::database::{Database, STATE};
 use crate::kv::space::{kind, successor, Space, MARK, PAIR, ROW};
 use crate::kv::{gaps::Gaps, generation::Mark, live::Live, restore::KvRestore, snapshot::KvSnapshot};
-
-/// A restored backup continues at the index `epoch << EPOCH_SHIFT`.
-const EPOCH_SHIFT: u32 = 52;
+use crate::unstable::EPOCH_SHIFT;
 
 /// Bound on the pairs of one scan's answer.
 pub const SCAN_PAIRS_MAX: u32 = 10_000;
