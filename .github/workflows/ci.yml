@@ -1,10 +1,12 @@
-# Every check is in .ci/run, which also runs locally.
+# Every check is in .ci/run or scripts/nightly, which also run locally.
 name: CI
 
 on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * *"
 
 permissions:
   contents: read
@@ -12,10 +14,11 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: ${{ github.event_name == 'schedule' && 240 || 120 }}
     # The scripts install Debian's packages, and some tests create namespaces and mounts.
     container:
-      image: rust:1-bookworm
+      # Pinned, because each release of Rust adds lints.
+      image: rust:1.95.0-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5
@@ -24,4 +27,21 @@ jobs:
       # For the prebuilt RocksDB and the linters.
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      # Debian 12 has only 3.8.0, which is not fit for production.
+      - name: Install ZooKeeper
+        shell: bash
+        env:
+          URL: https://archive.apache.org/dist/zookeeper/zookeeper-3.9.5/apache-zookeeper-3.9.5-bin.tar.gz
+        run: |
+          cd "$RUNNER_TEMP"
+          curl -fsSL --retry 5 -o zookeeper.tar.gz "$URL"
+          curl -fsSL --retry 5 -o zookeeper.sha512 "$URL.sha512"
+          sum="$(grep -Eiom1 '[0-9a-f]{128}' zookeeper.sha512)"
+          sha512sum --check --strict <<<"$sum  zookeeper.tar.gz"
+          mkdir zookeeper
+          tar -xf zookeeper.tar.gz -C zookeeper --strip-components 1
+          echo "ZOOKEEPER_HOME=$PWD/zookeeper" >>"$GITHUB_ENV"
+      - if: github.event_name != 'schedule'
+        run: .ci/run
+      - if: github.event_name == 'schedule'
+        run: scripts/nightly --sample
