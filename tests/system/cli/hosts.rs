@@ -10,7 +10,7 @@ const SETTINGS: &str = include_str!("../../../deploy/bequest.env");
 
 /// Returns the first shell block under a heading of either guide.
 fn block(heading: &str) -> &'static str {
-    let mut sections = GUIDE.split("\n## ").chain(UPGRADING.split("\n## "));
+    let mut sections = GUIDE.split("\n## ").chain(UPGRADING.split("\n### "));
     let section = sections.find(|section| section.lines().next() == Some(heading)).expect(heading);
     section.split("```").find_map(|block| block.strip_prefix("sh\n")).expect("a shell block")
 }
