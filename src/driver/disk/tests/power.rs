@@ -19,7 +19,7 @@ use super::*;
 use crate::replica::event::{Entries, LocalGroup};
 
 #[allow(dead_code, unreachable_pub, reason = "shared with the simulator, which uses all of it")]
-#[path = "../../../../tests/simulation/disk.rs"]
+#[path = "../../../../tests/simulation/environment/disk.rs"]
 mod disk;
 
 mod machine {

@@ -1,0 +1,233 @@
+//! Knows which states are really faulty, and checks what becomes of the sound ones (I16, I17).
+//!
+//! The checker applies none of the product's rules. It watches the state machines, the published snapshots, the reports
+//! that reach ZooKeeper and the replicas' statuses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bequest::unstable::Safeguard;
+use bequest::{ReasonCode, Role};
+use bequest_recovery::notes::Notes;
+use bequest_recovery::path::GroupPaths;
+use bequest_recovery::unstable::Trust;
+
+use crate::checkers::coverage::Counts;
+use crate::environment::bootstrap;
+use crate::environment::process::Replica;
+use crate::environment::world::World;
+use crate::faults::mix::Micros;
+
+/// What the simulated application reports.
+pub const CAUSE: &str = "bad checksum";
+
+#[derive(Clone, Copy, Debug)]
+pub struct StateFacts {
+    pub applied: u64,
+    pub is_faulty: bool,
+    /// The index of the last snapshot that the state has restored, or 0.
+    pub origin: u64,
+}
+
+#[derive(Debug)]
+pub enum Fact {
+    Saved(Safeguard, StateFacts),
+    TookChunk,
+    Replaced { old: StateFacts, new: StateFacts },
+}
+
+/// What the group can know of a state or a snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Standing {
+    /// No report concerns it. It may still have a fault that nobody has found.
+    #[default]
+    Clean,
+    /// A report may or may not count against it: it is in flight, or an operator has overruled it.
+    Unclear,
+    /// ZooKeeper has had a report against it since this time.
+    Reported(Micros),
+}
+
+#[derive(Debug, Default)]
+struct Member {
+    /// The origin of the current state.
+    origin: u64,
+    /// By origin, because a power loss can bring an earlier state back.
+    standings: BTreeMap<u64, Standing>,
+    /// The files in its data directory.
+    copies: Vec<(Safeguard, StateFacts)>,
+    took_chunk_at: Micros,
+    /// The application has made a report that ZooKeeper does not have yet.
+    is_reporting: bool,
+    /// The replica has restored a snapshot, and not yet followed or led with it.
+    is_restored: bool,
+    /// The origins of the states that took a reported fault over.
+    taken_over: BTreeSet<u64>,
+}
+
+impl Member {
+    fn standing(&self) -> Standing {
+        self.standings.get(&self.origin).copied().unwrap_or_default()
+    }
+
+    fn standing_mut(&mut self) -> &mut Standing {
+        self.standings.entry(self.origin).or_default()
+    }
+
+    /// The driver never overwrites a copy that was required.
+    fn save(&mut self, safeguard: Safeguard, state: StateFacts) {
+        if safeguard == Safeguard::Discarded || self.copies.iter().all(|(name, _)| *name != safeguard) {
+            self.copies.push((safeguard, state));
+        }
+    }
+
+    fn replace(&mut self, node: u64, old: StateFacts, new: StateFacts, snapshot: Standing, counts: &mut Counts) {
+        self.origin = old.origin;
+        let was_sound = old.applied > 0 && !old.is_faulty && self.standing() == Standing::Clean;
+        // A report that arrives after the last chunk is concurrent with the installation.
+        let is_known = new.is_faulty && matches!(snapshot, Standing::Reported(at) if at < self.took_chunk_at);
+        self.taken_over.remove(&new.origin);
+        if was_sound && is_known {
+            counts.one("sound state replaced by a faulty one");
+            let is_saved = self.copies.iter().any(|(_, copy)| !copy.is_faulty && copy.applied >= old.applied);
+            assert!(is_saved, "I16: the sound state of n{node} was replaced without a copy: {old:?} by {new:?}");
+            self.taken_over.insert(new.origin);
+        }
+        (self.origin, self.is_restored) = (new.origin, true);
+        *self.standing_mut() = if is_known || snapshot == Standing::Clean { snapshot } else { Standing::Unclear };
+    }
+
+    /// Checks what the replica says of its state.
+    fn check_status(&mut self, node: u64, replica: &Replica, origin: Standing, counts: &mut Counts) {
+        use ReasonCode::{Diverged, Ok, PeerNotReady, PeerStopped, PeerUnreachable};
+        let Some(status) = replica.status.as_ref().filter(|it| matches!(it.role, Role::Follower | Role::Leader)) else {
+            return;
+        };
+        // The status is older than the state until the core has learned of the restore.
+        if status.applied < self.origin {
+            return;
+        }
+        if self.taken_over.contains(&self.origin) && matches!(self.standing(), Standing::Reported(_)) {
+            let code = replica.details.reason_code;
+            let blames_others = matches!(code, Some(Ok | PeerUnreachable | PeerNotReady | PeerStopped | Diverged));
+            assert!(!blames_others, "I16: n{node} has taken a reported fault over, and says: {}", status.reason);
+        }
+        if std::mem::take(&mut self.is_restored) && self.standing() == Standing::Clean {
+            if origin == Standing::Clean {
+                counts.one("sound member's snapshot restored");
+                let is_doubted = status.reason.contains("the state is corrupt");
+                assert!(!is_doubted, "I17: n{node} has restored a sound member's snapshot: {}", status.reason);
+            } else {
+                *self.standing_mut() = Standing::Unclear;
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Truth {
+    members: BTreeMap<u64, Member>,
+    /// By index: the node that published each snapshot, and the snapshot's standing.
+    snapshots: BTreeMap<u64, (u64, Standing)>,
+}
+
+impl Truth {
+    /// The application of `node` reports its state.
+    pub fn reporting(&mut self, node: u64) {
+        self.members.entry(node).or_default().is_reporting = true;
+        self.change(node, |standing| if standing == Standing::Clean { Standing::Unclear } else { standing });
+    }
+
+    /// An operator accepts a state, and with it whatever that state has taken over.
+    pub fn accepted(&mut self) {
+        let states = self.members.values_mut().flat_map(|member| member.standings.values_mut());
+        for standing in states.chain(self.snapshots.values_mut().map(|(_, standing)| standing)) {
+            if *standing != Standing::Clean {
+                *standing = Standing::Unclear;
+            }
+        }
+        self.members.values_mut().for_each(|member| member.is_reporting = false);
+    }
+
+    /// Whether no report concerns the state of `node`.
+    pub fn is_clean(&self, node: u64) -> bool {
+        self.members.get(&node).is_none_or(|member| member.standing() == Standing::Clean)
+    }
+
+    pub fn snapshot_is_reported(&self, index: u64) -> bool {
+        matches!(self.snapshot(index), Standing::Reported(_))
+    }
+
+    pub fn snapshot_is_clean(&self, index: u64) -> bool {
+        self.snapshot(index) == Standing::Clean
+    }
+
+    fn snapshot(&self, index: u64) -> Standing {
+        self.snapshots.get(&index).map(|(_, standing)| *standing).unwrap_or_default()
+    }
+
+    /// Changes the standing of a node's state and of the snapshots that it has published.
+    fn change(&mut self, node: u64, change: impl Fn(Standing) -> Standing) {
+        let state = self.members.entry(node).or_default().standing_mut();
+        let published = self.snapshots.values_mut().filter(|(author, _)| *author == node);
+        for standing in published.map(|(_, standing)| standing).chain([state]) {
+            *standing = change(*standing);
+        }
+    }
+
+    fn observe(&mut self, now: Micros, node: u64, replica: &mut Replica, counts: &mut Counts) {
+        let mut member = self.members.remove(&node).unwrap_or_default();
+        for fact in replica.host.facts.drain(..) {
+            match fact {
+                Fact::Saved(safeguard, state) => member.save(safeguard, state),
+                Fact::TookChunk => member.took_chunk_at = now,
+                Fact::Replaced { old, new } => member.replace(node, old, new, self.snapshot(new.origin), counts),
+            }
+        }
+        let state = replica.host.state();
+        member.origin = state.origin;
+        if state.applied == 0 {
+            (member.standings, member.taken_over) = Default::default();
+        }
+        // A replica that has just started may not know yet that its last process replaced the reported state.
+        if replica.status.is_none() && std::mem::take(&mut member.is_restored) && state.applied > 0 {
+            *member.standing_mut() = Standing::Unclear;
+        }
+        member.check_status(node, replica, self.snapshot(state.origin), counts);
+        self.members.insert(node, member);
+    }
+}
+
+impl World {
+    pub fn notes(&self) -> Notes {
+        let znode = self.zoo.head().get(&GroupPaths::new(&bootstrap::name(0)).notes());
+        znode.map(|it| Notes::decode_for(&it.data, bootstrap::uuid(0)).expect("they are intact")).unwrap_or_default()
+    }
+
+    /// Runs after every event.
+    pub fn check_truth(&mut self) {
+        let Some(mut truth) = self.truth.take() else { return };
+        let mirror = &self.groups[0].mirror;
+        let newest = match mirror.published().next() {
+            Some(catalog) => Some(catalog.snapshot().end.index),
+            None => mirror.pointer.newest.map(|name| name.index),
+        };
+        // A publication is fenced, so the ballot names its author.
+        let author = mirror.ballot.0.node;
+        let standing = truth.members.entry(author).or_default().standing();
+        if let Some(index) = newest {
+            truth.snapshots.entry(index).or_insert((author, standing));
+        }
+        let reporting = Vec::from_iter(truth.members.iter().filter(|(_, it)| it.is_reporting).map(|(node, _)| *node));
+        for node in reporting {
+            if self.notes().report(node) == Some(CAUSE) {
+                truth.members.entry(node).or_default().is_reporting = false;
+                let reported = Standing::Reported(self.now);
+                truth.change(node, |standing| if standing == Standing::Unclear { reported } else { standing });
+            }
+        }
+        for process in self.processes.values_mut() {
+            truth.observe(self.now, process.place.node, &mut process.replicas[0], &mut self.counts);
+        }
+        self.truth = Some(truth);
+    }
+}

@@ -1,0 +1,51 @@
+//! What one core has used, for tests of budgets and pacing.
+
+use bequest::replica::event::Effect;
+use bequest::replica::output::Output;
+use bequest::ProposeError;
+use bequest_recovery::keeper::{Op, Request};
+use bequest_recovery::model::frame_bytes;
+use bequest_recovery::store;
+
+use crate::faults::mix::Micros;
+
+/// Totals over all groups of a process.
+#[derive(Debug, Default)]
+pub struct Meter {
+    pub log_memory: u64,
+    pub log_memory_peak: u64,
+    pub zookeeper_bytes: u64,
+    pub transactions: u64,
+    /// When each snapshot began.
+    pub snapshots: Vec<Micros>,
+    /// When each chunk was sent to ZooKeeper.
+    pub chunk_writes: Vec<Micros>,
+    pub disk_compactions: usize,
+    pub store_reads: usize,
+    pub refusals: Vec<ProposeError>,
+}
+
+impl Meter {
+    pub fn record(&mut self, now: Micros, output: &Output) {
+        self.log_memory = output.log_memory_used;
+        self.log_memory_peak = self.log_memory_peak.max(self.log_memory);
+        let reads = output.store_calls.iter().filter(|call| matches!(call.request, store::Request::Get(_)));
+        self.store_reads += reads.count();
+        for effect in &output.effects {
+            match effect {
+                Effect::Keeper { request, .. } => {
+                    self.zookeeper_bytes += frame_bytes(request, 0) as u64;
+                    let Request::Multi(ops) = request else { continue };
+                    self.transactions += 1;
+                    if ops.iter().any(|op| matches!(op, Op::Create { path, .. } if path.contains("/chunks/"))) {
+                        self.chunk_writes.push(now);
+                    }
+                }
+                Effect::SnapshotTake { .. } => self.snapshots.push(now),
+                Effect::Persist(_, persist) => self.disk_compactions += usize::from(persist.compact.is_some()),
+                Effect::RefuseProposal(_, error) => self.refusals.push(error.clone()),
+                _ => {}
+            }
+        }
+    }
+}

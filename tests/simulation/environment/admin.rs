@@ -1,0 +1,198 @@
+//! Administrators who change and delete group 0. They race with each other and with seals, lose replies, and crash.
+
+pub mod call;
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
+
+use bequest::replica::default_limits;
+use bequest::GroupError;
+use bequest_recovery::admin::{self, AdminError, Change};
+use bequest_recovery::keeper::{Outcome, Request};
+use bequest_recovery::model::SessionId;
+use bequest_recovery::path::GroupPaths;
+use bequest_recovery::record::{Limits, Uuid};
+use rand::Rng;
+
+use crate::environment::bootstrap;
+use crate::environment::rng::{Part, Roll};
+use crate::environment::store;
+use crate::environment::world::{Group, Happening, Pid, World};
+use crate::faults::crash::Death;
+use crate::faults::mix::{Administration, Micros, MILLI, SECOND};
+use call::{Call, Mailbox};
+
+pub const ADMINS: usize = 2;
+/// The uuid of the group that reuses the name.
+pub const NEW_UUID: Uuid = Uuid([0x78; 16]);
+/// Its only member at first. This node never runs, so any write to the group is one of the old group.
+const NEW_MEMBER: u64 = 9;
+/// Calls start at multiples of this time, so that they overlap.
+const ROUND: Micros = 300 * MILLI;
+/// The number of core steps before the first attempt to delete the group.
+const STEPS_BEFORE_DELETION: u64 = 2_500;
+/// The same for the move to a snapshot store. By then the group has snapshots in ZooKeeper.
+const STEPS_BEFORE_MOVE: u64 = 1_200;
+
+/// The calls in progress, by administrator.
+pub type Operations = BTreeMap<usize, Operation>;
+
+pub struct Operation {
+    change: Change,
+    id: u64,
+    /// The group's revision at the start of the call.
+    revision: u64,
+    session: SessionId,
+    call: Call<Result<bool, AdminError>>,
+}
+
+/// Applies a change. After a deletion, it creates a new group of the same name.
+async fn apply(zk: &Mailbox, change: Change, id: u64, has_store: bool) -> Result<bool, AdminError> {
+    let name = bootstrap::name(0);
+    let changed = admin::change(zk, &name, &change, id).await?;
+    if matches!(change, Change::Delete(_)) {
+        if has_store {
+            admin::release_store(zk, &name, bootstrap::uuid(0)).await?;
+        }
+        let view = admin::read(zk, &name).await?;
+        admin::reuse_name(zk, &view, NEW_UUID, &[NEW_MEMBER], default_limits(), None, None).await?;
+    }
+    Ok(changed)
+}
+
+impl World {
+    /// Applies a change at once.
+    pub fn reconfigure(&mut self, change: Change) -> Result<bool, AdminError> {
+        let (id, has_store) = (self.fresh(), self.mix.store.is_some());
+        let result = Call::new(async move |zk| apply(zk, change, id, has_store).await).complete(&mut self.zoo);
+        self.groups[0].mirror.follow(&self.zoo, &mut self.counts);
+        self.pump();
+        result
+    }
+
+    /// Sends an administrator's next request.
+    pub fn admin_acts(&mut self, admin: usize) {
+        if self.healing {
+            return;
+        }
+        let mut roll = self.roll(Part::Admin(admin));
+        let mut delay = ROUND * roll.random_range(1..=3) - self.now % ROUND;
+        if let Some(mut operation) = self.operations.remove(&admin).or_else(|| self.start_operation(&mut roll)) {
+            match operation.call.advance() {
+                Break(result) => self.check_operation(&operation, result),
+                Continue(_) if self.hurts(&mut roll, "crash", 100) => self.counts.one("admin: crashed"),
+                Continue(request) => {
+                    operation.call.reply(self.admin_request(&mut roll, operation.session, request));
+                    self.operations.insert(admin, operation);
+                    delay = 2 * self.takes(&mut roll, self.mix.keeper);
+                }
+            }
+        }
+        self.after(delay, Happening::Admin(admin));
+    }
+
+    fn start_operation(&mut self, roll: &mut Roll) -> Option<Operation> {
+        let configurations = &self.groups[0].mirror.configurations;
+        let (revision, node) = (configurations.current().revision, roll.random_range(1..=self.mix.nodes));
+        let deletes = self.mix.administration == Administration::Deletion && self.steps >= STEPS_BEFORE_DELETION;
+        let has_store = self.mix.store.is_some();
+        let moves = has_store && configurations.current().snapshot_store.is_empty() && self.steps >= STEPS_BEFORE_MOVE;
+        let change = match roll.random_range(0..12) {
+            _ if !configurations.is_upgraded() => Change::Upgrade,
+            _ if moves => Change::MoveToStore(store::location()),
+            _ if deletes => Change::Delete(bootstrap::uuid(0)),
+            0 => Change::SetLimits(Limits { wal_bytes: 64 << 10, wal_segments: 100, state_bytes: node << 20 }),
+            1..7 => Change::Add(node),
+            _ => Change::Remove(node),
+        };
+        if !self.comes_true(roll, "change", || format!("{change:?}")) {
+            return None;
+        }
+        let (id, server, copy) = (self.fresh(), self.some_server(roll)?, change.clone());
+        let call = Call::new(async move |zk| apply(zk, copy, id, has_store).await);
+        Some(Operation { change, id, revision, session: self.zoo.connect(server), call })
+    }
+
+    fn admin_request(&mut self, roll: &mut Roll, session: SessionId, request: Request) -> Outcome {
+        let unknown = Outcome::Unknown("connection lost".to_owned());
+        if self.keepers.down || self.hurts(roll, "request-lost", 500) {
+            return unknown;
+        }
+        if self.hurts(roll, "request-late", 1_000) {
+            let longest = if roll.random_bool(0.7) { 10 * MILLI } else { SECOND };
+            self.after(roll.random_range(1..longest), Happening::LateAdminRequest(session, request));
+            return unknown;
+        }
+        let outcome = self.zoo.execute(session, &request);
+        self.pump();
+        if self.hurts(roll, "reply-lost", 1_000) {
+            self.counts.one("admin: reply lost");
+            return unknown;
+        }
+        outcome
+    }
+
+    pub fn late_admin_request(&mut self, session: SessionId, request: &Request) {
+        if !self.healing {
+            self.zoo.execute(session, request);
+            self.pump();
+        }
+    }
+
+    fn check_operation(&mut self, operation: &Operation, result: Result<bool, AdminError>) {
+        let (Operation { change, id, revision, .. }, mirror) = (operation, &self.groups[0].mirror);
+        let took_effect = mirror.configurations.since(*revision).any(|config| config.change_id == *id);
+        match result {
+            Ok(_) => {
+                assert!(mirror.is_deleted || !matches!(change, Change::Delete(_)), "a deletion was lost");
+                mirror.configurations.check_success(change, *id, *revision);
+            }
+            Err(AdminError::LastMember { .. }) => assert!(!took_effect, "a rejected change took effect: {change:?}"),
+            Err(AdminError::Conflict { .. } | AdminError::Refused { .. }) => self.counts.one("admin: gave up"),
+            Err(AdminError::Deleted { .. } | AdminError::OtherGroup { .. }) if mirror.is_deleted => {}
+            Err(error) => panic!("an administrator failed: {error}, in {change:?}"),
+        }
+    }
+
+    /// Whether a node belongs to the group now.
+    pub fn is_member(&self, node: u64) -> bool {
+        let mirror = &self.groups[0].mirror;
+        !mirror.is_deleted && mirror.configurations.current().members.contains(&node)
+    }
+
+    /// Ends a process if an administrator has given it a reason for this error. A supervisor restarts it.
+    pub fn exit_if_excluded(&mut self, pid: Pid, error: &GroupError) -> bool {
+        let (process, mirror) = (&self.processes[&pid], &self.groups[0].mirror);
+        let was_excluded = mirror
+            .configurations
+            .since(process.first_revision)
+            .any(|config| !config.members.contains(&process.place.node));
+        let anchor = GroupPaths::new(&bootstrap::name(0)).anchor(bootstrap::uuid(0));
+        let reason = match error {
+            _ if self.mix.administration == Administration::Off => return false,
+            GroupError::Removed { .. } if was_excluded => "stopped: removed",
+            GroupError::NotAVoter { .. } if was_excluded || mirror.is_reused => "stopped: not a member",
+            GroupError::Deleted { .. } if mirror.is_deleted => "stopped: deleted",
+            GroupError::OtherGroup { .. } if mirror.is_reused => "stopped: name reused",
+            GroupError::Damaged { path, .. } if mirror.is_reused && *path == anchor => "stopped: name reused",
+            _ => return false,
+        };
+        self.counts.one(reason);
+        self.kill(pid, Death::Exit);
+        true
+    }
+
+    /// Completes a deletion, checks that every node stops, and restarts nodes 1 and 2 in the new group.
+    pub fn move_to_new_group(&mut self) {
+        self.reconfigure(Change::Delete(bootstrap::uuid(0))).expect("a deletion can be resumed");
+        let until = self.now + 60 * SECOND;
+        self.run(u64::MAX, until, |world| world.processes.is_empty());
+        assert!(self.processes.is_empty(), "a node outlived its group: {}", self.situation());
+        self.disks.clear();
+        self.groups[0] = Group::new(0, self.mix, &self.zoo);
+        for change in [Change::Add(1), Change::Add(2), Change::Remove(NEW_MEMBER)] {
+            assert_eq!(self.reconfigure(change), Ok(true));
+        }
+        self.places().into_iter().for_each(|place| self.give_birth(place));
+    }
+}

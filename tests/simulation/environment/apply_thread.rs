@@ -1,0 +1,342 @@
+//! The thread of one replica's state machine: jobs in order, answers, snapshots under way.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bequest::apply::{Answer, Applier};
+use bequest::replica::event::{Apply, MachineEvent, Token};
+use bequest::replica::input::{MachineReport, TICK_INTERVAL};
+use bequest::unstable::Safeguard;
+use bytes::Bytes;
+
+use crate::checkers::accounts::Accounts;
+use crate::checkers::corruption::{Fact, StateFacts};
+use crate::checkers::group_time::Advance;
+use crate::environment::machine::{self, Lists, State, Took, Window};
+use crate::environment::releases::VERSION_MAX;
+
+/// Begins a chunk that only adds to a snapshot's size.
+const BALLAST: &str = "ballast";
+
+/// Work for the machine.
+#[derive(Debug)]
+pub enum Job {
+    Apply(Vec<Apply>),
+    Query(Token),
+    Take { upload: u64, credit: u32 },
+    Begin(u64, Option<Safeguard>),
+    Chunk(u64, Bytes),
+    Finish { restore: u64, applied: u64 },
+    Abandon(u64),
+    Leadership(bool),
+}
+
+/// What a job came to.
+#[derive(Debug)]
+pub enum Output {
+    Event(MachineEvent),
+    Answer(Token, Answer),
+    Query(Token),
+    Took(Took),
+    Advance(Advance),
+    Deadline(Option<Duration>),
+    Report(MachineReport),
+    Upgraded { version: u32, index: u64 },
+    Write(State),
+    Restored,
+}
+
+#[derive(Debug)]
+struct Upload {
+    number: u64,
+    credit: u32,
+    chunks: VecDeque<Bytes>,
+}
+
+/// The machine's thread.
+#[derive(Debug)]
+pub struct Host {
+    applier: Applier,
+    window: Arc<Mutex<Window>>,
+    jobs: VecDeque<Job>,
+    upload: Option<Upload>,
+    restore: Option<(u64, Vec<Bytes>)>,
+    /// As last reported to the core.
+    time_to_deadline: Option<Duration>,
+    version: u32,
+    /// Copies of the state fail verification, until it is replaced.
+    pub is_corrupt: bool,
+    /// The sizes of chunks that are added to each snapshot, as if the state were large. No two have equal contents.
+    pub ballast: Vec<usize>,
+    /// Snapshots begin, and then send nothing.
+    pub snapshots_hang: bool,
+    /// What has happened to the state since [`crate::checkers::corruption`] last looked.
+    pub facts: Vec<Fact>,
+}
+
+impl Host {
+    /// Opens the machine on what the disk has. That of a `release` supports versions up to it, and records digests.
+    pub fn new(durable: bool, uses_time: bool, release: Option<u32>, disk: &State) -> Self {
+        let (machine, window) = Lists::new(durable, uses_time, release.unwrap_or(VERSION_MAX), disk);
+        let mut applier = Applier::recover(Box::new(machine)).expect("the machine's own state is whole");
+        if release.is_some() {
+            applier.record_digests();
+        }
+        let version = applier.version();
+        Self {
+            applier,
+            window,
+            jobs: VecDeque::new(),
+            upload: None,
+            restore: None,
+            time_to_deadline: None,
+            version,
+            is_corrupt: false,
+            ballast: Vec::new(),
+            snapshots_hang: false,
+            facts: Vec::new(),
+        }
+    }
+
+    /// A volatile machine that has restored this snapshot.
+    pub fn restored(uses_time: bool, chunks: Vec<Bytes>, applied: u64) -> Self {
+        let mut host = Self { restore: Some((0, chunks)), ..Self::new(false, uses_time, None, &State::default()) };
+        host.finish(0, applied);
+        host
+    }
+
+    /// Index of the last entry in the state.
+    pub fn applied(&self) -> u64 {
+        self.applier.applied()
+    }
+
+    /// The index that a snapshot would have now.
+    pub fn snapshot_index(&mut self) -> u64 {
+        self.applier.snapshot().expect("the machine gives a view").applied()
+    }
+
+    pub fn version(&self) -> u32 {
+        self.applier.version()
+    }
+
+    pub fn version_max(&self) -> u32 {
+        *self.applier.supported_versions().end()
+    }
+
+    /// What the core is told at the join.
+    pub fn versions(&self) -> [MachineReport; 2] {
+        [MachineReport::Supports(self.applier.supported_versions()), MachineReport::Version(self.version)]
+    }
+
+    pub fn spoil_next_answer(&mut self) {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).spoils_answer = true;
+    }
+
+    /// Makes the next command give a wrong answer, and leave a state of this [side](State::side).
+    pub fn diverge(&mut self, side: u64) {
+        self.spoil_next_answer();
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).next_side = Some(side);
+    }
+
+    /// Makes the next command leave a state that only the application can tell from a sound one.
+    pub fn rot(&mut self) {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).rots = true;
+    }
+
+    pub fn state(&self) -> StateFacts {
+        let found = self.list(machine::FAULT);
+        StateFacts { applied: self.applied(), is_faulty: found[0] == 1, origin: found[1] }
+    }
+
+    pub fn side(&self) -> u64 {
+        self.list(machine::SIDE)[0]
+    }
+
+    pub fn has_deadline(&self) -> bool {
+        self.time_to_deadline.is_some()
+    }
+
+    /// The list of a key.
+    pub fn list(&self, key: u64) -> Vec<u64> {
+        machine::listed(&self.applier.query(&key.to_le_bytes()).expect("the machine answers"))
+    }
+
+    /// All accounts and lists, as of one moment.
+    pub fn scan(&self) -> (Accounts, Vec<Vec<u64>>) {
+        machine::scanned(&self.applier.query(&machine::scan()).expect("the machine answers"))
+    }
+
+    /// Whether the machine would lead.
+    pub fn set_ready(&mut self, ready: bool) {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).ready = ready;
+    }
+
+    pub fn push(&mut self, job: Job) {
+        self.jobs.push_back(job);
+    }
+
+    pub fn idle(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
+    /// Whether a snapshot is being taken over.
+    pub fn restoring(&self) -> bool {
+        let taken = |job: &Job| matches!(job, Job::Begin(..) | Job::Finish { .. });
+        self.restore.is_some() || self.jobs.iter().any(taken)
+    }
+
+    /// Whether a snapshot is on its way out.
+    pub fn uploading(&self) -> bool {
+        self.upload.is_some() || self.jobs.iter().any(|job| matches!(job, Job::Take { .. }))
+    }
+
+    /// Grants an upload more chunks; it goes on outside the queue.
+    pub fn grant(&mut self, upload: u64, more: u32) -> Vec<Output> {
+        match &mut self.upload {
+            Some(current) if current.number == upload => {
+                current.credit += more;
+                self.send_chunks()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Drops an upload.
+    pub fn drop_upload(&mut self, upload: u64) {
+        self.upload.take_if(|current| current.number == upload);
+    }
+
+    /// Does the oldest job; a snapshot may fail.
+    pub fn work(&mut self, fails: bool) -> Vec<Output> {
+        let Some(job) = self.jobs.pop_front() else { return Vec::new() };
+        let mut output = match job {
+            Job::Take { upload, .. } if fails => {
+                let message = "the machine has a bad moment".to_owned();
+                vec![Output::Event(MachineEvent::SnapshotFailed { upload, message })]
+            }
+            job => self.carry_out(job),
+        };
+        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        // What an apply did comes before its answers, as it does for a client that looks at once.
+        let mut all: Vec<Output> = window.took.drain(..).map(Output::Took).collect();
+        all.extend(window.advances.drain(..).map(Output::Advance));
+        // In log order. A command follows the advance of its index.
+        all.sort_by_key(|output| match output {
+            Output::Advance(advance) => (advance.index, 0),
+            Output::Took(took) => (took.index, 1),
+            _ => unreachable!("only these were added"),
+        });
+        all.extend(window.committed.take().map(Output::Write));
+        all.extend(window.upgrades.drain(..).map(|(version, index)| Output::Upgraded { version, index }));
+        all.append(&mut output);
+        if std::mem::replace(&mut self.version, self.applier.version()) != self.version {
+            all.push(Output::Report(MachineReport::Version(self.version)));
+        }
+        all.extend(self.applier.take_snapshot_floor().map(|index| Output::Report(MachineReport::SnapshotFloor(index))));
+        all.extend(self.applier.take_digests(1).map(|digests| Output::Report(MachineReport::Digests(digests))));
+        all
+    }
+
+    fn carry_out(&mut self, job: Job) -> Vec<Output> {
+        match job {
+            Job::Apply(entries) => {
+                assert!(self.restore.is_none(), "entries to apply in the middle of a restore");
+                let answers = self.applier.apply(entries).unwrap_or_else(|error| panic!("apply failed: {error}"));
+                let applied =
+                    MachineEvent::Applied { index: self.applied(), ready_to_lead: self.applier.ready_to_lead() };
+                let answers = answers.into_iter().map(|(token, answer)| Output::Answer(token, answer));
+                answers.chain(self.deadline_change()).chain([Output::Event(applied)]).collect()
+            }
+            Job::Query(token) => vec![Output::Query(token)],
+            Job::Take { upload, credit } => self.take(upload, credit),
+            Job::Begin(restore, safeguard) => {
+                self.facts.extend(safeguard.map(|safeguard| Fact::Saved(safeguard, self.state())));
+                self.restore = Some((restore, Vec::new()));
+                Vec::new()
+            }
+            Job::Chunk(number, chunk) => match &mut self.restore {
+                Some((restore, chunks)) if *restore == number => {
+                    chunks.push(chunk);
+                    self.facts.push(Fact::TookChunk);
+                    vec![Output::Event(MachineEvent::RestoreTook { restore: number })]
+                }
+                _ => Vec::new(),
+            },
+            Job::Finish { restore, applied } => self.finish(restore, applied),
+            Job::Abandon(number) => {
+                self.restore.take_if(|(restore, _)| *restore == number);
+                Vec::new()
+            }
+            Job::Leadership(leading) => {
+                self.applier.leadership(leading).unwrap_or_else(|error| panic!("leadership failed: {error}"));
+                Vec::new()
+            }
+        }
+    }
+
+    fn deadline_change(&mut self) -> Option<Output> {
+        let remaining = self.applier.time_to_deadline().expect("the machine answers");
+        let remaining = remaining.map(|remaining| remaining.min(TICK_INTERVAL));
+        (std::mem::replace(&mut self.time_to_deadline, remaining) != remaining).then_some(Output::Deadline(remaining))
+    }
+
+    fn take(&mut self, upload: u64, credit: u32) -> Vec<Output> {
+        if self.is_corrupt {
+            let failed = MachineEvent::SnapshotFailed { upload, message: "bad page".to_owned() };
+            return vec![Output::Report(MachineReport::Corrupt("bad page".to_owned())), Output::Event(failed)];
+        }
+        let stream = self.applier.snapshot().expect("the machine gives a view");
+        let applied = stream.applied();
+        let mut chunks = VecDeque::new();
+        let written = stream.write_to(&mut |chunk| {
+            chunks.push_back(chunk);
+            Ok(())
+        });
+        written.expect("the machine writes its view");
+        for (place, bytes) in self.ballast.iter().enumerate() {
+            chunks.push_back(format!("{BALLAST} {applied} {place}{}", "-".repeat(*bytes)).into());
+        }
+        self.upload = (!self.snapshots_hang).then_some(Upload { number: upload, credit, chunks });
+        let mut output = vec![Output::Event(MachineEvent::SnapshotTaken { upload, applied })];
+        output.append(&mut self.send_chunks());
+        output
+    }
+
+    fn send_chunks(&mut self) -> Vec<Output> {
+        let mut output = Vec::new();
+        let Some(upload) = &mut self.upload else { return output };
+        while upload.credit > 0 && !upload.chunks.is_empty() {
+            upload.credit -= 1;
+            if let Some(chunk) = upload.chunks.pop_front() {
+                output.push(Output::Event(MachineEvent::SnapshotChunk { upload: upload.number, chunk }));
+            }
+        }
+        if upload.chunks.is_empty() {
+            output.push(Output::Event(MachineEvent::SnapshotEnd { upload: upload.number }));
+            self.upload = None;
+        }
+        output
+    }
+
+    fn finish(&mut self, number: u64, applied: u64) -> Vec<Output> {
+        self.is_corrupt = false;
+        let Some((restore, chunks)) = self.restore.take_if(|(restore, _)| *restore == number) else {
+            return Vec::new();
+        };
+        let old = self.state();
+        let result = self.applier.restore().map_err(|error| error.to_string()).and_then(|mut restoring| {
+            let mut chunks = chunks.into_iter().filter(|chunk| !chunk.starts_with(BALLAST.as_bytes()));
+            chunks.try_for_each(|chunk| restoring.write(chunk)).map_err(|error| error.to_string())?;
+            restoring.finish(applied).map_err(|error| error.to_string())
+        });
+        match result {
+            Ok(()) => {
+                self.facts.push(Fact::Replaced { old, new: self.state() });
+                let output = [Output::Restored, Output::Event(MachineEvent::Restored { restore })];
+                output.into_iter().chain(self.deadline_change()).collect()
+            }
+            Err(message) => panic!("a verified snapshot cannot be restored: {message}"),
+        }
+    }
+}

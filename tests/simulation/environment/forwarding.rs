@@ -1,0 +1,171 @@
+//! Clients that call any node, and applications that steer the election.
+//!
+//! `history.rs` checks their results like those of any other client. [`CallChecker`] adds the rules for deadlines,
+//! errors and candidacy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bequest::replica::event::{Effect, GroupNumber, NodeId, Now, Token};
+use bequest::replica::input::{GroupInput, Input};
+use bequest::{ProposeError, Role};
+use rand::Rng;
+
+use crate::checkers::coverage::Counts;
+use crate::checkers::history::Known;
+use crate::environment::clients::Purpose;
+use crate::environment::machine::KEYS;
+use crate::environment::process::{number, Process};
+use crate::environment::rng::{Part, Roll};
+use crate::environment::world::{Happening, Pid, World};
+use crate::faults::mix::Forwarding;
+
+/// Longer than any failover.
+pub const LONG_TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUTS_MS: [u64; 6] = [0, 5, 200, 3_000, 3_000, 20_000];
+const SURGE_TIMEOUTS_MS: [u64; 6] = [1, 5, 20, 50, 200, 3_000];
+/// This many calls fit into a core's queues.
+const QUEUED_MAX: usize = 4;
+
+/// Observes the inputs and effects of one core.
+#[derive(Debug, Default)]
+pub struct CallChecker {
+    deadlines: BTreeMap<Token, Now>,
+    /// The groups in which the node is not a candidate, and the step in which it withdrew.
+    withdrawn: BTreeMap<GroupNumber, Now>,
+    /// The groups in which it has started to seal and has not lost the ballot since.
+    campaigning: BTreeSet<GroupNumber>,
+    /// The errors that forwarded writes have returned.
+    pub write_errors: Vec<ProposeError>,
+    /// The forwarded writes and reads that have failed.
+    pub failed: BTreeSet<Token>,
+}
+
+impl CallChecker {
+    pub fn before_step(&mut self, now: Now, inputs: &[Input]) {
+        for input in inputs {
+            let Input::Group(group, input) = input else { continue };
+            match *input {
+                GroupInput::Submit { token, timeout, .. } | GroupInput::Query { token, timeout, .. } => {
+                    self.deadlines.insert(token, now + timeout);
+                }
+                GroupInput::SetCandidate(false) => _ = self.withdrawn.insert(*group, now),
+                GroupInput::SetCandidate(true) => _ = self.withdrawn.remove(group),
+                _ => {}
+            }
+        }
+    }
+
+    pub fn after_step(&mut self, now: Now, effects: &[Effect], mode: Forwarding, counts: &mut Counts) {
+        for effect in effects {
+            match effect {
+                Effect::Apply(_, entries) => {
+                    let answered = entries.iter().filter_map(|entry| self.deadlines.remove(&entry.token?));
+                    counts.add("forwarded write committed", answered.count() as u64);
+                }
+                Effect::Query(_, token) if self.deadlines.remove(token).is_some() => counts.one("forwarded read"),
+                Effect::RefuseProposal(token, error) => {
+                    let Some(deadline) = self.deadlines.remove(token) else { continue };
+                    assert!(mode != Forwarding::MustSucceed, "a forwarded write failed: {error}");
+                    counts.one(match error {
+                        ProposeError::Unknown if now < deadline => "forwarded write abandoned",
+                        ProposeError::Unknown => "forwarded write timed out",
+                        _ => "forwarded write rejected",
+                    });
+                    self.write_errors.push(error.clone());
+                    self.failed.insert(*token);
+                }
+                Effect::RefuseRead(token, error) if self.deadlines.remove(token).is_some() => {
+                    assert!(mode != Forwarding::MustSucceed, "a forwarded read failed: {error}");
+                    counts.one("forwarded read rejected");
+                    self.failed.insert(*token);
+                }
+                Effect::Status(group, status) => self.role_reported(now, *group, status.role),
+                Effect::StopNode(_) => return,
+                _ => {}
+            }
+        }
+        let overdue = self.deadlines.iter().find(|(_, deadline)| **deadline <= now);
+        assert!(overdue.is_none(), "a call outlived its deadline: {overdue:?} at {now:?}");
+    }
+
+    fn role_reported(&mut self, now: Now, group: GroupNumber, role: Role) {
+        if !matches!(role, Role::Successor | Role::Leader) {
+            self.campaigning.remove(&group);
+        } else if self.campaigning.insert(group) {
+            assert!(self.withdrawn.get(&group).is_none_or(|at| *at == now), "a node sealed without being a candidate");
+        }
+    }
+}
+
+impl World {
+    /// Makes one call on a random node.
+    pub fn call_any_node(&mut self, roll: &mut Roll, group: usize) {
+        let may_fail = self.mix.forwarding != Forwarding::MustSucceed;
+        let accepts = |process: &&Process| {
+            let replica = &process.replicas[group];
+            replica.joined && (may_fail || replica.tokens.len() < QUEUED_MAX)
+        };
+        let pids: Vec<Pid> = self.processes.values().filter(accepts).map(|process| process.pid).collect();
+        let Some(pid) = roll.pick(&pids) else { return };
+        let timeout = roll.pick(&TIMEOUTS_MS).filter(|_| may_fail).map_or(LONG_TIMEOUT, Duration::from_millis);
+        let acknowledged = self.groups[group].history.floor;
+        match roll.random_range(0..10) {
+            0 => _ = self.forward_read(group, pid, Some(acknowledged), timeout),
+            1 if may_fail => {
+                _ = self.forward_read(group, pid, Some(acknowledged + 2), timeout.min(Duration::from_secs(1)));
+            }
+            1..5 => _ = self.forward_read(group, pid, None, timeout),
+            _ => self.forward_write(group, pid, timeout),
+        }
+    }
+
+    /// Sends each node up to four times the writes that its core admits, with some reads among them.
+    pub fn surge(&mut self, roll: &mut Roll, group: usize) {
+        let joined = self.processes.values().filter(|process| process.replicas[group].joined);
+        for pid in joined.map(|process| process.pid).collect::<Vec<_>>() {
+            for _ in 0..roll.random_range(16..=64) {
+                let timeout = Duration::from_millis(roll.pick(&SURGE_TIMEOUTS_MS).expect("there are timeouts"));
+                self.forward_write(group, pid, timeout);
+                if roll.random_ratio(1, 8) {
+                    self.forward_read(group, pid, None, timeout);
+                }
+            }
+        }
+    }
+
+    pub fn forward_write(&mut self, group: usize, pid: Pid, timeout: Duration) {
+        let (token, data) = self.new_write(group, pid);
+        self.tell_group(pid, group, GroupInput::Submit { token, data, timeout });
+    }
+
+    /// Without `min_index`, the read is linearizable.
+    pub fn forward_read(&mut self, group: usize, pid: Pid, min_index: Option<u64>, timeout: Duration) -> Token {
+        let key = self.roll(Part::Keys(group)).random_range(0..KEYS);
+        let known = min_index.map_or(self.groups[group].history.known(), Known::up_to);
+        let token = self.ask(group, pid, Purpose::Read { key, known });
+        self.tell_group(pid, group, GroupInput::Query { token, min_index, timeout });
+        token
+    }
+
+    /// Withdraws a node's candidacy for a while, or requests a transfer to any node.
+    pub fn steer_election(&mut self) {
+        let mut roll = self.roll(Part::Driver);
+        let aim = self.aim(&mut roll);
+        let Some((place, pid)) = aim.victim.filter(|(_, pid)| self.processes[pid].replicas[aim.group].joined) else {
+            return;
+        };
+        if roll.random_bool(0.5) && self.comes_true(&roll, "withdraw", || place.to_string()) {
+            self.counts.one("candidacy withdrawn");
+            self.tell_group(pid, aim.group, GroupInput::SetCandidate(false));
+            self.after(aim.spell, Happening::TellGroup(pid, aim.group, GroupInput::SetCandidate(true)));
+        } else if self.comes_true(&roll, "transfer", || format!("{place} to n{}", aim.to)) {
+            self.counts.one("leadership transfer requested");
+            self.tell_group(pid, aim.group, GroupInput::TransferTo(NodeId(aim.to)));
+        }
+    }
+
+    pub fn tell_group(&mut self, pid: Pid, group: usize, input: GroupInput) {
+        self.enqueue(pid, Input::Group(number(group), input));
+    }
+}

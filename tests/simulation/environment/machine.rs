@@ -1,0 +1,384 @@
+//! The state machine under test: lists of values by key, so that twice, lost and out of order all show, and accounts.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bequest::{MachineError, Recovered, Restore, RowChange, Snapshot, StateMachine};
+use bytes::Bytes;
+
+use crate::checkers::accounts::{between, Accounts, ACCOUNTS};
+use crate::checkers::group_time::{ttl, Advance};
+
+/// Keys of lists there are.
+pub const KEYS: u64 = 7;
+
+// Where a key is expected: all lists and accounts at once.
+const EVERYTHING: u64 = u64::MAX;
+// Where a key is expected in a snapshot: the leases.
+const LEASES: u64 = u64::MAX - 1;
+// Where a key is expected in a snapshot: the number of upgrades.
+const UPGRADES: u64 = u64::MAX - 2;
+/// Where a key is expected in a snapshot or a query: the side.
+pub const SIDE: u64 = u64::MAX - 3;
+/// Where a key is expected in a snapshot or a query: whether the state is faulty. A query also returns its origin.
+pub const FAULT: u64 = u64::MAX - 4;
+
+/// Expiries in group time, by the value that granted them.
+type Leases = BTreeMap<u64, Duration>;
+
+/// The state as of an index, with the library's rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    pub applied: u64,
+    pub lists: BTreeMap<u64, Vec<u64>>,
+    pub accounts: Accounts,
+    pub leases: Leases,
+    pub upgrades: u64,
+    /// Names the last injected divergence that this state descends from. Only an odd one changes the state's digest.
+    pub side: u64,
+    /// The state is corrupt, although its answers, its digest and its copies pass every check.
+    pub is_faulty: bool,
+    /// The index of the last snapshot that it has restored.
+    pub origin: u64,
+    pub rows: BTreeMap<Bytes, Bytes>,
+}
+
+/// What an applied command did: which value went to which list, at which index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Took {
+    pub index: u64,
+    pub key: u64,
+    pub value: u64,
+}
+
+/// What the machine's owner sees of it from outside.
+#[derive(Debug, Default)]
+pub struct Window {
+    /// Effects since they were taken last.
+    pub took: Vec<Took>,
+    pub advances: Vec<Advance>,
+    /// Versions reached, with their indexes.
+    pub upgrades: Vec<(u32, u64)>,
+    /// Makes the next answer differ from the other replicas'.
+    pub spoils_answer: bool,
+    /// Makes the next command move the state to this side.
+    pub next_side: Option<u64>,
+    /// Makes the next command leave a faulty state.
+    pub rots: bool,
+    /// The durable state to be written, if a batch ended since it was taken last.
+    pub committed: Option<State>,
+    /// Whether the machine says that it is ready to lead.
+    pub ready: bool,
+}
+
+/// The machine.
+#[derive(Debug)]
+pub struct Lists {
+    state: State,
+    durable: bool,
+    uses_time: bool,
+    version_max: u32,
+    /// The last index that the library has applied.
+    index: std::cell::Cell<u64>,
+    /// Not stored, because the library repeats it before each command.
+    now: Duration,
+    window: Arc<Mutex<Window>>,
+}
+
+/// A command: append `value` to the list of `key`, or move it if the key is a transfer's; padded to some size.
+pub fn command(key: u64, value: u64, padding: usize) -> Bytes {
+    let mut bytes = Vec::with_capacity(16 + padding);
+    bytes.extend_from_slice(&key.to_le_bytes());
+    bytes.extend_from_slice(&value.to_le_bytes());
+    // Long padding varies, so that swapped parts of a large command show.
+    bytes.extend((0..padding).map(|place| (value as usize + place.saturating_sub(120) % 251) as u8));
+    bytes.into()
+}
+
+fn number(bytes: &[u8], at: usize) -> Option<u64> {
+    bytes.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes)
+}
+
+/// Reads a command.
+pub fn key_and_value(command: &[u8]) -> Option<(u64, u64)> {
+    Some((number(command, 0)?, number(command, 8)?))
+}
+
+/// Reads an answer of apply: the index at which the command took effect.
+pub fn answered_index(answer: &[u8]) -> Option<u64> {
+    number(answer, 0)
+}
+
+/// The query that is answered with everything.
+pub fn scan() -> [u8; 8] {
+    EVERYTHING.to_le_bytes()
+}
+
+/// Reads the answer to it: the accounts, and each list by its key.
+pub fn scanned(answer: &[u8]) -> (Accounts, Vec<Vec<u64>>) {
+    let mut numbers = listed(answer).into_iter();
+    let accounts = std::array::from_fn(|_| numbers.next().expect("every account is told") as i64);
+    let mut lists = Vec::new();
+    while let Some(length) = numbers.next() {
+        lists.push(numbers.by_ref().take(length as usize).collect());
+    }
+    (Accounts(accounts), lists)
+}
+
+/// Reads an answer to a query: the values of one list.
+pub fn listed(answer: &[u8]) -> Vec<u64> {
+    answer.chunks_exact(8).filter_map(|chunk| number(chunk, 0)).collect()
+}
+
+impl Lists {
+    /// A machine on what the disk holds; a volatile one begins with nothing.
+    pub fn new(durable: bool, uses_time: bool, version_max: u32, disk: &State) -> (Self, Arc<Mutex<Window>>) {
+        let window = Arc::new(Mutex::new(Window { ready: true, ..Window::default() }));
+        let state = if durable { disk.clone() } else { State::default() };
+        let index = state.applied.into();
+        (
+            Self { state, durable, uses_time, version_max, index, now: Duration::ZERO, window: Arc::clone(&window) },
+            window,
+        )
+    }
+
+    fn window(&self) -> std::sync::MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+}
+
+impl StateMachine for Lists {
+    fn recover(&mut self) -> Result<Recovered, MachineError> {
+        let rows = self.state.rows.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+        Ok(Recovered { applied: self.state.applied, rows })
+    }
+
+    fn apply(&mut self, index: u64, command: &Bytes) -> Bytes {
+        let (key, value) = key_and_value(command).expect("clients send well-formed commands");
+        assert!(*command == self::command(key, value, command.len() - 16), "I6: the command at {index} is garbled");
+        if self.uses_time {
+            self.state.leases.insert(value, self.now + ttl(value));
+        }
+        match between(key) {
+            Some(between) => {
+                self.state.accounts.transfer(between, value);
+            }
+            None => self.state.lists.entry(key).or_default().push(value),
+        }
+        self.window().took.push(Took { index, key, value });
+        let next_side = self.window().next_side.take();
+        self.state.side = next_side.unwrap_or(self.state.side);
+        let rots = std::mem::take(&mut self.window().rots);
+        self.state.is_faulty |= rots;
+        let is_spoiled = std::mem::take(&mut self.window().spoils_answer);
+        bytes_of(&[index, 0][..1 + usize::from(is_spoiled)])
+    }
+
+    fn supported_versions(&self) -> RangeInclusive<u32> {
+        1..=self.version_max
+    }
+
+    fn upgrade_to(&mut self, version: u32) -> Result<(), MachineError> {
+        self.state.upgrades += 1;
+        assert_eq!(u64::from(version), self.state.upgrades + 1, "I4: an upgrade is repeated or skipped");
+        self.window().upgrades.push((version, self.index.get() + 1));
+        Ok(())
+    }
+
+    fn state_digest(&self, index: u64) -> Option<u64> {
+        self.index.set(index);
+        let State { lists, leases, upgrades, side, .. } = &self.state;
+        Some(
+            lists.values().filter_map(|list| list.last()).sum::<u64>()
+                ^ (leases.len() as u64) << 32
+                ^ (side % 2 * side) << 44
+                ^ upgrades << 56,
+        )
+    }
+
+    fn uses_time(&self) -> bool {
+        self.uses_time
+    }
+
+    fn advance_time(&mut self, index: u64, now: Duration) -> Result<(), MachineError> {
+        self.now = now;
+        let leases = &mut self.state.leases;
+        let expired = leases.iter().filter(|(_, expiry)| **expiry <= now).map(|(value, _)| *value).collect();
+        leases.retain(|_, expiry| *expiry > now);
+        self.window().advances.push(Advance { index, now, expired });
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.state.leases.values().min().copied()
+    }
+
+    fn commit(&mut self, applied: u64, rows: &[RowChange]) -> Result<(), MachineError> {
+        self.state.applied = applied;
+        for (key, value) in rows {
+            match value {
+                Some(value) => self.state.rows.insert(key.clone(), value.clone()),
+                None => self.state.rows.remove(key),
+            };
+        }
+        if self.durable {
+            let state = self.state.clone();
+            self.window().committed = Some(state);
+        }
+        Ok(())
+    }
+
+    fn query(&self, query: &[u8]) -> Result<Bytes, MachineError> {
+        let key = number(query, 0).ok_or_else(|| MachineError::new("no key"))?;
+        let list = |key: u64| self.state.lists.get(&key).map(Vec::as_slice).unwrap_or_default();
+        let mut numbers = Vec::new();
+        if key == EVERYTHING {
+            numbers.extend(self.state.accounts.0.map(|change| change as u64));
+            for key in 0..KEYS {
+                numbers.push(list(key).len() as u64);
+                numbers.extend(list(key));
+            }
+        } else if key == SIDE {
+            numbers.push(self.state.side);
+        } else if key == FAULT {
+            numbers.extend([self.state.is_faulty.into(), self.state.origin]);
+        } else {
+            numbers.extend(list(key));
+        }
+        Ok(bytes_of(&numbers))
+    }
+
+    fn snapshot(&mut self) -> Result<Box<dyn Snapshot>, MachineError> {
+        Ok(Box::new(View(
+            self.state.lists.clone(),
+            self.state.accounts,
+            self.state.leases.clone(),
+            self.state.upgrades,
+            self.state.side,
+            self.state.is_faulty,
+        )))
+    }
+
+    fn restore(&mut self) -> Result<Box<dyn Restore + '_>, MachineError> {
+        Ok(Box::new(Incoming {
+            machine: self,
+            lists: BTreeMap::new(),
+            accounts: Accounts::default(),
+            leases: Leases::new(),
+            upgrades: 0,
+            side: 0,
+            is_faulty: false,
+        }))
+    }
+
+    fn ready_to_lead(&self) -> bool {
+        self.window().ready
+    }
+}
+
+fn bytes_of(numbers: &[u64]) -> Bytes {
+    numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>().into()
+}
+
+struct View(BTreeMap<u64, Vec<u64>>, Accounts, Leases, u64, u64, bool);
+
+// Values of one list in one chunk: small enough for many chunks, and an unchanged part of a list is an unchanged chunk.
+const CHUNK_VALUES: usize = 16;
+
+impl Snapshot for View {
+    fn write_to(self: Box<Self>, chunk: &mut dyn FnMut(Bytes) -> Result<(), MachineError>) -> Result<(), MachineError> {
+        for (key, list) in self.0 {
+            for (part, values) in list.chunks(CHUNK_VALUES).enumerate() {
+                let head = [key, (part * CHUNK_VALUES) as u64];
+                chunk(bytes_of(&[&head, values].concat()))?;
+            }
+        }
+        if !self.2.is_empty() {
+            let leases = self.2.iter().flat_map(|(value, expiry)| [*value, expiry.as_nanos() as u64]);
+            chunk(bytes_of(&Vec::from_iter([LEASES, 0].into_iter().chain(leases))))?;
+        }
+        if self.3 > 0 {
+            chunk(bytes_of(&[UPGRADES, self.3]))?;
+        }
+        if self.4 > 0 {
+            chunk(bytes_of(&[SIDE, self.4]))?;
+        }
+        if self.5 {
+            chunk(bytes_of(&[FAULT, 1]))?;
+        }
+        if self.1.untouched() {
+            return Ok(());
+        }
+        chunk(bytes_of(&[&[EVERYTHING, 0], &self.1 .0.map(|change| change as u64)[..]].concat()))
+    }
+}
+
+struct Incoming<'a> {
+    machine: &'a mut Lists,
+    lists: BTreeMap<u64, Vec<u64>>,
+    accounts: Accounts,
+    leases: Leases,
+    upgrades: u64,
+    side: u64,
+    is_faulty: bool,
+}
+
+impl Restore for Incoming<'_> {
+    fn write(&mut self, chunk: Bytes) -> Result<(), MachineError> {
+        let (Some(key), Some(from)) = (number(&chunk, 0), number(&chunk, 8)) else {
+            return Err(MachineError::new("chunk cut short"));
+        };
+        if key == UPGRADES {
+            self.upgrades = from;
+            return Ok(());
+        }
+        if key == SIDE {
+            self.side = from;
+            return Ok(());
+        }
+        if key == FAULT {
+            self.is_faulty = true;
+            return Ok(());
+        }
+        if key == LEASES {
+            self.leases = listed(&chunk[16..]).chunks(2).map(|pair| (pair[0], Duration::from_nanos(pair[1]))).collect();
+            return Ok(());
+        }
+        if key == EVERYTHING {
+            let changes: Result<[u64; ACCOUNTS], _> = listed(&chunk[16..]).try_into();
+            let changes = changes.map_err(|_| MachineError::new("not all accounts"))?;
+            self.accounts = Accounts(changes.map(|change| change as i64));
+            return Ok(());
+        }
+        let list = self.lists.entry(key).or_default();
+        if list.len() as u64 != from {
+            return Err(MachineError::new(format!("chunk out of order: from={from} length={}", list.len())));
+        }
+        list.extend(listed(&chunk[16..]));
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, applied: u64, rows: &[(Bytes, Bytes)]) -> Result<(), MachineError> {
+        let machine = self.machine;
+        let rows = rows.iter().cloned().collect();
+        machine.state = State {
+            applied,
+            lists: self.lists,
+            accounts: self.accounts,
+            leases: self.leases,
+            upgrades: self.upgrades,
+            side: self.side,
+            is_faulty: self.is_faulty,
+            origin: applied,
+            rows,
+        };
+        machine.index.set(applied);
+        if machine.durable {
+            let state = machine.state.clone();
+            machine.window().committed = Some(state);
+        }
+        Ok(())
+    }
+}

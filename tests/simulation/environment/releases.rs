@@ -1,0 +1,89 @@
+//! Releases of the service: which versions each process supports, and what its replicas must report.
+
+use std::collections::BTreeMap;
+
+use bequest::replica::input::{Input, MachineReport};
+
+use crate::environment::process::number;
+use crate::environment::world::{Pid, World};
+use crate::faults::crash::Death;
+use crate::faults::mix::{Micros, MILLI};
+
+/// The highest version of any release.
+pub const VERSION_MAX: u32 = 9;
+/// Each node gets a new release this often, and runs it from its next start.
+const RELEASE_INTERVAL: Micros = 400 * MILLI;
+
+#[derive(Debug, Default)]
+pub struct Service {
+    /// The highest version of the releases that a schedule has installed, by node.
+    pub installed: BTreeMap<u64, u32>,
+    /// The highest version that any process has supported, by node.
+    reported: BTreeMap<u64, u32>,
+    /// The index at which each group reached each version.
+    rises: BTreeMap<(usize, u32), u64>,
+}
+
+impl World {
+    /// The highest version that a process of this node supports if it starts now.
+    pub fn installed_release(&self, node: u64) -> Option<u32> {
+        let by_time = (1 + self.now / RELEASE_INTERVAL).saturating_sub(node - 1).clamp(1, VERSION_MAX.into()) as u32;
+        let version = if self.by_hand { self.service.installed.get(&node).copied().unwrap_or(1) } else { by_time };
+        (!self.mix.is_legacy).then_some(if self.mix.has_releases { version } else { 1 })
+    }
+
+    pub fn report_versions(&mut self, pid: Pid, group: usize) {
+        let Some(process) = self.processes.get(&pid).filter(|_| !self.mix.is_legacy) else { return };
+        let reported = self.service.reported.entry(process.place.node).or_default();
+        *reported = process.replicas[group].host.version_max().max(*reported);
+        for report in process.replicas[group].host.versions() {
+            self.report_machine(pid, group, report);
+        }
+    }
+
+    /// Ends a process whose group has risen past it with the consent of a newer process of the same node.
+    ///
+    /// A real one stops at the unsupported version. In any other process, that version fails the run.
+    pub fn exit_if_outdated(&mut self, pid: Pid, group: usize) -> bool {
+        let process = &self.processes[&pid];
+        let own = process.replicas[group].host.version_max();
+        let reported = self.service.reported.get(&process.place.node).copied().unwrap_or(own);
+        let is_outdated = (own + 1..=reported).any(|version| self.service.rises.contains_key(&(group, version)));
+        if is_outdated {
+            self.counts.one("stopped: outdated release");
+            self.kill(pid, Death::Exit);
+        }
+        is_outdated
+    }
+
+    pub fn report_machine(&mut self, pid: Pid, group: usize, report: MachineReport) {
+        self.enqueue(pid, Input::Machine(number(group), report));
+    }
+
+    pub fn version_reached(&mut self, pid: Pid, group: usize, version: u32, index: u64) {
+        self.counts.one("version reached");
+        let first = *self.service.rises.entry((group, version)).or_insert(index);
+        assert_eq!(index, first, "I4: {pid:?} reached version {version} at another index");
+    }
+
+    /// No correct replica is reported as diverged. After a rollback of ZooKeeper, there can be two histories.
+    pub fn check_no_divergence(&self, pid: Pid, group: usize) {
+        let divergence = self.processes[&pid].replicas[group].details.divergence;
+        assert!(
+            self.by_hand || self.fork.is_some() || divergence.is_none(),
+            "{pid:?} reports a false divergence: {divergence:?}"
+        );
+    }
+
+    /// After the last fault, each group reaches the highest version that all its members support.
+    pub fn must_upgrade(&mut self) {
+        let is_upgraded = |world: &Self| {
+            let hosts = || world.processes.values().flat_map(|process| &process.replicas).map(|replica| &replica.host);
+            let common = hosts().map(|host| host.version_max()).min();
+            hosts().all(|host| Some(host.version()) == common)
+        };
+        let until = self.now + 20_000 * MILLI;
+        let is_upgraded = is_upgraded(self) || self.run(u64::MAX, until, |world| is_upgraded(world));
+        assert!(is_upgraded, "I8: the version does not rise: {}", self.situation());
+    }
+}

@@ -1,0 +1,143 @@
+//! Replicas that leave and join again within one process, and replicas that rebuild their state.
+
+use bequest::replica::event::{Event, GroupNumber, Token};
+use bequest::replica::input::{GroupInput, Input};
+use bequest::replica::output::RebuildError;
+use rand::Rng;
+
+use crate::environment::apply_thread::Host;
+use crate::environment::process::{group_of, Replica, GROUPS_MAX};
+use crate::environment::rng::{Organ, Part};
+use crate::environment::world::{Happening, Pid, World};
+use crate::faults::mix::{Micros, MILLI, SECOND};
+
+/// After the last fault, every leave and rebuild ends within this time.
+const ENDS_WITHIN: Micros = 120 * SECOND;
+
+/// What has been asked of one replica.
+#[derive(Debug, Default)]
+pub struct Lifecycle {
+    pub is_leaving: bool,
+    /// The rebuilds without an answer, each with the end of the WAL at its call.
+    pub rebuilds: Vec<(Token, u64)>,
+    pub rebuilt: Vec<Result<u64, RebuildError>>,
+    /// The indexes of the snapshots that its state machine has taken.
+    pub taken: Vec<u64>,
+}
+
+/// Addresses an input to the group's current replica.
+pub fn renumber(input: &mut Input, replicas: &[Replica]) {
+    if let Input::Group(group, _)
+    | Input::Machine(group, _)
+    | Input::Event(
+        Event::Join { group, .. }
+        | Event::Persisted { group, .. }
+        | Event::LogFetched { group, .. }
+        | Event::Machine(group, _)
+        | Event::Propose { group, .. }
+        | Event::Read { group, .. }
+        | Event::HandOver { group },
+    ) = input
+    {
+        *group = replicas[group_of(*group)].number;
+    }
+}
+
+impl World {
+    /// Makes a random replica leave, stop at once, or rebuild its state.
+    pub fn disturb_replica(&mut self) {
+        if self.healing {
+            return;
+        }
+        let mut roll = self.roll(Part::Driver);
+        self.after(roll.random_range(MILLI..200 * MILLI), Happening::Disturb);
+        let (aim, choice) = (self.aim(&mut roll), roll.random_range(0..24));
+        let Some((place, pid)) = aim.victim.filter(|(_, pid)| self.processes[pid].replicas[aim.group].joined) else {
+            return;
+        };
+        match choice {
+            0 if self.comes_true(&roll, "leave", || place.to_string()) => self.leave(pid, aim.group, GroupInput::Leave),
+            1 if self.comes_true(&roll, "abort", || place.to_string()) => self.leave(pid, aim.group, GroupInput::Abort),
+            2..14 if self.comes_true(&roll, "rebuild", || place.to_string()) => self.rebuild(pid, aim.group),
+            _ => {}
+        }
+    }
+
+    pub fn leave(&mut self, pid: Pid, group: usize, how: GroupInput) {
+        self.replica_mut(pid, group).lifecycle.is_leaving = true;
+        self.tell_group(pid, group, how);
+    }
+
+    pub fn left(&mut self, pid: Pid, group: usize) {
+        let replica = self.replica_mut(pid, group);
+        assert!(replica.lifecycle.is_leaving, "{pid:?} leaves unasked");
+        replica.joined = false;
+        let number = replica.number;
+        self.enqueue(pid, Input::Release(number));
+        self.counts.one("replica left");
+        if let Some(mut roll) = self.roll_of(pid, Organ::Join(group)).filter(|_| !self.by_hand) {
+            let delay = self.lasts(&mut roll, self.mix.downtime);
+            self.after(delay, Happening::Rejoin(pid, group));
+        }
+    }
+
+    /// Joins again as the driver does: once the old replica's disk writes and state machine have ended.
+    pub fn rejoin(&mut self, pid: Pid, group: usize) {
+        let Some(process) = self.processes.get(&pid) else { return };
+        let old = &process.replicas[group];
+        if process.paused || old.machine_busy || !old.writes.is_empty() || self.disk_broken(pid) {
+            return self.after(5 * MILLI, Happening::Rejoin(pid, group));
+        }
+        let state = self.disks.entry(process.place).or_default().group(group).machine;
+        let release = (!self.mix.is_legacy).then(|| old.host.version_max());
+        let host = Host::new(self.durable, self.mix.uses_time, release, &state);
+        let mut new = Replica::new(GroupNumber(old.number.0 + GROUPS_MAX), host);
+        // Calls that are still in the inbox are answered in the old replica's name.
+        let old = self.replica_mut(pid, group);
+        new.tokens = std::mem::take(&mut old.tokens);
+        new.lifecycle = Lifecycle { is_leaving: false, ..std::mem::take(&mut old.lifecycle) };
+        *old = new;
+        self.counts.one("replica joined again");
+        self.join(pid, group);
+    }
+
+    pub fn rebuild(&mut self, pid: Pid, group: usize) {
+        let (token, end) = (self.fresh_token(), self.groups[group].mirror.end().index);
+        self.replica_mut(pid, group).lifecycle.rebuilds.push((token, end));
+        self.tell_group(pid, group, GroupInput::Rebuild(token));
+    }
+
+    /// A rebuild restores a snapshot that another node has taken after the call.
+    pub fn rebuild_ended(&mut self, pid: Pid, token: Token, result: Result<u64, RebuildError>) {
+        let Some(process) = self.processes.get_mut(&pid) else { return };
+        let asked = process.replicas.iter_mut().find_map(|Replica { lifecycle, .. }| {
+            let place = lifecycle.rebuilds.iter().position(|(asked, _)| *asked == token)?;
+            Some((lifecycle.rebuilds.remove(place).1, lifecycle))
+        });
+        let (end, lifecycle) = asked.unwrap_or_else(|| panic!("{token:?} was answered twice, or never asked"));
+        if let Ok(index) = result {
+            assert!(index > end, "{pid:?} rebuilt from the snapshot at {index}, but the log had reached {end}");
+            assert!(!lifecycle.taken.contains(&index), "{pid:?} rebuilt from its own snapshot at {index}");
+        }
+        self.counts.one(match result {
+            Ok(_) => "rebuild completed",
+            Err(RebuildError::Interrupted { .. }) => "rebuild interrupted",
+            Err(_) => "rebuild refused",
+        });
+        lifecycle.rebuilt.push(result);
+    }
+
+    /// I8: every replica that was asked to leave does, and every rebuild is answered.
+    pub fn must_end_leaves_and_rebuilds(&mut self) {
+        let have_ended = |world: &Self| {
+            let mut replicas = world.processes.values().flat_map(|process| &process.replicas);
+            replicas.all(|Replica { lifecycle, .. }| !lifecycle.is_leaving && lifecycle.rebuilds.is_empty())
+        };
+        let have_ended = have_ended(self) || self.run(u64::MAX, self.now + ENDS_WITHIN, |world| have_ended(world));
+        assert!(have_ended, "I8: a leave or a rebuild never ends: {}", self.situation());
+    }
+
+    pub fn replica_mut(&mut self, pid: Pid, group: usize) -> &mut Replica {
+        &mut self.processes.get_mut(&pid).expect("the process runs").replicas[group]
+    }
+}

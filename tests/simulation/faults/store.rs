@@ -1,0 +1,112 @@
+//! Outages of the snapshot store, damage to its objects, and the operator who repairs them.
+
+use bequest::GroupError;
+use bequest_recovery::catalog::{Catalog, Extent};
+use bequest_recovery::store::Request;
+use rand::Rng;
+
+use crate::checkers::store::has_route;
+use crate::environment::rng::{Part, Roll};
+use crate::environment::store::{is_probe, Damage, URL};
+use crate::environment::world::{Happening, Pid, World};
+use crate::faults::crash::Death;
+use crate::faults::inject::Fault;
+use crate::faults::mix::SECOND;
+
+/// How the store fails for a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    Unreachable,
+    ReadOnly,
+    /// It takes only tiny objects.
+    Full,
+    /// It answers nothing.
+    Hang,
+    /// It takes scratch objects of any size, but no pack.
+    ProbesOnly,
+}
+
+impl Outage {
+    pub const ALL: [Self; 5] = [Self::Unreachable, Self::ReadOnly, Self::Full, Self::Hang, Self::ProbesOnly];
+
+    /// Why the request fails, if it does.
+    pub fn refusal(self, request: &Request) -> Option<&'static str> {
+        match (self, request) {
+            (Self::Unreachable | Self::Hang, _) => Some("connection refused"),
+            (Self::ReadOnly, Request::Put(..) | Request::Delete(_)) => Some("read-only file system"),
+            (Self::Full, Request::Put(_, pack)) if pack.bytes() > 1 => Some("no space left on device"),
+            (Self::ProbesOnly, Request::Put(..)) if !is_probe(request) => Some("access denied"),
+            _ => None,
+        }
+    }
+}
+
+impl World {
+    /// Draws the faults of the store, which come in addition to each other fault.
+    pub fn strike_store(&mut self) {
+        let Some(mix) = self.mix.store else { return };
+        let mut roll = self.roll(Part::Store);
+        let aim = self.aim(&mut roll);
+        if self.hurts(&mut roll, "outage", mix.outages) {
+            self.counts.one("store: outage");
+            // The other kinds stall the uploads just the same, so they stay rare.
+            let outage = roll.pick(&Outage::ALL).filter(|_| roll.random_bool(0.3)).unwrap_or(Outage::Unreachable);
+            let is_general = roll.random_bool(0.5);
+            // Only a long outage of one node moves the leadership.
+            let spell = if !is_general && roll.random_bool(0.2) { 10 * SECOND } else { aim.spell };
+            for node in if is_general { 1..=self.mix.nodes } else { aim.from..=aim.from } {
+                self.store.outages.insert(node, outage);
+                self.after(spell, Happening::End(Fault::StoreOutage(node)));
+            }
+        }
+        if self.hurts(&mut roll, "damage", mix.damage) {
+            self.damage_an_object(&mut roll, aim.group);
+        }
+    }
+
+    /// Picks an extent first, or the damage would hardly ever hit a short log extent.
+    fn damage_an_object(&mut self, roll: &mut Roll, group: usize) {
+        let mirror = &self.groups[group].mirror;
+        let extents: Vec<&Extent> = mirror.published().flat_map(Catalog::extents).collect();
+        let names: Vec<_> = roll.pick(&extents).iter().flat_map(|extent| extent.objects(mirror.uuid)).collect();
+        let Some((name, damage)) = roll.pick(&names).zip(roll.pick(&Damage::ALL)) else { return };
+        self.note(("damage", name), || format!("fault: {name} is damaged: {damage:?}"));
+        self.store.bucket.damage(name, damage);
+        self.note_recoverability();
+    }
+
+    /// Whether an empty node can rebuild the group's state from intact objects.
+    pub fn is_recoverable(&self, group: usize) -> bool {
+        let mirror = &self.groups[group].mirror;
+        let is_readable = |catalog| has_route(catalog, mirror.uuid, |name| self.store.bucket.is_intact(name));
+        let mut manifests = [mirror.pointer.newest, mirror.pointer.previous].into_iter().flatten().peekable();
+        manifests.peek().is_none() || manifests.any(|name| mirror.catalog(name).is_none_or(is_readable))
+    }
+
+    pub fn note_recoverability(&mut self) {
+        if self.store.bucket.damaged().next().is_none() {
+            return;
+        }
+        if !(0..self.groups.len()).all(|group| self.is_recoverable(group)) {
+            self.store.unrecoverable_at = Some(u64::MAX);
+        } else if let Some(at) = &mut self.store.unrecoverable_at {
+            *at = self.now.min(*at);
+        }
+    }
+
+    /// Handles a group that stops at a damaged object: the operator repairs the object and restarts the node.
+    ///
+    /// The error must name such an object, and there must have been no fallback at some time in the process's life.
+    pub fn exit_if_damaged(&mut self, pid: Pid, error: &GroupError) -> bool {
+        let GroupError::ObjectUnreadable { object, .. } = error else { return false };
+        let name = self.store.bucket.damaged().find(|name| *object == format!("{URL}/{name}"));
+        let Some(name) = name.filter(|_| !self.hostile) else { return false };
+        let had_no_fallback = self.store.unrecoverable_at.is_some_and(|at| at >= self.processes[&pid].born);
+        assert!(had_no_fallback, "I6: {pid:?} stops though it has a fallback: {error}");
+        self.counts.one("stopped: damaged object");
+        self.store.bucket.repair(name);
+        self.note_recoverability();
+        self.kill(pid, Death::Exit);
+        true
+    }
+}

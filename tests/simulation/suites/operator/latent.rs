@@ -1,0 +1,249 @@
+//! Runs in which a fault spreads through snapshots before an application reports it.
+//!
+//! [`crate::checkers::corruption`] checks I16 and I17 after every event. The actions here check I18, the ways out of a full WAL, and the
+//! mark on a backup.
+
+use std::cell::RefCell;
+use std::future::Future;
+use std::task::{Context, Poll, Waker};
+
+use bequest::replica::input::GroupInput;
+use bequest::Role;
+use bequest_recovery::admin::{AdminError, Transport};
+use bequest_recovery::export::{export, ObjectStore, Part, Session, StoreError, Summary};
+use bequest_recovery::keeper::{Outcome, Request, SessionNumber};
+use bequest_recovery::model::{SessionId, ZooModel};
+use bequest_recovery::record::SnapshotName;
+use bequest_recovery::store;
+use bequest_recovery::unstable::{Doubt, Trust};
+use rand::Rng;
+
+use super::{play, Action, Operator, ACTIONS, SETTLES_WITHIN};
+use crate::environment::bootstrap;
+use crate::faults::mix::{Micros, SECOND};
+
+const SEEDS: u64 = 150;
+/// More entries than two WALs hold.
+const FILL_ENTRIES: u64 = 60;
+/// A failed transfer is repeated after 10 s.
+const RESUMES_WITHIN: Micros = 40 * SECOND;
+
+pub(super) fn run(operator: &mut Operator) {
+    operator.start();
+    operator.has_latent_fault = true;
+    if operator.random.random_bool(0.3) {
+        operator.diverge(1);
+    }
+    for _ in 0..operator.random.random_range(1..=2) {
+        spread_fault(operator);
+        for _ in 0..operator.random.random_range(3..14) {
+            let node = operator.pick(&[1, 2, 3]);
+            match operator.random.random_range(0..12) {
+                0 | 1 => scan(operator, node),
+                2 => write_through_sound_member(operator),
+                3 => take_a_way_out(operator),
+                4 => back_up(operator),
+                5 => operator.act(Action::Start, node),
+                _ => {
+                    let action = operator.pick(ACTIONS);
+                    operator.act(action, node);
+                }
+            }
+        }
+    }
+    operator.recover();
+    let node = operator.members()[0];
+    fill(operator, node, "after the recovery");
+    operator.world.must_converge();
+}
+
+/// Corrupts a state while some members are down, and lets it write enough to publish snapshots.
+fn spread_fault(operator: &mut Operator) {
+    let running = running(operator);
+    if running.is_empty() {
+        return;
+    }
+    let leader = running.iter().copied().find(|node| operator.pid(*node) == operator.world.leader());
+    let any = operator.pick(&running);
+    let victim = leader.filter(|_| operator.random.random_bool(0.7)).unwrap_or(any);
+    for node in running.into_iter().filter(|node| *node != victim) {
+        if operator.random.random_bool(0.6) {
+            operator.act(Action::Kill, node);
+        }
+    }
+    let Some(pid) = operator.pid(victim) else { return };
+    operator.log("Rot", victim);
+    operator.world.replica_mut(pid, 0).host.rot();
+    for _ in 0..operator.pick(&[1, 20, 60, 60]) {
+        if operator.pid(victim).is_some() {
+            operator.write(victim);
+        }
+    }
+    if operator.random.random_bool(0.8) {
+        scan(operator, victim);
+    }
+}
+
+/// The application checks its state, and reports it if it is faulty.
+fn scan(operator: &mut Operator, node: u64) {
+    if running(operator).contains(&node) && operator.is_rotten(node) && !operator.is_reported(node) {
+        operator.log("Report", node);
+        operator.report(node);
+        let pause = operator.pick(&[1, SECOND / 100, SECOND / 10, SECOND]);
+        operator.pass(pause);
+    }
+}
+
+/// I18: while a sound, current member runs, writes resume without an operator.
+fn write_through_sound_member(operator: &mut Operator) {
+    let end = operator.world.groups[0].mirror.end().index;
+    let Some(node) = running(operator).into_iter().find(|node| {
+        let replica = operator.replica(*node).expect("it runs");
+        let is_current = matches!(replica.role(), Role::Follower | Role::Leader) && replica.host.applied() == end;
+        is_current && is_sound(operator, *node) && !operator.is_rebuilding()
+    }) else {
+        return;
+    };
+    operator.log("Fill", node);
+    operator.tell(node, GroupInput::SetCandidate(true));
+    fill(operator, node, "although a sound member runs");
+}
+
+/// If every running member is reported, takes one of the ways out that the runbook names.
+fn take_a_way_out(operator: &mut Operator) {
+    operator.until("removed nodes exit", |this| this.replicas().count() == this.world.processes.len());
+    operator.pass(SETTLES_WITHIN);
+    let running = running(operator);
+    if running.is_empty() || !running.iter().all(|node| operator.is_reported(*node)) {
+        return;
+    }
+    let mut node = operator.pick(&running);
+    (0..FILL_ENTRIES / 2).for_each(|_| operator.write(node));
+    let stranger = (1..=3).find(|node| !operator.world.is_member(*node));
+    match (operator.random.random_range(0..3), stranger) {
+        (0, _) if !operator.reports_divergence() => {
+            operator.log("WayOut: accept", node);
+            operator.accept(node);
+        }
+        (1, Some(stranger)) => {
+            operator.log("WayOut: add", stranger);
+            operator.world.disks.remove(&super::place(stranger));
+            operator.act(Action::Add, stranger);
+            node = stranger;
+        }
+        _ => {
+            operator.log("WayOut: wipe", node);
+            operator.act(Action::Wipe, node);
+        }
+    }
+    operator.tell(node, GroupInput::SetCandidate(true));
+    fill(operator, node, "after the remedy");
+}
+
+/// A state that has taken a fault over stays reported until a sound member runs, or an operator accepts it.
+pub(super) fn accept_what_no_member_can_repair(operator: &mut Operator) {
+    let members = operator.members();
+    let is_clean = |node: &u64| operator.world.truth.as_ref().is_some_and(|truth| truth.is_clean(*node));
+    if !members.iter().any(|node| is_clean(node) && !operator.is_reported(*node)) {
+        if let Some(node) = members.into_iter().find(|node| operator.world.notes().has_taken_over(*node)) {
+            operator.log("AcceptTakenOver", node);
+            operator.accept(node);
+        }
+    }
+}
+
+fn fill(operator: &mut Operator, node: u64, when: &str) {
+    let entries = |operator: &Operator| operator.world.groups[0].mirror.end().index;
+    let (goal, deadline) = (entries(operator) + FILL_ENTRIES, operator.world.now + RESUMES_WITHIN);
+    while entries(operator) < goal {
+        assert!(operator.world.now < deadline, "I18: writes stay stopped {when}: {}", operator.world.situation());
+        let before = entries(operator);
+        if running(operator).contains(&node) {
+            operator.write(node);
+        }
+        if entries(operator) == before {
+            operator.pass(SECOND / 10);
+        }
+    }
+}
+
+/// A backup says so if its snapshot is of a reported state, and not otherwise.
+fn back_up(operator: &mut Operator) {
+    if operator.world.mix.store.is_some() {
+        return;
+    }
+    let zk = Direct { session: operator.world.zoo.connect(0), zoo: RefCell::new(&mut operator.world.zoo) };
+    let base = zk.export().base;
+    operator.world.pump();
+    operator.log("Backup", 0);
+    let snapshot = SnapshotName { index: base.index, term: base.term };
+    let is_marked = operator.world.notes().snapshot_doubt(snapshot) != Doubt::NONE;
+    let is_faulty = operator.stored().last().is_some_and(|newest| newest.is_faulty);
+    let truth = operator.truth();
+    assert!(
+        is_marked || !(is_faulty && truth.snapshot_is_reported(base.index)),
+        "I16: a backup hides a reported fault"
+    );
+    assert!(!is_marked || !truth.snapshot_is_clean(base.index), "I17: the backup of a sound snapshot is in doubt");
+}
+
+/// A connection to ZooKeeper without faults or delays.
+struct Direct<'a> {
+    session: SessionId,
+    zoo: RefCell<&'a mut ZooModel>,
+}
+
+impl Direct<'_> {
+    fn export(self) -> Summary {
+        let (name, mut sink) = (bootstrap::name(0), |_: Part<'_>| Ok(()));
+        let mut run = Box::pin(export(&self, None::<&Self>, &name, None, &mut sink));
+        // A stream of futures may yield although all of them are ready.
+        loop {
+            if let Poll::Ready(result) = run.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                return result.expect("the group is intact");
+            }
+        }
+    }
+}
+
+impl Transport for Direct<'_> {
+    async fn request(&self, request: Request) -> Result<Outcome, AdminError> {
+        Ok(self.zoo.borrow_mut().execute(self.session, &request))
+    }
+}
+
+impl Session for Direct<'_> {
+    fn session(&self) -> SessionNumber {
+        SessionNumber(1)
+    }
+}
+
+impl ObjectStore for Direct<'_> {
+    async fn request(&self, url: &str, _: store::Request) -> Result<store::Reply, StoreError> {
+        Err(StoreError::new(url, "the group has no store"))
+    }
+}
+
+fn running(operator: &Operator) -> Vec<u64> {
+    (1..=3).filter(|node| operator.replica(*node).is_some_and(|replica| replica.joined)).collect()
+}
+
+fn is_sound(operator: &Operator, node: u64) -> bool {
+    !operator.is_rotten(node) && operator.world.truth.as_ref().is_some_and(|truth| truth.is_clean(node))
+}
+
+#[test]
+fn sound_states_outlive_faults_that_spread_before_their_report() {
+    let outcomes = [
+        "sound state replaced by a faulty one",
+        "sound member's snapshot restored",
+        "Fill",
+        "WayOut: accept",
+        "WayOut: add",
+        "WayOut: wipe",
+        "AcceptTakenOver",
+        "Backup",
+        "Diverge",
+    ];
+    play(run, SEEDS, &outcomes);
+}

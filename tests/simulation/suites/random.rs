@@ -1,0 +1,88 @@
+//! Runs with random faults, one per seed, and the tests that replay one of them.
+
+use std::collections::BTreeSet;
+
+use crate::faults::decisions::Allowed;
+use crate::faults::mix::{self, SEEDS};
+use crate::faults::replay_script;
+use crate::faults::shrink::{class, Ended, Trial};
+use crate::suites::nightly;
+use crate::{complaint, of_seed, setting, THREADS};
+
+const SPREAD_SEEDS: u64 = 16;
+const SPREAD_STEPS: u64 = 30_000;
+// So many failures, each of its own kind, are shrunk.
+const SHRUNK_MAX: usize = 3;
+
+#[test]
+fn every_seed_keeps_the_invariants() {
+    let seeds = setting("BEQUEST_SEEDS").unwrap_or(SEEDS);
+    let first = setting("BEQUEST_FIRST_SEED").unwrap_or(0);
+    let (counts, failed) = nightly::survey(first, seeds, THREADS);
+    println!("{counts}\n{}\n{}", counts.blows, nightly::totals(&counts));
+    for (seed, what) in failed.iter().take(20) {
+        println!("{}", complaint(*seed, what));
+    }
+    let mut classes = BTreeSet::new();
+    let each = failed.iter().filter(|(_, what)| classes.insert(class(what)));
+    each.take(SHRUNK_MAX).for_each(|(seed, _)| drop(replay_script::tell(&of_seed(*seed))));
+    let first = failed.first().map(|(seed, what)| complaint(*seed, what));
+    assert!(first.is_none(), "{} of {seeds} seeds failed; the first: {}", failed.len(), first.unwrap_or_default());
+    let missing = counts.missing();
+    assert!(seeds < SEEDS || missing.is_empty(), "never reached: {missing:?}");
+    let missing = counts.blows.missing();
+    assert!(seeds < SEEDS || missing.is_empty(), "faults that never struck in a step: {missing:?}");
+    let impossible = counts.blows.impossible();
+    assert!(impossible.is_empty(), "faults that cannot strike in a step, and did: {impossible:?}");
+}
+
+#[test]
+fn leaders_spread_after_random_faults() {
+    let seeds = 0..setting("BEQUEST_SEEDS").unwrap_or(SPREAD_SEEDS);
+    for (seed, mix) in seeds.zip(mix::SPREADS.iter().cycle()) {
+        let Ended { failure, .. } = Trial { mix, steps: SPREAD_STEPS, ..of_seed(seed) }.run(false);
+        let name = mix.name;
+        assert_eq!(
+            failure, None,
+            "replay one_seed with BEQUEST_MIX={name} BEQUEST_STEPS={SPREAD_STEPS} BEQUEST_SEED={seed}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "replays the life that BEQUEST_SEED names"]
+fn one_seed() {
+    let Some(seed) = setting("BEQUEST_SEED") else { return };
+    let names = std::env::var("BEQUEST_WITHOUT").unwrap_or_default();
+    let without = names.split_whitespace().map(str::to_owned).collect();
+    let trial = Trial { allowed: Allowed::Without(without), ..of_seed(seed) };
+    let Ended { counts, hash, failure, lines, came, .. } = trial.run(setting("BEQUEST_TRACE") == Some(1));
+    lines.iter().for_each(|line| eprintln!("{line}"));
+    println!("{counts}seed {seed}: {} decisions to hurt, trace hash {hash:016x}", came.len());
+    if let Some(what) = failure {
+        if setting("BEQUEST_SHRINK").is_some() {
+            replay_script::tell(&trial);
+        }
+        panic!("{}", complaint(seed, &what));
+    }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    let sites = SEEDS - mix::SURGE_SEEDS - mix::CAP_SEEDS - mix::SITE_SEEDS;
+    let last_blocks = (sites - 4..sites + 2).chain([SEEDS - mix::SURGE_SEEDS - 1, SEEDS - 1]);
+    for seed in (0..mix::MIXES.len() as u64 * 3).chain(mix::BASE_SEEDS..mix::BASE_SEEDS + 10).chain(last_blocks) {
+        // Whether its trace is kept makes no difference either.
+        let (first, second) = (of_seed(seed).run(false), of_seed(seed).run(true));
+        assert_eq!(first.hash, second.hash, "seed {seed}");
+        assert_eq!(first.came, second.came, "seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "replays the script that BEQUEST_KEEP names"]
+fn one_script() {
+    if let Some(script) = replay_script::asked_for() {
+        replay_script::replay(&script);
+    }
+}

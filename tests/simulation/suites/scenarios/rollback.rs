@@ -1,0 +1,264 @@
+//! A ZooKeeper that is older than what a node knows of it, or empty.
+
+use bequest_recovery::ballot::StoredBallot;
+use bequest_recovery::model::Backup;
+use bequest_recovery::path::{self, NODES};
+
+use super::*;
+use crate::faults::mix::Machines;
+
+/// Everybody dies, ZooKeeper is put back, and everybody returns.
+fn must_be_refused_when_they_return_to(world: &mut World, backup: &Backup) {
+    for pid in world.pids() {
+        world.kill(pid, Death::Process);
+    }
+    world.zoo.roll_back(backup);
+    for error in everybody_stops(world, 30 * SECOND) {
+        assert!(matches!(error, GroupError::WentBackwards { .. }), "{error}");
+    }
+}
+
+#[test]
+fn a_zookeeper_that_went_backwards_is_refused_and_local_data_is_kept() {
+    let mut world = serving(&ROOMY);
+    world.hostile = true;
+    let backup = world.zoo.backup();
+    world.write_for(SECOND);
+    world.must_converge();
+    let end = world.groups[0].mirror.end().index;
+    world.zoo.roll_back(&backup);
+    for pid in world.pids() {
+        world.break_connection(pid, 0);
+    }
+    let (leader, _) = world.leader_and_follower();
+    let acknowledged = world.groups[0].clients.acknowledged;
+    world.write(0, leader);
+    let errors = everybody_stops(&mut world, 30 * SECOND);
+    // The leader misses its own last segment; who would succeed it misses what it knows to have been there.
+    assert!(matches!(errors[0], GroupError::Damaged { .. } | GroupError::WentBackwards { .. }), "{}", errors[0]);
+    assert!(matches!(errors[1], GroupError::WentBackwards { .. }), "{}", errors[1]);
+    assert_eq!(world.groups[0].clients.acknowledged, acknowledged);
+    for place in world.places() {
+        let log = world.disks[&place].group(0).log.expect("a log is there");
+        assert!(log.entries.last().index >= end, "{place:?} lost a part of its log");
+    }
+}
+
+#[test]
+fn a_node_that_returns_to_an_older_zookeeper_refuses_it() {
+    let mut world = serving(&ROOMY);
+    world.hostile = true;
+    let backup = world.zoo.backup();
+    world.write_for(SECOND);
+    world.must_converge();
+    must_be_refused_when_they_return_to(&mut world, &backup);
+}
+
+/// All that the disk knows of what is missing is the term under which its node led last. A node that takes the ballot before it
+/// reads would cover that up.
+#[test]
+fn a_ballot_that_went_backwards_is_refused_by_a_node_that_could_take_it_before_reading() {
+    const ALONE: Mix = Mix { name: "alone", nodes: 1, ..ROOMY };
+    let mut world = serving(&ALONE);
+    world.hostile = true;
+    let place = world.places()[0];
+    let known = |world: &World| world.disks[&place].group(0).log.expect("a log is there").known;
+    let (backup, end, term) = (world.zoo.backup(), world.groups[0].mirror.end(), known(&world).term);
+    world.kill_now(world.pids()[0], false);
+    world.until("it has taken the ballot again", 30 * SECOND, |world| known(world).term > term);
+    assert_eq!(known(&world).position, end, "it knows no entry that will be missing");
+    world.kill_now(world.pids()[0], false);
+    world.zoo.roll_back(&backup);
+    world.until("it stops", 30 * SECOND, |world| !world.stops.is_empty());
+    let (_, error) = &world.stops[0];
+    assert!(matches!(error, GroupError::WentBackwards { what: "ballot", .. }), "{error}");
+}
+
+#[test]
+fn what_was_committed_is_missed_also_by_a_node_that_needs_an_older_snapshot() {
+    const TIGHT: Mix = Mix { name: "tight", machines: Machines::Volatile, wal_segments: 20, ..QUIET };
+    let mut world = serving(&TIGHT);
+    world.hostile = true;
+    world.write_for(3 * SECOND);
+    assert!(world.groups[0].mirror.pointer.previous.is_some(), "two snapshots are there to begin with");
+    let backup = world.zoo.backup();
+    let end = world.groups[0].mirror.end().index;
+    world.write_for(3 * SECOND);
+    world.must_converge();
+    for place in world.places() {
+        let log = world.disks[&place].group(0).log.expect("a log is there");
+        assert!(log.entries.base().index > end, "{place:?}: no snapshot reaches to where its log begins");
+    }
+    must_be_refused_when_they_return_to(&mut world, &backup);
+}
+
+#[test]
+fn what_was_read_in_zookeeper_is_not_replaced_by_a_leader_that_began_with_less() {
+    let mut world = serving(&ROOMY);
+    world.hostile = true;
+    let (leader, follower) = world.leader_and_follower();
+    let (place, node) = (world.processes[&follower].place, world.node(follower));
+    let (backup, reached) = (world.zoo.backup(), world.groups[0].mirror.end().index);
+    // The follower keeps up through ZooKeeper, where it reads what it has not heard to be committed.
+    for (from, to) in [(1, 2), (2, 1)] {
+        world.block(from, to, Block::Silent);
+    }
+    world.write_for(5 * SECOND);
+    let log = |world: &World| world.disks[&place].group(0).log.expect("a log is there");
+    let (known, commit) = (log(&world).known.position, log(&world).commit);
+    assert!(known.index > reached && known.index > commit, "read to {known:?}, committed {commit}, put back {reached}");
+    // It sees nothing of ZooKeeper while that goes back, and the other node, which lost its disk, leads and writes.
+    world.keepers.isolated.insert(node);
+    world.kill_now(leader, true);
+    world.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+    world.until("the other leads", 30 * SECOND, |world| !world.leaders(0).is_empty());
+    world.write_for(SECOND);
+    world.network.blocked.clear();
+    world.until("they are linked", 30 * SECOND, |world| world.is_linked(follower));
+    world.keepers.isolated.clear();
+    world.until("the follower stops", 30 * SECOND, |world| world.stops.iter().any(|(pid, _)| *pid == follower));
+    let (_, error) = world.stops.iter().find(|(pid, _)| *pid == follower).expect("it stopped");
+    let found = "a leader with another entry at index";
+    assert!(matches!(error, GroupError::WentBackwards { found: what, .. } if what.starts_with(found)), "{error}");
+    world.check_found(false);
+}
+
+/// A follower sleeps while ZooKeeper goes back, and its leader, whose disk is lost, takes the same term once more, writes for so long, and
+/// goes on to another term. To whoever looks at index and term alone, both logs are the same up to there.
+fn sleeps_while_a_term_is_taken_once_more(mix: &'static Mix, written: Micros) -> World {
+    let mut world = serving(mix);
+    world.hostile = true;
+    let (leader, follower) = world.leader_and_follower();
+    let home = world.processes[&leader].place;
+    world.set_ready(follower, false);
+    world.write_for(SECOND);
+    let leads_again = |world: &mut World, lost: bool| {
+        let leader = world.at(home).expect("it runs");
+        world.kill_now(leader, lost);
+        world.until("it leads again", 30 * SECOND, |world| {
+            world.at(home).is_some_and(|pid| pid != leader && world.leaders(0).contains_key(&pid))
+        });
+    };
+    let term_of = |world: &World| {
+        let ballot = world.zoo.head().get(&GroupPaths::new(&bootstrap::name(0)).ballot()).expect("a ballot is there");
+        StoredBallot::decode(&ballot.data, None).expect("a ballot").record.term
+    };
+    let (backup, reached) = (world.zoo.backup(), world.groups[0].mirror.end().index);
+    leads_again(&mut world, false);
+    let term = term_of(&world);
+    world.write_for(2 * SECOND);
+    world.must_converge();
+    world.pause(follower);
+    let leader = world.at(home).expect("it runs");
+    world.kill_now(leader, true);
+    world.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+    world.until("it leads once more", 30 * SECOND, |world| !world.leaders(0).is_empty());
+    assert_eq!(term_of(&world), term, "the term is taken twice");
+    world.write_for(written);
+    leads_again(&mut world, false);
+    assert_eq!(term_of(&world), term + 1);
+    world.resume(follower);
+    world.until("the follower stops", 30 * SECOND, |world| world.stops.iter().any(|(pid, _)| *pid == follower));
+    let (_, error) = world.stops.iter().find(|(pid, _)| *pid == follower).expect("it stopped");
+    assert!(matches!(error, GroupError::WentBackwards { what: "wal", .. }), "{error}");
+    world.check_found(false);
+    world
+}
+
+#[test]
+fn a_follower_notices_other_entries_of_the_same_index_and_term() {
+    // Fewer than the follower has, and more.
+    for written in [0, SECOND, 4 * SECOND] {
+        sleeps_while_a_term_is_taken_once_more(&ROOMY, written);
+    }
+}
+
+#[test]
+fn a_follower_whose_log_begins_where_the_leader_s_has_not_come_yet_notices_that_it_has_more() {
+    const TIGHT: Mix = Mix { name: "tight", wal_segments: 20, ..QUIET };
+    sleeps_while_a_term_is_taken_once_more(&TIGHT, 0);
+}
+
+/// Its machine keeps nothing, so it begins with a snapshot, and the snapshot begins where what it knows ends: no entry that
+/// it reads is one it knew.
+#[test]
+fn a_snapshot_of_the_last_index_a_node_knew_must_hold_what_it_knew() {
+    const TIGHT: Mix = Mix { name: "tight", machines: Machines::Volatile, wal_segments: 20, ..QUIET };
+    let met = (1..100).any(|seed| {
+        let mut world = serving_by(seed, &TIGHT);
+        world.hostile = true;
+        let (leader, follower) = world.leader_and_follower();
+        let (place, node) = (world.processes[&follower].place, world.node(follower));
+        world.write_for(SECOND);
+        let (backup, reached) = (world.zoo.backup(), world.groups[0].mirror.end().index);
+        world.write_for(SECOND);
+        world.must_converge();
+        // It is away while the other node, which lost its disk, leads with less and takes a snapshot.
+        world.kill_now(follower, false);
+        world.keepers.isolated.insert(node);
+        world.kill_now(leader, true);
+        let log = world.disks[&place].group(0).log.expect("a log is there");
+        let knew = log.known.position.index.max(log.commit);
+        world.goes_back(|zoo| zoo.roll_back(&backup), false, &[reached]);
+        let snapshot = |world: &World| snapshots(world).0.newest.map_or(0, |name| name.index);
+        world.write_while_waiting(60 * SECOND, |world| snapshot(world) >= knew);
+        if snapshot(&world) != knew {
+            return false;
+        }
+        world.keepers.isolated.clear();
+        world.until("it stops", 30 * SECOND, |world| world.found().contains(&place));
+        let (_, error) = &world.stops[0];
+        let found = format!("another entry at index {knew}");
+        assert!(matches!(error, GroupError::WentBackwards { found: what, .. } if *what == found), "{error}");
+        world.check_found(false);
+        true
+    });
+    assert!(met, "no snapshot was taken where what a node knew ends");
+}
+
+#[test]
+fn an_empty_zookeeper_is_never_founded_by_joining() {
+    let mut world = serving(&ROOMY);
+    world.hostile = true;
+    for pid in world.pids() {
+        world.kill_now(pid, true);
+    }
+    world.zoo.wipe();
+    world.until("both nodes refuse", 30 * SECOND, |world| world.node_stops.len() >= 2);
+    for (_, error) in &world.node_stops {
+        assert!(matches!(error, NodeError::NoSuchCluster { .. }), "{error}");
+    }
+    assert_eq!(world.zoo.head().iter().count(), 0, "nothing was created");
+}
+
+/// It finds no registration of its own, and no place for one: whether it lost a race or there is no cluster any more, only
+/// the check tells with which it began.
+#[test]
+fn a_node_with_nowhere_to_register_says_that_there_is_no_cluster() {
+    let mut without = 0;
+    for steps in 0.. {
+        let mut world = serving(&ROOMY);
+        world.hostile = true;
+        let (leader, follower) = world.leader_and_follower();
+        let own = path::node(world.node(leader));
+        let registered = |world: &World| world.zoo.head().get(&own).expect("it registered").version;
+        let before = registered(&world);
+        world.kill_now(leader, true);
+        let born = |world: &World| world.pids().into_iter().find(|pid| *pid != follower);
+        world.until("it is back", 30 * SECOND, |world| born(world).is_some());
+        let pid = born(&world).expect("it is back");
+        world.run(steps, Micros::MAX, |_| false);
+        if registered(&world) > before {
+            break;
+        }
+        let nodes: Vec<String> = world.zoo.head().below(NODES).map(|(path, _)| path.to_owned()).collect();
+        for path in nodes.iter().rev().map(String::as_str).chain([NODES]) {
+            world.zoo.tamper(path, None);
+        }
+        world.until("it says so", 30 * SECOND, |world| world.node_stops.iter().any(|(stopped, _)| *stopped == pid));
+        let (_, error) = world.node_stops.iter().find(|(stopped, _)| *stopped == pid).expect("it stopped");
+        assert!(matches!(error, NodeError::NoSuchCluster { .. }), "{error}");
+        without += 1;
+    }
+    assert!(without > 3, "{without} births were not done with registering");
+}

@@ -1,0 +1,316 @@
+//! Schedules, step by step, in which one rule alone stands between the group and a broken promise.
+//!
+//! Each rule of the protocol that seeds do not tell apart from its absence, because it takes too many coincidences, has
+//! one here: the order of events in which leaving it out breaks an invariant. With the rule the same events come to
+//! nothing. `planted.rs` plays every one of them with every bug.
+
+mod anchors;
+mod append_failures;
+mod backup;
+mod balancer;
+mod busy;
+mod cap;
+mod elections;
+mod forwarding;
+mod incarnations;
+mod large;
+mod lifecycle;
+mod load;
+mod membership;
+mod passes;
+mod paths;
+mod placement;
+mod readiness;
+mod reads;
+mod repair;
+mod seals;
+mod service;
+mod sessions;
+mod spread;
+mod standby;
+mod store;
+mod store_failover;
+mod time;
+
+use bequest::replica::output::GroupDetails;
+use bequest::{GroupStatus, Role};
+
+use crate::environment::process::Process;
+use crate::environment::rng::Dice;
+use crate::environment::world::{Happening, Pid, Place, World};
+use crate::faults::mix::{Micros, Mix, SECOND};
+use crate::setting;
+
+macro_rules! schedules {
+    ($($file:ident::$name:ident,)*) => {
+        /// All of them, by name.
+        #[cfg(planted)]
+        pub const ALL: &[(&str, fn())] = &[$((stringify!($name), $file::$name),)*];
+
+        mod tests {
+            $(
+                #[test]
+                fn $name() {
+                    super::$file::$name();
+                }
+            )*
+        }
+    };
+}
+
+schedules! {
+    seals::a_seal_that_lands_late_is_given_back,
+    passes::a_pass_is_opened_on_its_own_session,
+    passes::a_pass_ends_with_its_session,
+    passes::what_a_pass_misses_is_not_believed_once_the_ballot_moved,
+    incarnations::a_heartbeat_to_an_earlier_life_commits_nothing,
+    incarnations::a_heartbeat_due_as_a_new_life_is_met_commits_nothing,
+    incarnations::a_term_that_no_ballot_showed_deafens_nobody,
+    incarnations::a_leader_repeats_only_what_may_be_lost,
+    reads::a_read_sees_what_was_replayed,
+    reads::a_read_is_not_confirmed_by_what_was_asked_before_it,
+    reads::a_deposed_leader_answers_nothing_as_done,
+    backup::only_one_of_two_restores_to_different_indexes_succeeds,
+    paths::no_path_is_reused_however_groups_come_and_go,
+    paths::a_rebirth_refuses_a_server_that_has_lost_the_last_wal,
+    paths::a_group_serves_again_once_its_anchor_is_replaced,
+    anchors::a_delayed_vacate_does_not_change_a_recreated_group,
+    anchors::a_delayed_seal_does_not_change_a_recreated_group,
+    anchors::a_delayed_append_does_not_change_a_recreated_group,
+    anchors::a_recreated_group_does_not_confirm_a_read,
+    anchors::a_delayed_installation_does_not_put_the_old_anchor_into_a_recreated_group,
+    anchors::the_anchor_is_installed_despite_a_fault_at_any_step,
+    anchors::a_quota_that_blocks_the_anchor_is_reported,
+    append_failures::unanswered_appends_back_off_and_report_the_cause,
+    append_failures::a_leader_that_cannot_append_is_replaced_and_becomes_a_healthy_follower,
+    append_failures::refused_appends_and_seals_back_off_and_report_the_cause,
+    append_failures::a_single_lost_connection_causes_no_back_off,
+    append_failures::a_disconnected_leader_steps_down_within_the_granted_session_timeout,
+    forwarding::an_attempt_of_an_earlier_term_is_dropped,
+    forwarding::a_duplicate_of_a_refused_attempt_is_dropped,
+    forwarding::forwarded_calls_succeed_whenever_the_leader_dies,
+    forwarding::lost_attempts_and_read_requests_are_repeated,
+    forwarding::an_attempt_that_a_restore_skips_is_unknown,
+    forwarding::a_write_is_not_acknowledged_from_the_wal_tail,
+    forwarding::a_follower_read_does_not_share_an_earlier_request,
+    forwarding::a_follower_read_waits_for_its_index,
+    forwarding::a_leader_without_forwarding_is_named_to_the_caller,
+    forwarding::an_unreachable_leader_is_named_to_the_caller,
+    forwarding::a_shutdown_completes_forwarded_writes,
+    forwarding::a_shutdown_waits_only_for_a_leader_that_can_answer,
+    lifecycle::a_leaving_replica_completes_its_writes_and_hands_over,
+    lifecycle::a_rejoined_replica_is_not_answered_for_its_predecessor,
+    lifecycle::a_rejoined_replica_vacates_its_predecessors_ballot,
+    lifecycle::a_rebuild_ends_a_divergence,
+    lifecycle::a_discarded_state_does_not_return_from_an_old_disk,
+    lifecycle::a_state_whose_restore_was_interrupted_is_not_trusted,
+    lifecycle::a_replayed_state_is_not_taken_for_a_copy,
+    lifecycle::an_old_answer_completes_no_rebuild,
+    lifecycle::a_rebuild_makes_way_whenever_the_leader_dies,
+    lifecycle::a_rebuild_gives_up_without_a_peer_or_a_store,
+    elections::a_transfer_reaches_the_chosen_node_without_failing_a_call,
+    elections::a_group_without_candidates_waits_for_one,
+    elections::fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link,
+    elections::an_outage_with_a_silent_link_replaces_only_a_dead_leader,
+    elections::a_needless_fast_failover_slows_both_nodes_down,
+    elections::fast_timers_apply_during_a_small_snapshot,
+    placement::leadership_follows_zookeepers_leader_without_failing_a_call,
+    placement::a_small_or_brief_gain_moves_no_leadership,
+    placement::noise_moves_no_leadership,
+    placement::load_on_the_leader_moves_no_leadership,
+    placement::alternating_latencies_move_leadership_ever_more_rarely,
+    placement::placement_needs_the_option_on_both_nodes,
+    placement::a_requested_transfer_is_undone_only_after_minutes,
+    placement::a_restarted_node_gets_the_leadership_back,
+    placement::the_nearest_candidate_ends_up_leading,
+    placement::a_node_whose_disk_hung_does_not_ask_for_the_leadership,
+    placement::a_node_without_the_store_does_not_ask_for_the_leadership,
+    placement::many_groups_move_with_one_measurement,
+    spread::leaders_spread_again_after_a_rolling_restart_and_a_rebirth,
+    spread::an_odd_group_stays_where_it_is,
+    spread::slow_seals_cause_no_further_round,
+    spread::several_leaders_do_not_overload_one_new_node,
+    spread::no_group_moves_between_nodes_with_different_policies,
+    spread::no_group_is_spread_to_a_standby_that_is_not_ready,
+    spread::spreading_skips_diverged_and_withdrawn_replicas,
+    spread::another_group_makes_up_for_a_requested_transfer,
+    spread::leaders_spread_whichever_node_dies_during_a_round,
+    sessions::appends_of_an_abandoned_session_take_effect_once,
+    sessions::a_live_znode_that_an_abandoned_session_takes_is_created_again,
+    membership::all_members_are_replaced_without_failing_a_call,
+    membership::dead_members_are_replaced_without_losing_a_write,
+    membership::a_removed_node_does_not_win_with_a_delayed_seal,
+    membership::a_delayed_vacate_does_not_change_a_group_that_reuses_the_name,
+    membership::an_older_release_cannot_erase_the_configuration,
+    service::the_version_waits_for_every_member,
+    service::the_report_of_a_dead_process_raises_no_version,
+    service::a_stop_is_reported_although_messages_are_lost,
+    service::a_slow_replica_finds_the_first_divergence,
+    service::a_divergence_outlives_restores_restarts_and_wiped_disks,
+    service::the_version_waits_for_a_stopped_replica,
+    service::both_snapshots_follow_a_rise_whenever_the_leader_dies,
+    balancer::a_reported_node_that_is_the_last_one_keeps_its_clients,
+    balancer::a_stopped_group_moves_clients_only_to_a_peer_that_serves_it,
+    balancer::a_node_is_starting_only_while_a_peer_serves_the_group_that_it_lacks,
+    balancer::some_node_keeps_its_clients_whatever_befalls_the_replicas,
+    readiness::a_healthy_node_serves_whatever_is_wrong_with_the_link,
+    readiness::a_link_that_keeps_resetting_does_not_recover,
+    readiness::a_healthy_node_serves_whichever_part_of_a_node_hangs,
+    readiness::a_fault_that_all_nodes_share_leaves_the_leader_healthy,
+    readiness::some_node_is_ready_while_every_group_commits,
+    readiness::clients_move_to_a_node_that_serves_every_group,
+    readiness::clients_leave_a_hung_follower_after_a_second,
+    readiness::clients_leave_an_isolated_node,
+    readiness::clients_stay_through_failovers_and_shared_faults,
+    readiness::a_deposed_leader_is_unhealthy_before_it_reads_the_ballot,
+    readiness::a_leader_answers_while_its_disk_hangs_and_may_crash_then,
+    readiness::a_leader_passes_its_disk_only_as_far_as_a_follower_has_written,
+    readiness::a_leader_that_is_far_ahead_of_its_disk_transfers_its_leadership,
+    standby::a_standby_whose_machine_or_disk_hangs_is_reported,
+    standby::a_replica_that_replays_is_not_ready,
+    standby::a_transfer_prefers_the_standby_that_keeps_up,
+    standby::a_lagging_standby_returns_the_leadership_after_a_restart,
+    standby::a_bound_waits_only_briefly_for_a_hung_or_frozen_standby,
+    standby::a_corrupt_state_is_rebuilt_whenever_its_node_restarts,
+    standby::a_reported_state_is_not_published_whenever_the_report_arrives,
+    standby::snapshots_and_restores_end_although_polls_overlap,
+    standby::repeated_reports_cause_ever_fewer_rebuilds,
+    standby::a_diverged_replica_never_rebuilds_itself,
+    standby::a_failure_is_stored_and_a_repeated_one_replaces_only_a_corrupt_state,
+    time::a_tick_shares_its_segment_and_an_idle_group_writes_nothing,
+    time::a_lease_expires_though_no_term_lasts_long,
+    time::an_outage_does_not_expire_a_lease,
+    busy::small_writes_pass_and_leases_expire_while_large_writes_fill_the_wal,
+    busy::small_writes_do_not_starve_the_largest_command,
+    busy::a_burst_waits_for_the_takeover_bound,
+    busy::a_write_that_outwaits_the_takeover_bound_names_the_standby,
+    busy::a_backlog_delays_no_transfer_failover_or_liveness_probe,
+    busy::a_follower_learns_of_a_cap_and_leases_expire_behind_its_backlog,
+    cap::at_a_cap_each_write_waits_for_its_own_timeout,
+    cap::a_cap_delays_no_failover,
+    cap::group_time_keeps_running_at_a_cap,
+    large::a_forwarded_command_takes_effect_once_whenever_the_leader_dies,
+    large::a_restart_replays_an_unfinished_run,
+    large::a_restore_replaces_an_unfinished_run,
+    store::a_store_outage_is_reported_and_then_makes_writes_busy,
+    store::a_caught_up_follower_takes_over_without_the_store,
+    store::a_candidate_that_waits_for_the_store_makes_way,
+    store::a_rebirth_waits_for_the_store,
+    store::a_deposed_leaders_late_request_is_harmless,
+    store::a_manifest_of_unknown_outcome_keeps_its_objects,
+    store::nothing_is_deleted_after_a_rollback,
+    store::log_packs_are_not_applied_to_another_history,
+    store::a_rollback_is_detected_after_the_wal_has_moved_to_the_store,
+    store::the_log_is_offloaded_while_a_snapshot_is_stuck,
+    store::a_lagging_follower_reads_only_the_log,
+    store::a_pin_keeps_the_objects_of_a_slow_restore,
+    store::a_damaged_object_is_avoided_or_named,
+    store::a_new_leader_replaces_missing_objects,
+    repair::a_follower_waits_until_the_leader_has_replaced_any_object,
+    repair::a_report_needs_no_link,
+    repair::a_report_outlives_its_leader,
+    repair::a_candidate_that_cannot_recover_makes_way,
+    repair::a_follower_that_falls_back_reports_the_object,
+    repair::a_waiting_node_pauses_between_long_attempts,
+    repair::a_waiting_node_recovers_when_the_object_is_put_back,
+    repair::an_old_report_stops_nobody,
+    repair::the_leader_finds_any_damaged_object_by_itself,
+    repair::an_outage_replaces_no_object,
+    repair::an_idle_group_makes_few_requests,
+    repair::the_leader_replaces_corrupt_znodes,
+    store_failover::a_leader_that_alone_cannot_write_is_replaced,
+    store_failover::a_general_outage_moves_no_leadership,
+    store_failover::the_end_of_an_outage_moves_no_leadership,
+    store_failover::transfers_that_do_not_help_become_rare,
+    store_failover::a_node_reports_that_it_cannot_write,
+    store_failover::a_refused_pack_is_rarely_repeated,
+}
+
+fn stage(mix: &'static Mix, play: impl FnOnce(&mut Stage)) {
+    play(&mut Stage::new(mix));
+}
+
+/// A world without chance or faults of its own, as golden scripts have it, in which a stop is a failure.
+struct Stage(World);
+
+impl Drop for Stage {
+    fn drop(&mut self) {
+        self.0.trace.lines().for_each(|line| eprintln!("{line}"));
+    }
+}
+
+impl Stage {
+    fn new(mix: &'static Mix) -> Self {
+        let mut world = World::empty(Dice::even(), mix, setting("BEQUEST_TRACE") == Some(1));
+        world.by_hand = true;
+        Self(world)
+    }
+
+    /// Does what these commands of golden scripts say.
+    fn play(&mut self, commands: &str) {
+        for command in commands.split(';').map(str::trim) {
+            let parsed = command.parse().unwrap_or_else(|error| panic!("{error}"));
+            self.0.obey(&parsed).unwrap_or_else(|what| panic!("{command}: {what}"));
+        }
+    }
+
+    fn pid(&self, node: u64) -> Pid {
+        self.0.at(Self::place(node)).unwrap_or_else(|| panic!("n{node} does not run"))
+    }
+
+    fn place(node: u64) -> Place {
+        Place { node, host: 0 }
+    }
+
+    fn process(&self, node: u64) -> &Process {
+        &self.0.processes[&self.pid(node)]
+    }
+
+    fn role(&self, node: u64) -> Role {
+        self.process(node).replicas[0].role()
+    }
+
+    fn status(&self, node: u64) -> &GroupStatus {
+        self.process(node).replicas[0].status.as_ref().expect("it has reported a status")
+    }
+
+    fn details(&self, node: u64) -> &GroupDetails {
+        &self.process(node).replicas[0].details
+    }
+
+    fn term(&self) -> u64 {
+        self.0.groups[0].mirror.ballot.0.term
+    }
+
+    /// Term and index of the last entry on a node's disk.
+    fn on_disk(&self, node: u64) -> (u64, u64) {
+        let log = self.0.disks[&Self::place(node)].group(0).log.expect("the group is born there");
+        let last = log.entries.last();
+        (last.term, last.index)
+    }
+
+    /// Lets things happen, one after the other, until it is so.
+    fn until(&mut self, what: &str, so: impl Fn(&Self) -> bool) {
+        const PATIENCE: Micros = 60 * SECOND;
+        let end = self.0.now + PATIENCE;
+        self.0.after(PATIENCE, Happening::Moment);
+        while !so(self) {
+            self.0.run(u64::MAX, end, |_| true);
+            assert!(self.0.now < end, "still not: {what}; {}", self.0.situation());
+        }
+    }
+
+    /// The faults are over: everybody must serve and catch up again (I8).
+    fn must_recover(&mut self) {
+        let held: Vec<_> = self.0.held.keys().copied().collect();
+        for (pid, part) in held {
+            self.0.release(pid, part, None);
+        }
+        self.0.release_store();
+        self.0.keepers.closed.clear();
+        self.0.by_hand = false;
+        self.0.heal();
+        self.0.must_serve();
+        self.0.must_converge();
+    }
+}

@@ -1,0 +1,99 @@
+//! Candidacy, transfers to a chosen node, and fast timers.
+
+use bequest::replica::event::NodeId;
+use bequest::replica::input::GroupInput::{self, SetCandidate, TransferTo};
+use bequest::Role;
+
+use super::{stage, Stage};
+use crate::faults::mix::{Forwarding, Mix, MILLI};
+use crate::suites::golden::stage::CALM;
+
+const THREE: Mix = Mix { nodes: 3, forwarding: Forwarding::MustSucceed, ..CALM };
+const FAST: Mix = Mix { fast_timeout: Some(30 * MILLI), ..CALM };
+const FAST_WITH_SNAPSHOTS: Mix = Mix { early_snapshots: Some(10 * MILLI), ..FAST };
+const START_THREE: &str = "start n1; until n1 leads; start n2 n3; until n2 follows; until n3 follows; until quiet";
+/// The first term lasts too long to count as a flap.
+const START_FAST: &str = "start n1; until n1 leads; start n2; until n2 follows; pass 1600ms";
+
+impl Stage {
+    fn input(&mut self, node: u64, input: GroupInput) {
+        self.0.tell_group(self.pid(node), 0, input);
+    }
+}
+
+pub fn a_transfer_reaches_the_chosen_node_without_failing_a_call() {
+    stage(&THREE, |stage| {
+        stage.play(START_THREE);
+        for (from, to) in [(1, 3), (3, 2), (2, 1)] {
+            stage.input(from, TransferTo(NodeId(to)));
+            stage.play("submit n1; submit n2; submit n3; query n1; query n2; query n3; pass 30ms");
+            assert_eq!(stage.role(to), Role::Leader);
+            stage.play("until answered");
+        }
+        stage.input(1, TransferTo(NodeId(1)));
+        stage.input(1, TransferTo(NodeId(7)));
+        stage.must_recover();
+        assert_eq!(stage.term(), 4);
+    });
+}
+
+pub fn a_group_without_candidates_waits_for_one() {
+    stage(&THREE, |stage| {
+        stage.play(START_THREE);
+        (1..=3).for_each(|node| stage.input(node, SetCandidate(false)));
+        stage.play("submit n1; pass 1s");
+        assert_eq!([1, 2, 3].map(|node| stage.role(node)), [Role::Follower; 3]);
+        stage.input(2, SetCandidate(true));
+        stage.play("pass 30ms");
+        assert_eq!(stage.role(2), Role::Leader);
+        stage.play("until answered");
+    });
+}
+
+pub fn fast_timers_tolerate_a_short_pause_a_reconnect_and_a_cut_link() {
+    stage(&FAST, |stage| {
+        stage.play(START_FAST);
+        for fault in
+            ["pause n1; pass 45ms; continue n1", "cut n1 zookeeper; pass 120ms; heal n1 zookeeper", "cut n1 n2"]
+        {
+            stage.play(&format!("{fault}; pass 400ms"));
+            assert_eq!(stage.term(), 1, "{fault}");
+        }
+    });
+}
+
+pub fn an_outage_with_a_silent_link_replaces_only_a_dead_leader() {
+    for distance in [0, 5, 15].map(|millis| millis * MILLI) {
+        for (fault, term) in [("cut n1 n2", 1), ("pause n1", 2)] {
+            stage(&FAST, |stage| {
+                stage.0.keepers.distances.extend([(1, distance), (2, distance)]);
+                stage.play(&format!("{START_FAST}; cut n2 zookeeper; break n2; {fault}; pass 400ms"));
+                stage.play("heal n2 zookeeper; pass 1s");
+                assert_eq!(stage.term(), term, "{fault} at {distance} us");
+            });
+        }
+    }
+}
+
+pub fn a_needless_fast_failover_slows_both_nodes_down() {
+    stage(&FAST, |stage| {
+        stage.play(START_FAST);
+        stage.play("pause n1; pass 80ms");
+        assert_eq!(stage.role(2), Role::Leader);
+        stage.play("continue n1; pass 500ms; pause n2; pass 90ms; continue n2; pass 500ms");
+        assert_eq!(stage.term(), 2);
+        stage.play("pause n2; pass 150ms");
+        assert_eq!(stage.role(1), Role::Leader);
+    });
+}
+
+pub fn fast_timers_apply_during_a_small_snapshot() {
+    stage(&FAST_WITH_SNAPSHOTS, |stage| {
+        stage.play(START_FAST);
+        // The writes make a snapshot due, which the held state machine cannot finish.
+        stage.play("propose n1 x16; until n1 applied 17; hold n1 machine; pass 100ms");
+        assert_eq!(stage.0.counts.get("snapshot pointer moved"), 0);
+        stage.play("pause n1; pass 80ms");
+        assert_eq!(stage.role(2), Role::Leader);
+    });
+}

@@ -1,0 +1,224 @@
+//! Leaving, joining again, and rebuilding.
+
+use bequest::replica::input::GroupInput;
+use bequest::replica::output::RebuildError;
+use bequest::replica::status::FailoverCause;
+use bequest::{ReasonCode, Role};
+
+use super::store::STORED;
+use super::{stage, Stage};
+use crate::faults::mix::{Machines, Mix};
+use crate::faults::store::Outage;
+use crate::suites::golden::stage::CALM;
+
+const PLAIN: Mix = Mix { has_releases: true, ..CALM };
+const WITH_STORE: Mix = Mix { has_releases: true, wal_segments: CALM.wal_segments, ..STORED };
+const START: &str = "start n1; until n1 leads; start n2; until n2 follows; propose n1; until answered; pass 100ms";
+
+impl Stage {
+    fn leave(&mut self, node: u64, how: GroupInput) {
+        self.0.leave(self.pid(node), 0, how);
+        self.until("the replica stops", |stage| stage.role(node) == Role::Stopped);
+    }
+
+    fn rejoin(&mut self, node: u64, role: Role) {
+        self.0.rejoin(self.pid(node), 0);
+        self.until("the new replica runs", |stage| stage.role(node) == role);
+    }
+
+    fn start_rebuild(&mut self, node: u64) {
+        self.0.rebuild(self.pid(node), 0);
+    }
+
+    fn await_rebuild(&mut self, node: u64) -> Result<u64, RebuildError> {
+        self.until("the rebuild ends", |stage| !stage.process(node).replicas[0].lifecycle.rebuilt.is_empty());
+        self.0.replica_mut(self.pid(node), 0).lifecycle.rebuilt.remove(0)
+    }
+
+    fn assert_interrupted(&mut self, node: u64, words: &str) {
+        let error = self.await_rebuild(node).expect_err("the rebuild gives up");
+        assert!(matches!(error, RebuildError::Interrupted { .. }) && error.to_string().contains(words), "{error}");
+    }
+}
+
+pub fn a_leaving_replica_completes_its_writes_and_hands_over() {
+    for node in [1, 2] {
+        stage(&PLAIN, |stage| {
+            stage.play(&format!("{START}; submit n{node}; pass 250us"));
+            stage.leave(node, GroupInput::Leave);
+            stage.play(&format!("until n{} leads; pass 10ms", 3 - node));
+            assert_eq!((stage.count("acknowledged"), &stage.process(node).calls.write_errors[..]), (2, &[][..]));
+            assert!(node == 2 || stage.details(2).failover_cause == Some(FailoverCause::Transfer));
+            assert_eq!(stage.details(3 - node).reason_code, Some(ReasonCode::PeerStopped));
+            stage.rejoin(node, Role::Follower);
+            stage.play("pass 10ms");
+            assert_eq!(stage.details(3 - node).reason_code, Some(ReasonCode::Ok));
+            stage.must_recover();
+        });
+    }
+}
+
+/// The predecessor's first attempt reaches the leader while the new replica's first attempt is open.
+pub fn a_rejoined_replica_is_not_answered_for_its_predecessor() {
+    stage(&PLAIN, |stage| {
+        stage.play(START);
+        let attempt = stage.intercept(1, "submit n2");
+        stage.leave(2, GroupInput::Abort);
+        stage.rejoin(2, Role::Follower);
+        stage.play("pass 50ms");
+        stage.intercept(1, "submit n2");
+        stage.deliver(1, &attempt);
+        stage.play("until answered");
+        stage.must_recover();
+    });
+}
+
+/// The predecessor's attempt to vacate is lost, so the ballot names this incarnation.
+pub fn a_rejoined_replica_vacates_its_predecessors_ballot() {
+    stage(&PLAIN, |stage| {
+        stage.play("start n1; until n1 leads; until quiet; hold n1 requests; propose n1; pass 1ms");
+        stage.leave(1, GroupInput::Abort);
+        stage.play("break n1; release n1 requests; pass 500ms");
+        assert!(!stage.0.groups[0].mirror.ballot.0.vacant);
+        stage.rejoin(1, Role::Leader);
+        assert_eq!(stage.term(), 2);
+        stage.must_recover();
+    });
+}
+
+pub fn a_rebuild_ends_a_divergence() {
+    for (mix, node) in [(&PLAIN, 1), (&PLAIN, 2), (&WITH_STORE, 1), (&WITH_STORE, 2)] {
+        stage(mix, |stage| {
+            stage.play(START);
+            let first = stage.diverge(node);
+            stage.play("pass 100ms");
+            assert_eq!(stage.diverged_at(), [Some(first); 2]);
+            let restores = stage.count("restore finished");
+            stage.start_rebuild(node);
+            stage.await_rebuild(node).expect("the peer works");
+            stage.until("the divergence ends", |stage| stage.diverged_at() == [None; 2]);
+            let fallback = stage.0.groups[0].mirror.pointer.previous;
+            assert!(fallback.is_some_and(|fallback| fallback.index >= first), "I11: {fallback:?} is still stored");
+            stage.play("pass 100ms");
+            assert_eq!((stage.role(node), stage.diverged_at()), (Role::Follower, [None; 2]));
+            assert_eq!(stage.count("restore finished"), restores + 1);
+            stage.must_recover();
+        });
+    }
+}
+
+/// The answer to the first rebuild arrives again during the second.
+pub fn an_old_answer_completes_no_rebuild() {
+    stage(&PLAIN, |stage| {
+        stage.play(START);
+        stage.start_rebuild(2);
+        let answers = stage.intercept(2, "pass 50ms");
+        stage.deliver(2, &answers);
+        stage.await_rebuild(2).expect("the leader works");
+        stage.play("until n2 follows; propose n1; until answered; pass 50ms");
+        stage.start_rebuild(2);
+        stage.intercept(1, "pass 1ms");
+        stage.deliver(2, &answers);
+        stage.await_rebuild(2).expect("the request is repeated");
+        stage.must_recover();
+    });
+}
+
+/// The leader dies before the request, during the snapshot, or during the restore.
+pub fn a_rebuild_makes_way_whenever_the_leader_dies() {
+    for mix in [&PLAIN, &WITH_STORE] {
+        let mut completed = Vec::new();
+        for millis in [0, 2, 6, 12, 20, 60] {
+            stage(mix, |stage| {
+                stage.play(START);
+                stage.start_rebuild(2);
+                stage.play(&format!("pass {}us; kill n1; until n2 leads", millis * 1_000 + 1));
+                completed.push(stage.await_rebuild(2).is_ok());
+                stage.must_recover();
+            });
+        }
+        assert!(completed.is_sorted() && completed.contains(&false) && completed.contains(&true), "{completed:?}");
+    }
+}
+
+pub fn a_rebuild_gives_up_without_a_peer_or_a_store() {
+    stage(&WITH_STORE, |stage| {
+        stage.play(START);
+        for (node, cause) in [(2, "the snapshot store is unavailable"), (1, "node 1 cannot publish a snapshot")] {
+            stage.0.store.fail(Outage::Unreachable, &[node]);
+            stage.start_rebuild(2);
+            stage.assert_interrupted(2, cause);
+            stage.0.store.outages.clear();
+            stage.play("until n2 follows; submit n2; until answered; pass 5s");
+        }
+        stage.leave(2, GroupInput::Leave);
+        stage.play("pass 10ms");
+        let term = stage.term();
+        stage.start_rebuild(1);
+        assert_eq!((stage.await_rebuild(1), stage.term()), (Err(RebuildError::NoPeer), term));
+        stage.rejoin(2, Role::Follower);
+        stage.must_recover();
+    });
+}
+
+const DURABLE: Mix = Mix { machines: Machines::Durable, ..PLAIN };
+
+/// Node 3 is absent, so the divergence lasts.
+pub fn a_discarded_state_does_not_return_from_an_old_disk() {
+    stage(&Mix { nodes: 3, ..DURABLE }, |stage| {
+        stage.play(START);
+        stage.diverge(2);
+        stage.play("pass 100ms");
+        let mut old = stage.0.disks[&Stage::place(2)].clone();
+        old.flush_machines();
+        stage.start_rebuild(2);
+        // A second snapshot would trim the log that the old state needs.
+        stage.until("a snapshot is taken", |stage| !stage.process(1).replicas[0].lifecycle.taken.is_empty());
+        stage.play("hold n1 machine");
+        stage.await_rebuild(2).expect("the peer works");
+        stage.until("that is noted", |stage| stage.stored_notes().is_trusted(2));
+        stage.play("kill n2");
+        stage.0.disks.insert(Stage::place(2), old);
+        stage.play("kill n1; start n2; until n2 leads");
+        assert_eq!(stage.count("restore finished"), 2, "I11: the discarded state leads");
+    });
+}
+
+pub fn a_state_whose_restore_was_interrupted_is_not_trusted() {
+    stage(&Mix { wal_bytes: 4 << 10, ..DURABLE }, |stage| {
+        stage.play(START);
+        let first = stage.diverge(1);
+        stage.play("pass 100ms; kill n2; wipe n2");
+        while stage.0.groups[0].mirror.pointer.previous.is_none_or(|previous| previous.index < first) {
+            stage.play("propose n1; until answered; pass 10ms");
+        }
+        stage.play("start n2");
+        stage.until("node 2 restores", |stage| stage.process(2).replicas[0].host.restoring());
+        assert!(!stage.stored_notes().is_repaired_by(1, 2), "I11: after a crash, node 2 would pass for its old side");
+    });
+}
+
+/// Node 2 restores a snapshot of node 1. One of them then applies the differing entry again, without the fault.
+pub fn a_replayed_state_is_not_taken_for_a_copy() {
+    for is_snapshot_older in [true, false] {
+        stage(&Mix { wal_bytes: 4 << 10, machines: Machines::Volatile, ..PLAIN }, |stage| {
+            stage.play(START);
+            if !is_snapshot_older {
+                stage.diverge(1);
+            }
+            stage.write_until(1, "a snapshot", |stage| stage.0.groups[0].mirror.pointer.newest.is_some());
+            stage.play("pass 100ms");
+            if is_snapshot_older {
+                stage.diverge(1);
+            }
+            stage.play("pass 100ms; kill n2; wipe n2; start n2; pass 1s");
+            if !is_snapshot_older {
+                stage.play("kill n1; start n1; pass 1s");
+            }
+            assert_eq!(stage.count("restore finished"), 1);
+            let mut notes = stage.stored_notes();
+            notes.accept(2);
+            assert!(!notes.is_trusted(1), "I11: two different states count as one side: {notes:?}");
+        });
+    }
+}

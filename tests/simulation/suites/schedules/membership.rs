@@ -1,0 +1,118 @@
+//! Membership changes, levels and deletion.
+
+use bequest::replica::default_limits;
+use bequest_recovery::admin::{self, AdminError, Change, GroupView};
+use bequest_recovery::ballot;
+use bequest_recovery::keeper::Request;
+use bequest_recovery::path::GroupPaths;
+use bequest_recovery::record::{self, Ballot};
+
+use super::{stage, Stage};
+use crate::environment::admin::call::Call;
+use crate::environment::admin::NEW_UUID;
+use crate::environment::bootstrap;
+use crate::faults::mix::{Administration, Forwarding, Mix};
+use crate::suites::golden::stage::CALM;
+
+const FOUR: Mix =
+    Mix { nodes: 4, administration: Administration::Membership, forwarding: Forwarding::MustSucceed, ..CALM };
+
+impl Stage {
+    fn start_at_level_2(&mut self) {
+        self.change(Change::Upgrade);
+        self.play("start n1; until n1 leads; start n2; until n2 follows; submit n2; until answered; until quiet");
+    }
+
+    fn change(&mut self, change: Change) {
+        assert_eq!(self.0.reconfigure(change), Ok(true));
+    }
+
+    fn view(&mut self) -> GroupView {
+        let read = Call::new(async |zk| admin::read(zk, &bootstrap::name(0)).await);
+        read.complete(&mut self.0.zoo).expect("the group exists")
+    }
+
+    fn execute(&mut self, request: &Request) {
+        let session = self.0.zoo.connect(0);
+        self.0.zoo.execute(session, request);
+    }
+}
+
+pub fn all_members_are_replaced_without_failing_a_call() {
+    stage(&FOUR, |stage| {
+        stage.start_at_level_2();
+        for (old, new, stays) in [(1, 3, 2), (2, 4, 3)] {
+            let calls = format!("submit n{stays}; query n{stays}; pass 1ms; submit n{stays}; pass 1ms");
+            stage.play(&calls);
+            stage.change(Change::Add(new));
+            stage.play(&format!("start n{new}; until n{new} follows; submit n{new}; {calls}"));
+            stage.change(Change::Remove(old));
+            stage.play(&format!("until n{old} ends; until answered"));
+        }
+        stage.must_recover();
+    });
+}
+
+pub fn dead_members_are_replaced_without_losing_a_write() {
+    stage(&FOUR, |stage| {
+        stage.start_at_level_2();
+        stage.play("kill n1 n2; wipe n1 n2");
+        for change in [Change::Add(3), Change::Remove(1), Change::Remove(2)] {
+            stage.change(change);
+        }
+        assert_eq!(stage.0.reconfigure(Change::Remove(3)), Err(AdminError::LastMember { node: 3 }));
+        stage.must_recover();
+    });
+}
+
+/// The seal was sent while its node was still a member.
+pub fn a_removed_node_does_not_win_with_a_delayed_seal() {
+    stage(&FOUR, |stage| {
+        stage.start_at_level_2();
+        stage.play("hold n2 requests; kill n1; until n2 succeeds");
+        stage.change(Change::Remove(2));
+        stage.play("release n2 requests; pass 50ms");
+        assert!(stage.0.leaders(0).is_empty(), "a removed node leads");
+        stage.play("until n2 ends");
+        stage.must_recover();
+    });
+}
+
+/// If the ballot's version restarted, the new group would reach the version that the old leader's vacate expects.
+pub fn a_delayed_vacate_does_not_change_a_group_that_reuses_the_name() {
+    stage(&FOUR, |stage| {
+        stage.start_at_level_2();
+        stage.play("kill n2; pass 5ms; hold n1 requests; hand over n1; pass 5ms");
+        let old = stage.view();
+        stage.0.hostile = true;
+        stage.0.groups[0].mirror.is_replaced = true;
+        // The injected bug must be found by the harm that it does.
+        stage.0.zoo.allow_reused_paths();
+        if matches!(stage.0.reconfigure(Change::Delete(old.uuid)), Err(AdminError::NoSuchGroup { .. })) {
+            stage.execute(&admin::found_group(&old.name, NEW_UUID, &[3], default_limits()));
+        }
+        (0..old.version).for_each(|count| stage.change(Change::Add(10 + count as u64)));
+        let before = stage.znodes();
+        stage.play("release n1 requests; until n1 stops");
+        assert!(stage.znodes() == before, "I2: the deleted group wrote to the new one");
+        assert_eq!(stage.view().uuid, NEW_UUID);
+    });
+}
+
+/// Release 0.1.0 seals any ballot that it can decode, and drops the fields that it does not know.
+pub fn an_older_release_cannot_erase_the_configuration() {
+    stage(&FOUR, |stage| {
+        stage.start_at_level_2();
+        stage.change(Change::Remove(2));
+        let paths = GroupPaths::new(&bootstrap::name(0));
+        let znode = stage.0.zoo.head().get(&paths.ballot()).expect("the group has a ballot");
+        if let Ok(old) = record::open::<Ballot>(&znode.data, None) {
+            let new = Ballot { term: old.term + 1, node: 2, vacant: false, ..old };
+            let registration = stage.0.zoo.head().get(&bequest_recovery::path::node(2)).expect("node 2 has run");
+            let seal = ballot::seal(&paths, &new, znode.version, registration.version);
+            stage.execute(&seal);
+        }
+        assert_eq!(stage.view().members(), [1], "an older release undid a removal");
+        stage.must_recover();
+    });
+}
